@@ -50,6 +50,7 @@ def _client_commands() -> dict[str, click.Command]:
     from dkv.client.backup_command import backup_commands
     from dkv.client.bulk import bulk_commands
     from dkv.client.certs_command import certs_commands
+    from dkv.client.cluster_commands import cluster_commands
     from dkv.client.commands import commands
     from dkv.client.lock_command import lock_command
     from dkv.client.token_commands import token_commands
@@ -58,7 +59,7 @@ def _client_commands() -> dict[str, click.Command]:
     from dkv.node.offline import offline_commands
 
     others = [txn_command, watch_command, lock_command, *backup_commands(), *token_commands(), *certs_commands()]
-    found = [*commands(), *bulk_commands(), *others, *offline_commands()]
+    found = [*commands(), *cluster_commands(), *bulk_commands(), *others, *offline_commands()]
     return {command.name or "": command for command in found}
 
 

@@ -34,13 +34,13 @@ class LeaderHint:
 class DkvError(Exception):
     """What happened, what it means for the data, what to do.
 
-    ``message`` is a sentence for a person. ``outcome`` defaults to the class's own. ``retry_after_s`` is a hint for
-    ``Retry-After``; ``leader`` goes into the body where it is known.
+    ``message`` is a sentence for a person. ``outcome`` and ``retryable`` default to the class's own.
+    ``retry_after_s`` is a hint for ``Retry-After``; ``leader`` goes into the body where it is known.
     """
 
     code: ClassVar[str] = "INTERNAL"
     status: ClassVar[int] = 500
-    retryable: ClassVar[bool] = False
+    retryable: bool = False
     default_outcome: ClassVar[Outcome] = Outcome.NOT_APPLIED
 
     def __init__(
@@ -50,8 +50,11 @@ class DkvError(Exception):
         outcome: Outcome | None = None,
         leader: LeaderHint | None = None,
         retry_after_s: float | None = None,
+        retryable: bool | None = None,
     ) -> None:
         super().__init__(message)
+        if retryable is not None:
+            self.retryable = retryable
         self.message = message
         self.outcome = outcome if outcome is not None else self.default_outcome
         self.leader = leader
@@ -79,6 +82,30 @@ class BadArgument(BadRequest, TypeError, ValueError):
     """Raised by clients only: no node would take this argument, so nothing was sent. Whoever expects Python's own
     errors for such a thing catches it too.
     """
+
+
+class Unauthorized(DkvError):
+    """The request has no token, or one that the cluster does not know."""
+
+    code, status = "UNAUTHORIZED", 401
+
+
+class Forbidden(DkvError):
+    """The token is known, and does not allow this."""
+
+    code, status = "FORBIDDEN", 403
+
+
+class TlsRequired(DkvError):
+    """The request came without TLS to a node that serves HTTPS only."""
+
+    code, status = "TLS_REQUIRED", 400
+
+
+class WrongCluster(DkvError):
+    """The node belongs to another cluster than the one that this client has used so far."""
+
+    code, status, retryable = "WRONG_CLUSTER", 421, True
 
 
 class RouteNotFound(DkvError):

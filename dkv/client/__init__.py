@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from dkv.client.core import Retry
 from dkv.client.history import Event, EventType, History
 from dkv.client.locks import AsyncLock, Election, Holder, Lock, LockState
-from dkv.client.protocol import Answer, Overloaded, Unauthorized
+from dkv.client.protocol import Answer, Overloaded
 from dkv.client.scans import AsyncScan, Item, Scan
 from dkv.client.session import Row
 from dkv.client.sync import Client
@@ -26,6 +26,7 @@ from dkv.errors import (
     CasMismatch,
     Compacted,
     DkvError,
+    Forbidden,
     HistoryElsewhere,
     IdReused,
     InternalError,
@@ -46,12 +47,15 @@ from dkv.errors import (
     ShuttingDown,
     SlowRequest,
     Timeout,
+    TlsRequired,
     TooLarge,
     TxnFailed,
+    Unauthorized,
     Unimplemented,
     UnknownOutcome,
     Unreachable,
     UpgradePending,
+    WrongCluster,
 )
 
 if TYPE_CHECKING:
@@ -73,6 +77,7 @@ __all__ = [
     "Election",
     "Event",
     "EventType",
+    "Forbidden",
     "Get",
     "History",
     "HistoryElsewhere",
@@ -104,6 +109,7 @@ __all__ = [
     "ShuttingDown",
     "SlowRequest",
     "Timeout",
+    "TlsRequired",
     "TooLarge",
     "Txn",
     "TxnFailed",
@@ -115,6 +121,7 @@ __all__ = [
     "UpgradePending",
     "Watch",
     "WatchEvent",
+    "WrongCluster",
 ]
 
 

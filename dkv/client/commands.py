@@ -7,6 +7,7 @@ import errno
 import io
 import os
 import re
+import ssl
 import sys
 from base64 import b64encode
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -40,24 +41,6 @@ from dkv.errors import ClientExit, DkvError, Timeout, UnknownOutcome, Unreachabl
 
 FIRST_COLUMNS = ("node", "name", "id", "identity", "role", "status", "term", "leader", "rest", "raft")
 """What a person looks for comes first; the rest follows in the order of the answer."""
-
-STATUS_COLUMNS = frozenset(
-    {
-        "node",
-        "id",
-        "role",
-        "term",
-        "gossip",
-        "commit_index",
-        "applied_index",
-        "keys",
-        "phase",
-        "uptime_s",
-        "pid",
-        "error",
-    }
-)
-"""What fits on a line of ``/status``; ``-o json`` has all of it."""
 
 SPARE_COLUMNS = ("pid", "uptime_s", "phase", "keys", "identity", "raft")
 """Left out first, in this order, where the screen is too narrow for all."""
@@ -205,27 +188,6 @@ def rows_of(document: Any) -> list[dict[str, Any]]:
     return [document] if isinstance(document, dict) else []
 
 
-def member_rows(nodes: Any) -> list[dict[str, Any]]:
-    """``/nodes``: each member with gossip's word for it, then whom gossip alone knows."""
-    members = [_with_gossip(row, lambda gossip: gossip.get("status")) for row in rows_of(nodes)]
-    others = nodes.get("others", []) if isinstance(nodes, dict) else []
-    return members + [{"id": other.get("name"), "gossip": other.get("status")} for other in others]
-
-
-def status_rows(answers: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """``/status`` of several nodes: gossip as "4 alive, 1 failed"."""
-    return [_with_gossip(row, lambda gossip: _counted(gossip.get("members", {}))) for row in answers]
-
-
-def _with_gossip(row: Mapping[str, Any], shown: Callable[[Any], Any]) -> dict[str, Any]:
-    gossip = row.get("gossip")
-    return {**row, "gossip": shown(gossip)} if isinstance(gossip, dict) else dict(row)
-
-
-def _counted(members: Mapping[str, int]) -> str:
-    return ", ".join(f"{count} {status}" for status, count in members.items() if count)
-
-
 def _shown(value: Any) -> str:
     if value is None:
         return "-"
@@ -293,6 +255,7 @@ class Options:
     json: bool
     color: bool
     token: str | None = field(default=None, repr=False)
+    tls: ssl.SSLContext | None = None
 
     def client(self, level: str = "linearizable", retry: Retry | None = None) -> Client:
         return Client(self.nodes, timeout=self.timeout or TIMEOUT_S, level=level, retry=retry, token=self.token)
@@ -332,8 +295,8 @@ class Options:
 
 
 def commands() -> list[click.Command]:
-    """All of them, for a ``click.Group`` to attach."""
-    return [_get, _set, _renew, _delete, _status, _nodes, _leader, _leave, _remove, _transfer]
+    """Those for single keys, for a ``click.Group`` to attach."""
+    return [_get, _set, _renew, _delete]
 
 
 def _parse_nodes(context: click.Context, parameter: click.Parameter, text: str) -> list[str]:
@@ -436,7 +399,7 @@ def _explained() -> Iterator[None]:
     except DkvError as error:
         at = f" (node {error.node})" if error.node and error.node not in error.message else ""
         complain(f"{error.message}{at} [{error.code}, {error.outcome}]")
-        raise click.exceptions.Exit(_exit_code(error)) from error
+        raise click.exceptions.Exit(exit_code(error)) from error
     except Unwritten as error:
         if not error.reader_left:
             complain(f"done, but the answer could not be written whole to standard output: {error}")
@@ -448,7 +411,7 @@ def complain(sentence: str) -> None:
         click.echo(f"dkv: {visible(sentence)}", err=True)
 
 
-def _exit_code(error: DkvError) -> ClientExit:
+def exit_code(error: DkvError) -> ClientExit:
     if isinstance(error, UnknownOutcome):
         return ClientExit.UNKNOWN
     return ClientExit.UNREACHABLE if isinstance(error, Unreachable | Timeout) else ClientExit.REFUSED
@@ -581,88 +544,3 @@ def _delete(options: Options, key: str, cas: int | None, prefix: bool) -> None:
             return
         found = client.delete(key, cas=cas)
     options.say("ok, deleted" if found else "ok, there was no such key", {"key": key, "found": found})
-
-
-@client_command("status")
-def _status(options: Options) -> None:
-    """Show each of --nodes as it sees itself: role, term, indices.
-
-    \b
-    Example:
-      dkv status -n 127.0.0.1:30001,127.0.0.1:30002,127.0.0.1:30003
-    """
-    rows: list[dict[str, Any]] = []
-    errors: list[DkvError] = []
-    with options.client(retry=Retry(max_attempts=1)) as client:
-        for node in options.nodes:
-            try:
-                rows.append({"node": node, **client.status(node)})
-            except DkvError as error:
-                errors.append(error)
-                rows.append({"node": node, "error": error.message})
-    options.show(rows, rows=status_rows, only=STATUS_COLUMNS)
-    if len(errors) == len(rows):
-        raise click.exceptions.Exit(max(_exit_code(error) for error in errors))
-
-
-@client_command("nodes")
-def _nodes(options: Options) -> None:
-    """List the members and voters of the cluster, as one node sees them, and gossip's word for each.
-
-    \b
-    Example:
-      dkv nodes -o json
-    """
-    with options.client() as client:
-        options.show(client.nodes(), rows=member_rows)
-
-
-@client_command("leader")
-def _leader(options: Options) -> None:
-    """Say who leads.
-
-    \b
-    Example:
-      dkv leader
-    """
-    with options.client() as client:
-        options.show(client.leader())
-
-
-@client_command("leave")
-@click.argument("name")
-def _leave(options: Options, name: str) -> None:
-    """Let the node NAME leave the cluster in order. It must be alive; for a dead one see "dkv remove".
-
-    \b
-    Example:
-      dkv leave n4
-    """
-    with options.changing() as client:
-        options.say(f"ok, {name} leaves", client.leave(name, timeout=options.change_timeout))
-
-
-@client_command("remove")
-@click.argument("name")
-def _remove(options: Options, name: str) -> None:
-    """Take the node NAME, which may be dead, out of the cluster: it counts towards no quorum any more.
-
-    \b
-    Example:
-      dkv remove n4
-    """
-    with options.changing() as client:
-        options.say(f"ok, {name} is removed", client.remove(name, timeout=options.change_timeout))
-
-
-@client_command("transfer")
-@click.argument("name", required=False)
-def _transfer(options: Options, name: str | None) -> None:
-    """Hand the leadership to the node NAME, or to the one that is furthest.
-
-    \b
-    Example:
-      dkv transfer n2
-    """
-    with options.changing() as client:
-        options.say("ok, the leadership is handed over", client.transfer(name, timeout=options.change_timeout))

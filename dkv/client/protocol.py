@@ -27,19 +27,13 @@ POST.
 """
 
 
-class Unauthorized(DkvError):
-    """No node says so; the name stays for programs that catch it, and for whatever stands before a node."""
-
-    code, status = "UNAUTHORIZED", 401
-
-
 class Overloaded(DkvError):
-    """No node says so, for one whose queue is full is ``Busy``; the name stays as ``Unauthorized`` does."""
+    """No node says so, for one whose queue is full is ``Busy``; the name stays for programs that catch it."""
 
     code, status, retryable = "OVERLOADED", 503, True
 
 
-ERRORS: Mapping[str, type[DkvError]] = BY_CODE | {kind.code: kind for kind in (Unauthorized, Overloaded)}
+ERRORS: Mapping[str, type[DkvError]] = BY_CODE | {Overloaded.code: Overloaded}
 """``code`` → what a refusal becomes here."""
 
 
@@ -275,7 +269,7 @@ def _typed(body: _ErrorBody) -> DkvError:
         outcome = known.default_outcome if known else Outcome.UNKNOWN
     if known is None:
         return InternalError(f"{body.code}: {body.error}", outcome=outcome, leader=leader)
-    error = known(body.error, outcome=outcome, leader=leader)
+    error = known(body.error, outcome=outcome, leader=leader, retryable=body.retryable)
     for name in ("revision", "encoding", "failed", "key"):
         if (detail := getattr(body, name)) is not None:
             error.details[name] = detail

@@ -16,11 +16,12 @@ import pytest
 from click.testing import CliRunner, Result
 from rich.cells import cell_len
 
+from dkv.client.cluster_commands import cluster_commands
 from dkv.client.commands import commands, fit, visible
 
 
 def run(*args: str, input: str | bytes | None = None, env: dict[str, str] | None = None) -> Result:
-    group = click.Group("dkv", commands=commands())
+    group = click.Group("dkv", commands=[*commands(), *cluster_commands()])
     return CliRunner().invoke(group, list(args), input=input, env=env, prog_name="dkv")
 
 
@@ -212,7 +213,7 @@ def test_leader(node: Any) -> None:
     assert result.stdout.splitlines()[-1].split() == ["n2", "127.0.0.1:30002"]
 
 
-@pytest.mark.parametrize("command", commands(), ids=lambda command: str(command.name))
+@pytest.mark.parametrize("command", [*commands(), *cluster_commands()], ids=lambda command: str(command.name))
 def test_help_teaches(command: click.Command) -> None:
     result = run(str(command.name), "--help")
     assert result.exit_code == 0
