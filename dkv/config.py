@@ -113,9 +113,11 @@ class Config:
     tls_ca: Path | None = None
     plain_http: str = "allow"
     """Whether clients may speak HTTP without TLS to a node that has a certificate."""
+    plain_peers: str = "refuse"
+    """Whether a node that has a certificate links up with nodes that have none."""
     token_file: Path | None = None
-    token: str = field(default="", repr=False)
-    """What this node shows to the others."""
+    anonymous: str = "refuse"
+    """Whether requests without a token are served where there are tokens."""
     probes: str = "open"
     """Whether ``/livez``, ``/readyz`` and ``/metrics`` ask for a token, where the others do."""
     state_bytes_max: int = field(default_factory=lambda: share_of_memory(STATE_SHARE))
@@ -188,7 +190,9 @@ class Config:
             "tls_cert": _shown(self.tls_cert),
             "tls_ca": _shown(self.tls_ca),
             "plain_http": self.plain_http,
-            "token": "***" if self.token else None,
+            "plain_peers": self.plain_peers,
+            "token_file": _shown(self.token_file),
+            "anonymous": self.anonymous,
             "probes": self.probes,
             "state_bytes_max": self.state_bytes_max,
             "log_level": self.log_level,
@@ -223,8 +227,6 @@ def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
         parsed["gossip_keyring"] = _keyring(key_file)
     if token_file := parsed.get("gossip_rpc_auth"):
         parsed["gossip_rpc_token"] = _token("--gossip-rpc-auth", token_file)
-    if token_file := parsed.get("token_file"):
-        parsed["token"] = _token("--token-file", token_file)
     config = Config(**parsed)
     config.validate()
     return config
@@ -497,7 +499,9 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "tls_key": _path,
     "tls_ca": _path,
     "plain_http": _one_of("allow", "refuse"),
+    "plain_peers": _one_of("allow", "refuse"),
     "token_file": _path,
+    "anonymous": _one_of("allow", "refuse"),
     "probes": _one_of("open", "token"),
     "state_bytes_max": _state_bytes_max,
     "log_level": _one_of("debug", "info", "warning", "error"),

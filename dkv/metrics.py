@@ -122,6 +122,11 @@ _COUNTERS: Final = (
     ("dkv_server_proposals_failed", "Writes proposed at this node that failed.", "proposals_failed"),
 )
 
+_OPEN_DOOR_COUNTERS: Final = (
+    ("dkv_http_anonymous_requests", "Requests without a token that --anonymous allow let in.", "anonymous_requests"),
+    ("dkv_http_plain_requests", "Requests without TLS that --plain-http allow let in, but probes.", "plain_requests"),
+)
+
 _GOSSIP_GAUGES: Final = (
     (
         "dkv_gossip_health_score",
@@ -158,6 +163,8 @@ class Metrics:
         self.eventloop_lag = Distribution()
         self.refused_connections = 0
         """Of clients; whoever refuses one adds it."""
+        self.anonymous_requests = 0
+        self.plain_requests = 0
         self._build = {"version": version, "python": platform.python_version()}
         self._round_trips: dict[str, Distribution] = {}
         self._routes: dict[str, RouteMeter] = {}
@@ -246,6 +253,7 @@ class Metrics:
             "Clients turned away because the node had as many connections as it can hold.",
             value=self.refused_connections,
         )
+        yield from _of(self, (), _OPEN_DOOR_COUNTERS)
         yield GaugeMetricFamily(
             "dkv_http_requests_in_flight", "HTTP requests that are being served.", value=self._in_flight()
         )

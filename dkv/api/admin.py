@@ -17,7 +17,7 @@ from dkv.api.limits import Admission, Limits
 from dkv.api.parameters import parse_key
 from dkv.api.plans import why_no_json
 from dkv.api.response import Response
-from dkv.api.routes import Resource
+from dkv.api.routes import Need, Resource
 from dkv.directory import JoinRequest
 from dkv.errors import BadRequest, LeaderHint, NoLeader, NotReady
 from dkv.metrics import Metrics
@@ -33,6 +33,7 @@ ENDPOINTS: Final = {
     "DELETE /v1/locks/{lock}": "?id=ID: give it back",
     "GET /v1/locks": "?prefix=TEXT: who holds which; GET /v1/locks/{lock}: this one",
     "GET /v1/watch": "?prefix=PREFIX ?from=TOKEN: every change from now on, or from there, as Server-Sent Events",
+    "GET /v1/tokens": "who may do what; PUT|PATCH|DELETE /v1/tokens/{token} with {read, write, admin}",
     "GET /livez": "this process is alive",
     "GET /readyz": "this node serves (?verbose: each check)",
     "GET /status": "this node: role, term, indices, peers",
@@ -80,16 +81,16 @@ class AdminRoutes:
     def resources(self) -> list[Resource]:
         """All but ``GET /``, whose path has a POST as well."""
         return [
-            Resource("/livez", {"GET": self.livez}, always=True),
-            Resource("/readyz", {"GET": self.readyz}, always=True),
-            Resource("/status", {"GET": self.status}, always=True),
-            Resource("/nodes", {"GET": self.nodes}, always=True),
+            Resource("/livez", {"GET": self.livez}, always=True, need=Need.PROBE),
+            Resource("/readyz", {"GET": self.readyz}, always=True, need=Need.PROBE),
+            Resource("/status", {"GET": self.status}, always=True, need=Need.TOKEN),
+            Resource("/nodes", {"GET": self.nodes}, always=True, need=Need.TOKEN),
             Resource("/nodes/{name}", {"DELETE": self.remove}),
-            Resource("/leader", {"GET": self.leader, "POST": self.transfer}, always=True),
+            Resource("/leader", {"GET": self.leader, "POST": self.transfer}, always=True, need=Need.ADMIN_TO_CHANGE),
             Resource("/join", {"POST": self.join}),
             Resource("/leave", {"POST": self.leave}),
-            Resource("/hashkv", {"GET": self.hashkv}, always=True),
-            Resource("/metrics", {"GET": self.metrics}, always=True),
+            Resource("/hashkv", {"GET": self.hashkv}, always=True, need=Need.TOKEN),
+            Resource("/metrics", {"GET": self.metrics}, always=True, need=Need.PROBE),
         ]
 
     async def greeting(self, exchange: Exchange) -> Response:
@@ -97,7 +98,7 @@ class AdminRoutes:
         if _KEY_IN_QUERY.search(exchange.query):
             raise BadRequest("A key goes into the path: GET /v1/kv/KEY reads it. GET / alone lists what there is.")
         command = '{"cmd": "set", "key": "a", "val": "b"}'
-        hint = f"curl -sSL {shlex.quote(f'http://{exchange.reached_at()}/')} -d '{command}'"
+        hint = f"curl -sSL {shlex.quote(f'{exchange.scheme}://{exchange.reached_at()}/')} -d '{command}'"
         document = {"dkv": "a replicated key-value store", "try": hint, "endpoints": ENDPOINTS}
         return self._envelope.json(exchange, document)
 

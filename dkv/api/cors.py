@@ -10,6 +10,8 @@ from collections.abc import Collection
 from typing import Final
 
 from dkv.api.exchange import (
+    AUTHORIZATION,
+    CLUSTER,
     CONTENT_TYPE,
     IDEMPOTENCY_KEY,
     IF_MATCH,
@@ -28,11 +30,22 @@ KEPT_S: Final = 600
 
 _METHOD: Final = "Access-Control-Request-Method"
 _SENT: Final = ", ".join(
-    (CONTENT_TYPE, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, "Last-Event-ID", MIN_INDEX, TIMEOUT, REQUEST_ID)
+    (
+        AUTHORIZATION,
+        CLUSTER,
+        CONTENT_TYPE,
+        IDEMPOTENCY_KEY,
+        IF_MATCH,
+        IF_NONE_MATCH,
+        "Last-Event-ID",
+        MIN_INDEX,
+        TIMEOUT,
+        REQUEST_ID,
+    )
 )
 _READ: Final = (
     "Allow, ETag, Retry-After, X-DKV-Effective-Level, X-DKV-Index, X-DKV-Leader, X-DKV-Node, X-DKV-Revision, "
-    "X-DKV-Term, X-Request-Id"
+    "X-DKV-Term, X-Request-Id, X-DKV-Cluster"
 )
 """What a script may look at, beside what it always may."""
 

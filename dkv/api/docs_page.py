@@ -18,7 +18,7 @@ import dkv
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import Exchange
 from dkv.api.response import HTML, Response
-from dkv.api.routes import Resource
+from dkv.api.routes import Need, Resource
 
 _INLINE: Final = re.compile(r"<(style|script)>(.*?)</\1>", re.DOTALL)
 
@@ -34,8 +34,8 @@ class DocsRoutes:
 
     def resources(self) -> list[Resource]:
         return [
-            Resource("/openapi.json", {"GET": self._get_document}, always=True),
-            Resource("/docs", {"GET": self._get_page}, always=True),
+            Resource("/openapi.json", {"GET": self._get_document}, always=True, need=Need.NOTHING),
+            Resource("/docs", {"GET": self._get_page}, always=True, need=Need.NOTHING),
         ]
 
     async def _get_document(self, exchange: Exchange) -> Response:

@@ -17,7 +17,7 @@ import msgspec
 
 from dkv.api.exchange import Exchange
 from dkv.api.response import JSON, Response
-from dkv.errors import DkvError, LeaderHint, NoLeader, NotLeader, Outcome
+from dkv.errors import DkvError, LeaderHint, NoLeader, NotLeader, Outcome, Unauthorized
 from dkv.levels import Level
 from dkv.store.contract import View
 
@@ -37,7 +37,7 @@ class Envelope:
     """Makes every reply of one node."""
 
     def __init__(self, view: Callable[[], View], cluster: Callable[[], str] = str) -> None:
-        """``cluster``: the id that each reply names, so that a client can tell two clusters apart."""
+        """``cluster``: the label that each reply carries; see ``dkv.lineage``."""
         self._view, self._cluster = view, cluster
         self._leader: LeaderHint | None = None
         self._term = -1
@@ -97,6 +97,8 @@ class Envelope:
         if isinstance(error, NotLeader):
             assert error.leader is not None
             extra += f"Location: {exchange.scheme}://{error.leader.rest}{exchange.target}\r\n"
+        if isinstance(error, Unauthorized):
+            extra += 'WWW-Authenticate: Bearer realm="dkv"\r\n'
         if error.retry_after_s is not None or error.status in _LATER:
             wait_s = RETRY_AFTER_S if error.retry_after_s is None else error.retry_after_s
             # The header knows whole seconds only (RFC 9110 10.2.3); an election is over long before one has passed.

@@ -9,6 +9,7 @@ from typing import Final
 from aiohttp import HttpVersion11, web
 from multidict import CIMultiDict, CIMultiDictProxy, istr
 
+from dkv import access, lineage
 from dkv.api.limits import Admission, Limits
 from dkv.api.parameters import Parameters, parse_flag, parse_integer, parse_query, parse_timeout
 from dkv.errors import BadRequest, SlowRequest, TooLarge
@@ -22,6 +23,8 @@ REQUEST_ID: Final = istr("X-Request-Id")
 FORWARDED_BY: Final = istr("X-DKV-Forwarded-By")
 CONTENT_TYPE: Final = istr("Content-Type")
 AUTHORIZATION: Final = istr("Authorization")
+KEEPS_TOKEN: Final = istr(access.KEEPS_TOKEN)
+CLUSTER: Final = istr(lineage.HEADER)
 HOST: Final = istr("Host")
 LAST_EVENT_ID: Final = istr("Last-Event-ID")
 ORIGIN: Final = istr("Origin")
@@ -50,14 +53,17 @@ class Exchange:
     ``forwardable``: the leader may be asked on the client's behalf. ``content``: the body, once it has arrived.
     ``mutates``: set before anything is done that may take effect; until then, every failure is ``not_applied``.
     ``scheme``: how the client reached this node, so how it is sent to another one.
-    ``waited_s``: for another client, which says nothing of how fast this node is.
+    ``waited_s``: for another client, which says nothing of how fast this node is. ``may_wait_s``: at most.
+    ``grant``: what its token allows.
     """
 
     __slots__ = (
         "argument",
         "content",
         "forwardable",
+        "grant",
         "headers",
+        "may_wait_s",
         "meter",
         "method",
         "mutates",
@@ -88,7 +94,9 @@ class Exchange:
         self.content: bytes | None = None
         self.reserved_bytes = 0
         self.waited_s = 0.0
+        self.may_wait_s = 0.0
         self.scheme = "http"
+        self.grant = access.NOBODY
 
     def header(self, name: str) -> str | None:
         """As it came."""
@@ -126,6 +134,10 @@ class Exchange:
         text = self.headers.get(MIN_INDEX)
         return 0 if text is None else parse_integer("X-DKV-Min-Index", text)
 
+    def client(self) -> str:
+        """The host that it came from, for the log."""
+        return ""
+
     def reached_at(self) -> str:
         """``host:port`` of this node, as the client wrote it."""
         return self.headers.get(HOST, "")
@@ -135,6 +147,11 @@ class Exchange:
         it is called for a client that waits to be asked for its body, and perhaps can send it only once."""
         assert self.content is not None, "a request without a stream has its body from the beginning"
         return self.content
+
+    @property
+    def loses_token(self) -> bool:
+        """Whether a redirect would end in a 401: curl, requests and most others drop their token on the way."""
+        return self.grant is not access.ANYBODY and KEEPS_TOKEN not in self.headers
 
     @property
     def is_read(self) -> bool:
@@ -166,6 +183,7 @@ class StreamedExchange(Exchange):
         target = raw if raw.startswith("/") else str(request.rel_url)
         super().__init__(request.method, target, _combined(request.headers), request_id, started, meter)
         self.request = request
+        self.scheme = scheme_of(request.transport)
         self._limits = limits
         self._admission = admission
 
@@ -177,6 +195,9 @@ class StreamedExchange(Exchange):
     def is_abandoned(self) -> bool:
         transport = self.request.transport
         return transport is None or transport.is_closing()
+
+    def client(self) -> str:
+        return self.request.remote or ""
 
     def reached_at(self) -> str:
         """The Host header; without one, the address of this end of the connection."""
@@ -267,6 +288,11 @@ class StreamedExchange(Exchange):
         transport = self.request.transport
         if transport is not None:
             transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+
+
+def scheme_of(transport: asyncio.BaseTransport | None) -> str:
+    """By the connection itself, whatever a request on it claims."""
+    return "http" if transport is None or transport.get_extra_info("sslcontext") is None else "https"
 
 
 def _other_charset(charset: str) -> BadRequest:

@@ -1,4 +1,4 @@
-"""A write at a follower, proxied once to the leader (``?forward=1``, or ``--on-follower forward``).
+"""A write at a follower, proxied once to the leader (``?forward=1``, ``--on-follower forward``, or a token).
 
 Law: a request is sent at most once, at most one hop, within its deadline. Refused before it was sent: ``not_applied``;
 cut or late after: ``unknown``. aiohttp would by itself send a PUT again when a kept connection was cut; a middleware
@@ -8,15 +8,14 @@ turns that cut into an error of ours before it can.
 from __future__ import annotations
 
 import asyncio
-import io
 from http import HTTPStatus
 from typing import Final
 
 import aiohttp
-from yarl import URL
 
 from dkv.api.exchange import (
     AUTHORIZATION,
+    CLUSTER,
     CONTENT_TYPE,
     FORWARDED_BY,
     IDEMPOTENCY_KEY,
@@ -28,13 +27,17 @@ from dkv.api.exchange import (
     Exchange,
 )
 from dkv.api.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN, URL_BYTES_MAX
-from dkv.api.peer_calls import Egress
+from dkv.api.peer_calls import Egress, why_unreachable
 from dkv.api.response import JSON, Response
 from dkv.clock import Clock
-from dkv.errors import LeaderHint, LeadershipLost, NoLeader, Outcome, Timeout
+from dkv.errors import Busy, LeaderHint, LeadershipLost, NoLeader, Outcome, Timeout
 
 CONNECTIONS_MAX: Final = 256
 """To the leader; requests beyond wait for one, within their deadline."""
+
+WAITING_MAX: Final = 256
+"""Requests that wait at the leader for a lock. They have connections of their own, or its holder could not give it
+back."""
 
 IDLE_S: Final = 15.0
 """A kept connection is dropped long before the leader would (75 s), so that none is used while it is being closed."""
@@ -42,9 +45,10 @@ IDLE_S: Final = 15.0
 REPLY_MARGIN_S: Final = 0.05
 """The leader is given this much less time, so that its own, better, error arrives before ours."""
 
-_PASSED_ON: Final = (AUTHORIZATION, CONTENT_TYPE, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, MIN_INDEX)
+_PASSED_ON: Final = (AUTHORIZATION, CLUSTER, CONTENT_TYPE, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, MIN_INDEX)
 _PASSED_BACK: Final = (
     "X-DKV-Node",
+    CLUSTER,
     "X-DKV-Leader",
     "X-DKV-Term",
     "X-DKV-Index",
@@ -53,7 +57,7 @@ _PASSED_BACK: Final = (
     "X-Request-Id",
     "ETag",
     "Retry-After",
-    "Location",
+    "WWW-Authenticate",
 )
 
 
@@ -67,9 +71,10 @@ class Forwarder:
     def __init__(self, clock: Clock, egress: Egress) -> None:
         self._clock, self._egress = clock, egress
         self._session: aiohttp.ClientSession | None = None
+        self._waiting = 0
 
     async def forward(self, exchange: Exchange, leader: LeaderHint, node: str, deadline: float) -> Response:
-        """The leader's reply, as it is. Raises ``NoLeader``, ``LeadershipLost`` or ``Timeout``."""
+        """The leader's reply, as it is. Raises ``Busy``, ``NoLeader``, ``LeadershipLost`` or ``Timeout``."""
         remaining_s = deadline - self._clock.now()
         if remaining_s <= TIMEOUT_S_MIN:
             raise Timeout(
@@ -77,7 +82,11 @@ class Forwarder:
                 outcome=Outcome.NOT_APPLIED,
                 leader=leader,
             )
-        body = await exchange.body()
+        body, waits = await exchange.body(), exchange.may_wait_s > 0
+        if waits and self._waiting >= WAITING_MAX:
+            text = f"{WAITING_MAX} requests wait for locks by way of this node. Nothing was sent; ask the leader."
+            raise Busy(text, leader=leader)
+        self._waiting += waits
         try:
             async with asyncio.timeout(remaining_s):
                 return await self._proxy(exchange, leader, node, body, remaining_s)
@@ -93,10 +102,13 @@ class Forwarder:
             ) from None
         except aiohttp.ClientConnectorError as error:
             raise NoLeader(
-                f"Leader {leader.id} at {leader.rest} cannot be reached ({error.os_error}). Nothing was sent; "
+                f"Leader {leader.id} at {leader.rest} cannot be reached ({why_unreachable(error)}). Nothing was sent; "
                 "ask again in a moment.",
                 leader=leader,
             ) from None
+        finally:
+            self._waiting -= waits
+            exchange.waited_s = min(exchange.may_wait_s, self._clock.now() - exchange.started)
 
     async def close(self) -> None:
         """Drop all connections."""
@@ -108,35 +120,36 @@ class Forwarder:
         self, exchange: Exchange, leader: LeaderHint, node: str, body: bytes, remaining_s: float
     ) -> Response:
         if self._session is None:
-            self._session = _session(self._egress.source)
+            self._session = _session(self._egress)
         leader_s = min(TIMEOUT_S_MAX, max(TIMEOUT_S_MIN, remaining_s - REPLY_MARGIN_S))
         headers = {name: text for name in _PASSED_ON if (text := exchange.header(name)) is not None}
         headers |= {FORWARDED_BY: node, REQUEST_ID: exchange.request_id, TIMEOUT: f"{leader_s:.3f}"}
-        url = URL(f"http://{leader.rest}{exchange.target}", encoded=True)
-        await self._egress.through(leader.rest)
-        async with self._session.request(
-            exchange.method, url, data=io.BytesIO(body), headers=headers, allow_redirects=False
-        ) as answer:
+        request = self._egress.request(self._session, exchange.method, leader.rest, exchange.target, body, headers)
+        async with await request as answer:
             try:
                 content = await answer.read()
             except aiohttp.ClientError as error:
                 raise _CutAfterSending(type(error).__name__) from None
         await self._egress.through(leader.rest)
-        return self._passed_back(answer, content)
+        if answer.status == HTTPStatus.TEMPORARY_REDIRECT and exchange.loses_token:
+            raise NoLeader(f"{leader.id} leads no more. Nothing was done; ask again.", retry_after_s=REPLY_MARGIN_S)
+        return self._passed_back(answer, content, exchange.scheme)
 
-    def _passed_back(self, answer: aiohttp.ClientResponse, content: bytes) -> Response:
+    def _passed_back(self, answer: aiohttp.ClientResponse, content: bytes, scheme: str) -> Response:
         lines = [f"Content-Type: {answer.headers.get(CONTENT_TYPE, JSON)}", f"Content-Length: {len(content)}"]
         if answer.status == HTTPStatus.NOT_MODIFIED:
             lines = []
         lines.append("Cache-Control: no-store")
         lines += [f"{name}: {answer.headers[name]}" for name in _PASSED_BACK if name in answer.headers]
+        if location := answer.headers.get("Location"):  # The client goes on as it came, with TLS or without.
+            lines.append(f"Location: {scheme}://{location.partition('://')[2]}")
         head = "".join(f"{line}\r\n" for line in lines)
         return Response(answer.status, head, content)
 
 
-def _session(source: tuple[str, int] | None) -> aiohttp.ClientSession:
+def _session(egress: Egress) -> aiohttp.ClientSession:
     return aiohttp.ClientSession(
-        connector=aiohttp.TCPConnector(limit=CONNECTIONS_MAX, keepalive_timeout=IDLE_S, local_addr=source),
+        connector=egress.connector(limit=CONNECTIONS_MAX + WAITING_MAX, keepalive_timeout=IDLE_S),
         timeout=aiohttp.ClientTimeout(total=None),  # each request has its own, from its deadline
         middlewares=(_send_once,),
         auto_decompress=False,

@@ -20,9 +20,20 @@ from dkv.api.exchange import FORWARDED_BY, Exchange
 from dkv.api.limits import REQUEST_ID_CHARS_MAX, Admission, Limits
 from dkv.api.response import Response
 from dkv.clock import Clock
-from dkv.errors import BadRequest, DkvError, FatalError, InternalError, NotLeader, Timeout
+from dkv.errors import (
+    BadRequest,
+    DkvError,
+    FatalError,
+    Forbidden,
+    InternalError,
+    NotLeader,
+    Timeout,
+    TlsRequired,
+    Unauthorized,
+    WrongCluster,
+)
 
-# The request log: only what somebody should look at (slow requests, 5xx), and only so much of it a second.
+# The request log: only what somebody should look at (slow requests, 5xx, denials), and only so much of it a second.
 #
 # An election under load answers thousands of 503 in a second; a log line for each would prolong it. Metrics count
 # all.
@@ -113,10 +124,14 @@ class Handling:
             return False
         if "forward" in exchange.parameters:
             return exchange.flag("forward")
+        if exchange.loses_token:
+            return True
         return exchange.forwardable and (self._on_follower is OnFollower.FORWARD or self._cors.admits(exchange))
 
     def explain(self, exchange: Exchange, error: Exception) -> Response:
         """The border where whatever was raised becomes a reply."""
+        if isinstance(error, Unauthorized | Forbidden | TlsRequired | WrongCluster):
+            self._note_refusal(exchange, error)
         if isinstance(error, DkvError):
             return self._envelope.error(exchange, error)
         if isinstance(error, FatalError | AssertionError):
@@ -140,6 +155,17 @@ class Handling:
         if response.status >= 500 or duration_s > self._slow_request_s:
             self._complain(exchange, response, now)
         return response
+
+    def _note_refusal(self, exchange: Exchange, error: DkvError) -> None:
+        self._complaints.note(
+            self._clock.now(),
+            logging.WARNING,
+            f"request refused: {error.message}",
+            code=error.code,
+            client=exchange.client(),
+            route=exchange.meter.template,
+            request_id=exchange.request_id,
+        )
 
     def _bug(self, exchange: Exchange, error: Exception) -> Response:
         now = self._clock.now()

@@ -15,11 +15,14 @@ from typing import Final
 import httptools
 
 from dkv.api.exchange import (
+    AUTHORIZATION,
+    CLUSTER,
     CONTENT_TYPE,
     FORWARDED_BY,
     IDEMPOTENCY_KEY,
     IF_MATCH,
     IF_NONE_MATCH,
+    KEEPS_TOKEN,
     LAST_EVENT_ID,
     MIN_INDEX,
     ORIGIN,
@@ -38,11 +41,14 @@ KEPT_HEAD_BYTES_MAX: Final = 512
 _VALUED: Final = {
     bytes(name.lower(), "ascii"): name
     for name in (
+        AUTHORIZATION,
+        CLUSTER,
         CONTENT_TYPE,
         FORWARDED_BY,
         IDEMPOTENCY_KEY,
         IF_MATCH,
         IF_NONE_MATCH,
+        KEEPS_TOKEN,
         LAST_EVENT_ID,
         MIN_INDEX,
         ORIGIN,

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Any, Protocol
 
 from dkv.api.exchange import REQUEST_ID, Exchange
+from dkv.api.guard import Guard, UnknownToken
 from dkv.api.handling import Handling
 from dkv.api.heads import Head
 from dkv.api.kv import KeyValueRoutes
@@ -21,7 +22,11 @@ from dkv.store.contract import Store
 
 
 class Asker(Protocol):
-    """The connection that a hot request came by: exactly one of these is called, perhaps at once."""
+    """The connection that a hot request came by: ``reply`` or ``hand_over`` is called, perhaps at once."""
+
+    scheme: str
+
+    def client(self) -> str: ...
 
     def reply(self, response: Response) -> None: ...
 
@@ -43,7 +48,11 @@ class _HotExchange(Exchange):
         self.argument = head.argument
         self.content = body
         self.asker = asker
+        self.scheme = asker.scheme
         self._hot = hot
+
+    def client(self) -> str:
+        return self.asker.client()
 
     def complete(self, value: Any) -> None:
         self._hot.answer(self, value)
@@ -60,6 +69,7 @@ class HotRoutes:
         kv: KeyValueRoutes,
         watches: WatchRoutes,
         handling: Handling,
+        guard: Guard,
         store: Store,
         metrics: Metrics,
         clock: Clock,
@@ -67,6 +77,7 @@ class HotRoutes:
         self._kv = kv
         self._watches = watches
         self._handling = handling
+        self._guard = guard
         self._store = store
         self._clock = clock
         self._command_meter = metrics.route(COMMAND_TARGET)
@@ -90,6 +101,7 @@ class HotRoutes:
             self._reply(exchange, handling.explain(exchange, error))
             return
         try:
+            self._guard.identify(exchange)
             exchange.parse_parameters(head.method.parameters)
             exchange.plan = plan = head.method.plan(exchange, body)
             if isinstance(plan, WatchPlan):
@@ -122,7 +134,7 @@ class HotRoutes:
             self._reply(exchange, self._handling.explain(exchange, error))
 
     def _forwards(self, exchange: _HotExchange, error: DkvError) -> bool:
-        if isinstance(error, Compacted):  # another node may know more
+        if isinstance(error, Compacted | UnknownToken):  # another node may know more
             return True
         try:
             return self._handling.forwards(exchange, error, self._store.view().node)

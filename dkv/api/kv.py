@@ -10,6 +10,7 @@ from typing import Any
 
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import TRANSFER_ENCODING, Exchange
+from dkv.api.guard import Guard, check_commands
 from dkv.api.limits import Limits
 from dkv.api.plans import BY_KEY, COMMAND, KEY_PREFIX, Method, Plan, ReadPlan, WatchPlan, WritePlan
 from dkv.api.replies import (
@@ -26,7 +27,7 @@ from dkv.api.replies import (
     row_reply,
 )
 from dkv.api.response import BYTES, TEXT, Response
-from dkv.api.routes import Handler, Resource
+from dkv.api.routes import Handler, Need, Resource
 from dkv.kv.commands import Op, Result
 from dkv.raft.contracts import Ticket
 from dkv.store.contract import ReadReply, Store
@@ -37,8 +38,8 @@ _SET = Op.SET
 class KeyValueRoutes:
     """The handlers, over one ``Store``."""
 
-    def __init__(self, store: Store, envelope: Envelope, limits: Limits) -> None:
-        self._store = store
+    def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits) -> None:
+        self._store, self._guard = store, guard
         self._envelope = envelope
         self._timeout_s = limits.request_timeout_s
         self.command = self._handler(COMMAND)
@@ -46,7 +47,7 @@ class KeyValueRoutes:
     def resource(self) -> Resource:
         """``POST /`` (``command``) is apart: its path has a GET as well."""
         handlers = {name: self._handler(method) for name, method in BY_KEY.items()}
-        return Resource(f"{KEY_PREFIX}{{key}}", handlers, is_conditional=True)
+        return Resource(f"{KEY_PREFIX}{{key}}", handlers, is_conditional=True, need=Need.TOKEN)
 
     def _handler(self, method: Method) -> Handler:
         async def handle(exchange: Exchange) -> Response:
@@ -71,6 +72,7 @@ class KeyValueRoutes:
     async def _carry_out(self, exchange: Exchange, plan: Plan) -> Response:
         deadline = exchange.deadline(self._timeout_s)
         if isinstance(plan, WritePlan):
+            check_commands(exchange.grant, plan.commands)
             exchange.mutates = True
             return self.respond(exchange, plan, await self._store.write(plan.commands, deadline=deadline))
         reply = await self._store.read(
@@ -82,6 +84,8 @@ class KeyValueRoutes:
         """The same without a coroutine: the ticket hears of what ``respond`` makes a reply of, perhaps at once."""
         deadline = exchange.deadline(self._timeout_s)
         if isinstance(plan, WritePlan):
+            if not exchange.grant.is_admin:
+                check_commands(exchange.grant, plan.commands)
             exchange.mutates = True
             self._store.begin_write(plan.commands, ticket, deadline=deadline)
             return
@@ -114,6 +118,7 @@ class KeyValueRoutes:
         return self._envelope.reply(exchange, encode(reply_of(command, result, form)), extra=tag)
 
     def _values(self, exchange: Exchange, plan: ReadPlan, read: ReadReply) -> Response:
+        self._guard.check_read(exchange, plan.keys)
         now_ms = 0 if plan.forms is None else self._store.time_ms()
         if plan.is_batch:
             rows = read_replies(read.rows, plan.forms, now_ms)

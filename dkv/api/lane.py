@@ -14,10 +14,12 @@ from typing import Final, cast
 from aiohttp import web
 
 from dkv.api.connection import Places
+from dkv.api.exchange import scheme_of
 from dkv.api.heads import HEAD_BYTES_MAX, Head, Heads
 from dkv.api.hot import HotRoutes
 from dkv.api.limits import Limits
 from dkv.api.response import Response, StreamedResponse
+from dkv.tls import HELLO
 
 BODY_BYTES_MAX: Final = 128 * 1024
 """A larger one is not hot: it must be counted, and timed while it arrives."""
@@ -101,6 +103,7 @@ class Lane(asyncio.Protocol):
         "_since",
         "_transport",
         "_unread",
+        "scheme",
     )
 
     _transport: asyncio.Transport
@@ -114,6 +117,11 @@ class Lane(asyncio.Protocol):
         self._is_ahead = False
         self._unread = False
         self._since = 0.0
+        self.scheme = ""
+
+    def client(self) -> str:
+        """The host at the other end."""
+        return str((self._transport.get_extra_info("peername") or ("",))[0])
 
     # ---- what the transport calls
 
@@ -135,6 +143,8 @@ class Lane(asyncio.Protocol):
         self._buffer = b""
 
     def data_received(self, data: bytes) -> None:
+        if not self.scheme:  # Only now is a handshake over, if there was one.
+            self.scheme = scheme_of(self._transport)
         self._buffer = self._buffer + data if self._buffer else data
         if self._head is None and not self._unread:
             self._since = self._lanes.now
@@ -186,7 +196,7 @@ class Lane(asyncio.Protocol):
         return True
 
     def _wait_for_more(self, size_bytes: int) -> bool:
-        if len(self._buffer) > size_bytes:
+        if len(self._buffer) > size_bytes or self._buffer.startswith(HELLO):
             self._become_full(self._buffer)
         return False
 

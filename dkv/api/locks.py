@@ -16,11 +16,12 @@ import msgspec
 
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, TIMEOUT, Exchange
+from dkv.api.guard import Guard
 from dkv.api.limits import TIMEOUT_S_MAX, Admission, Limits
 from dkv.api.parameters import LIFETIME, parse_duration, parse_key, parse_level, to_ttl_ms
 from dkv.api.replies import encode, id_reused, shown
 from dkv.api.response import Response
-from dkv.api.routes import Resource
+from dkv.api.routes import Need, Resource
 from dkv.clock import Clock
 from dkv.errors import BadRequest, Busy, DkvError, Locked, LockLost, ShuttingDown
 from dkv.kv import locks
@@ -85,13 +86,18 @@ class HeldReply(msgspec.Struct, gc=False):
 class LockRoutes:
     """The handlers, over one ``Store``."""
 
-    def __init__(self, store: Store, envelope: Envelope, limits: Limits, admission: Admission, clock: Clock) -> None:
+    def __init__(
+        self, store: Store, guard: Guard, envelope: Envelope, limits: Limits, admission: Admission, clock: Clock
+    ) -> None:
         self._store, self._envelope, self._admission, self._clock = store, envelope, admission, clock
-        self._timeout_s = limits.request_timeout_s
+        self._guard, self._timeout_s = guard, limits.request_timeout_s
 
     def resources(self) -> list[Resource]:
         by_name = {"GET": self._get, "PUT": self._put, "DELETE": self._delete}
-        return [Resource(PATH, {"GET": self._list}), Resource(f"{PATH}/{{lock}}", by_name)]
+        return [
+            Resource(PATH, {"GET": self._list}, need=Need.TOKEN),
+            Resource(f"{PATH}/{{lock}}", by_name, need=Need.TOKEN),
+        ]
 
     def drain(self) -> None:
         """The node stops: whoever waits for a lock asks the next leader."""
@@ -117,6 +123,7 @@ class LockRoutes:
             deadline=exchange.deadline(self._timeout_s),
             min_index=exchange.min_index(),
         )
+        self._guard.check_read(exchange, (name,))
         body = encode(self._reply(name, looked.value))
         return self._envelope.reply(exchange, body, index=looked.index, level=looked.level)
 
@@ -135,6 +142,7 @@ class LockRoutes:
             deadline=exchange.deadline(self._timeout_s),
             min_index=exchange.min_index(),
         )
+        self._guard.check_read(exchange, (prefix,))
         body = encode(LocksReply([self._reply(name, lock) for name, lock in looked.value]))
         return self._envelope.reply(exchange, body, index=looked.index, level=looked.level)
 
@@ -153,8 +161,9 @@ class LockRoutes:
         """``?id=&ttl=&wait=&label=``, or with ``token`` a renewal."""
         exchange.parse_parameters(PUT_PARAMETERS)
         name, id = parse_key(exchange.argument), exchange.parameters.get("id", "")
+        exchange.grant.check_write(name)
         ttl_ms, token = _ttl_ms(exchange), exchange.integer("token")
-        wait_s = _wait_s(exchange)
+        wait_s = exchange.may_wait_s = _wait_s(exchange)
         deadline = exchange.deadline(self._timeout_s)
         command_id = exchange.header(IDEMPOTENCY_KEY) or ""
         if token is not None:
@@ -207,6 +216,7 @@ class LockRoutes:
         """``?id=``. What was not there is no error, so that it can be repeated."""
         exchange.parse_parameters(DELETE_PARAMETERS)
         name, id = parse_key(exchange.argument), exchange.parameters.get("id", "")
+        exchange.grant.check_write(name)
         command = locks.unlock(name, id, exchange.header(IDEMPOTENCY_KEY) or "")
         exchange.mutates = True
         result = await self._write(command, exchange.deadline(self._timeout_s))

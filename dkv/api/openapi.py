@@ -16,8 +16,8 @@ import msgspec
 
 from dkv.api.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
 from dkv.api.response import JSON
-from dkv.api.routes import Resource
-from dkv.errors import DkvError, LeaderHint, Outcome
+from dkv.api.routes import Need, Resource
+from dkv.errors import DkvError, Forbidden, LeaderHint, Outcome, TlsRequired, Unauthorized, WrongCluster
 from dkv.kv.commands import ID_LENGTH_MAX, REVISION_MAX
 from dkv.kv.pages import PAGE_KEYS_MAX
 from dkv.levels import Level
@@ -124,6 +124,7 @@ HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
 
 ANSWER_HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
     "X-DKV-Node": ({"type": "string"}, "The node that answered."),
+    "X-DKV-Cluster": ({"type": "string"}, "Its cluster. Repeat it in requests to stay with that one."),
     "X-DKV-Leader": ({"type": "string"}, "The leader, as long as the node hears it."),
     "X-DKV-Term": ({"type": "integer"}, "Raft's term."),
     "X-DKV-Index": ({"type": "integer"}, "The index of the state that the answer is about."),
@@ -139,21 +140,25 @@ ABOUT: Final = (
 
 def document(resources: Iterable[Resource], operations: Mapping[str, Operation], version: str) -> Json:
     """``operations``: by method and path template, as ``GET /v1/kv/{key}``."""
-    served = [(resource.template, method) for resource in resources for method in resource.methods]
+    served = {(each.template, method): each.need for each in resources for method in each.methods}
     known = {place: operations.get(f"{place[1]} {place[0]}") or _unknown(*place) for place in served}
     types = {id(kind): kind for each in known.values() for kind in (each.body, each.answer) if kind is not None}
     schemas, components = msgspec.json.schema_components([*types.values(), Refusal], ref_template=f"{_SCHEMAS}{{name}}")
     by_type = dict(zip(types, schemas, strict=False))
     paths: dict[str, Json] = {}
     for (template, method), operation in known.items():
-        paths.setdefault(template, {})[method.lower()] = _operation(template, operation, by_type)
+        paths.setdefault(template, {})[method.lower()] = _operation(
+            template, operation, served[template, method], by_type
+        )
     return {
         "openapi": VERSION,
         "info": {"title": "dkv", "version": version, "summary": "A replicated key-value store", "description": ABOUT},
         "servers": [{"url": "/", "description": "The node that served this document"}],
         "tags": [{"name": tag} for tag in dict.fromkeys(each.tag for each in (*operations.values(), *known.values()))],
         "paths": paths,
+        "security": [{}, {"token": []}],
         "components": {
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
             "schemas": {name: _readable(schema) for name, schema in components.items()},
             "parameters": {name: _parameter(name, "header", *about) for name, about in HEADERS.items()},
             "headers": {name: {"description": text, "schema": kind} for name, (kind, text) in ANSWER_HEADERS.items()},
@@ -165,7 +170,7 @@ def _unknown(template: str, method: str) -> Operation:
     return Operation(id=f"{method.lower()} {template}", tag="Other", summary=f"{method} {template}")
 
 
-def _operation(template: str, about: Operation, schemas: Mapping[int, Json]) -> Json:
+def _operation(template: str, about: Operation, need: Need, schemas: Mapping[int, Json]) -> Json:
     name = template.partition("{")[2].rstrip("}")
     parameters = [_parameter(name, "path", {"type": "string"}, _PATHS.get(name, ""))] if name else []
     parameters += [_parameter(each, "query", *PARAMETERS[each]) for each in sorted(about.parameters)]
@@ -187,12 +192,15 @@ def _operation(template: str, about: Operation, schemas: Mapping[int, Json]) -> 
             "headers": {each: {"$ref": f"#/components/headers/{each}"} for each in ANSWER_HEADERS},
             "content": {kind: answer[kind] for kind in about.answer_types},
         },
-        **_refusals(about.errors),
+        **_refusals([*about.errors, *(() if need is Need.NOTHING else _GUARDED)]),
     }
     return shown
 
 
+_GUARDED: Final = (Unauthorized, Forbidden, TlsRequired, WrongCluster)
+
 _PATHS: Final = {
+    "token": "The name of the token.",
     "key": "The rest of the path. Slashes may stand as they are, or as %2F.",
     "lock": "The name of the lock. Slashes may stand as they are, or as %2F.",
     "name": "The name of a node, as GET /nodes tells it.",

@@ -7,7 +7,8 @@ from typing import Final
 
 import msgspec
 
-from dkv.api import locks, scans, txn
+from dkv.access import Rights
+from dkv.api import locks, scans, tokens, txn
 from dkv.api.admin import TransferRequest
 from dkv.api.openapi import Operation
 from dkv.api.plans import BY_KEY, COMMAND, WATCH, CommandBody, DeleteBody, PutBody
@@ -374,4 +375,49 @@ NODE: Final[Mapping[str, Operation]] = {
     ),
 }
 
-OPERATIONS: Final[Mapping[str, Operation]] = {**KEYS, **LOCKS, **CLUSTER, **NODE}
+_RIGHTS: Final = {"read": ["prices/"], "write": ["shop/"], "admin": False}
+_TOKEN: Final = {"name": "shop", **_RIGHTS, "fingerprint": "9f86d081"}
+
+TOKENS: Final[Mapping[str, Operation]] = {
+    "GET /v1/tokens": Operation(
+        id="listTokens",
+        tag="Tokens",
+        summary="The names and rights of all tokens",
+        answer=tokens.TokensReply,
+        answered={"one": {"tokens": [_TOKEN]}},
+        errors=READ,
+    ),
+    "PUT /v1/tokens/{token}": Operation(
+        id="createToken",
+        tag="Tokens",
+        summary="Make a token",
+        detail="The answer tells it this once: the cluster keeps only its hash.",
+        headers=WRITES,
+        body=tokens.NewToken,
+        sent={"shop": _RIGHTS},
+        answer=tokens.TokenReply,
+        answered={"shop": {**_TOKEN, "token": "dkv_…"}},
+        errors=(*WRITE, CasMismatch),
+    ),
+    "PATCH /v1/tokens/{token}": Operation(
+        id="updateToken",
+        tag="Tokens",
+        summary="Give a token these rights in place of all that it had",
+        headers=WRITES,
+        body=Rights,
+        sent={"shop": _RIGHTS},
+        answer=tokens.TokenReply,
+        answered={"shop": _TOKEN},
+        errors=(*WRITE, KeyNotFound, CasMismatch),
+    ),
+    "DELETE /v1/tokens/{token}": Operation(
+        id="revokeToken",
+        tag="Tokens",
+        summary="Take a token back",
+        headers=WRITES,
+        answered={"shop": {"name": "shop", "revoked": True}},
+        errors=(*WRITE, KeyNotFound),
+    ),
+}
+
+OPERATIONS: Final[Mapping[str, Operation]] = {**KEYS, **LOCKS, **TOKENS, **CLUSTER, **NODE}

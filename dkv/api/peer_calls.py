@@ -7,16 +7,17 @@ is ``unknown``.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+import io
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import aiohttp
 import msgspec
 from yarl import URL
 
-from dkv.api.exchange import AUTHORIZATION, TIMEOUT
-from dkv.certificates import Certificates
+from dkv.api.exchange import AUTHORIZATION, KEEPS_TOKEN, TIMEOUT
+from dkv.certificates import Certificates, explain
 from dkv.clock import Clock
 from dkv.errors import BY_CODE, DkvError, InternalError, LeaderHint, Outcome, Timeout, UnknownOutcome, Unreachable
 
@@ -28,18 +29,45 @@ class Egress:
     """``source``: the address to dial from, None for whichever the kernel takes.
 
     ``passage(rest)`` returns once the node at that REST address can be reached; None: nothing is in the way.
-    ``certificates``: this cluster speaks TLS. ``token``: who this node is to the others, where they ask.
+    ``certificates``: this cluster speaks TLS. ``root_tokens``: the first says who this node is.
     """
 
     source: tuple[str, int] | None = None
     passage: Callable[[str], Awaitable[None]] | None = None
     certificates: Certificates | None = None
-    token: str = field(default="", repr=False)
+    root_tokens: Callable[[], Sequence[str]] = tuple
 
     async def through(self, rest: str) -> None:
         """Before a request and before its answer: a way that is cut is waited for, within the request's deadline."""
         if self.passage is not None:
             await self.passage(rest)
+
+    def connector(self, **options: Any) -> aiohttp.TCPConnector:
+        """Names are looked up for each connection, since a node may come back at another address."""
+        return aiohttp.TCPConnector(local_addr=self.source, use_dns_cache=False, **options)
+
+    async def request(
+        self, session: aiohttp.ClientSession, method: str, rest: str, target: str, body: bytes, headers: dict[Any, str]
+    ) -> aiohttp.ClientResponse:
+        """By TLS where this node has a certificate. ``target`` is encoded already."""
+
+        def send(scheme: str, **tls: Any) -> Awaitable[aiohttp.ClientResponse]:
+            url, data = URL(f"{scheme}://{rest}{target}", encoded=True), io.BytesIO(body) if body else None
+            return session.request(method, url, data=data, headers=headers, allow_redirects=False, **tls)
+
+        await self.through(rest)
+        if self.certificates is not None:
+            try:
+                return await send("https", ssl=self.certificates.contexts.dialling)
+            except aiohttp.ClientConnectorSSLError:  # Nothing was sent. A refused certificate is another error.
+                if not self.certificates.plain_peers:
+                    raise
+        return await send("http")
+
+
+def why_unreachable(error: aiohttp.ClientConnectorError) -> str:
+    """As a clause."""
+    return explain(getattr(error, "certificate_error", None) or error.os_error)
 
 
 CALL_S_MIN = 0.05
@@ -67,27 +95,24 @@ class PeerCalls:
         remaining_s = max(CALL_S_MIN, deadline - self._clock.now())
         if self._session is None:
             self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(local_addr=self._egress.source),
+                connector=self._egress.connector(),
                 timeout=aiohttp.ClientTimeout(total=None),
                 trust_env=False,
             )
-        data = None if body is None else msgspec.json.encode(body)
+        data = b"" if body is None else msgspec.json.encode(body)
         headers = {TIMEOUT: f"{remaining_s:.3f}", "Content-Type": "application/json"}
-        if self._egress.token:
-            headers[AUTHORIZATION] = f"Bearer {self._egress.token}"
+        if tokens := self._egress.root_tokens():
+            headers |= {AUTHORIZATION: f"Bearer {tokens[0]}", KEEPS_TOKEN: "1"}
         try:
             async with asyncio.timeout(remaining_s):
-                await self._egress.through(rest)
-                async with self._session.request(
-                    method, URL(f"http://{rest}{path}"), data=data, headers=headers, allow_redirects=False
-                ) as reply:
+                async with await self._egress.request(self._session, method, rest, path, data, headers) as reply:
                     content = await reply.read()
                     await self._egress.through(rest)
                     return _understood(rest, reply.status, content)
         except TimeoutError:
             raise Timeout(f"{rest} did not answer {method} {path} in time.") from None
         except aiohttp.ClientConnectorError as error:
-            raise Unreachable(f"{rest} cannot be reached: {error.os_error}.") from None
+            raise Unreachable(f"{rest} cannot be reached: {why_unreachable(error)}.") from None
         except aiohttp.ClientError as error:
             raise UnknownOutcome(f"The connection to {rest} was cut ({type(error).__name__}).") from None
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final
 
 from dkv.api.exchange import Exchange
@@ -20,18 +21,32 @@ UNMATCHED: Final = "unmatched"
 """The route label of whatever has no route: paths that strangers try must not become labels."""
 
 
+class Need(Enum):
+    """What a route asks of a request before its handler runs. Handlers of keys check the prefixes themselves."""
+
+    NOTHING = auto()
+    PROBE = auto()
+    """Nothing, not even TLS, unless the node was told to ask probes for a token."""
+    TOKEN = auto()
+    ADMIN_TO_CHANGE = auto()
+    """Any token for GET and HEAD, an admin's for the other methods."""
+    ADMIN = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class Resource:
     """One path template with its methods.
 
     ``always``: its GET is served even when the node is overloaded or shutting down, for those who want to know why.
     ``is_conditional``: its handlers heed ``If-Match`` and ``If-None-Match``.
+    ``need``: a resource that says nothing is for admins, so that none is open by oversight.
     """
 
     template: str
     methods: Mapping[str, Handler]
     always: bool = False
     is_conditional: bool = False
+    need: Need = Need.ADMIN
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +58,7 @@ class Route:
     allow: str
     always: bool
     is_conditional: bool
+    need: Need
     meter: RouteMeter
 
 
@@ -59,7 +75,7 @@ class Routes:
                 handlers["HEAD"] = handlers["GET"]
             template, allow = resource.template, ", ".join(sorted(handlers))
             meter = metrics.route(template)
-            route = Route(template, handlers, allow, resource.always, resource.is_conditional, meter)
+            route = Route(template, handlers, allow, resource.always, resource.is_conditional, resource.need, meter)
             prefix, brace, _ = template.partition("{")
             if brace:
                 self._prefixes.append((prefix, route))

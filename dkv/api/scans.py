@@ -9,11 +9,12 @@ import msgspec
 
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
+from dkv.api.guard import Guard
 from dkv.api.limits import Limits
 from dkv.api.parameters import parse_freshness, parse_level
 from dkv.api.replies import BASE64, id_reused
 from dkv.api.response import Response
-from dkv.api.routes import Resource
+from dkv.api.routes import Need, Resource
 from dkv.errors import BadRequest, Busy
 from dkv.kv.commands import Code, Command, Op, Row, validate
 from dkv.kv.deletions import DELETIONS_MAX
@@ -63,18 +64,21 @@ _encode: Final = msgspec.json.Encoder().encode
 class ScanRoutes:
     """The handlers, over one ``Store``."""
 
-    def __init__(self, store: Store, envelope: Envelope, limits: Limits) -> None:
-        self._store = store
+    def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits) -> None:
+        self._store, self._guard = store, guard
         self._envelope = envelope
         self._timeout_s = limits.request_timeout_s
 
     def resource(self) -> Resource:
-        return Resource(KEYS_TARGET, {"GET": self._get, "DELETE": self._delete})
+        return Resource(KEYS_TARGET, {"GET": self._get, "DELETE": self._delete}, need=Need.TOKEN)
 
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(PARAMETERS)
         scan = plan_scan(exchange)
+        if scan.held and scan.token is None:  # No state is held for somebody who may not read it.
+            self._guard.check_read(exchange, (scan.prefix or "",))
         reply = await self._store.scan(scan, deadline=exchange.deadline(self._timeout_s))
+        self._guard.check_read(exchange, (reply.prefix,))
         items = [_item(key, row, reply.time_ms, keys_only=scan.keys_only) for key, row in reply.page.rows]
         body = _encode(PageBody(items, reply.next, reply.token))
         return self._envelope.reply(exchange, body, index=reply.index, level=reply.level)
@@ -83,6 +87,7 @@ class ScanRoutes:
         exchange.parse_parameters(DELETE_PARAMETERS)
         deadline = exchange.deadline(self._timeout_s)
         command = plan_deletion(exchange)
+        exchange.grant.check_write(command.key)
         await exchange.body(self._store.check_leader)  # whatever is in it means nothing
         exchange.mutates = True
         (result,) = await self._store.write((command,), deadline=deadline)

@@ -34,9 +34,11 @@ from dkv.api.exchange import (
     StreamedExchange,
 )
 from dkv.api.forwarding import Forwarder
+from dkv.api.guard import Guard, Policy
 from dkv.api.handling import Handling, OnFollower
 from dkv.api.heads import HOST_BYTES
 from dkv.api.hot import HotRoutes
+from dkv.api.https import Https
 from dkv.api.kv import KeyValueRoutes
 from dkv.api.lane import Lanes
 from dkv.api.limits import URL_BYTES_MAX, Limits
@@ -44,13 +46,23 @@ from dkv.api.locks import LockRoutes
 from dkv.api.peer_calls import Egress
 from dkv.api.plans import COMMAND_TARGET
 from dkv.api.response import TEXT, Response, StreamedResponse
-from dkv.api.routes import Handler, Resource, Route, Routes
+from dkv.api.routes import Handler, Need, Resource, Route, Routes
 from dkv.api.scans import ScanRoutes
+from dkv.api.tokens import TokenRoutes
 from dkv.api.txn import TxnRoutes
 from dkv.api.watches import WatchRoutes
 from dkv.certificates import Certificates
 from dkv.clock import Clock, MonotonicClock
-from dkv.errors import BadRequest, Busy, DkvError, MethodNotAllowed, NotLeader, StartupError, TooLarge, Unimplemented
+from dkv.errors import (
+    BadRequest,
+    Busy,
+    DkvError,
+    MethodNotAllowed,
+    NotLeader,
+    StartupError,
+    TooLarge,
+    Unimplemented,
+)
 from dkv.kv.commands import KEY_BYTES_MAX
 from dkv.metrics import Metrics
 from dkv.store.contract import Operations, Store
@@ -140,14 +152,15 @@ class ApiServer:
         egress: Egress | None = None,
         cors_origins: Collection[str] = (),
         certificates: Certificates | None = None,
-        plain_http: bool = True,
+        policy: Policy | None = None,
         fast_lane: bool = True,
     ) -> None:
         self._limits = limits or Limits()
         self._clock = clock or MonotonicClock()
         self._store = store
         self._operations = operations
-        self._certificates, self._plain_http = certificates, plain_http
+        self._https = None if certificates is None else Https(certificates, self._clock)
+        guard = self._guard = Guard(store, policy or Policy(), metrics, has_tls=certificates is not None)
         self._envelope = Envelope(store.view, lambda: store.cluster)
         self._cors = Cors(cors_origins)
         self._handling = Handling(
@@ -155,12 +168,14 @@ class ApiServer:
         )
         self._admission = self._handling.admission
         self._forwarder = Forwarder(self._clock, egress or Egress())
-        self._kv = KeyValueRoutes(store, self._envelope, self._limits)
-        self._locks = LockRoutes(store, self._envelope, self._limits, self._admission, self._clock)
-        self._watches = WatchRoutes(store, operations, self._envelope, self._limits)
+        self._kv = KeyValueRoutes(store, guard, self._envelope, self._limits)
+        self._locks = LockRoutes(store, guard, self._envelope, self._limits, self._admission, self._clock)
+        self._watches = WatchRoutes(store, guard, operations, self._envelope, self._limits)
         self._routes = Routes(self._resources(metrics), metrics)
         self._hot = (
-            HotRoutes(self._kv, self._watches, self._handling, store, metrics, self._clock) if fast_lane else None
+            HotRoutes(self._kv, self._watches, self._handling, guard, store, metrics, self._clock)
+            if fast_lane
+            else None
         )
         self._lanes: Lanes | None = None
         self._server: web.Server | None = None
@@ -172,12 +187,13 @@ class ApiServer:
 
     def _resources(self, metrics: Metrics) -> list[Resource]:
         admin = AdminRoutes(self._operations, self._envelope, self._admission, self._limits, metrics)
-        root = Resource(COMMAND_TARGET, {"POST": self._kv.command, "GET": admin.greeting})
-        scans = ScanRoutes(self._store, self._envelope, self._limits)
+        root = Resource(COMMAND_TARGET, {"POST": self._kv.command, "GET": admin.greeting}, need=Need.TOKEN)
+        scans = ScanRoutes(self._store, self._guard, self._envelope, self._limits)
         txn = TxnRoutes(self._store, self._envelope, self._limits)
         keys = [scans.resource(), self._kv.resource(), txn.resource()]
         keys.append(BackupRoutes(self._operations, self._envelope, self._limits).resource())
         served = [root, *keys, self._watches.resource(), *self._locks.resources(), *admin.resources()]
+        served += TokenRoutes(self._store, self._envelope, self._limits).resources()
         return [*served, *DocsRoutes(self._envelope, served).resources()]
 
     # Life
@@ -208,8 +224,12 @@ class ApiServer:
             )
 
         lanes = self._lanes = Lanes(self._hot, places, self._limits, loop, full, self._turn_away)
+
+        def accept() -> asyncio.Protocol:
+            return lanes.lane() if self._https is None else self._https.wrap(lanes.lane())
+
         try:
-            self._listener = await loop.create_server(lanes.lane, host, port, backlog=BACKLOG)
+            self._listener = await loop.create_server(accept, host, port, backlog=BACKLOG)
         except OSError as error:
             raise StartupError(f"Cannot listen for HTTP on {host}:{port}: {error.strerror or error}.") from None
         bound: int = self._listener.sockets[0].getsockname()[1]
@@ -261,10 +281,12 @@ class ApiServer:
         if exchange.method not in _LOOKING:
             _check_conditions(exchange, route)
         elif route.always:
+            await self._guard.admit(exchange, route.need, self._limits.request_timeout_s)
             return await handler(exchange)
         self._admission.enter()
         try:
-            return await self._lead_or_forward(exchange, handler)
+            await self._guard.admit(exchange, route.need, self._limits.request_timeout_s)
+            return await self._lead_or_forward(exchange, route, handler)
         finally:
             self._handling.leave(exchange)
 
@@ -276,14 +298,15 @@ class ApiServer:
             f"This node does not serve web pages of {origin!r}; one that is started with --cors-origin {origin} does."
         )
 
-    async def _lead_or_forward(self, exchange: Exchange, handler: Handler) -> Response:
+    async def _lead_or_forward(self, exchange: Exchange, route: Route, handler: Handler) -> Response:
         try:
             return await handler(exchange)
         except NotLeader as error:
             node = self._store.view().node
             if error.leader is None or not self._handling.forwards(exchange, error, node):
                 raise
-            deadline = exchange.deadline(self._limits.request_timeout_s)
+            timeout_s = self._limits.request_timeout_s if route.need is Need.TOKEN else self._limits.admin_timeout_s
+            deadline = exchange.deadline(timeout_s + exchange.may_wait_s)
             return await self._forwarder.forward(exchange, error.leader, node, deadline)
 
     # What is not quite a request

@@ -14,11 +14,12 @@ import msgspec
 
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
+from dkv.api.guard import check_commands
 from dkv.api.limits import Limits
 from dkv.api.plans import CommandBody, one_id, parse_form, parse_value, to_command, why_no_json
 from dkv.api.replies import MARKED, DetailedReply, Reply, check_reply_size, encode, id_reused, present, reply_of, shown
 from dkv.api.response import Response
-from dkv.api.routes import Resource
+from dkv.api.routes import Need, Resource
 from dkv.errors import BadRequest, DkvError, TxnFailed
 from dkv.kv.batches import validate_request
 from dkv.kv.commands import REVISION_MAX, Code, Command, Op, Result
@@ -146,13 +147,15 @@ class TxnRoutes:
         self._store, self._envelope, self._timeout_s = store, envelope, limits.request_timeout_s
 
     def resource(self) -> Resource:
-        return Resource(PATH, {"POST": self._transact})
+        return Resource(PATH, {"POST": self._transact}, need=Need.TOKEN)
 
     async def _transact(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(PARAMETERS)
         deadline = exchange.deadline(self._timeout_s)
         body = await exchange.body(self._store.check_leader)
         transaction, command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "")
+        exchange.grant.check_read(each.key for each in transaction.compares)
+        check_commands(exchange.grant, [*transaction.then, *(transaction.otherwise or ())])
         exchange.mutates = True
         (result,) = await self._store.write((command,), deadline=deadline)
         return self._envelope.reply(exchange, encode(txn_reply(transaction, command, result)))

@@ -10,6 +10,7 @@ import asyncio
 import socket
 from base64 import b64encode
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 from urllib.parse import urlencode
 
@@ -17,12 +18,13 @@ import msgspec
 
 from dkv.api.connection import Places
 from dkv.api.envelope import Envelope
-from dkv.api.exchange import Exchange
+from dkv.api.exchange import AUTHORIZATION, Exchange
+from dkv.api.guard import Guard
 from dkv.api.limits import Limits
 from dkv.api.plans import WATCH, WATCH_TARGET, WatchPlan, plan_watch
 from dkv.api.replies import BASE64
 from dkv.api.response import EVENTS, Response, StreamedResponse
-from dkv.api.routes import Resource
+from dkv.api.routes import Need, Resource
 from dkv.errors import Busy, Compacted, DkvError, HistoryElsewhere, ShuttingDown
 from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, Place, row_of
 from dkv.raft.contracts import Ticket
@@ -99,14 +101,14 @@ class EventStream:
             "This node does not keep any more what came next: you read too slowly, or it was given a newer state. Come "
             "back with the last id; a node that has it will go on, or else you are told that changes were missed."
         )
-        return self.progress(place) + self._end(Compacted(text))
+        return self.progress(place) + self.end(Compacted(text))
 
     def farewell(self, place: Place | None) -> bytes:
-        end = self._end(ShuttingDown("This node is shutting down. Come back with the last id, at any other."))
+        end = self.end(ShuttingDown("This node is shutting down. Come back with the last id, at any other."))
         return end if place is None else self.progress(place) + end
 
-    def _end(self, error: DkvError) -> bytes:
-        return b"event: end\ndata: %s\n\n" % _encode(End(error.message, error.code))
+    def end(self, error: DkvError, *, retryable: bool = True) -> bytes:
+        return b"event: end\ndata: %s\n\n" % _encode(End(error.message, error.code, retryable))
 
 
 def _event(change: Change) -> Event:
@@ -125,9 +127,10 @@ def _event(change: Change) -> Event:
 class Stream(asyncio.Protocol):
     """One watcher's connection: a ``dkv.store.watchers.Watcher``."""
 
-    __slots__ = ("_is_reading", "_streams", "_transport", "cohort")
+    __slots__ = ("_is_reading", "_streams", "_transport", "authorization", "cohort", "prefix")
 
-    def __init__(self, streams: Streams, transport: asyncio.Transport) -> None:
+    def __init__(self, streams: Streams, transport: asyncio.Transport, prefix: str, authorization: str) -> None:
+        self.prefix, self.authorization = prefix, authorization
         self._streams, self._transport = streams, transport
         self._is_reading = True
         self.cohort: Cohort | None = None
@@ -137,8 +140,9 @@ class Stream(asyncio.Protocol):
         return self._is_reading
 
     def end(self, data: bytes) -> None:
-        self._transport.write(data)
-        self._transport.close()
+        if not self._transport.is_closing():
+            self._transport.write(data)
+            self._transport.close()
 
     def abort(self) -> None:
         self._transport.abort()
@@ -160,7 +164,8 @@ class Stream(asyncio.Protocol):
 class Streams:
     """All watchers of one node, and what drives them between the turns."""
 
-    def __init__(self) -> None:
+    def __init__(self, guard: Guard) -> None:
+        self._guard, self._grants = guard, guard.grants()
         self.places = Places(0)
         """The server's, once it listens."""
         self._watchers: Watchers | None = None
@@ -183,9 +188,9 @@ class Streams:
                 retry_after_s=1.0,
             )
 
-    def begin(self, feed: Feed, prefix: str, place: Place, transport: asyncio.Transport) -> None:
+    def begin(self, feed: Feed, prefix: str, place: Place, authorization: str, transport: asyncio.Transport) -> None:
         """The head was sent; what follows is a stream."""
-        stream = Stream(self, transport)
+        stream = Stream(self, transport, prefix, authorization)
         transport.set_protocol(stream)
         self._open.add(stream)
         self.places.watching += 1
@@ -221,8 +226,21 @@ class Streams:
 
     def _follow(self) -> None:
         assert self._watchers is not None, "a feed is followed for somebody"
-        if self._watchers.follow():
+        if self._watchers.follow() or self._guard.grants() is not self._grants:
             self._wake()
+
+    def _expel(self, watchers: Watchers) -> None:
+        """Before anybody is told anything: end the watches that their tokens do not allow any more."""
+        grants = self._guard.grants()
+        if grants is self._grants:
+            return
+        self._grants = grants
+        for stream in self._open:
+            try:
+                self._guard.grant_of(stream.authorization).check_read((stream.prefix,))
+            except DkvError as error:
+                if stream.cohort is not None:
+                    watchers.end(stream, self._words.end(error, retryable=False))
 
     def _wake(self) -> None:
         if self._soon is None:
@@ -231,6 +249,7 @@ class Streams:
     def _step(self) -> None:
         self._soon = None
         assert self._watchers is not None, "a step without watchers"
+        self._expel(self._watchers)
         if self._watchers.step():
             self._wake()
 
@@ -266,13 +285,13 @@ class Streams:
 class WatchRoutes:
     """The handler, on both ways through HTTP."""
 
-    def __init__(self, store: Store, operations: Operations, envelope: Envelope, limits: Limits) -> None:
+    def __init__(self, store: Store, guard: Guard, operations: Operations, envelope: Envelope, limits: Limits) -> None:
         self._store, self._operations, self._envelope = store, operations, envelope
-        self._timeout_s = limits.request_timeout_s
-        self.streams = Streams()
+        self._guard, self._timeout_s = guard, limits.request_timeout_s
+        self.streams = Streams(guard)
 
     def resource(self) -> Resource:
-        return Resource(WATCH_TARGET, {"GET": self._get})
+        return Resource(WATCH_TARGET, {"GET": self._get}, need=Need.TOKEN)
 
     def begin(self, exchange: Exchange, plan: WatchPlan, ticket: Ticket) -> None:
         """The ticket hears of the place that ``respond`` makes a reply of, perhaps at once."""
@@ -280,12 +299,14 @@ class WatchRoutes:
         self._store.feed().begin(plan.token, ticket, deadline=exchange.deadline(self._timeout_s))
 
     def respond(self, exchange: Exchange, plan: WatchPlan, place: Place) -> Response:
-        """Raises ``Busy``."""
+        """Raises ``Busy``, ``Unauthorized`` or ``Forbidden``."""
+        self._guard.check_read(exchange, (plan.prefix,))
         self.streams.check_room()
         feed = self._store.feed()
         reply = self._envelope.reply(exchange, b"", content_type=EVENTS, extra="X-Accel-Buffering: no\r\n")
         head = reply.head.replace("Content-Length: 0\r\n", "")
-        return StreamedResponse(head, lambda transport: self.streams.begin(feed, plan.prefix, place, transport))
+        authorization = exchange.headers.get(AUTHORIZATION, "")
+        return StreamedResponse(head, partial(self.streams.begin, feed, plan.prefix, place, authorization))
 
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(WATCH.parameters)
@@ -309,4 +330,6 @@ class WatchRoutes:
         moved = HistoryElsewhere(f"This node's history begins later than your place; that of {node.id} does not.")
         moved.details["node"] = {"id": node.id, "rest": node.rest}
         query = urlencode({"prefix": plan.prefix, "from": plan.token})  # some clients lose headers on the way
-        return self._envelope.error(exchange, moved, extra=f"Location: http://{node.rest}{WATCH_TARGET}?{query}\r\n")
+        return self._envelope.error(
+            exchange, moved, extra=f"Location: {exchange.scheme}://{node.rest}{WATCH_TARGET}?{query}\r\n"
+        )

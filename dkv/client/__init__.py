@@ -16,6 +16,7 @@ from dkv.client.protocol import Answer, Overloaded
 from dkv.client.scans import AsyncScan, Item, Scan
 from dkv.client.session import Row
 from dkv.client.sync import Client
+from dkv.client.tokens import TokenInfo
 from dkv.client.txn import Delete, Get, Set, Txn, TxnResult
 from dkv.client.watch_sync import Watch
 from dkv.client.watching import WatchEvent
@@ -110,6 +111,7 @@ __all__ = [
     "SlowRequest",
     "Timeout",
     "TlsRequired",
+    "TokenInfo",
     "TooLarge",
     "Txn",
     "TxnFailed",

@@ -10,6 +10,7 @@ import asyncio
 import os
 import random
 import socket
+import ssl
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from types import SimpleNamespace, TracebackType
@@ -18,9 +19,12 @@ from weakref import WeakSet
 
 import aiohttp
 
-from dkv.client import calls
+from dkv.access import new_token
+from dkv.certificates import explain
+from dkv.client import calls, tokens
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.core import Done, Event, Failed, Failure, Raise, Retry, Send
+from dkv.client.dialling import Trust, url_of
 from dkv.client.forks import Forkable
 from dkv.client.history import History
 from dkv.client.locks import AsyncLock, Election, Holder, LockState, Terms
@@ -28,6 +32,7 @@ from dkv.client.protocol import REPLY_BYTES_MAX, Answer, Reply, Value
 from dkv.client.scans import PAGE_KEYS_MAX, AsyncScan, Item, Page, Paging, key_of
 from dkv.client.session import Row, Session, address_of, row_of
 from dkv.client.sync import Client
+from dkv.client.tokens import Prefixes, TokenInfo
 from dkv.client.txn import Txn, TxnResult
 from dkv.client.watch_aio import AsyncWatch
 from dkv.errors import DkvError
@@ -57,6 +62,7 @@ class AsyncClient(Forkable):
         clock: Callable[[], float] = time.monotonic,
         rng: random.Random | None = None,
         token: str | None = None,
+        ca: Trust = None,
     ) -> None:
         self._clock = clock
         self._leases: dict[asyncio.AbstractEventLoop, _Lease] = {}
@@ -73,6 +79,7 @@ class AsyncClient(Forkable):
                 clock=clock,
                 rng=rng or random.SystemRandom(),
                 token=token,
+                ca=ca,
             )
         )
 
@@ -165,7 +172,7 @@ class AsyncClient(Forkable):
         session = self._session
         with self._lock:
             watching = session.watching(prefix, token)
-        return AsyncWatch(watching, self._lock, self._clock, self._connected)
+        return AsyncWatch(watching, self._lock, self._clock, self._connected, self._session.tls)
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[Awaitable[TxnResult]]:
         """A transaction to fill and ``commit``: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
@@ -236,6 +243,24 @@ class AsyncClient(Forkable):
         """Hand the leadership to the node of this name, or to the one that is furthest."""
         return await self._run(calls.transfer(name), None, timeout)
 
+    async def create_token(self, name: str, *, read: Prefixes = (), write: Prefixes = (), admin: bool = False) -> str:
+        """A new token that may read and write what begins with these prefixes. The cluster keeps only its hash."""
+        token = new_token()
+        await self._run(tokens.create(name, token, read, write, admin, self._session.fresh_id()))
+        return token
+
+    async def update_token(self, name: str, *, read: Prefixes = (), write: Prefixes = (), admin: bool = False) -> None:
+        """Give the token these rights in place of all that it had. Raises ``KeyNotFound`` if there is none."""
+        await self._run(tokens.update(name, read, write, admin, self._session.fresh_id()))
+
+    async def revoke_token(self, name: str) -> None:
+        """Take the token back. Raises ``KeyNotFound`` if there is none."""
+        await self._run(tokens.revoke(name, self._session.fresh_id()))
+
+    async def tokens(self) -> list[TokenInfo]:
+        """The names and rights of all tokens."""
+        return await self._run(tokens.listing())
+
     @property
     def process(self) -> int:
         """Who acts, in the history. After an ``info`` Jepsen's rule is to go on as somebody new."""
@@ -263,7 +288,9 @@ class AsyncClient(Forkable):
         return await self._run(call, None, patience_s)
 
     def _blocking(self) -> tuple[Callable[[Call[Any], float], Any], Callable[[], None]]:
-        client = Client(self._session.nodes.known)
+        session = self._session
+        client = Client(session.nodes.known, token=session.token, ca=session.tls)
+        client._session.nodes.cluster = session.nodes.cluster
         return client._ask, client.close
 
     async def _page(self, paging: Paging[Any]) -> Done[Page]:
@@ -306,7 +333,7 @@ class AsyncClient(Forkable):
             http = await self._connected()
             async with http.request(
                 request.method,
-                f"http://{send.node}{request.path}",
+                url_of(send.node, request.path, self._session.tls),
                 data=request.body or None,
                 headers=request.headers,
                 timeout=timeout,
@@ -326,7 +353,7 @@ class AsyncClient(Forkable):
         loop = asyncio.get_running_loop()
         lease = self._leases.get(loop)
         if lease is None or lease.http.closed:
-            lease = self._leases[loop] = _Lease()
+            lease = self._leases[loop] = _Lease(self._session.tls)
             await anext(lease.end)
             for ended in [other for other in list(self._leases) if other.is_closed()]:
                 await self._leases.pop(ended).end.aclose()
@@ -341,12 +368,12 @@ class AsyncClient(Forkable):
 class _Lease:
     """One event loop's connections. ``end``: begun in the loop, it closes them when the loop ends."""
 
-    def __init__(self) -> None:
+    def __init__(self, tls: ssl.SSLContext | None) -> None:
         self._sockets: WeakSet[socket.socket] = WeakSet()
         watch = aiohttp.TraceConfig()
         watch.on_request_headers_sent.append(_note_departure)
         self.http = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=CONNECTIONS_MAX, socket_factory=self._make_socket),
+            connector=aiohttp.TCPConnector(limit=CONNECTIONS_MAX, socket_factory=self._make_socket, ssl=tls or True),
             cookie_jar=aiohttp.DummyCookieJar(),
             trace_configs=[watch],
         )
@@ -398,7 +425,7 @@ async def _read(response: aiohttp.ClientResponse) -> bytes:
 
 
 def _reason(error: BaseException) -> str:
-    cause = getattr(error, "os_error", error)
+    cause = getattr(error, "certificate_error", None) or getattr(error, "os_error", None) or error
     if isinstance(cause, TimeoutError):
         return "timed out"
-    return getattr(cause, "strerror", None) or str(cause) or type(error).__name__
+    return explain(cause)

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from operator import index
 from typing import Any, SupportsFloat
 
+from dkv.access import KEEPS_TOKEN
 from dkv.errors import BadArgument
 
 PATIENCE_S_MAX = 10**9
@@ -79,13 +80,13 @@ def ttl(name: str, value: object) -> float:
 
 
 def credentials(token: object) -> dict[str, str]:
-    """The header that says who the client is; none for None."""
+    """The headers that say who the client is; none for None."""
     if token is None:
         return {}
-    plain = text("token", token)
+    plain = text("token", token).strip()  # As it was read from its file, with the line's end.
     if not plain or not all("!" <= character <= "~" for character in plain):
         raise BadArgument("the token is empty, or has blanks or characters beyond ASCII in it. Nothing was sent.")
-    return {"Authorization": f"Bearer {plain}"}
+    return {"Authorization": f"Bearer {plain}", KEEPS_TOKEN: "1"}
 
 
 _FIELDS = {"cmd": text, "key": text, "level": text, "id": text, "cas": revision, "ttl": ttl}

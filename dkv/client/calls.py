@@ -216,12 +216,16 @@ def _slim(command: Command) -> Command:
 
 
 def _post(path: str, document: Any) -> Request:
+    return Request("POST", path, json_body(document), {"Content-Type": "application/json"})
+
+
+def json_body(document: Any) -> bytes:
+    """Raises ``BadArgument``."""
     try:
-        body = msgspec.json.encode(document)
+        return msgspec.json.encode(document)
     except UnicodeEncodeError as error:
         raise BadArgument(
             "A key or value holds half a character (a lone surrogate, as of bytes that are no UTF-8); nothing was sent."
         ) from error
     except (TypeError, ValueError, OverflowError, RecursionError) as error:  # in a field that only the node knows
         raise BadArgument(f"This cannot be written as JSON ({error}); nothing was sent.") from error
-    return Request("POST", path, body, {"Content-Type": "application/json"})

@@ -14,7 +14,6 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import update_wrapper
-from pathlib import Path
 from typing import Any, Concatenate, ParamSpec
 
 import click
@@ -26,9 +25,12 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from dkv.access import tokens_in
+from dkv.certificates import explain
 from dkv.client import arguments
 from dkv.client.calls import CHANGE_TIMEOUT_S
 from dkv.client.core import Retry
+from dkv.client.dialling import tls_for
 from dkv.client.nodes import parse_addresses
 from dkv.client.sync import Client
 from dkv.errors import ClientExit, DkvError, Timeout, UnknownOutcome, Unreachable, exit_codes
@@ -258,7 +260,9 @@ class Options:
     tls: ssl.SSLContext | None = None
 
     def client(self, level: str = "linearizable", retry: Retry | None = None) -> Client:
-        return Client(self.nodes, timeout=self.timeout or TIMEOUT_S, level=level, retry=retry, token=self.token)
+        return Client(
+            self.nodes, timeout=self.timeout or TIMEOUT_S, level=level, retry=retry, token=self.token, ca=self.tls
+        )
 
     @property
     def change_timeout(self) -> float:
@@ -299,22 +303,26 @@ def commands() -> list[click.Command]:
     return [_get, _set, _renew, _delete]
 
 
-def _parse_nodes(context: click.Context, parameter: click.Parameter, text: str) -> list[str]:
+def _check_nodes(context: click.Context, parameter: click.Parameter, text: str) -> str:
     try:
-        return parse_addresses(text)
+        parse_addresses(text)
     except ValueError as error:
         from_environment = context.get_parameter_source(str(parameter.name)) is ParameterSource.ENVIRONMENT
         hint = "the environment variable DKV_NODES" if from_environment else "'--nodes' / '-n'"
         raise click.BadParameter(str(error), param_hint=hint) from error
+    return text
 
 
 def _read_token(path: str | None) -> str | None:
     if path is None:
         return None
     try:
-        return Path(path).read_text("utf-8-sig").strip()
+        with open(path, "rb") as file:
+            token = next(iter(tokens_in(file.read(STDIN_BYTES_MAX))), "")
+        arguments.credentials(token)
     except (OSError, ValueError) as error:
-        raise click.BadParameter(f"{path}: {error}", param_hint="'--token-file'") from error
+        raise click.BadParameter(f"{path}: {explain(error)}", param_hint="'--token-file'") from error
+    return token
 
 
 class _Seconds(click.FloatRange):
@@ -343,7 +351,7 @@ _COMMON = (
         show_default=True,
         show_envvar=True,
         metavar="HOST:PORT[,...]",
-        callback=_parse_nodes,
+        callback=_check_nodes,
         help="Any nodes of the cluster; several let the command survive the loss of one.",
     ),
     click.option(
@@ -362,6 +370,13 @@ _COMMON = (
         callback=lambda context, parameter, path: _read_token(path),
         help="Who you are, where the cluster asks.",
     ),
+    click.option(
+        "--tls-ca",
+        envvar="DKV_TLS_CA",
+        show_envvar=True,
+        metavar="FILE",
+        help="Speak TLS, and believe the authorities in this file.",
+    ),
     click.option("--output", "-o", type=click.Choice(["text", "json"]), default="text", help="How to print [text]."),
     click.option("--no-color", is_flag=True, help="Plain text (NO_COLOR does the same)."),
 )
@@ -372,16 +387,21 @@ def client_command(name: str) -> Callable[[Callable[Concatenate[Options, P], Non
 
     def decorate(function: Callable[Concatenate[Options, P], None]) -> click.Command:
         def run(
-            addresses: list[str],
+            addresses: str,
             timeout: float | None,
             token: str | None,
+            tls_ca: str | None,
             output: str,
             no_color: bool,
             *args: P.args,
             **more: P.kwargs,
         ) -> None:
-            options = Options(addresses, timeout, output == "json", not no_color, token)
-            with _explained():
+            try:
+                tls = tls_for([addresses], tls_ca)
+            except ValueError as error:
+                raise click.BadParameter(str(error), param_hint="'--tls-ca'") from error
+            options = Options(parse_addresses(addresses), timeout, output == "json", not no_color, token, tls)
+            with explained():
                 function(options, *args, **more)
 
         command: Any = update_wrapper(run, function)
@@ -393,7 +413,8 @@ def client_command(name: str) -> Callable[[Callable[Concatenate[Options, P], Non
 
 
 @contextmanager
-def _explained() -> Iterator[None]:
+def explained() -> Iterator[None]:
+    """Errors of the client, and of standard output, end the command with their sentence and exit code."""
     try:
         yield
     except DkvError as error:

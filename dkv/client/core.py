@@ -16,7 +16,7 @@ from dkv.client import arguments
 from dkv.client.calls import Call
 from dkv.client.nodes import SHUN_S, Nodes
 from dkv.client.protocol import Garbage, Refusal, Reply, Request, garbled, last_index, parse_refusal
-from dkv.errors import BadArgument, DkvError, Outcome, Timeout, UnknownOutcome, Unreachable
+from dkv.errors import BadArgument, DkvError, Outcome, Timeout, UnknownOutcome, Unreachable, WrongCluster
 
 if TYPE_CHECKING:
     import random
@@ -137,9 +137,13 @@ _REACTIONS = {
     "SHUTTING_DOWN": _Reaction.ELSEWHERE,
     "NO_LEADER": _Reaction.ELSEWHERE,  # perhaps only on this side of a partition
     "TIMEOUT": _Reaction.ELSEWHERE,  # as above: a leader without its quorum
+    "WRONG_CLUSTER": _Reaction.ELSEWHERE,
     "INTERNAL": _Reaction.ELSEWHERE,
 }
 """By code; every other retryable code pauses."""
+
+_SERVED = frozenset({200, 404, 409})
+"""Statuses that tell something of a cluster's data."""
 
 _VERDICTS = frozenset({"CAS_MISMATCH", "TXN_FAILED", "LOCKED", "LOCK_LOST"})
 """Codes that the state machine itself gives. Under an idempotency id they are the verdict on *all* attempts,
@@ -193,6 +197,12 @@ class Operation(Generic[T]):
             return self._send(self._choose(now), now)
         if isinstance(event, Failed):
             return self._on_failure(event, now)
+        if self._only is None and event.status in _SERVED:
+            try:
+                self._nodes.hold_on(event.headers)
+            except WrongCluster as error:  # What was written over there must not be written here as well.
+                error.outcome = Outcome.UNKNOWN
+                return self._on_refusal(Refusal(error, not self._call.mutation), now)
         if not 200 <= event.status < 300:
             refusal = parse_refusal(event)
             if self._call.in_base64 is not None and "encoding" in refusal.error.details:
@@ -293,6 +303,8 @@ class Operation(Generic[T]):
         timeout_s = left_s / 2 if self._may_ask_another() else left_s
         least_s, most_s = SERVER_TIMEOUT_S
         headers = {**self._call.request.headers, "X-DKV-Timeout": f"{min(max(timeout_s, least_s), most_s):.3f}"}
+        if self._only is None:
+            headers |= self._nodes.cluster_header()
         return Send(node, replace(self._call.request, headers=headers), timeout_s)
 
     def _may_ask_another(self) -> bool:

@@ -7,10 +7,11 @@ when nobody else is left, so being wrong about a node costs time, never an opera
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+from dkv import lineage
 from dkv.client import arguments
 from dkv.errors import LeaderHint
 
@@ -46,7 +47,7 @@ def parse_addresses(text: str) -> list[str]:
 
 
 def parse_address(text: str) -> str:
-    """``http://host:port``, ``host:port`` or ``[v6]:port`` → ``host:port``; ``ValueError`` with a hint if it
+    """``http(s)://host:port``, ``host:port`` or ``[v6]:port`` → ``host:port``; ``ValueError`` with a hint if it
     is none.
     """
     text = arguments.text("the address of a node", text)
@@ -54,7 +55,7 @@ def parse_address(text: str) -> str:
     try:
         url = urlsplit(bare if "://" in bare else f"//{bare}", scheme="http")
         plain = url.path in ("", "/") and not url.query and url.username is None and not _has_space(bare)
-        if url.scheme == "http" and url.hostname and url.port and plain:
+        if url.scheme in ("http", "https") and url.hostname and url.port and plain:
             return url.netloc
     except ValueError:  # a bracket that is not closed, a port beyond 65535
         pass
@@ -63,11 +64,9 @@ def parse_address(text: str) -> str:
 
 def _cause(text: str) -> str:
     """What people get wrong most; "" for the rest."""
-    if text.lower().startswith("https:"):
-        return " (nodes speak http, not https)"
     if text.count(":") > 1 and "[" not in text and "://" not in text:
         return " (an IPv6 address stands in brackets: [::1]:30001)"
-    return "" if ":" in text.removeprefix("http://") else " (it has no port)"
+    return "" if ":" in text.rpartition("://")[2] else " (it has no port)"
 
 
 def _has_space(text: str) -> bool:
@@ -86,6 +85,8 @@ class Nodes:
         self._turn = rng.randrange(len(self._known))
         self._shunned_until: dict[str, float] = {}
         self.leader: str | None = None
+        self.cluster = ""
+        """The label of the cluster that has served this client; see ``dkv.lineage``."""
 
     def __len__(self) -> int:
         return len(self._known)
@@ -116,6 +117,19 @@ class Nodes:
         self._shunned_until.pop(node, None)
         if at_leader:
             self.leader = node
+
+    def hold_on(self, headers: Mapping[str, str]) -> None:
+        """Stay with the cluster that sent these headers, in lower case. Raises ``WrongCluster`` if it is another one
+        that should not have answered: its node is too old to know that, or two first requests left at once."""
+        is_member = headers.get("x-dkv-term", "0") != "0"
+        met = headers.get(lineage.HEADER.lower(), lineage.UNNAMED if is_member else "")
+        lineage.check(self.cluster, met)
+        if met and met.isascii() and met.isprintable():
+            self.cluster = met
+
+    def cluster_header(self) -> dict[str, str]:
+        """For each request, so that a node of another cluster does nothing."""
+        return {lineage.HEADER: self.cluster} if self.cluster else {}
 
     def disowned(self, node: str) -> None:
         """``node`` does not lead (any more), whatever was heard."""

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dkv.client import arguments, calls, scans
 from dkv.client.calls import Call, Command
 from dkv.client.core import Done, Operation, Retry
+from dkv.client.dialling import Trust, tls_for
 from dkv.client.history import History, Recording
 from dkv.client.locks import LockState, look
 from dkv.client.nodes import Nodes, parse_address, parse_addresses
@@ -79,9 +80,12 @@ class Session:
         clock: Callable[[], float],
         rng: random.Random,
         token: str | None = None,
+        ca: Trust = None,
     ) -> None:
+        given = [addresses] if isinstance(addresses, str) else list(addresses)
         self._credentials = arguments.credentials(token)
-        self.nodes = Nodes(parse_addresses(addresses) if isinstance(addresses, str) else addresses, rng)
+        self.nodes = Nodes(parse_addresses(addresses) if isinstance(addresses, str) else given, rng)
+        self.token, self.tls = token, tls_for(given, ca)
         self.process = process
         self.index = 0
         self._timeout_s = arguments.patience("timeout", timeout_s)
@@ -110,25 +114,25 @@ class Session:
         self, key: str, value: str | bytes, cas: int | None, ttl: float | None, idempotent: bool | None
     ) -> Call[Answer]:
         """As ``calls.put``, under a fresh id."""
-        return calls.put(key, value, cas=cas, ttl_s=ttl, id=self._fresh_id(idempotent))
+        return calls.put(key, value, cas=cas, ttl_s=ttl, id=self.fresh_id(idempotent))
 
     def renew(self, key: str, ttl: float, cas: int | None, idempotent: bool | None) -> Call[Answer]:
         """As ``calls.renew``, under a fresh id."""
-        return calls.renew(key, ttl, cas=cas, id=self._fresh_id(idempotent))
+        return calls.renew(key, ttl, cas=cas, id=self.fresh_id(idempotent))
 
     def delete(self, key: str, cas: int | None, idempotent: bool | None) -> Call[Answer]:
         """As ``calls.delete``, under a fresh id."""
-        return calls.delete(key, cas=cas, id=self._fresh_id(idempotent))
+        return calls.delete(key, cas=cas, id=self.fresh_id(idempotent))
 
     def delete_prefix(self, prefix: str, idempotent: bool | None) -> Call[int]:
         """As ``scans.delete_prefix``, under a fresh id."""
-        return scans.delete_prefix(prefix, self._fresh_id(idempotent))
+        return scans.delete_prefix(prefix, self.fresh_id(idempotent))
 
     def batch(
         self, commands: Sequence[Command], level: str | None, idempotent: bool | None
     ) -> Call[list[Answer | DkvError]]:
         """As ``calls.batch``, under a fresh id."""
-        return self._up_to_date(calls.batch(commands, level or self._level, self._fresh_id(idempotent)))
+        return self._up_to_date(calls.batch(commands, level or self._level, self.fresh_id(idempotent)))
 
     def lock_state(self, name: str, level: str | None) -> Call[LockState]:
         """As ``locks.look``, at the session's level and, if asked for, not behind what it has seen."""
@@ -136,7 +140,7 @@ class Session:
 
     def txn(self, txn: Txn[Any], idempotent: bool | None) -> Call[tuple[bool, list[Answer]]]:
         """As ``calls.txn``, under a fresh id."""
-        return calls.txn(txn.compares, txn.on_success, txn.on_failure, self._fresh_id(idempotent))
+        return calls.txn(txn.compares, txn.on_success, txn.on_failure, self.fresh_id(idempotent))
 
     def operation(self, call: Call[T], only: str | None, timeout_s: float | None) -> Operation[T]:
         """``call`` with the session's patience, or its own. ``only``: the address of the one node to ask."""
@@ -181,6 +185,7 @@ class Session:
         headers = {**call.request.headers, "X-DKV-Min-Index": str(self.index)}
         return replace(call, request=replace(call.request, headers=headers))
 
-    def _fresh_id(self, idempotent: bool | None) -> str:
+    def fresh_id(self, idempotent: bool | None = None) -> str:
+        """An idempotency id; empty where none is wanted."""
         wanted = self._idempotent if idempotent is None else idempotent
         return f"{self._rng.getrandbits(128):032x}" if wanted else ""

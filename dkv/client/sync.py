@@ -9,6 +9,7 @@ import io
 import random
 import select
 import socket
+import ssl
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -16,15 +17,19 @@ from http.client import HTTPException, HTTPResponse
 from types import TracebackType
 from typing import Any, TypeVar
 
-from dkv.client import calls
+from dkv.access import new_token
+from dkv.certificates import explain
+from dkv.client import calls, tokens
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.core import Done, Event, Failed, Failure, Raise, Retry, Send
+from dkv.client.dialling import Trust, dial
 from dkv.client.forks import Forkable
 from dkv.client.history import History
 from dkv.client.locks import Election, Holder, Lock, LockState, Terms
 from dkv.client.protocol import REPLY_BYTES_MAX, Answer, Reply, Request, Value
 from dkv.client.scans import PAGE_KEYS_MAX, Item, Page, Paging, Scan, key_of
 from dkv.client.session import Row, Session, address_of, row_of
+from dkv.client.tokens import Prefixes, TokenInfo
 from dkv.client.txn import Txn, TxnResult
 from dkv.client.watch_sync import Watch
 from dkv.errors import DkvError
@@ -80,11 +85,10 @@ class _TimedSocket:
 class Connection:
     """One TCP connection to one node; one exchange at a time."""
 
-    def __init__(self, node: str, timeout_s: float) -> None:
+    def __init__(self, node: str, timeout_s: float, tls: ssl.SSLContext | None = None) -> None:
         host, _, port = node.rpartition(":")
         self._node = node if node.isascii() else f"{host.encode('idna').decode()}:{port}"
-        self._sock = socket.create_connection((host.strip("[]"), int(port)), timeout_s)
-        self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._sock = dial(node, timeout_s, tls)
         self.reusable = True
 
     def exchange(self, request: Request, deadline: float) -> Reply:
@@ -136,6 +140,7 @@ class Pool:
         self._busy: set[Connection] = set()
         self._lock = threading.Lock()
         self._closed = False
+        self.tls: ssl.SSLContext | None = None
 
     def disinherit(self) -> None:
         """In a forked child: let go of the parent's connections, which go on there, and of a lock that a thread may
@@ -153,9 +158,9 @@ class Pool:
         busy, connection = self._busy, self._take(send.node)
         if connection is None:
             try:
-                connection = Connection(send.node, send.connect_timeout_s)
+                connection = Connection(send.node, send.connect_timeout_s, self.tls)
             except (OSError, UnicodeError) as error:  # the latter: a host name that cannot be one
-                return Failed(Failure.NOT_SENT, getattr(error, "strerror", None) or str(error))
+                return Failed(Failure.NOT_SENT, explain(error))
             if busy is not self._busy:  # a greenlet that was forked while it connected
                 connection.close()
                 return Failed(Failure.NOT_SENT, "the process was forked")
@@ -233,8 +238,9 @@ class Client(Forkable):
     ``timeout``: seconds for a whole operation with all its retries (changes of the cluster have their own).
     ``level``: of reads, unless a call says otherwise. ``session``: reads see at least what this client has
     written and read before, at any level. ``idempotent``: give each mutation an id, so that it can safely be
-    sent again. ``token``: who this client is, where the cluster asks. ``history``: told of each data operation,
-    as done by ``process`` at times of ``clock``. Errors
+    sent again. ``token``: who this client is, where the cluster asks. ``ca``: speak TLS, and believe the
+    authorities in this PEM file, or this ``ssl.SSLContext``; addresses in ``https://`` go by the system's.
+    ``history``: told of each data operation, as done by ``process`` at times of ``clock``. Errors
     are those of ``dkv.errors``; a mutation whose end nobody knows raises ``UnknownOutcome``, every other error
     of a mutation means that it was not applied. A forked child may go on with its parent's client: it gets
     connections of its own, and another ``process``.
@@ -258,6 +264,7 @@ class Client(Forkable):
         clock: Callable[[], float] = time.monotonic,
         rng: random.Random | None = None,
         token: str | None = None,
+        ca: Trust = None,
     ) -> None:
         self._clock = clock
         self._pool = Pool()
@@ -274,8 +281,10 @@ class Client(Forkable):
                 clock=clock,
                 rng=rng or random.SystemRandom(),
                 token=token,
+                ca=ca,
             )
         )
+        self._pool.tls = self._session.tls
 
     def get(self, key: str, level: str | None = None) -> Value | None:
         """The key's value, None if it has none: text, or ``bytes`` if bytes were set."""
@@ -365,7 +374,7 @@ class Client(Forkable):
         session = self._session
         with self._lock:
             watching = session.watching(prefix, token)
-        return Watch(watching, self._lock, self._clock)
+        return Watch(watching, self._lock, self._clock, session.tls)
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[TxnResult]:
         """A transaction to fill and ``commit``: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
@@ -431,6 +440,24 @@ class Client(Forkable):
     def transfer(self, name: str | None = None, *, timeout: float = CHANGE_TIMEOUT_S) -> Any:
         """Hand the leadership to the node of this name, or to the one that is furthest."""
         return self._run(calls.transfer(name), None, timeout)
+
+    def create_token(self, name: str, *, read: Prefixes = (), write: Prefixes = (), admin: bool = False) -> str:
+        """A new token that may read and write what begins with these prefixes. The cluster keeps only its hash."""
+        token = new_token()
+        self._run(tokens.create(name, token, read, write, admin, self._session.fresh_id()))
+        return token
+
+    def update_token(self, name: str, *, read: Prefixes = (), write: Prefixes = (), admin: bool = False) -> None:
+        """Give the token these rights in place of all that it had. Raises ``KeyNotFound`` if there is none."""
+        self._run(tokens.update(name, read, write, admin, self._session.fresh_id()))
+
+    def revoke_token(self, name: str) -> None:
+        """Take the token back. Raises ``KeyNotFound`` if there is none."""
+        self._run(tokens.revoke(name, self._session.fresh_id()))
+
+    def tokens(self) -> list[TokenInfo]:
+        """The names and rights of all tokens."""
+        return self._run(tokens.listing())
 
     @property
     def process(self) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -11,8 +12,10 @@ from types import TracebackType
 import aiohttp
 
 from dkv.client.core import CONNECT_TIMEOUT_S, Raise, Wait
+from dkv.client.dialling import url_of
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply
 from dkv.client.watching import SILENCE_S, BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
+from dkv.errors import WrongCluster
 
 
 class AsyncWatch:
@@ -24,13 +27,14 @@ class AsyncWatch:
         lock: threading.Lock,
         clock: Callable[[], float],
         connected: Callable[[], Awaitable[aiohttp.ClientSession]],
+        tls: ssl.SSLContext | None = None,
     ) -> None:
         """``connected`` has the connections of the running event loop."""
         self._watching, self._lock, self._clock, self._connected = watching, lock, clock, connected
         self._response: aiohttp.ClientResponse | None = None
         self._reader = StreamReader()
         self._told: deque[tuple[str, WatchEvent | None]] = deque()
-        self._is_closed = False
+        self._is_closed, self._tls = False, tls
 
     @property
     def token(self) -> str:
@@ -83,21 +87,21 @@ class AsyncWatch:
             async with asyncio.timeout(connect.timeout_s):
                 http = await self._connected()
                 response = await http.get(
-                    f"http://{connect.node}{connect.path}",
+                    url_of(connect.node, connect.path, self._tls),
                     headers=connect.headers,
                     timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_S, sock_read=SILENCE_S),
                     allow_redirects=False,
                     trace_request_ctx=[],
                 )
+                headers = {name.lower(): value for name, value in response.headers.items()}
                 if response.status == 200 and response.content_type == "text/event-stream":
                     self._response, self._reader = response, StreamReader()
                     with self._lock:
-                        self._watching.opened(self._clock())
+                        self._watching.opened(self._clock(), headers)
                     return
-                headers = {name.lower(): value for name, value in response.headers.items()}
                 async with response:
                     reply = Reply(response.status, headers, await response.content.read(REPLY_BYTES_MAX))
-        except (aiohttp.ClientError, OSError, ValueError) as error:
+        except (aiohttp.ClientError, OSError, ValueError, WrongCluster) as error:
             self._break(error)
             return
         if reply.status < 300:

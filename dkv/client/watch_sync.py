@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import ssl
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -11,9 +12,12 @@ from contextlib import suppress
 from http.client import HTTPException, HTTPResponse
 from types import TracebackType
 
+from dkv.certificates import explain
 from dkv.client.core import CONNECT_TIMEOUT_S, Raise, Wait
+from dkv.client.dialling import dial
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply
 from dkv.client.watching import SILENCE_S, BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
+from dkv.errors import WrongCluster
 
 READ_BYTES = 64 * 1024
 
@@ -25,9 +29,11 @@ class Watch:
     and another ``DkvError`` if nobody has served it for minutes; a new watch may then begin with ``token``.
     """
 
-    def __init__(self, watching: Watching, lock: threading.Lock, clock: Callable[[], float]) -> None:
+    def __init__(
+        self, watching: Watching, lock: threading.Lock, clock: Callable[[], float], tls: ssl.SSLContext | None = None
+    ) -> None:
         """Connects, so that a write which follows is seen."""
-        self._watching, self._lock, self._clock = watching, lock, clock
+        self._watching, self._lock, self._clock, self._tls = watching, lock, clock, tls
         self._closed = threading.Event()
         self._reading = threading.Lock()
         self._sock: socket.socket | None = None
@@ -112,7 +118,7 @@ class Watch:
     def _ask(self, connect: Connect) -> None:
         host, _, port = connect.node.rpartition(":")
         try:
-            sock = socket.create_connection((host.strip("[]"), int(port)), min(connect.timeout_s, CONNECT_TIMEOUT_S))
+            sock = dial(connect.node, min(connect.timeout_s, CONNECT_TIMEOUT_S), self._tls)
             self._sock = sock
             sock.settimeout(connect.timeout_s)
             name = connect.node if connect.node.isascii() else f"{host.encode('idna').decode()}:{port}"
@@ -122,15 +128,15 @@ class Watch:
             response = HTTPResponse(sock)
             response.begin()
             kind = response.headers.get_content_type()
+            headers = {name.lower(): value for name, value in response.getheaders()}
             if response.status == 200 and kind == "text/event-stream":
                 sock.settimeout(SILENCE_S)
                 self._response, self._reader = response, StreamReader()
                 with self._lock:
-                    self._watching.opened(self._clock())
+                    self._watching.opened(self._clock(), headers)
                 return
-            headers = {name.lower(): value for name, value in response.getheaders()}
             reply = Reply(response.status, headers, response.read(REPLY_BYTES_MAX))
-        except (OSError, HTTPException, ValueError) as error:
+        except (OSError, HTTPException, ValueError, WrongCluster) as error:
             self._break(error)
             return
         self._drop()
@@ -153,7 +159,7 @@ class Watch:
 
     def _break(self, error: Exception | None) -> None:
         self._drop()
-        reason = "it ended the stream" if error is None else getattr(error, "strerror", None) or str(error) or "silence"
+        reason = "it ended the stream" if error is None else explain(error)
         with self._lock:
             self._watching.broke(reason, self._clock())
 

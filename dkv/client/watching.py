@@ -168,11 +168,12 @@ class Watching:
         query = urlencode({name: text for name, text in asked.items() if text})
         left_s = max(self._deadline - now, LEAST_S)
         timeout_s = min(left_s / 2 if len(self._nodes) > 1 else left_s, ATTEMPT_S)
-        headers = {"X-DKV-Timeout": f"{timeout_s:.3f}", **self._headers}
+        headers = {"X-DKV-Timeout": f"{timeout_s:.3f}", **self._headers, **self._nodes.cluster_header()}
         return Connect(node, f"{PATH}?{query}" if query else PATH, timeout_s, headers)
 
-    def opened(self, now: float) -> None:
-        """The node streams."""
+    def opened(self, now: float, headers: Mapping[str, str] | None = None) -> None:
+        """The node streams; ``headers`` are its reply's, in lower case. Raises ``WrongCluster``."""
+        self._nodes.hold_on(headers or {})
         self._nodes.answered(self._asked, at_leader=False)
         self._error, self._opened_at, self._hops = None, now, 0
 

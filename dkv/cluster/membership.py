@@ -90,7 +90,7 @@ class Membership:
         self._change = asyncio.Lock()
         self._sightings: list[Sighting] = []
         self._call_at = float("-inf")
-        self._rows: dict[str, Row] = {}
+        self._rows: Mapping[str, Row] = {}
         self._addresses: dict[NodeId, str] = {}
         self._former: dict[NodeId, tuple[str, float]] = {}
         self._closed = False
@@ -105,8 +105,8 @@ class Membership:
 
     def follow(self) -> None:
         """Take over what the directory's rows say by now; cheap where nothing changed."""
-        if self._replica.machine.system != self._rows:
-            self._rows = dict(self._replica.machine.system)
+        if self._replica.machine.system is not self._rows:
+            self._rows = self._replica.machine.system
             self._directory.follow(members_in(self._rows), complete=False)
             self.refresh()
 

@@ -11,9 +11,9 @@ import asyncio
 import logging
 import secrets
 import socket
-import ssl
 from collections.abc import Callable
 
+from dkv.certificates import Certificates
 from dkv.clock import Clock
 from dkv.errors import StartupError
 from dkv.faults.links import LinkFaults
@@ -22,6 +22,7 @@ from dkv.net.handshake import NONCE_BYTES, Acceptor, Refusal
 from dkv.net.links import Inbound, OnFrame, close_all
 from dkv.net.options import Options
 from dkv.net.shaped import ShapedInbound
+from dkv.tls import between_nodes
 
 LISTEN_BACKLOG = 128
 REFUSALS_LOGGED_INTERVAL_S = 1.0
@@ -66,7 +67,7 @@ class Door:
         on_inbound_lost: Callable[[str], None],
         clock: Clock,
         options: Options,
-        tls: ssl.SSLContext | None,
+        tls: Certificates | None,
         faults: LinkFaults | None = None,
     ) -> None:
         self.inbound: dict[str, Inbound] = {}
@@ -84,11 +85,9 @@ class Door:
     async def open(self, listener: socket.socket) -> None:
         """Listen. ``listener`` is bound and belongs to the door from now on."""
         self._server = await asyncio.get_running_loop().create_server(
-            self._new_link,
+            lambda: between_nodes(self._new_link(), self._tls, dials=False),
             sock=listener,
             backlog=LISTEN_BACKLOG,
-            ssl=self._tls,
-            ssl_handshake_timeout=self._options.handshake_deadline_s if self._tls else None,
         )
 
     def turn_out(self, node: str, why: str) -> None:

@@ -18,7 +18,12 @@ from __future__ import annotations
 
 import hmac
 import struct
+from collections.abc import Callable, Mapping
 from enum import IntEnum
+from typing import Any
+
+from dkv.certificates import misnamed
+from dkv.tls import HELLO
 
 PROTOCOL_VERSION = 1
 MAGIC = b"\xd6dkv"
@@ -55,6 +60,8 @@ class Refusal(IntEnum):
     WRONG_SECRET = 4
     WRONG_NODE = 5
     ITSELF = 6
+    TLS = 7
+    WRONG_NAME = 8
 
     @property
     def text(self) -> str:
@@ -68,6 +75,8 @@ _TEXTS = {
     Refusal.WRONG_CLUSTER: "it belongs to another cluster",
     Refusal.WRONG_SECRET: "the cluster secrets differ, or only one side has one",
     Refusal.WRONG_NODE: "another node answers at this address",
+    Refusal.TLS: "it speaks TLS, and this node has no certificate",
+    Refusal.WRONG_NAME: "its certificate is another node's",
     Refusal.ITSELF: "this address is the node's own",
 }
 
@@ -75,8 +84,8 @@ _TEXTS = {
 class HandshakeRefused(Exception):
     """``reply``: what to send before closing, perhaps nothing. ``by_peer``: the other side decided."""
 
-    def __init__(self, reason: Refusal, *, reply: bytes = b"", by_peer: bool = False) -> None:
-        super().__init__(f"refused by the other side: {reason.name}" if by_peer else reason.text)
+    def __init__(self, reason: Refusal, *, reply: bytes = b"", by_peer: bool = False, text: str = "") -> None:
+        super().__init__(f"refused by the other side: {reason.name}" if by_peer else text or reason.text)
         self.reason = reason
         self.reply = reply
         self.by_peer = by_peer
@@ -90,6 +99,8 @@ class _Side:
         assert secret is None or secret, "an empty secret: pass None for no secret"
         self.peer: str | None = None
         """Who is at the other end; None until that is proven and the handshake complete."""
+        self.certificate: Callable[[], Mapping[str, Any] | None] = lambda: None
+        """What the other end showed, where TLS goes underneath."""
         self._cluster, self._me, self._nonce = cluster, me, nonce
         self._key = secret if secret is not None else _PUBLIC_KEY
         self._received = bytearray()
@@ -110,6 +121,11 @@ class _Side:
 
     def _step(self, kind: int, payload: bytes) -> bytes:
         raise NotImplementedError
+
+    def _check_name(self, identity: str) -> None:
+        certificate = self.certificate()
+        if certificate is not None and (wrong := misnamed(certificate, identity.partition(".")[0])):
+            raise _refused(Refusal.WRONG_NAME, wrong)
 
     def _mac(self, role: bytes, hello: bytes, answer: bytes) -> bytes:
         return hmac.digest(self._key, b"dkv/" + role + b"\0" + hello + answer, "sha256")
@@ -143,6 +159,7 @@ class Dialler(_Side):
             raise _refused(Refusal.WRONG_SECRET)
         if identity != self._expected:
             raise _refused(Refusal.ITSELF if identity == self._me else Refusal.WRONG_NODE)
+        self._check_name(identity)
         self._answered = True
         return _message(_Kind.PROOF, self._mac(b"dialler", self._hello, answer))
 
@@ -173,6 +190,7 @@ class Acceptor(_Side):
             raise _refused(Refusal.WRONG_CLUSTER)
         if self.claimed == self._me:
             raise _refused(Refusal.ITSELF)
+        self._check_name(self.claimed)
         self._hello = hello
         return _message(_Kind.ANSWER, self._answer + self._mac(b"acceptor", hello, self._answer))
 
@@ -181,15 +199,15 @@ def _message(kind: _Kind, payload: bytes) -> bytes:
     return _PREFIX.pack(MAGIC, PROTOCOL_VERSION, kind, len(payload)) + payload
 
 
-def _refused(reason: Refusal) -> HandshakeRefused:
+def _refused(reason: Refusal, text: str = "") -> HandshakeRefused:
     """A refusal that the other side is told: it has shown that it speaks our protocol."""
-    return HandshakeRefused(reason, reply=_message(_Kind.REFUSED, bytes([reason])))
+    return HandshakeRefused(reason, reply=_message(_Kind.REFUSED, bytes([reason])), text=text)
 
 
 def _take(received: bytearray) -> tuple[int, bytes] | None:
     """The message that ``received`` is, None while it is a part of one; refuses as soon as it cannot become one."""
     if not received.startswith(MAGIC[: len(received)]):
-        raise HandshakeRefused(Refusal.STRANGER)
+        raise HandshakeRefused(Refusal.TLS if received.startswith(HELLO) else Refusal.STRANGER)
     if len(received) < _PREFIX.size:
         return None
     _, version, kind, length = _PREFIX.unpack_from(received)

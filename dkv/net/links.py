@@ -30,7 +30,7 @@ RTT_WEIGHT = 0.125
 
 ACK = struct.Struct(">Q")
 PING = encode([(LINK_GROUP, b"")])
-_RESETS = (ConnectionResetError, BrokenPipeError, ssl.SSLEOFError)
+_RESETS = (ConnectionResetError, BrokenPipeError)
 _KEEPALIVE_S = {"TCP_KEEPIDLE": 5, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 3}
 """The kernel finds a vanished machine within 8 s, for the direction in which we have nothing to say."""
 
@@ -57,6 +57,8 @@ class Link(asyncio.Protocol):
         """Why the link is over; None while it is not."""
         self.refusal: Refusal | None = None
         """Why there never was one, where either side said so."""
+        self.error: Exception | None = None
+        """What the transport ended with."""
         self.reset = False
         """The other side closed or reset it: a hint that its process died."""
         self.closed: asyncio.Future[None] = loop.create_future()
@@ -70,6 +72,7 @@ class Link(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._write = self.writer()
+        self._handshake.certificate = lambda: transport.get_extra_info("peercert")
         self.remote = "{}:{}".format(*(transport.get_extra_info("peername") or ("?", "?"))[:2])
         deadline_s = self._options.handshake_deadline_s
         self._deadline = asyncio.get_running_loop().call_later(
@@ -77,6 +80,11 @@ class Link(asyncio.Protocol):
         )
         self._owner.link_made(self)
         _configure(transport.get_extra_info("socket"))
+
+    @property
+    def tls(self) -> ssl.SSLContext | None:
+        """The context with which its handshake was made."""
+        return cast(ssl.SSLContext | None, self._transport.get_extra_info("sslcontext"))
 
     def writer(self) -> Callable[[bytes], None]:
         """The transport's own; a seam for links that are told to behave badly."""
@@ -126,10 +134,7 @@ class Link(asyncio.Protocol):
         Half-closed, because a close with unread acknowledgements is a reset, which destroys what is on its way.
         """
         self.ended = self.ended or why
-        if self._transport.can_write_eof():
-            self._transport.write_eof()
-        else:  # TLS
-            self._transport.close()
+        self._transport.write_eof()
 
     def abort(self, why: str) -> None:
         """Close now; what is queued is lost. ``link_lost`` follows from the loop, never from within this call."""
@@ -147,7 +152,7 @@ class Link(asyncio.Protocol):
         if self._deadline is not None:
             self._deadline.cancel()
         if self.ended is None:
-            self.reset = isinstance(error, _RESETS)
+            self.reset, self.error = isinstance(error, _RESETS), error
             self.ended = "closed" if error is None else str(error) or type(error).__name__
         self.closed.set_result(None)
         self._owner.link_lost(self)

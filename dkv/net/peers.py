@@ -11,7 +11,6 @@ import asyncio
 import logging
 import secrets
 import socket
-import ssl
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
@@ -19,6 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from dkv.addresses import loopback_source
+from dkv.certificates import Certificates
 from dkv.clock import Clock
 from dkv.faults.links import LinkFaults, name_in
 from dkv.net.door import Door, bind
@@ -27,6 +27,7 @@ from dkv.net.handshake import NONCE_BYTES, Acceptor, Dialler, Refusal
 from dkv.net.links import OnFrame, Outbound, close_all
 from dkv.net.options import Backoff, Options
 from dkv.net.shaped import ShapedOutbound
+from dkv.tls import NoTls, TlsRefused, between_nodes
 
 if TYPE_CHECKING:
     import random
@@ -66,7 +67,7 @@ class Sender:
         backoff: Backoff,
         clock: Clock,
         options: Options,
-        tls: ssl.SSLContext | None,
+        tls: Certificates | None,
         source: tuple[str, int] | None = None,
         faults: LinkFaults | None = None,
     ) -> None:
@@ -84,7 +85,7 @@ class Sender:
         self._backoff, self._clock, self._options, self._tls = backoff, clock, options, tls
         self._source, self._faults = source, faults
         self._wake = asyncio.Event()
-        self._retired = False
+        self._retired = self._dials_plain = False
 
     def send(self, frames: Sequence[Frame]) -> None:
         """One write on the live link; without one the frames are dropped and counted."""
@@ -135,12 +136,13 @@ class Sender:
 
     async def _connect(self) -> None:
         host, port = split_address(self.address)
+        tls, self._dials_plain = None if self._dials_plain else self._tls, False
         try:
             async with asyncio.timeout(self._options.connect_deadline_s):
                 if self._faults is not None:
                     await self._faults.passage(name_in(self.node))
                 await asyncio.get_running_loop().create_connection(
-                    self._new_link, host, port, ssl=self._tls, local_addr=self._source
+                    lambda: between_nodes(self._new_link(), tls, dials=True), host, port, local_addr=self._source
                 )
         except BaseException:  # whatever ended the dial, cancellation above all
             if self.link is not None:
@@ -171,7 +173,9 @@ class Sender:
         self._on_up()
 
     def link_lost(self, link: Outbound) -> None:
-        self._note(link.ended or "closed")
+        self._dials_plain = isinstance(link.error, NoTls) and self._tls is not None and self._tls.plain_peers
+        is_refused = isinstance(link.error, TlsRefused) and not self._dials_plain
+        self._note(link.ended or "closed", logging.WARNING if is_refused else logging.INFO)
         self.link = None
         if link.refusal is Refusal.WRONG_CLUSTER:
             self._on_stranger()
@@ -183,9 +187,9 @@ class Sender:
         self.state, self.connected_since = LinkState.WAITING, None
         self._on_down(link.reset)
 
-    def _note(self, error: str) -> None:
+    def _note(self, error: str, level: int = logging.INFO) -> None:
         if error != self.last_error:
-            log.info("no link to %s at %s: %s", self.node, self.address, error)
+            log.log(level, "no link to %s at %s: %s", self.node, self.address, error)
         self.last_error = error
 
 
@@ -227,7 +231,7 @@ class PeerStatus:
 
 
 class Peers:
-    """``start``, ``set_addresses``, ``send``; ``close`` at the end. ``tls``: contexts for (dialling, accepting)."""
+    """``start``, ``set_addresses``, ``send``; ``close`` at the end."""
 
     def __init__(
         self,
@@ -243,7 +247,7 @@ class Peers:
         rng: random.Random,
         bind_host: str = "127.0.0.1",
         bind_port: int = 0,
-        tls: tuple[ssl.SSLContext, ssl.SSLContext] | None = None,
+        tls: Certificates | None = None,
         options: Options | None = None,
         faults: LinkFaults | None = None,
     ) -> None:
@@ -256,7 +260,7 @@ class Peers:
         self._clock, self._rng = clock, rng
         self._bind_host, self._bind_port = bind_host, bind_port
         self._source, self._faults = loopback_source(bind_host), faults
-        self._dial_tls = tls[0] if tls is not None else None
+        self._tls = tls
         self._options = options if options is not None else Options()
         self._door = Door(
             partial(Acceptor, cluster, secret, me),
@@ -265,7 +269,7 @@ class Peers:
             on_inbound_lost=on_inbound_lost,
             clock=clock,
             options=self._options,
-            tls=tls[1] if tls is not None else None,
+            tls=tls,
             faults=faults,
         )
         self._senders: dict[NodeId, Sender] = {}
@@ -349,7 +353,7 @@ class Peers:
             backoff=Backoff(self._options.backoff_min_s, self._options.backoff_max_s, self._rng),
             clock=self._clock,
             options=self._options,
-            tls=self._dial_tls,
+            tls=self._tls,
             source=self._source,
             faults=self._faults,
         )
@@ -372,7 +376,17 @@ class Peers:
     def _ping_all(self) -> None:
         for sender in self._senders.values():
             sender.ping()
+        if self._tls is not None:
+            self._renew_one(self._tls)
         self._schedule_pings()
+
+    def _renew_one(self, tls: Certificates) -> None:
+        """Links live for months, so after a renewal they are made anew, with the new certificate and authorities. One
+        at a time: followers that lost their leader's links together would take it for dead."""
+        for link in (*(sender.link for sender in self._senders.values()), *self._door.inbound.values()):
+            if link is not None and link.ended is None and link.tls is not None and link.tls not in tls.contexts:
+                link.abort("the certificates were renewed")
+                return
 
     def _inbound_up(self, node: NodeId) -> None:
         sender = self._senders.get(node)

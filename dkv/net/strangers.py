@@ -9,16 +9,19 @@ from __future__ import annotations
 import asyncio
 import secrets
 import socket
+from typing import Any
 
+from dkv.certificates import Certificates
 from dkv.net.door import LISTEN_BACKLOG
 from dkv.net.handshake import MESSAGE_BYTES_MAX, NONCE_BYTES, Acceptor, Dialler, HandshakeRefused
 from dkv.net.peers import split_address
+from dkv.tls import NoTls, between_nodes
 
 HELLO_S = 1.0
 """For a caller's first message. An honest one has sent it long before we look."""
 
 
-async def callers(listener: socket.socket, me: str) -> dict[str, str]:
+async def callers(listener: socket.socket, me: str, tls: Certificates | None = None) -> dict[str, str]:
     """Who has dialled ``listener`` since the last call, identity → cluster. Each is told that we belong elsewhere.
 
     Costs nothing where nobody has dialled.
@@ -30,13 +33,13 @@ async def callers(listener: socket.socket, me: str) -> dict[str, str]:
             waiting.append(listener.accept()[0])
         except OSError:  # nobody else, or one that has given up
             break
-    heard = await asyncio.gather(*(_hello(caller, me) for caller in waiting))
+    heard = await asyncio.gather(*(_hello(caller, me, tls) for caller in waiting))
     return {identity: cluster for identity, cluster in heard if identity}
 
 
-async def _hello(caller: socket.socket, me: str) -> tuple[str, str]:
+async def _hello(caller: socket.socket, me: str, tls: Certificates | None) -> tuple[str, str]:
     caller.setblocking(False)
-    reader, writer = await asyncio.open_connection(sock=caller)
+    reader, writer = await _open(tls, dials=False, sock=caller)
     # No cluster's id is empty, so whoever speaks our protocol is refused with WRONG_CLUSTER.
     handshake = Acceptor("", None, me, secrets.token_bytes(NONCE_BYTES))
     try:
@@ -52,20 +55,40 @@ async def _hello(caller: socket.socket, me: str) -> tuple[str, str]:
 
 
 async def prove(
-    address: str, cluster: str, secret: bytes | None, me: str, expected: str, source: tuple[str, int] | None = None
+    address: str,
+    cluster: str,
+    secret: bytes | None,
+    me: str,
+    expected: str,
+    source: tuple[str, int] | None = None,
+    tls: Certificates | None = None,
 ) -> None:
     """Whether ``expected``, at its Raft address, is of ``cluster`` and has our secret; without one the cluster alone is
     proven. Raises ``HandshakeRefused`` if not, ``OSError`` or ``ValueError`` if nobody answers. The caller limits the
     time."""
     host, port = split_address(address)
-    reader, writer = await asyncio.open_connection(host, port, local_addr=source)
+    reader, writer = await _open(tls, dials=True, host=host, port=port, local_addr=source)
     try:
         handshake = Dialler(cluster, secret, me, secrets.token_bytes(NONCE_BYTES), expected=expected)
+        handshake.certificate = lambda: writer.get_extra_info("peercert")
         writer.write(handshake.hello())
         while handshake.peer is None:
             data = await reader.read(MESSAGE_BYTES_MAX)
             if not data:
                 raise ConnectionResetError(f"{address} closed the connection")
             writer.write(handshake.feed(data))
+    except NoTls:
+        if tls is None or not tls.plain_peers:
+            raise
+        await prove(address, cluster, secret, me, expected, source)
     finally:
         writer.close()
+
+
+async def _open(
+    tls: Certificates | None, *, dials: bool, **where: Any
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    loop, reader = asyncio.get_running_loop(), asyncio.StreamReader()
+    protocol = asyncio.StreamReaderProtocol(reader)
+    raw, outer = await loop.create_connection(lambda: between_nodes(protocol, tls, dials=dials), **where)
+    return reader, asyncio.StreamWriter(outer if isinstance(outer, asyncio.Transport) else raw, protocol, reader, loop)

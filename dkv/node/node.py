@@ -27,12 +27,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 import dkv
+from dkv import lineage
 from dkv.addresses import Address, loopback_source, parse_address
 from dkv.api.fault_port import FaultPort
 from dkv.api.handling import OnFollower
 from dkv.api.peer_calls import Egress, PeerCalls
 from dkv.api.server import ApiServer
-from dkv.certificates import Certificates
 from dkv.clock import Clock, MonotonicClock
 from dkv.cluster import identity as identities
 from dkv.cluster.discovery import sightings
@@ -53,6 +53,7 @@ from dkv.net.peers import Peers
 from dkv.net.strangers import callers, prove
 from dkv.node import set_aside
 from dkv.node.backups import Backups
+from dkv.node.credentials import Credentials
 from dkv.node.founding import Reunion
 from dkv.node.history_search import HistorySearch
 from dkv.node.join import REMOVED, RETRY_S, Joiner
@@ -119,14 +120,13 @@ class Node:
         self._gate = Gate(config.id)
         self._operations = NodeOperations(config, dkv.__version__, self._clock, self.stop_for_good)
         self._metrics.watch(self._operations.figures)
-        self._certificates: Certificates | None = None
-        if config.tls_cert is not None and config.tls_key is not None and config.tls_ca is not None:
-            self._certificates = Certificates(config.tls_cert, config.tls_key, config.tls_ca)
+        self._credentials = Credentials(config)
+        self._certificates = self._credentials.certificates
         egress = Egress(
             loopback_source(config.rest.host),
             None if self._faults is None else self._passage,
             certificates=self._certificates,
-            token=config.token,
+            root_tokens=self._credentials.policy.root_tokens,
         )
         self._calls = PeerCalls(self._clock, egress)
         self._server = ApiServer(
@@ -139,7 +139,7 @@ class Node:
             egress=egress,
             cors_origins=config.cors_origin,
             certificates=self._certificates,
-            plain_http=config.plain_http == "allow",
+            policy=self._credentials.policy,
         )
         self._fault_port = None if self._faults is None else FaultPort(self._faults)
         self._stopped: asyncio.Future[str]
@@ -182,6 +182,7 @@ class Node:
         storage = Storage(self._config.data_dir / "log.db", faults=self._faults)
         try:
             async with asyncio.TaskGroup() as self._group:
+                self._spawn(self._credentials.follow())
                 self._spawn(self._live(storage))
                 await self._stopped
                 await self._end()
@@ -221,7 +222,7 @@ class Node:
         gc.freeze()
         gc.set_threshold(GC_THRESHOLD, 20, 50)
         await components.peers.start(doors.listener)
-        self._open(components)
+        self._open(components, lineage.label(identity.cluster, identity.former))
         settled = asyncio.Event()
         self._spawn(joiner.reside(components, settled, self.stop_for_good))
         self._spawn(components.pilot.run())
@@ -241,7 +242,7 @@ class Node:
     async def _may_found(self, reunion: Reunion, me: MemberInfo, listener: socket.socket) -> bool:
         """Or else this node was a member of a cluster that lives, and is to join it."""
         listener.listen(LISTEN_BACKLOG)
-        elder = await reunion.before_founding(Ours(me), partial(callers, listener, me.identity))
+        elder = await reunion.before_founding(Ours(me), partial(callers, listener, me.identity, self._certificates))
         if elder is not None:
             log.warning("this node lost its data: it joins cluster %s again, and founds nothing", elder.cluster)
             self._config = dataclasses.replace(self._config, join=self._targets(elder.gossip))
@@ -257,7 +258,7 @@ class Node:
 
     async def _prove(self, me: MemberInfo, raft: str, cluster: str, identity: str) -> None:
         source = loopback_source(self._config.raft.host)
-        await prove(raft, cluster, self._config.secret, me.identity, identity, source)
+        await prove(raft, cluster, self._config.secret, me.identity, identity, source, self._certificates)
 
     async def _listen(self) -> _Doors:
         config, before = self._config, load_ports(self._ports)
@@ -308,7 +309,7 @@ class Node:
             certificates=self._certificates,
         )
 
-    def _open(self, components: Components) -> None:
+    def _open(self, components: Components, label: str) -> None:
         self._components = components
         components.membership.refresh()
         components.membership.follow()
@@ -318,7 +319,7 @@ class Node:
         self._operations.histories = HistorySearch(components.directory, self._calls.call, self._clock)
         self._operations.backups = Backups(components, self._config.data_dir, self._clock)
         components.host.add(components.replica, components.router)
-        self._gate.open(components.router, components.scans, components.locks, components.cluster)
+        self._gate.open(components.router, components.scans, components.locks, label)
         self._gate.open_feed(Feed(components.host, components.replica, components.router, components.cluster))
 
     def _announce(self, components: Components, gossip_agent: GossipAgent) -> None:

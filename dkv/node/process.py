@@ -70,7 +70,7 @@ def allow_open_files() -> None:
 
 async def _node(config: Config, raft: socket.socket | None) -> None:
     # As it is imported aiohttp makes a TLS context with all of the system's certificates, which takes an eighth of a
-    # start; a node speaks no TLS.
+    # start; a node believes only the authorities of --tls-ca.
     os.environ.setdefault("SSL_CERT_FILE", os.devnull)
     from dkv.node.node import Node
 
@@ -88,4 +88,4 @@ def _unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None
     error = context.get("exception")
     if isinstance(error, FatalError | AssertionError):
         die(error)
-    logging.getLogger(__name__).error("unhandled: %s", context["message"], exc_info=error)
+    logging.getLogger(__name__).error("unhandled: %s", context.get("message", error), exc_info=error)

@@ -142,7 +142,7 @@ class Wiring:
             clock=self.clock,
             rng=self.rng,
             bind_host=self.config.raft.host,
-            tls=None if self.certificates is None else (self.certificates.dialling, self.certificates.accepting),
+            tls=self.certificates,
             faults=None if self.faults is None else self.faults.links,
         )
         if self.faults is not None:

@@ -6,7 +6,7 @@ clock's time (``time.monotonic``); whoever is given one answers or raises ``Time
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
@@ -76,7 +76,7 @@ class Scan(msgspec.Struct, frozen=True):
 class ScanReply(msgspec.Struct, frozen=True):
     """``next``: the token of the next page, None where there is none. ``token``: from here a watch misses nothing that
     came after the scan's first page. ``time_ms``: from when times to live are counted. ``index`` and ``level`` as of
-    ``ReadReply``."""
+    ``ReadReply``. ``prefix``: the scan's, which a token may have told."""
 
     page: Page
     next: str | None
@@ -84,6 +84,7 @@ class ScanReply(msgspec.Struct, frozen=True):
     time_ms: int
     index: int
     level: Level
+    prefix: str
 
 
 class Store(Protocol):
@@ -91,7 +92,11 @@ class Store(Protocol):
 
     @property
     def cluster(self) -> str:
-        """The id of the cluster, empty as long as this node belongs to none."""
+        """The cluster's label (``dkv.lineage``), empty as long as this node belongs to none."""
+        ...
+
+    def system(self) -> Mapping[str, Row]:
+        """dkv's own rows as this node has them; the same object as long as none changes."""
         ...
 
     def view(self) -> View:

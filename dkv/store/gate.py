@@ -5,11 +5,11 @@ Until it is opened every request is refused (503), and so certainly not applied;
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, NoReturn
 
 from dkv.errors import NotReady
-from dkv.kv.commands import Result
+from dkv.kv.commands import Result, Row
 from dkv.store.contract import Looked, ReadReply, ScanReply, View
 from dkv.store.feed import Feed
 from dkv.store.locks import LockDesk
@@ -53,6 +53,8 @@ class Gate:
         self.time_ms: Callable[[], int] = _refuse_at_once
         self.feed: Callable[[], Feed] = _refuse_at_once
         self._view: Callable[[], View] = lambda: closed
+        no_rows: Mapping[str, Row] = {}
+        self.system: Callable[[], Mapping[str, Row]] = lambda: no_rows
         self.cluster = ""
 
     def view(self) -> View:
@@ -65,8 +67,9 @@ class Gate:
         self.feed = _refuse_again_at_once
 
     def open(self, router: Router, scans: Scans, locks: LockDesk, cluster: str = "") -> None:
-        """``cluster``: the id of the one that this node belongs to."""
+        """``cluster``: the label of the one that this node belongs to."""
         self.cluster = cluster
+        self.system = lambda: router.machine.system
         self.write, self.read, self._view = router.write, router.read, router.view
         self.look, self.scan = router.look, scans.scan
         self.locks = lambda: locks

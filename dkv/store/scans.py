@@ -162,7 +162,7 @@ class Scans:
             more = write_token(Token(cluster, positions, page.last, len(query.prefix), held))
         # What is held stands still, its clock as well.
         time_ms = self._router.time_ms() if held is None else page.clock_ms
-        return ScanReply(page, more, write_token(Token(cluster, positions)), time_ms, index, level)
+        return ScanReply(page, more, write_token(Token(cluster, positions)), time_ms, index, level, query.prefix)
 
 
 def _query(scan: Scan, token: Token | None) -> Query:

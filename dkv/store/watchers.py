@@ -262,7 +262,7 @@ class Watchers:
             watcher = cohort.left.pop()
             if watcher.cohort is cohort:  # or else it went meanwhile
                 if cohort.ends:
-                    self._end(watcher, cohort.chunk)
+                    self.end(watcher, cohort.chunk)
                 else:
                     self._write(watcher, cohort.chunk, cohort.until)
         if not cohort.left:
@@ -281,7 +281,8 @@ class Watchers:
             Cohort(prefix, until, watcher)
             self._halted[watcher] = self._beats
 
-    def _end(self, watcher: Watcher, words: bytes) -> None:
+    def end(self, watcher: Watcher, words: bytes) -> None:
+        """It hears these words and no more."""
         self._budget -= 1
         self._part(watcher)
         self._halted[watcher] = self._beats  # until it has read them
@@ -290,7 +291,7 @@ class Watchers:
     def _send_away(self, watcher: Watcher) -> None:
         cohort = watcher.cohort
         if cohort is not None:
-            self._end(watcher, self._wording.farewell(Place(self._heard) if cohort.is_idle else None))
+            self.end(watcher, self._wording.farewell(Place(self._heard) if cohort.is_idle else None))
 
     def _progress_at(self, place: Place) -> bytes:
         if self._progress[0] != place:
@@ -326,4 +327,4 @@ class Watchers:
             if self._beats - since > STUCK_BEATS:
                 watcher.abort()
             elif watcher.cohort is not None and not history.reaches(watcher.cohort.place):
-                self._end(watcher, self._wording.behind(watcher.cohort.place))
+                self.end(watcher, self._wording.behind(watcher.cohort.place))

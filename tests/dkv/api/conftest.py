@@ -50,6 +50,9 @@ class FakeStore:
     scans: Scans | None = None
     desk: LockDesk | None = None
 
+    def system(self) -> Mapping[str, Any]:
+        return self.machine.system
+
     def view(self) -> View:
         return View(self.name, self.leader, 7, self.index)
 
@@ -236,6 +239,7 @@ def start_edge(request: pytest.FixtureRequest) -> StartEdge:
         on_follower: OnFollower = OnFollower.REDIRECT,
         cors_origins: Sequence[str] = (),
         fast_lane: bool = with_lane,
+        **more: Any,
     ) -> AsyncIterator[Edge]:
         store, operations = store or FakeStore(), operations or FakeOperations()
         fatal: list[BaseException] = []
@@ -248,6 +252,7 @@ def start_edge(request: pytest.FixtureRequest) -> StartEdge:
             limits=limits or Limits(drain_timeout_s=0.2),
             cors_origins=cors_origins,
             fast_lane=fast_lane,
+            **more,
         )
         port = await server.start("127.0.0.1", 0)
         try:

@@ -59,6 +59,7 @@ class Described(Strict):
 
 
 class Components(Strict):
+    securitySchemes: dict[str, dict[str, str]]
     schemas: dict[str, dict[str, Any]]
     parameters: dict[str, Parameter]
     headers: dict[str, dict[str, Any]]
@@ -70,6 +71,7 @@ class Document(Strict):
     servers: list[dict[str, str]]
     tags: list[dict[str, str]]
     paths: dict[str, dict[str, Described]]
+    security: list[dict[str, list[str]]]
     components: Components
 
 
@@ -138,7 +140,7 @@ async def test_parameters_are_those_that_the_routes_know(start_edge: Any) -> Non
             known = re.search("this resource knows: ([a-z, ]+)", str(answer.body))
             if known is not None:
                 checked += 1
-                assert set(known[1].split(", ")) == about.parameters, place
+                assert set(known[1].split(", ")) == (about.parameters or {"none"}), place
     assert checked >= 6
 
 

@@ -59,7 +59,7 @@ def test_several_addresses_as_people_keep_them(text: str, addresses: list[str]) 
         (" ,\n", "names no node"),
         ("n1:1,n2", "'n2' is not the address of a node (it has no port)"),
         ("http://n1", "it has no port"),
-        ("https://n1:1", "nodes speak http, not https"),
+        ("https://n1", "it has no port"),
         ("fe80::1:30001", "an IPv6 address stands in brackets"),
     ],
 )

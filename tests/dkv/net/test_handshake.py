@@ -131,7 +131,7 @@ STRANGERS = [
 def test_a_stranger_gets_no_answer(side: Callable[[], Acceptor | Dialler], data: bytes) -> None:
     with pytest.raises(HandshakeRefused) as refused:
         side().feed(data)
-    assert refused.value.reason is Refusal.STRANGER
+    assert refused.value.reason is (Refusal.TLS if data.startswith(b"\x16") else Refusal.STRANGER)
     assert refused.value.reply == b""
 
 

@@ -1,0 +1,117 @@
+"""Who may do what: tokens and their rights. Pure.
+
+The cluster keeps only the SHA-256 of a token. Tokens are drawn at random, so a slow hash would add nothing.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections.abc import Iterable
+from hashlib import sha256
+from typing import Final
+
+import msgspec
+
+from dkv.errors import BadRequest, Forbidden
+
+KEEPS_TOKEN: Final = "X-DKV-Keeps-Token"
+"""With this header a client says that it sends its token along on a redirect, which most do not."""
+
+ROOT_CHARS_MIN: Final = 16
+ROOT_CHARS_MAX: Final = 1024
+"""A shorter root token could be guessed, and a longer one is some other file."""
+
+PREFIXES_MAX: Final = 256
+"""Of one token: each key of a request is held against all of them."""
+
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,127}")
+_ROOT: Final = re.compile(rf"[!-~]{{{ROOT_CHARS_MIN},{ROOT_CHARS_MAX}}}")
+
+
+class Rights(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Prefixes of keys and of locks' names; the empty one means all. Whoever may write a key may read it. ``admin`` may
+    do everything: all keys, members, backups and tokens."""
+
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
+    admin: bool = False
+
+
+class Grant:
+    """What the bearer of one token may do."""
+
+    __slots__ = ("is_admin", "name", "readable", "writable")
+
+    def __init__(self, name: str, rights: Rights) -> None:
+        self.name, self.is_admin = name, rights.admin
+        self.writable = ("",) if rights.admin else rights.write
+        self.readable = (*self.writable, *rights.read)
+
+    def check_read(self, keys: Iterable[str]) -> None:
+        """A prefix may stand for a key: whoever may read it may read all that begins with it. Raises ``Forbidden``."""
+        for key in keys:
+            if not key.startswith(self.readable):
+                raise self._forbidden("read", key, self.readable)
+
+    def check_write(self, key: str) -> None:
+        """As ``check_read``."""
+        if not key.startswith(self.writable):
+            raise self._forbidden("write", key, self.writable)
+
+    def _forbidden(self, verb: str, key: str, prefixes: tuple[str, ...]) -> Forbidden:
+        asked = repr(key[:100]) if key else "all keys"
+        allowed = f"what begins with {' or '.join(map(repr, prefixes))[:300]}" if prefixes else "nothing"
+        return Forbidden(
+            f"Token {self.name} may not {verb} {asked}; it may {verb} {allowed}. Nothing was done; an admin changes "
+            "its rights with dkv token update."
+        )
+
+
+ROOT: Final = Grant("root", Rights(admin=True))
+ANYBODY: Final = Grant("anonymous", Rights(admin=True))
+"""Of a request that needed no token."""
+NOBODY: Final = Grant("nobody", Rights())
+"""Of a request until its token was looked at."""
+
+
+def new_token() -> str:
+    """256 random bits, behind a mark by which scanners for leaked secrets can know them."""
+    return f"dkv_{secrets.token_urlsafe(32)}"
+
+
+def hash_of(token: str) -> str:
+    return sha256(token.encode("utf-8", "replace")).hexdigest()
+
+
+def bearer(header: str) -> str:
+    """The token in an ``Authorization`` header (RFC 6750 §2.1); empty if it holds something else."""
+    scheme, _, token = header.partition(" ")
+    return token.strip() if scheme.lower() == "bearer" else ""
+
+
+def tokens_in(content: bytes) -> list[str]:
+    """Those of a file, one a line, as any editor or shell saves it."""
+    text = content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "replace")
+    return [token for line in text.splitlines() if (token := line.strip())]
+
+
+def root_tokens_in(content: bytes) -> tuple[str, ...]:
+    """Raises ``ValueError``."""
+    tokens = tuple(tokens_in(content))
+    if not tokens or not all(map(_ROOT.fullmatch, tokens)):
+        raise ValueError(
+            f"expected a token on each line, of {ROOT_CHARS_MIN} to {ROOT_CHARS_MAX} characters of ASCII without "
+            "blanks; `dkv token generate` makes one"
+        )
+    return tokens
+
+
+def validate_name(name: str) -> None:
+    """Raises ``BadRequest``."""
+    if not _NAME.fullmatch(name) or name in (ROOT.name, ANYBODY.name):
+        raise BadRequest(
+            f"{name[:100]!r} cannot name a token. A name has up to 128 letters, digits and _.@- and begins with a "
+            "letter or digit; anonymous is taken, and so is root, which is changed in the nodes' --token-file. Nothing "
+            "was done."
+        )

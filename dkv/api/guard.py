@@ -1,0 +1,158 @@
+"""Which requests are let in: by their connection, their cluster and their token.
+
+A node asks for tokens if it has root tokens, or if the cluster's state holds any token. So a node that was started
+without ``--token-file`` by mistake is no way around them.
+
+A node's state may be behind. So a token that it does not know is refused only after a linearizable read, an admin's
+is believed only after one, and a read is checked again when its answer is there: nothing that was written after a token
+was revoked is shown to that token.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from dkv import lineage
+from dkv.access import ANYBODY, ROOT, Grant, Rights, bearer, hash_of
+from dkv.api.exchange import AUTHORIZATION, CLUSTER, Exchange
+from dkv.api.routes import Need
+from dkv.errors import Forbidden, TlsRequired, Unauthorized
+from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, Row
+from dkv.levels import Level
+from dkv.metrics import Metrics
+from dkv.store.contract import Store
+
+ROW_PREFIX: Final = f"{SYSTEM_PREFIX}token/"
+
+HEADERS_KEPT_MAX: Final = 16_384
+"""Headers of valid tokens whose hash need not be computed again: more than there can be tokens."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Policy:
+    """A node's own settings. ``root_tokens`` returns another object whenever they have changed."""
+
+    root_tokens: Callable[[], Sequence[str]] = tuple
+    allows_anonymous: bool = False
+    allows_plain_http: bool = True
+    guards_probes: bool = False
+
+
+class TokenRow(msgspec.Struct, frozen=True):
+    """The value of a token's system row, in JSON: nodes of every version keep text."""
+
+    sha256: str
+    rights: Rights
+
+
+class UnknownToken(Unauthorized):
+    """This node's state does not have the token; a newer one may."""
+
+
+_decode: Final = msgspec.json.Decoder(TokenRow).decode
+_GET: Final = Op.GET
+
+
+def token_rows(system: Mapping[str, Row]) -> dict[str, TokenRow]:
+    """By their names."""
+    return {key[len(ROW_PREFIX) :]: _decode(row.value) for key, row in system.items() if key.startswith(ROW_PREFIX)}
+
+
+def check_commands(grant: Grant, commands: Iterable[Command]) -> None:
+    """Raises ``Forbidden`` unless all of them are allowed."""
+    for command in commands:
+        if not command.key.startswith(grant.writable):
+            if command.op is _GET:
+                grant.check_read((command.key,))
+            else:
+                grant.check_write(command.key)
+
+
+class Guard:
+    """One node's."""
+
+    def __init__(self, store: Store, policy: Policy, metrics: Metrics, *, has_tls: bool) -> None:
+        self._store, self._policy, self._metrics, self._has_tls = store, policy, metrics, has_tls
+        self._system: Mapping[str, Row] | None = None
+        self._roots: Sequence[str] = ()
+        self._by_hash: dict[str, Grant] = {}
+        self._by_header: dict[str, Grant] = {}
+
+    def grants(self) -> Mapping[str, Grant]:
+        """By their tokens' hashes; another object whenever they may have changed."""
+        system, roots = self._store.system(), self._policy.root_tokens()
+        if system is not self._system or roots is not self._roots:
+            self._by_hash = {row.sha256: Grant(name, row.rights) for name, row in token_rows(system).items()}
+            self._by_hash |= {hash_of(token): ROOT for token in roots}
+            self._system, self._roots, self._by_header = system, roots, {}
+        return self._by_hash
+
+    def grant_of(self, header: str) -> Grant:
+        """By this node's state as it is. Raises ``Unauthorized``."""
+        if not self.grants():
+            return ANYBODY
+        return self._by_header.get(header) or self._look_up(header)
+
+    def _look_up(self, header: str) -> Grant:
+        token = bearer(header)
+        if not token:
+            if self._policy.allows_anonymous:
+                return ANYBODY
+            raise Unauthorized(
+                "This cluster asks for a token, and the request has none. Nothing was done; send the header "
+                "Authorization: Bearer TOKEN, or give dkv --token-file."
+            )
+        digest = hash_of(token)
+        grant = self._by_hash.get(digest)
+        if grant is None:
+            raise UnknownToken(
+                f"The token whose SHA-256 begins with {digest[:8]} was revoked, or is not this cluster's. Nothing was "
+                "done; an admin makes a new one with dkv token create."
+            )
+        if len(self._by_header) >= HEADERS_KEPT_MAX:
+            self._by_header.clear()
+        self._by_header[header] = grant
+        return grant
+
+    def identify(self, exchange: Exchange) -> None:
+        """Set the exchange's grant. Raises ``TlsRequired``, ``WrongCluster`` or ``Unauthorized``."""
+        if self._has_tls and exchange.scheme != "https":
+            if not self._policy.allows_plain_http:
+                raise TlsRequired(
+                    "This node serves HTTPS only. Nothing was done; write https://, or give dkv --tls-ca."
+                )
+            self._metrics.plain_requests += 1
+        headers = exchange.headers
+        if CLUSTER in headers:
+            lineage.check(headers[CLUSTER], self._store.cluster)
+        exchange.grant = grant = self.grant_of(headers.get(AUTHORIZATION, ""))
+        if grant is ANYBODY and self._by_hash:
+            self._metrics.anonymous_requests += 1
+
+    async def admit(self, exchange: Exchange, need: Need, timeout_s: float) -> None:
+        """As ``identify``, for any route. Raises ``Forbidden`` too, and the errors of a read."""
+        if need is Need.ADMIN_TO_CHANGE:
+            need = Need.TOKEN if exchange.method in ("GET", "HEAD") else Need.ADMIN
+        if need is Need.NOTHING or (need is Need.PROBE and not self._policy.guards_probes):
+            return
+        try:
+            self.identify(exchange)
+            is_sure = need is not Need.ADMIN or exchange.grant in (ROOT, ANYBODY)
+        except UnknownToken:
+            is_sure = False
+        if not is_sure:
+            await self._store.read((), Level.LINEARIZABLE, deadline=exchange.deadline(timeout_s))
+            self.identify(exchange)
+        if need is Need.ADMIN and not exchange.grant.is_admin:
+            route = f"{exchange.method} {exchange.meter.template}"
+            raise Forbidden(f"{route} is for admins, and token {exchange.grant.name} is none. Nothing was done.")
+
+    def check_read(self, exchange: Exchange, keys: Iterable[str]) -> None:
+        """By the token's rights at this moment. Raises ``Unauthorized`` or ``Forbidden``."""
+        grant = self.grant_of(exchange.headers.get(AUTHORIZATION, ""))
+        if not grant.is_admin:
+            grant.check_read(keys)

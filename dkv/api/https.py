@@ -1,0 +1,31 @@
+"""HTTPS and plain HTTP on one port. Whether a plain request is served is for ``guard`` to say, in HTTP's words."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from dkv.api.handling import Complaints
+from dkv.certificates import Certificates
+from dkv.clock import Clock
+from dkv.logs import Reminders
+from dkv.tls import Pacer, TlsLayer
+
+
+class Https:
+    """What the connections of one node share."""
+
+    def __init__(self, certificates: Certificates, clock: Clock) -> None:
+        self._certificates, self._clock = certificates, clock
+        self._pacer, self._reminders, self._complaints = Pacer(), Reminders(), Complaints()
+
+    def wrap(self, protocol: asyncio.Protocol) -> asyncio.Protocol:
+        """For a new connection, with the newest certificate."""
+        context = self._certificates.contexts.serving
+        return TlsLayer(protocol, context, on_refusal=self._refused, takes_plain=True, pacer=self._pacer)
+
+    def _refused(self, host: str, why: str) -> None:
+        self._certificates.refusals += 1
+        now = self._clock.now()
+        if self._reminders.is_due((host, why), now):
+            self._complaints.note(now, logging.WARNING, f"no TLS with a client: {why}", client=host)

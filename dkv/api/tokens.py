@@ -1,0 +1,170 @@
+"""``/v1/tokens``: admins make, list, change and revoke the tokens that ``guard`` asks for."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import Annotated, Final, TypeVar
+
+import msgspec
+
+from dkv.access import ANYBODY, PREFIXES_MAX, Rights, hash_of, new_token, validate_name
+from dkv.api.envelope import Envelope
+from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
+from dkv.api.guard import ROW_PREFIX, TokenRow, token_rows
+from dkv.api.limits import Limits
+from dkv.api.parameters import parse_key
+from dkv.api.plans import why_no_json
+from dkv.api.replies import id_reused
+from dkv.api.response import Response
+from dkv.api.routes import Resource
+from dkv.errors import BadRequest, CasMismatch, Forbidden, KeyNotFound, TooLarge
+from dkv.kv.commands import Code, Command, Op, Result, Row, validate, validate_key
+from dkv.levels import Level
+from dkv.store.contract import Store
+
+PATH: Final = "/v1/tokens"
+
+TOKENS_MAX: Final = 10_000
+BODY_BYTES_MAX: Final = 16 * 1024
+"""Every node reads all tokens again when one changes, and answers nobody meanwhile."""
+
+_logger = logging.getLogger("dkv.api")
+
+R = TypeVar("R", bound=Rights)
+
+
+class NewToken(Rights, frozen=True):
+    """With ``sha256`` the client has drawn the token itself, and can send the request again if no reply comes."""
+
+    sha256: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$", max_length=64)] | None = None
+
+
+class TokenReply(msgspec.Struct, omit_defaults=True):
+    """``fingerprint``: how the token's SHA-256 begins. ``token`` is told once, when the node has drawn it."""
+
+    name: str
+    read: tuple[str, ...]
+    write: tuple[str, ...]
+    admin: bool
+    fingerprint: str
+    token: str | None = None
+
+
+class TokensReply(msgspec.Struct):
+    """In the order of their names."""
+
+    tokens: list[TokenReply]
+
+
+class TokenRoutes:
+    """The handlers, over one ``Store``."""
+
+    def __init__(self, store: Store, envelope: Envelope, limits: Limits) -> None:
+        self._store, self._envelope, self._timeout_s = store, envelope, limits.request_timeout_s
+
+    def resources(self) -> list[Resource]:
+        by_name = {"PUT": self._create, "PATCH": self._update, "DELETE": self._revoke}
+        return [
+            Resource(PATH, {"GET": self._list}),
+            Resource(f"{PATH}/{{token}}", by_name),
+        ]
+
+    async def _list(self, exchange: Exchange) -> Response:
+        rows = token_rows(await self._system(exchange))
+        return self._envelope.json(exchange, TokensReply([_shown(name, rows[name]) for name in sorted(rows)]))
+
+    async def _create(self, exchange: Exchange) -> Response:
+        name, asked = _name(exchange), _parse(await exchange.body(), NewToken)
+        others = token_rows(await self._system(exchange))
+        others.pop(name, None)
+        if len(others) >= TOKENS_MAX:
+            raise TooLarge(f"The cluster has {TOKENS_MAX} tokens, which is the limit. Nothing was done; revoke some.")
+        token = new_token()
+        row = TokenRow(asked.sha256 or hash_of(token), Rights(asked.read, asked.write, asked.admin))
+        if any(other.sha256 == row.sha256 for other in others.values()):
+            raise BadRequest("This token has another name already. Nothing was done; draw a new one.")
+        if (await self._write(exchange, _put(name, row, cas=0))).code is Code.CAS_MISMATCH:
+            raise CasMismatch(f"There is a token named {name} already. Nothing was changed; update or revoke that one.")
+        return self._envelope.json(exchange, _shown(name, row, None if asked.sha256 else token))
+
+    async def _update(self, exchange: Exchange) -> Response:
+        name, rights = _name(exchange), _parse(await exchange.body(), Rights)
+        system = await self._system(exchange)
+        before = token_rows(system).get(name)
+        if before is None:
+            raise _no_such(name)
+        row = TokenRow(before.sha256, rights)
+        # Without the condition this could bring back a token that was revoked a moment ago.
+        command = _put(name, row, cas=system[ROW_PREFIX + name].revision)
+        if row != before and (await self._write(exchange, command)).code is Code.CAS_MISMATCH:
+            raise CasMismatch(f"Token {name} was changed or revoked just now. Nothing was changed; look at it again.")
+        return self._envelope.json(exchange, _shown(name, row))
+
+    async def _revoke(self, exchange: Exchange) -> Response:
+        name = _name(exchange)
+        _check_asker(exchange)
+        if not (await self._write(exchange, Command(Op.DELETE, ROW_PREFIX + name))).found:
+            raise _no_such(name)
+        return self._envelope.json(exchange, {"name": name, "revoked": True})
+
+    async def _system(self, exchange: Exchange) -> Mapping[str, Row]:
+        _check_asker(exchange)
+        await self._store.read((), Level.LINEARIZABLE, deadline=exchange.deadline(self._timeout_s))
+        return self._store.system()
+
+    async def _write(self, exchange: Exchange, command: Command) -> Result:
+        command = msgspec.structs.replace(command, id=exchange.header(IDEMPOTENCY_KEY) or "")
+        as_users = msgspec.structs.replace(command, key=command.key.removeprefix(ROW_PREFIX))
+        validate(as_users)
+        deadline = exchange.deadline(self._timeout_s)
+        exchange.mutates = True
+        (result,) = await self._store.write((command,), deadline=deadline)
+        if result.code is Code.ID_REUSED:
+            raise id_reused(as_users)
+        if result.code is Code.OK:
+            deed = "revoked" if command.op is Op.DELETE else "changed" if command.cas else "made"
+            _logger.info("token %s was %s by %s", as_users.key, deed, exchange.grant.name)
+        return result
+
+
+def _check_asker(exchange: Exchange) -> None:
+    """The first token closes a cluster, so not everybody who reaches an open one may make it."""
+    exchange.parse_parameters(frozenset())
+    if exchange.grant is ANYBODY:
+        raise Forbidden(
+            "Tokens are managed with an admin's token. Nothing was done; start all nodes with --token-file, and show "
+            "the root token that is in it."
+        )
+
+
+def _name(exchange: Exchange) -> str:
+    name = parse_key(exchange.argument)
+    validate_name(name)
+    return name
+
+
+def _parse(body: bytes, kind: type[R]) -> R:
+    try:
+        rights = msgspec.json.decode(body, type=kind)
+    except ValueError as error:
+        example = '{"read": ["config/"], "write": ["app/"], "admin": false}'
+        raise BadRequest(f"The body names no rights: {why_no_json(error, body)}. Example: {example}") from None
+    prefixes = (*rights.read, *rights.write)
+    if len(prefixes) > PREFIXES_MAX or len(body) > BODY_BYTES_MAX:
+        raise TooLarge(f"A token has at most {PREFIXES_MAX} prefixes in {BODY_BYTES_MAX} bytes. Nothing was done.")
+    for prefix in filter(None, prefixes):
+        validate_key(prefix)
+    return rights
+
+
+def _put(name: str, row: TokenRow, *, cas: int) -> Command:
+    return Command(Op.SET, ROW_PREFIX + name, msgspec.json.encode(row).decode(), cas=cas)
+
+
+def _shown(name: str, row: TokenRow, token: str | None = None) -> TokenReply:
+    return TokenReply(name, row.rights.read, row.rights.write, row.rights.admin, row.sha256[:8], token)
+
+
+def _no_such(name: str) -> KeyNotFound:
+    return KeyNotFound(f"No token is named {name}. Nothing was changed; dkv token list shows them.")

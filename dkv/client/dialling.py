@@ -1,0 +1,43 @@
+"""How a client reaches a node: with TLS or without, and whom it believes."""
+
+from __future__ import annotations
+
+import os
+import socket
+import ssl
+from collections.abc import Iterable
+
+from dkv.certificates import explain
+from dkv.errors import BadArgument
+
+Trust = str | os.PathLike[str] | ssl.SSLContext | None
+"""A PEM file of authorities, or a context that is ready."""
+
+
+def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
+    """With ``ca``, or any address in ``https://``, all nodes are reached by TLS, also those that redirects name.
+    Without ``ca`` the system's authorities count. Raises ``BadArgument``."""
+    if isinstance(ca, ssl.SSLContext):
+        return ca
+    if ca is None and not any("https://" in address.lower() for address in addresses):
+        return None
+    try:
+        return ssl.create_default_context(cafile=ca)
+    except (OSError, TypeError, ValueError) as error:
+        raise BadArgument(f"{ca} is no PEM file of authorities ({explain(error)}). Nothing was sent.") from None
+
+
+def dial(node: str, timeout_s: float, tls: ssl.SSLContext | None) -> socket.socket:
+    """A blocking connection to ``host:port``. Raises ``OSError``, or ``UnicodeError`` for a name that cannot be one."""
+    host, _, port = node.rpartition(":")
+    host = host.strip("[]")
+    sock = socket.create_connection((host, int(port)), timeout_s)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if tls is None:
+        return sock
+    with sock:  # The wrapper takes the descriptor over.
+        return tls.wrap_socket(sock, server_hostname=host)
+
+
+def url_of(node: str, path: str, tls: ssl.SSLContext | None) -> str:
+    return f"{'http' if tls is None else 'https'}://{node}{path}"

@@ -1,0 +1,71 @@
+"""The calls that manage tokens. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+
+from dkv.access import hash_of, validate_name
+from dkv.client import arguments
+from dkv.client.calls import Call, json_body
+from dkv.client.protocol import Garbage, Reply, Request, parse_document
+
+PATH = "/v1/tokens"
+
+Prefixes = str | Iterable[str]
+
+
+class TokenInfo(msgspec.Struct, frozen=True):
+    """A token's name and rights. ``fingerprint``: how its SHA-256 begins, by which a node's log names it."""
+
+    name: str
+    read: tuple[str, ...]
+    write: tuple[str, ...]
+    admin: bool
+    fingerprint: str
+
+
+class _Listing(msgspec.Struct):
+    tokens: list[TokenInfo]
+
+
+def listing() -> Call[list[TokenInfo]]:
+    return Call(Request("GET", PATH), _parse_listing)
+
+
+def create(name: str, token: str, read: Prefixes, write: Prefixes, admin: bool, id: str) -> Call[Any]:
+    """Only the token's hash is sent."""
+    return _change("PUT", name, {**_rights(read, write, admin), "sha256": hash_of(token)}, id)
+
+
+def update(name: str, read: Prefixes, write: Prefixes, admin: bool, id: str) -> Call[Any]:
+    return _change("PATCH", name, _rights(read, write, admin), id)
+
+
+def revoke(name: str, id: str) -> Call[Any]:
+    return _change("DELETE", name, None, id)
+
+
+def _rights(read: Prefixes, write: Prefixes, admin: bool) -> dict[str, Any]:
+    return {"read": _prefixes(read), "write": _prefixes(write), "admin": admin}
+
+
+def _prefixes(given: Prefixes) -> list[str]:
+    """A string is one prefix. Taken letter by letter it would allow far more than was meant."""
+    return [arguments.text("prefix", each) for each in ([given] if isinstance(given, str) else given)]
+
+
+def _change(method: str, name: str, document: Any, id: str) -> Call[Any]:
+    validate_name(arguments.text("name", name))
+    body = b"" if document is None else json_body(document)
+    request = Request(method, f"{PATH}/{name}", body, {"Idempotency-Key": id} if id else {})
+    return Call(request, parse_document, mutation=True, resendable=bool(id), at_leader=True)
+
+
+def _parse_listing(reply: Reply) -> list[TokenInfo]:
+    try:
+        return msgspec.json.decode(reply.body, type=_Listing).tokens
+    except ValueError as error:
+        raise Garbage(str(error)) from error

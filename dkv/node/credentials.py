@@ -1,0 +1,105 @@
+"""A node's certificate and root tokens: read at its start, and again whenever their files change."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from dkv.access import root_tokens_in
+from dkv.api.guard import Policy
+from dkv.certificates import Certificates, explain
+from dkv.config import Config
+from dkv.errors import StartupError
+
+LOOK_S: Final = 1.0
+"""Between two looks. Contents are compared, because Kubernetes and others swap links and keep times."""
+
+FILE_BYTES_MAX: Final = 1024 * 1024
+"""Several times what all the authorities of a system take."""
+
+log = logging.getLogger(__name__)
+
+
+class Renewal:
+    """Calls ``load`` when ``files`` have changed, and again at each look while it raises ``StartupError``: a
+    certificate that is not valid yet will be."""
+
+    def __init__(self, files: Sequence[Path], load: Callable[[], None]) -> None:
+        self._files, self._load = files, load
+        self._seen = self._loaded = self._contents()
+        self.problem = ""
+        load()
+
+    def look(self) -> None:
+        """Blocks. Files that belong together are replaced one by one, so they are blamed only once they stand still."""
+        before, self._seen = self._seen, self._contents()
+        if self._seen != self._loaded:
+            try:
+                self._load()
+            except StartupError as error:
+                if self._seen == before:
+                    if not self.problem:
+                        log.warning("the new files are not used, and the node goes on with the old ones: %s", error)
+                    self.problem = str(error)
+                return
+            log.info("renewed from %s", ", ".join(map(str, self._files)))
+        self._loaded, self.problem = self._seen, ""
+
+    def _contents(self) -> list[bytes] | None:
+        try:
+            return [_read(path) for path in self._files]
+        except OSError:
+            return None
+
+
+class Credentials:
+    """Raises ``StartupError``."""
+
+    def __init__(self, config: Config) -> None:
+        self.certificates: Certificates | None = None
+        self._root_tokens: tuple[str, ...] = ()
+        self._tls: Renewal | None = None
+        self._tokens: Renewal | None = None
+        if config.tls_cert is not None and config.tls_key is not None and config.tls_ca is not None:
+            files = config.tls_cert, config.tls_key, config.tls_ca
+            self.certificates = Certificates(*files, config.id, plain_peers=config.plain_peers == "allow")
+            self._tls = Renewal(files, self.certificates.load)
+        if (path := config.token_file) is not None:
+            if path.is_file():
+                self._tokens = Renewal([path], lambda: self._load_tokens(path))
+            else:  # A pipe can be read only once.
+                self._load_tokens(path)
+        self.policy = Policy(
+            root_tokens=lambda: self._root_tokens,
+            allows_anonymous=config.anonymous == "allow",
+            allows_plain_http=config.plain_http == "allow",
+            guards_probes=config.probes == "token",
+        )
+
+    async def follow(self) -> None:
+        """Until it is cancelled; it ends at once where there are no files."""
+        while self._tls is not None or self._tokens is not None:
+            await asyncio.sleep(LOOK_S)
+            await asyncio.to_thread(self.look)
+
+    def look(self) -> None:
+        """Blocks."""
+        if self._tokens is not None:
+            self._tokens.look()
+        if self._tls is not None and self.certificates is not None:
+            self._tls.look()
+            self.certificates.problem = self._tls.problem
+
+    def _load_tokens(self, path: Path) -> None:
+        try:
+            self._root_tokens = root_tokens_in(_read(path))
+        except (OSError, ValueError) as error:
+            raise StartupError(f"--token-file {path}: {explain(error)}.") from None
+
+
+def _read(path: Path) -> bytes:
+    with path.open("rb") as file:
+        return file.read(FILE_BYTES_MAX)

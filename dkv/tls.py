@@ -1,0 +1,257 @@
+"""TLS between a socket's transport and a protocol, on OpenSSL's memory buffers.
+
+The event loop has such a layer too. A node needs four things that it lacks: one port for TLS and plain connections, a
+reason for each failed handshake at both ends, the newest certificate for each connection, and a bound on the handshakes
+in one pass of the loop.
+
+The protocol is told of its connection before the handshake, so its own limits on number and time cover that too. What
+it writes meanwhile waits, and is never sent to a peer whose certificate was refused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final, cast
+
+from dkv.certificates import Certificates, explain
+
+HELLO: Final = b"\x16"
+"""The first byte of every TLS connection (RFC 8446 §5.1), and of none in HTTP or dkv's peer protocol."""
+
+RECORD_BYTES: Final = 16 * 1024
+"""The most that one record holds, so one read of this size leaves nothing of a record behind."""
+
+SLICE_BYTES: Final = 4 * RECORD_BYTES
+"""Encrypted at once. A memory buffer never shrinks, so this is what a large write leaves with an idle connection."""
+
+STEPS_PER_PASS: Final = 4
+"""A step of a handshake takes up to a millisecond. Hundreds in one pass would hold the loop until elections begin."""
+
+
+class TlsRefused(OSError):
+    """One side did not accept the other."""
+
+
+class NoTls(TlsRefused):
+    """The other side did not say a word of TLS."""
+
+
+class Pacer:
+    """Lets handshakes take turns with all else. Each connection waits here once at most, so their limit bounds it."""
+
+    def __init__(self) -> None:
+        self._waiting: deque[Callable[[], None]] = deque()
+        self._soon: asyncio.Handle | None = None
+
+    def add(self, step: Callable[[], None]) -> None:
+        self._waiting.append(step)
+        if self._soon is None:
+            self._soon = asyncio.get_running_loop().call_soon(self._pass)
+
+    def _pass(self) -> None:
+        steps = [self._waiting.popleft() for _ in range(min(STEPS_PER_PASS, len(self._waiting)))]
+        self._soon = asyncio.get_running_loop().call_soon(self._pass) if self._waiting else None
+        for step in steps:
+            step()
+
+
+class TlsLayer(asyncio.Transport, asyncio.Protocol):
+    """The protocol of the socket's transport, and the transport of ``protocol``.
+
+    With ``takes_plain`` the other side may begin without TLS, and its bytes then pass as they are.
+    ``on_refusal`` is told the other side's host and why the handshake failed.
+    """
+
+    def __init__(
+        self,
+        protocol: asyncio.Protocol,
+        context: ssl.SSLContext,
+        *,
+        on_refusal: Callable[[str, str], None],
+        takes_plain: bool = False,
+        pacer: Pacer | None = None,
+    ) -> None:
+        self._protocol, self._on_refusal, self._takes_plain, self._pacer = protocol, on_refusal, takes_plain, pacer
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, context.protocol is ssl.PROTOCOL_TLS_SERVER)
+        self._has_heard = self._is_secure = self._is_plain = self._is_given_up = False
+        self._early = b""
+        self._error: Exception | None = None
+
+    # What the socket's transport calls
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._raw = cast(asyncio.Transport, transport)
+        self._host = (transport.get_extra_info("peername") or ("an unknown address",))[0]
+        self._protocol.connection_made(self)
+        if not self._tls.server_side:
+            self._shake_hands()
+
+    def data_received(self, data: bytes) -> None:
+        if self._is_secure:
+            self._incoming.write(data)
+            self._read()
+        elif self._is_plain:
+            self._protocol.data_received(data)
+        elif self._has_heard or data.startswith(HELLO) or not self._tls.server_side:
+            self._has_heard = True
+            self._incoming.write(data)
+            if self._pacer is None:
+                self._shake_hands()
+            else:
+                self._raw.pause_reading()
+                self._pacer.add(self._take_turn)
+        elif not self._takes_plain:
+            self._refuse(NoTls("the other side speaks no TLS: give it a certificate, or see --plain-peers"))
+        else:
+            self._is_plain = True
+            self._protocol.data_received(data)
+
+    def eof_received(self) -> bool | None:
+        return self._protocol.eof_received() if self._is_secure or self._is_plain else None
+
+    def connection_lost(self, error: Exception | None) -> None:
+        if not (self._is_secure or self._is_given_up or self._error):
+            if self._has_heard:
+                self._refuse(
+                    TlsRefused("the other side hung up during the handshake: it may not trust our certificate")
+                )
+            elif not self._tls.server_side:
+                self._error = NoTls("the other side hung up without a word of TLS: it may have no certificate")
+        # The two hold each other, and a node collects such cycles seldom.
+        protocol, self._protocol = self._protocol, asyncio.Protocol()
+        protocol.connection_lost(self._error or error)
+
+    def pause_writing(self) -> None:
+        self._protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._protocol.resume_writing()
+
+    # TLS
+
+    def _take_turn(self) -> None:
+        if not self._raw.is_closing():
+            self._raw.resume_reading()
+            self._shake_hands()
+
+    def _shake_hands(self) -> None:
+        try:
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            self._flush()
+        except ssl.SSLError as error:
+            self._refuse(TlsRefused(explain(error)))
+        else:
+            self._is_secure = True
+            early, self._early = self._early, b""
+            if early:
+                self.write(early)
+            self._flush()
+            self._read()
+
+    def _read(self) -> None:
+        data, has_ended = b"", False
+        try:
+            while self._incoming.pending and not has_ended:
+                record = self._tls.read(RECORD_BYTES)
+                data += record
+                has_ended = not record
+        except ssl.SSLWantReadError:  # The rest of a record is still on its way.
+            self._flush()
+        except ssl.SSLError as error:  # In TLS 1.3 a dialler hears only here that its certificate was refused.
+            self._refuse(TlsRefused(explain(error)))
+            return
+        if data:
+            self._protocol.data_received(data)
+        if has_ended and not self._protocol.eof_received():
+            self.close()
+
+    def _flush(self) -> None:
+        if self._outgoing.pending and not self._raw.is_closing():
+            with suppress(RuntimeError):  # After ``write_eof`` TLS cannot have a last word.
+                self._raw.write(self._outgoing.read())
+
+    def _refuse(self, error: TlsRefused) -> None:
+        self._error = error
+        self._on_refusal(self._host, str(error))
+        self._flush()  # This is the alert that tells the other side why.
+        self._raw.close()
+
+    # What the protocol calls
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        if self._raw.is_closing():
+            return
+        if self._is_plain:
+            self._raw.write(data)
+        elif not self._is_secure:
+            self._early += data
+        elif len(data) <= SLICE_BYTES:
+            self._tls.write(data)
+            self._raw.write(self._outgoing.read())
+        else:
+            whole = memoryview(data)
+            for start in range(0, len(whole), SLICE_BYTES):
+                self.write(whole[start : start + SLICE_BYTES])
+
+    def close(self) -> None:
+        if self._raw.is_closing():
+            return
+        self._is_given_up = True
+        if self._is_secure:
+            with suppress(ssl.SSLError):  # It asks for the other side's close_notify, which nobody needs to wait for.
+                self._tls.unwrap()
+            self._flush()
+        elif self._takes_plain and not self._has_heard:
+            self._raw.write(self._early)  # A plain client learns why it is turned away; any other has sent nothing.
+        self._raw.close()
+
+    def abort(self) -> None:
+        self._is_given_up = True
+        self._raw.abort()
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        if name == "sslcontext" and self._is_secure:
+            return self._tls.context
+        if name == "peercert" and self._is_secure:
+            return self._tls.getpeercert()
+        return self._raw.get_extra_info(name, default)
+
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        self._protocol = cast(asyncio.Protocol, protocol)
+
+    def is_closing(self) -> bool:
+        return self._raw.is_closing()
+
+    def write_eof(self) -> None:
+        self._raw.write_eof()
+
+    def pause_reading(self) -> None:
+        self._raw.pause_reading()
+
+    def resume_reading(self) -> None:
+        self._raw.resume_reading()
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        self._raw.set_write_buffer_limits(high, low)
+
+    def get_write_buffer_size(self) -> int:
+        return self._raw.get_write_buffer_size()
+
+
+def between_nodes(protocol: asyncio.Protocol, certificates: Certificates | None, *, dials: bool) -> asyncio.Protocol:
+    """``protocol`` over mutual TLS, or as it is without certificates. It learns of a refusal as its connection ends."""
+    if certificates is None:
+        return protocol
+
+    def count(host: str, why: str) -> None:
+        certificates.refusals += 1
+
+    if dials:
+        return TlsLayer(protocol, certificates.contexts.dialling, on_refusal=count)
+    return TlsLayer(protocol, certificates.contexts.accepting, on_refusal=count, takes_plain=certificates.plain_peers)

@@ -1,0 +1,233 @@
+"""Tokens, and a client's hold on its cluster, on every route and both ways through HTTP."""
+
+import asyncio
+
+import pytest
+
+from dkv.access import hash_of
+from dkv.api.guard import Policy
+from dkv.api.openapi_operations import OPERATIONS
+from dkv.client import AsyncClient, WrongCluster
+from dkv.client.core import Retry
+from dkv.errors import LeaderHint, NoLeader, NotLeader
+from dkv.kv.state_machine import KeyValue
+from tests.dkv.api.conftest import FakeStore
+from tests.dkv.api.test_watches import Watched, listening
+
+pytestmark = pytest.mark.asyncio
+ROOTS = ("r" * 20,)
+ROOT = {"Authorization": f"Bearer {ROOTS[0]}"}
+PROBES = {"GET /livez", "GET /readyz", "GET /metrics"}
+PAGES = {"GET /docs", "GET /openapi.json"}
+
+
+def policy(**more):
+    return Policy(root_tokens=lambda: ROOTS, **more)
+
+
+async def shop(edge):
+    made = await edge.ask("PUT", "/v1/tokens/shop", {"read": ["r/"], "write": ["w/"]}, **ROOT)
+    return {"Authorization": f"Bearer {made.body['token']}"}
+
+
+async def places_with(status, edge, **headers):
+    answers = {
+        place: await edge.ask(*place.replace("{", "").replace("}", "").split(), **headers) for place in OPERATIONS
+    }
+    return {place for place, answer in answers.items() if answer.status == status}
+
+
+@pytest.mark.parametrize("header", [None, "Bearer", "Bearer wrong", f"Basic {ROOTS[0]}", "Bearer é"])
+@pytest.mark.parametrize("guards_probes", [False, True])
+async def test_every_route_asks_for_a_token(start_edge, header, guards_probes):
+    async with start_edge(policy=policy(guards_probes=guards_probes)) as edge:
+        refused = await places_with(401, edge, **({"Authorization": header} if header else {}))
+        assert set(OPERATIONS) - refused == (PAGES if guards_probes else PAGES | PROBES)
+        assert edge.store.writes == edge.operations.calls == []
+        assert (await edge.ask("GET", "/v1/kv/a")).headers["WWW-Authenticate"].startswith("Bearer")
+
+
+async def test_the_cluster_itself_is_for_admins(start_edge):
+    async with start_edge(policy=policy()) as edge:
+        made = await edge.ask("PUT", "/v1/tokens/all", {"write": [""]}, **ROOT)
+        assert await places_with(403, edge, Authorization=f"bearer {made.body['token']}") == {
+            *("POST /join", "POST /leave", "POST /leader", "DELETE /nodes/{name}", "GET /v1/backup"),
+            *(place for place in OPERATIONS if "/v1/tokens" in place),
+        }
+
+
+def requests_for(key):
+    """→ those that read it, and those that write it."""
+    get, put = {"cmd": "get", "key": key}, {"cmd": "set", "key": key, "val": "v"}
+    fine = {"cmd": "set", "key": "w/fine", "val": "v"}
+    reads = [
+        *(("GET", f"/v1/kv/{key}?level={level}") for level in ("linearizable", "none", "weak", "strong")),
+        ("HEAD", f"/v1/kv/{key}"),
+        ("POST", "/", get),
+        ("POST", "/", [{"cmd": "get", "key": "r/"}, get]),
+        ("POST", "/", [fine, get]),
+        ("GET", f"/v1/kv?prefix={key}"),
+        ("GET", f"/v1/kv?prefix={key}&snapshot"),
+        ("POST", "/v1/txn", {"compare": [{"key": key, "exists": False}], "then": [fine]}),
+        ("POST", "/v1/txn", {"then": [fine], "else": [get]}),
+        ("GET", f"/v1/locks/{key}"),
+        ("GET", f"/v1/locks?prefix={key}"),
+    ]
+    writes = [
+        ("PUT", f"/v1/kv/{key}", "v"),
+        ("PATCH", f"/v1/kv/{key}?ttl=5"),
+        ("DELETE", f"/v1/kv/{key}"),
+        ("POST", "/", [fine, put]),
+        ("DELETE", f"/v1/kv?prefix={key}"),
+        ("POST", "/v1/txn", {"then": [put]}),
+        ("POST", "/v1/txn", {"then": [fine], "else": [put]}),
+        ("PUT", f"/v1/locks/{key}?id=me&ttl=5"),
+        ("DELETE", f"/v1/locks/{key}?id=me"),
+    ]
+    return reads, writes
+
+
+@pytest.mark.parametrize(("key", "may"), [("w/a", (1, 1)), ("r/a", (1, 0)), ("w", (0, 0)), ("x/w/", (0, 0))])
+async def test_prefixes_hold_on_every_way_to_a_key(start_edge, key, may):
+    async with start_edge(policy=policy()) as edge:
+        headers = {**await shop(edge), "Connection": "close"}  # Each request begins in the lane.
+        for requests, allowed in zip(requests_for(key), may, strict=True):
+            for request in requests:
+                written = len(edge.store.writes)
+                status = (await edge.ask(*request, **headers)).status
+                assert status in ((200, 404) if allowed else (403,)), request
+                assert allowed or len(edge.store.writes) == written
+
+
+async def test_the_next_page_of_somebody_else_opens_nothing(start_edge):
+    async with start_edge(policy=policy()) as edge:
+        headers = await shop(edge)
+        await edge.ask("POST", "/", [{"cmd": "set", "key": key, "val": ""} for key in ("r/1", "r/2", "x")], **ROOT)
+        for prefix, status in (("r/", 200), ("", 403)):
+            page = await edge.ask("GET", f"/v1/kv?prefix={prefix}&limit=1", **ROOT)
+            assert (await edge.ask("GET", f"/v1/kv?token={page.body['next']}", **headers)).status == status
+
+
+async def test_a_token_is_kept_as_its_hash_changed_and_revoked(start_edge, caplog):
+    async with start_edge(policy=policy()) as edge:
+        headers = await shop(edge)
+        token = headers["Authorization"].split()[1]
+        assert hash_of(token) in str(edge.store.writes)
+        assert (await edge.ask("PUT", "/v1/tokens/shop", {}, **ROOT)).status == 409
+        assert (await edge.ask("PUT", "/v1/tokens/twin", {"sha256": hash_of(token)}, **ROOT)).status == 400
+        await edge.ask("PATCH", "/v1/tokens/shop", {"write": ["x"]}, **ROOT)
+        assert [(await edge.ask("PUT", f"/v1/kv/{key}", "v", **headers)).status for key in ("x", "w/")] == [200, 403]
+        listed = (await edge.ask("GET", "/v1/tokens", **ROOT)).body["tokens"]
+        assert listed == [
+            {"name": "shop", "read": [], "write": ["x"], "admin": False, "fingerprint": hash_of(token)[:8]}
+        ]
+        assert [(await edge.ask("DELETE", "/v1/tokens/shop", **ROOT)).status for _ in range(2)] == [200, 404]
+        refused = await edge.ask("PUT", "/v1/kv/x", "v", **headers)
+        assert (refused.status, refused.body["outcome"], refused.body["retryable"]) == (401, "not_applied", False)
+        assert refused.body["error"] in caplog.text
+        assert token not in caplog.text + str(edge.store.writes)
+
+
+@pytest.mark.parametrize(
+    ("name", "body"),
+    [
+        ("root", {}),
+        ("a/b", {}),
+        ("", {}),
+        ("a", {"read": "r/"}),
+        ("a", {"reed": []}),
+        ("a", {"read": ["\0"]}),
+        ("a", b""),
+    ],
+)
+async def test_what_is_no_token(start_edge, name, body):
+    async with start_edge(policy=policy()) as edge:
+        assert (await edge.ask("PUT", f"/v1/tokens/{name}", body, **ROOT)).status == 400
+
+
+@pytest.mark.parametrize("open_policy", [Policy(), policy(allows_anonymous=True)])
+async def test_nobody_without_a_token_can_close_a_cluster(start_edge, open_policy):
+    async with start_edge(policy=open_policy) as edge:
+        assert (await edge.ask("PUT", "/v1/kv/a", "v")).status == 200
+        assert (await edge.ask("PUT", "/v1/tokens/mine", {"admin": True})).status == 403
+
+
+async def test_a_node_without_its_token_file_is_no_way_around(start_edge):
+    async with start_edge(policy=policy()) as edge, start_edge(edge.store) as forgotten:
+        await shop(edge)
+        assert (await forgotten.ask("GET", "/v1/kv/a")).status == 401
+
+
+@pytest.mark.parametrize("path", ["/v1/kv/r/a", "/v1/kv?prefix=r/", "/v1/locks/r/a", "/v1/tokens"])
+@pytest.mark.parametrize("was_revoked", [False, True])
+async def test_a_node_that_is_behind_judges_by_what_it_catches_up_with(start_edge, path, was_revoked):
+    async with start_edge(policy=policy()) as leader, start_edge(policy=policy()) as behind:
+        token = (await leader.ask("PUT", "/v1/tokens/a", {"admin": True}, **ROOT)).body["token"]
+        states = [KeyValue(), leader.store.machine]
+        behind.store.machine, behind.store.gate = states[was_revoked], asyncio.Event()
+        asked = asyncio.ensure_future(behind.ask("GET", path, Authorization=f"Bearer {token}"))
+        await behind.store.entered.wait()
+        behind.store.machine = states[not was_revoked]
+        behind.store.gate.set()
+        assert (await asked).status in ((401,) if was_revoked else (200, 404))
+
+
+async def test_a_node_that_is_cut_off_calls_no_token_wrong(start_edge):
+    async with start_edge(FakeStore(fail=NoLeader("Alone.")), policy=policy()) as edge:
+        assert (await edge.ask("GET", "/v1/kv/a", Authorization="Bearer new")).status == 503
+        assert (await edge.ask("GET", "/status", **ROOT)).status == 200
+
+
+async def test_followers_forward_for_whoever_would_lose_the_token(start_edge):
+    async with start_edge(policy=policy()) as leader:
+        elsewhere = NotLeader("No.", leader=LeaderHint("n1", leader.rest))
+        async with start_edge(FakeStore("n2", fail=elsewhere), policy=policy()) as follower:
+            for request in requests_for("a")[1]:
+                answer = await follower.ask(*request, **ROOT)
+                assert (answer.status, answer.headers["X-DKV-Node"]) == (200, "n1"), request
+                assert (await follower.ask(*request, **ROOT, X_DKV_Keeps_Token="1")).status == 307
+            await follower.ask("PUT", "/v1/locks/a?id=me&ttl=5&wait=50", **ROOT)
+            assert leader.store.deadlines[-1] - follower.store.deadlines[-1] > 49
+            leader.store.fail = NotLeader("No more.", leader=LeaderHint("n2", follower.rest))
+            assert (await follower.ask("PUT", "/v1/kv/a", "v", **ROOT)).body["code"] == "NO_LEADER"
+
+
+@pytest.mark.parametrize(("change", "code"), [("DELETE", b"UNAUTHORIZED"), ("PATCH", b"FORBIDDEN")])
+async def test_a_watch_ends_with_its_right(start_edge, inside, change, code):
+    watched = Watched(inside)
+    async with start_edge(watched.gate, policy=policy()) as edge:
+        headers = await shop(edge)
+        assert (await edge.ask("GET", "/v1/watch", **headers)).status == 403
+        async with listening(edge, "?prefix=r/", **headers) as one, listening(edge, "?prefix=r/", **ROOT) as other:
+            await watched.set("r/before")
+            await one.hear(1)
+            await edge.ask(change, "/v1/tokens/shop", {}, **ROOT)
+            await watched.set("r/after")
+            assert await other.hear(2) == ["r/before", "r/after"]
+            assert await one.hear(2) == ["r/before"]
+            assert code in one.all
+
+
+@pytest.mark.parametrize("former", ["c1", "c3; origin=c1"])
+async def test_a_client_that_knows_both_clusters_uses_one(start_edge, former):
+    async with (
+        start_edge(FakeStore(cluster=former)) as old,
+        start_edge(FakeStore(cluster="c2; origin=c1")) as new,
+        AsyncClient([old.rest, new.rest], timeout=60, retry=Retry(max_attempts=4)) as client,
+    ):
+        for number in range(6):
+            await client.set("a", str(number))
+            assert await client.get("a") == str(number)
+        used, other = (old, new) if old.store.writes else (new, old)
+        used.store.fail = NoLeader("Gone.", retry_after_s=0)
+        with pytest.raises((WrongCluster, NoLeader)):
+            await client.set("a", "elsewhere")
+        assert other.store.writes == other.store.reads == []
+        assert await client.status(other.rest)
+
+
+async def test_a_client_outlives_a_cluster_that_was_wiped(start_edge):
+    async with start_edge() as edge, AsyncClient(edge.rest, timeout=60) as client:
+        await client.set("a", "1")
+        edge.store.cluster = "c2"
+        assert await client.set("a", "2")

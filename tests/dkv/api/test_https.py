@@ -1,0 +1,119 @@
+"""TLS between clients and a node's edge, on real sockets."""
+
+import asyncio
+import os
+import ssl
+
+import pytest
+
+from dkv import tls
+from dkv.api.guard import Policy
+from dkv.api.limits import Limits
+from dkv.api.peer_calls import Egress, PeerCalls
+from dkv.client import AsyncClient, Client, Retry, TlsRequired, Unreachable
+from dkv.clock import MonotonicClock
+from dkv.errors import LeaderHint, NotLeader
+from tests.dkv.api.conftest import FakeStore
+from tests.dkv.api.test_watches import Watched
+from tests.pki import Pki
+
+pytestmark = pytest.mark.asyncio
+STRICT = Policy(allows_plain_http=False)
+ONCE = Retry(max_attempts=1)
+
+
+@pytest.fixture
+def pki(tmp_path, monkeypatch):
+    monkeypatch.setattr("dkv.client.core.CONNECT_TIMEOUT_S", 30)
+    return Pki(tmp_path)
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+async def test_values_of_all_sizes_and_their_events(start_edge, inside, pki, version):
+    context = pki.trusting()
+    context.maximum_version = version
+    async with (
+        start_edge(Watched(inside).gate, certificates=pki.of("n1"), policy=STRICT) as edge,
+        AsyncClient(edge.rest, 60, ca=context) as client,
+        client.watch() as events,
+    ):
+        for size in (0, 8000, 8192, 40_000, 500_000):
+            value = os.urandom(size).hex()
+            await client.set("a", value)
+            assert await client.get("a") == (await anext(events)).val == value
+
+
+async def test_plain_http_is_told_what_to_do_and_probes_go_on(start_edge, pki):
+    async with start_edge(certificates=pki.of("n1"), policy=STRICT) as edge, AsyncClient(edge.rest, 60) as client:
+        with pytest.raises(TlsRequired):
+            await client.set("a", "v")
+        assert (await edge.ask("GET", "/livez")).status == 200
+        reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+        writer.write(b"GET https://n1/status HTTP/1.0\r\n\r\n")
+        assert b"TLS_REQUIRED" in await reader.read()
+        writer.close()
+
+
+async def test_redirects_keep_the_scheme_and_forwarding_is_encrypted(start_edge, pki):
+    own = pki.of("n2")
+    async with start_edge(certificates=pki.of("n1"), policy=STRICT) as leader:
+        store = FakeStore("n2", fail=NotLeader("No.", leader=LeaderHint("n1", leader.rest)))
+        async with start_edge(store, certificates=own, egress=Egress(certificates=own)) as edge:
+            for scheme in ("http", "https"):
+                url = f"{scheme}://{edge.rest}/v1/kv/a"
+                async with edge.session.put(url, json="v", ssl=pki.trusting(), allow_redirects=False) as reply:
+                    assert reply.headers["Location"] == f"{scheme}://{leader.rest}/v1/kv/a"
+            assert (await edge.ask("PUT", "/v1/kv/a?forward=1", "v")).status == 200
+
+
+@pytest.mark.parametrize(
+    ("how", "found", "told"),
+    [
+        ("expired", "has expired", "our certificate has expired"),
+        ("a day ahead", "not valid yet", "not valid yet by its clock"),
+        ("another authority's", "no authority", "does not know the authority"),
+    ],
+)
+async def test_client_and_node_say_why_there_is_no_connection(start_edge, pki, caplog, how, found, told):
+    certificates = pki.spoiled("n1", how)
+    async with start_edge(certificates=certificates) as edge, AsyncClient(edge.rest, 60, retry=ONCE, ca=pki.ca) as aio:
+        with Client(edge.rest, 60, retry=ONCE, ca=pki.ca) as client, pytest.raises(Unreachable, match=found):
+            await asyncio.to_thread(client.set, "a", "v")
+        with pytest.raises(Unreachable, match=found):
+            await aio.set("a", "v")
+        async with asyncio.timeout(30):
+            while certificates.refusals < 2:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+    assert told in caplog.text
+    assert edge.store.writes == []
+
+
+@pytest.mark.parametrize("plain_peers", [False, True])
+async def test_a_node_falls_back_to_plain_http_only_if_told_so(start_edge, pki, plain_peers):
+    clock = MonotonicClock()
+    calls = PeerCalls(clock, Egress(certificates=pki.of("n2", plain_peers=plain_peers)))
+    async with start_edge() as plain, start_edge(certificates=pki.spoiled("n1", "expired")) as expired:
+        asked = (calls.call(edge.rest, "GET", "/livez", None, clock.now() + 30) for edge in (plain, expired))
+        first, second = await asyncio.gather(*asked, return_exceptions=True)
+        await calls.close()
+    assert first == {"status": "ok"} if plain_peers else "speaks no TLS" in str(first)
+    assert "has expired" in str(second)
+
+
+@pytest.mark.parametrize("sent", [b"", b"\x16\x03\x01", b"\x16" + bytes(100)])
+async def test_half_a_handshake_keeps_no_place(start_edge, pki, sent):
+    async with start_edge(certificates=pki.of("n1"), limits=Limits(keepalive_timeout_s=0.1)) as edge:
+        reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+        writer.write(sent)
+        assert b"HTTP" not in await asyncio.wait_for(reader.read(), 30)
+        writer.close()
+
+
+async def test_handshakes_take_turns_with_everything_else():
+    pacer, done, seen = tls.Pacer(), [], []
+    for number in range(3 * tls.STEPS_PER_PASS):
+        pacer.add(lambda number=number: done.append(number))
+    for _ in range(3):
+        await asyncio.sleep(0)
+        seen.append(len(done) / tls.STEPS_PER_PASS)
+    assert (seen, done) == ([1, 2, 3], sorted(done))

@@ -1,0 +1,98 @@
+"""Mutual TLS under the links between nodes."""
+
+import asyncio
+
+import pytest
+
+from dkv.net.door import bind
+from dkv.net.options import Options
+from dkv.net.strangers import callers, prove
+from tests.pki import Pki
+
+pytestmark = pytest.mark.asyncio
+N1, N2 = "n1.00000001", "n2.00000002"
+
+
+@pytest.fixture
+def pki(tmp_path):
+    return Pki(tmp_path)
+
+
+async def test_frames_arrive_and_a_dead_peer_is_noticed(net, pki):
+    one, other = await net.node(N1, tls=pki.of("n1")), await net.node(N2, tls=pki.of("n2"))
+    net.introduce(one, other)
+    await net.all_up(one, other)
+    large = bytes(range(256)) * 12_000
+    one.peers.send(N2, [(1, large), (1, b"end")])
+    await net.until(lambda: other.bodies_from(N1) == [large, b"end"])
+    await other.peers.close()
+    await net.until(lambda: {("down", N2, True), ("inbound lost", N2)} <= {*one.events})
+
+
+@pytest.mark.parametrize("bad_side_dials", [True, False])
+@pytest.mark.parametrize(
+    ("how", "found", "told"),
+    [
+        ("expired", "has expired by this machine's clock", "says that our certificate has expired"),
+        ("a day ahead", "not valid yet by this machine's clock", "not valid yet by its clock"),
+        ("another authority's", "signed by no authority", "does not know the authority"),
+        ("another node's", "and not for n2", "WRONG_NAME"),
+    ],
+)
+async def test_both_sides_log_why_a_certificate_is_refused(net, pki, caplog, how, found, told, bad_side_dials):
+    good, bad = await net.node(N1, tls=pki.of("n1")), await net.node(N2, tls=pki.spoiled("n2", how))
+    dialler, acceptor = (bad, good) if bad_side_dials else (good, bad)
+    dialler.peers.set_addresses({acceptor.me: acceptor.peers.address})
+    await net.until(lambda: found in caplog.text and told in caplog.text)
+    assert good.events == bad.events == []
+
+
+async def test_a_node_without_a_certificate_stays_out(net, pki, caplog):
+    one, other = await net.node(N1, tls=pki.of("n1")), await net.node(N2)
+    net.introduce(one, other)
+    await net.until(lambda: "speaks no TLS" in caplog.text and "this node has no certificate" in caplog.text)
+    assert one.events == other.events == []
+
+
+async def test_tls_without_a_certificate_of_ones_own_is_not_enough(net, pki, caplog):
+    anonymous = pki.of("n2")
+    anonymous.contexts = anonymous.contexts._replace(dialling=pki.trusting())
+    anonymous.contexts.dialling.check_hostname = False
+    one, other = await net.node(N1, tls=pki.of("n1")), await net.node(N2, tls=anonymous)
+    other.peers.set_addresses({N1: one.peers.address})
+    await net.until(lambda: "showed no certificate" in caplog.text)
+    assert other.events == []
+
+
+async def test_plain_peers_are_linked_while_tls_is_switched_on(net, pki):
+    tls = pki.of("n1", plain_peers=True)
+    one, other = await net.node(N1, tls=tls), await net.node(N2)
+    net.introduce(one, other)
+    await net.all_up(one, other)
+    await prove(other.peers.address, "c1", b"secret", "n1.0000000f", N2, tls=tls)
+
+
+async def test_a_withdrawn_authority_ends_the_links_that_it_vouched_for(net, pki, caplog):
+    tls = pki.of("n1")
+    one = await net.node(N1, tls=tls, options=Options(ping_interval_s=0.05, silent_pings_max=1000))
+    other = await net.node(N2, tls=pki.of("n2"))
+    net.introduce(one, other)
+    await net.all_up(one, other)
+    Pki(pki.directory).issue("n1")
+    tls.load()
+    await net.until(lambda: "no authority" in caplog.text and not one.peers.is_up(N2) and not other.peers.is_up(N1))
+
+
+async def test_a_founder_without_data_hears_and_proves_its_callers(net, pki):
+    member, tls = await net.node(N2, tls=pki.of("n2")), pki.of("n1")
+    with bind("127.0.0.1", 0) as listener:
+        listener.listen()
+        member.peers.set_addresses({N1: f"127.0.0.1:{listener.getsockname()[1]}"})
+        async with asyncio.timeout(30):
+            while not (heard := await callers(listener, "n1.0000000f", tls)):  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+        member.peers.set_addresses({})
+    assert heard == {N2: "c1"}
+    await prove(member.peers.address, "c1", b"secret", N1, N2, tls=tls)
+    with pytest.raises(OSError, match="expired"):
+        await prove(member.peers.address, "c1", b"secret", N1, N2, tls=pki.spoiled("n1", "expired"))

@@ -1,0 +1,101 @@
+"""Certificates and root tokens: how they are made, refused and renewed."""
+
+import shutil
+import stat
+import time
+
+import pytest
+from click.testing import CliRunner
+
+from dkv.certificates import Certificates, misnamed
+from dkv.cli import program
+from dkv.config import Config
+from dkv.errors import StartupError
+from dkv.node.credentials import Credentials
+from tests.pki import Pki
+
+OLD, NEW = "o" * 20, "n" * 20
+
+
+@pytest.mark.parametrize(
+    ("how", "words"),
+    [
+        ("expired", "has expired by this machine's clock"),
+        ("a day ahead", "not valid yet by this machine's clock"),
+        ("another node's", "is for n9, localhost, and not for n1"),
+        ("another authority's", "signed by no authority"),
+    ],
+)
+def test_no_node_starts_with_what_the_others_would_refuse(tmp_path, how, words):
+    with pytest.raises(StartupError, match=words):
+        Certificates(*Pki(tmp_path).bad_files("n1", how), "n1")
+
+
+@pytest.mark.parametrize("place", range(3))
+@pytest.mark.parametrize("content", [None, b"", b"\xff no PEM"])
+def test_a_file_that_cannot_be_read_is_named(tmp_path, place, content):
+    files = Pki(tmp_path).issue("n1")
+    files[place].unlink() if content is None else files[place].write_bytes(content)
+    with pytest.raises(StartupError, match=files[place].name):
+        Certificates(*files, "n1")
+
+
+@pytest.mark.parametrize(("name", "fits"), [("N1", True), ("n1.dkv.svc", True), ("n11", False), ("*.n1", False)])
+def test_which_names_are_a_nodes(name, fits):
+    assert (not misnamed({"subjectAltName": [("DNS", name)]}, "n1")) == fits
+
+
+def test_half_a_renewal_leaves_the_old_certificate_in_use(tmp_path, caplog):
+    pki = Pki(tmp_path / "made")
+    cert, key, ca = (tmp_path / shutil.copy(path, tmp_path) for path in pki.issue("n1", days=1))
+    credentials = Credentials(Config(id="n1", data_dir=tmp_path, tls_cert=cert, tls_key=key, tls_ca=ca))
+    tls, before = credentials.certificates, credentials.certificates.contexts
+    new_cert, new_key, _ = pki.issue("n1", days=90)
+    shutil.copy(new_key, key)
+    credentials.look()
+    assert (tls.contexts, tls.problem) == (before, "")
+    credentials.look()
+    credentials.look()
+    assert tls.contexts == before
+    assert "the key is not the certificate's" in tls.problem
+    assert caplog.text.count("goes on with the old ones") == 1
+    shutil.copy(new_cert, cert)
+    credentials.look()
+    assert (tls.contexts != before, tls.problem) == (True, "")
+    assert round((tls.expires_at_s - time.time()) / 86400) == 90
+
+
+@pytest.mark.parametrize("encoding", ["ascii", "utf-8-sig", "utf-16"])
+def test_root_tokens_change_while_it_runs_and_a_broken_file_opens_nothing(tmp_path, encoding):
+    path = tmp_path / "root.token"
+    path.write_text(f"{OLD}\r\n", encoding)
+    config = Config(id="n1", data_dir=tmp_path, token_file=path)
+    credentials = Credentials(config)
+    for text, tokens in [("", (OLD,)), (f"{NEW}\n\n {OLD}", (NEW, OLD)), (NEW, (NEW,)), ("short", (NEW,))]:
+        path.write_text(text, encoding)
+        credentials.look()
+        assert credentials.policy.root_tokens() == tokens
+    with pytest.raises(StartupError, match="dkv token generate"):
+        Credentials(config)
+
+
+def certs(*words):
+    return CliRunner().invoke(program, ["certs", *map(str, words)])
+
+
+def test_certs_keeps_its_authority_and_hides_its_keys(tmp_path):
+    assert certs(tmp_path, "n1=db1.example,192.0.2.1,[2001:db8::1]").exit_code == 0
+    assert certs(tmp_path, "n2", "--days", 0.5).exit_code == 0
+    for name in ("n1", "n2"):
+        Certificates(tmp_path / f"{name}.pem", tmp_path / f"{name}-key.pem", tmp_path / "ca.pem", name)
+    assert [stat.S_IMODE(path.stat().st_mode) for path in tmp_path.glob("*-key.pem")] == [0o600] * 3
+    (tmp_path / "ca-key.pem").unlink()
+    before = {path: path.read_bytes() for path in tmp_path.iterdir()}
+    assert certs(tmp_path, "n1").exit_code == 1
+    assert {path: path.read_bytes() for path in tmp_path.iterdir()} == before
+
+
+@pytest.mark.parametrize("words", ["", "ca", "n1-key", "../n1", "n1=a:80", "n1 --days 0", "n1 --days nan"])
+def test_certs_refuses_before_it_writes(tmp_path, words):
+    assert certs(tmp_path, *words.split()).exit_code == 2
+    assert not any(tmp_path.iterdir())
