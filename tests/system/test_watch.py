@@ -10,10 +10,13 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
 from dkv.client import AsyncClient, Client, WatchEvent
+from dkv.errors import Compacted
+from dkv.kv.history import SAVED_BYTES_MIN
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
 
 pytestmark = pytest.mark.slow
@@ -68,6 +71,29 @@ def test_every_change_once_whatever_happens_to_the_nodes(start: Start) -> None:
         for node in again:  # any node goes on from any token
             with Client(rest(node), timeout=30) as alone, alone.watch("k", token=halfway) as events:
                 assert [told(next(events)) for _ in range(80)] == written[71:151]
+
+
+def test_a_node_whose_history_begins_later_sends_the_watcher_to_one_that_has_it(start: Start, tmp_path: Path) -> None:
+    config = tmp_path / "dkv.toml"
+    config.write_text("[raft_options]\ncheckpoint_entries = 20\nkeep_entries = 2\n")
+    first = start("n1", "--config", str(config))
+    with Client(rest(first), timeout=PATIENCE_S) as client, client.watch("k") as events:
+        revisions = [client.set("k", "first")]
+        token = next(events).token
+        # These are more than a snapshot holds of the history, and less than a node keeps in memory.
+        revisions += [client.set("k", "v" * (SAVED_BYTES_MIN // 10)) for _ in range(15)]
+        eventually(lambda: client.set("other", "") and client.status()["checkpoint_index"] > revisions[-1], True)
+    late = start("n2", "--join", first.ready["gossip"])
+    eventually(lambda: late.ask("GET", "/status").json["history"]["oldest"] > revisions[0], True)
+
+    path = f"/v1/watch?prefix=k&from={token}"
+    eventually(lambda: late.ask("GET", path).headers["Location"], f"http://{first.ready['rest']}{path}")
+    with Client(rest(late), timeout=PATIENCE_S) as client, client.watch("k", token=token) as events:
+        assert [next(events).revision for _ in revisions[1:]] == revisions[1:]
+
+    first.end(signal.SIGKILL)
+    with Client(rest(late), timeout=PATIENCE_S) as client, pytest.raises(Compacted):
+        client.watch("k", token=token)
 
 
 def test_asynchronous_watch_sees_what_its_block_writes(start: Start) -> None:
