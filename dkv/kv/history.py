@@ -14,13 +14,14 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
 from dkv.kv.blocks import BLOCK_BYTES, BLOCK_ITEMS, BadBlocks, HistoryBlock
 from dkv.kv.commands import Row
 from dkv.kv.digest import DIGEST_BYTES
+from dkv.kv.remains import emptied
 
 CHANGES_MAX = 100_000
 """Five seconds at the highest rate of writes, and hours of a quiet store; some 20 MB with small values."""
@@ -229,17 +230,14 @@ class History:
         assert not len(self), "a history that holds changes cannot begin anew"
         self.oldest = index
 
-    def retire(self, step: int) -> Iterator[None]:
-        """Drop everything, about ``step`` changes at a time."""
+    def retire(self) -> Iterator[None]:
+        """Drop everything in small steps."""
+        lists: list[list[Any]] = [part for segment in self._closed for part in (segment.keys, segment.records)]
+        lists += [self.keys, self.records]
+        self._closed.clear()
+        self._changes = self._size_bytes = 0
         self._begin()
-        left = step
-        while self._closed:
-            count = len(self._closed.popleft().keys)
-            self._changes -= count
-            left -= count
-            if left <= 0 and self._closed:
-                yield
-                left = step
+        yield from emptied(lists)
 
     # Reading
 

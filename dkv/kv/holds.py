@@ -50,9 +50,12 @@ class Hold:
         if record is not None:
             self.size_bytes += len(record)
             self._names.fresh.append(key)
-            self._names.settle(self._notes.__contains__)
+            self._names.settle(self._noted)
         if self.size_bytes > HELD_BYTES_MAX:
             self.is_lost = True
+
+    def _noted(self, keys: list[str]) -> list[str]:
+        return [key for key in keys if key in self._notes]
 
     def record(self, key: str, present: bytes | None) -> bytes | None:
         """What ``key`` had; ``present``: what the tables have for it."""

@@ -18,6 +18,8 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from dkv.kv.remains import emptied
+
 CHUNK_KEYS = 2048
 """A chunk is divided at twice as many. To sort one takes a millisecond at most; a million keys have 300 to 400."""
 
@@ -39,7 +41,10 @@ def end_of(prefix: str) -> str | None:
 
 
 class KeyOrder:
-    """Append each new key to ``fresh`` and each that has gone to ``lost``; call ``settle`` after each entry."""
+    """Append each new key to ``fresh`` and each that has gone to ``lost``; call ``settle`` after each entry.
+
+    ``with_rows``: those of some names that have a row. It is asked for a whole chunk, to save a call for each name.
+    """
 
     __slots__ = ("_bounds", "_chunks", "_due", "_gone", "_sorted", "fresh", "lost")
 
@@ -57,12 +62,12 @@ class KeyOrder:
         self._due: list[str] = []
         """A name of each chunk that has become too long, or has too many names without a row."""
 
-    def settle(self, has_row: Callable[[str], bool]) -> None:
+    def settle(self, with_rows: Callable[[list[str]], list[str]]) -> None:
         """Now and then put the keys where they belong, and see to some chunks that need it."""
         if len(self.fresh) + len(self.lost) >= WAITING_MAX:
             self._catch_up()
         for _ in range(min(len(self._due), ATTENDED_MAX)):
-            self._attend(self._due.pop(), has_row)
+            self._attend(self._due.pop(), with_rows)
 
     def slices(self, first: str, end: str | None, size: int) -> Iterator[list[str]]:
         """Names from ``first`` on and before ``end``, sorted, up to ``size`` at a time. Only while nobody writes."""
@@ -82,11 +87,11 @@ class KeyOrder:
         """How many keys there are; as many steps as there are chunks."""
         return sum(map(len, self._chunks)) - sum(self._gone) + len(self.fresh) - len(self.lost)
 
-    def cut(self, first: str, end: str | None, has_row: Callable[[str], bool]) -> KeyOrder:
+    def cut(self, first: str, end: str | None, with_rows: Callable[[list[str]], list[str]]) -> KeyOrder:
         """Take out all names from ``first`` on and before ``end``, whole chunks at once: two have to be looked into."""
         self._catch_up()
-        low = self._begin_chunk(first, has_row)
-        high = len(self._chunks) if end is None else self._begin_chunk(end, has_row)
+        low = self._begin_chunk(first, with_rows)
+        high = len(self._chunks) if end is None else self._begin_chunk(end, with_rows)
         taken = KeyOrder()
         for ours, theirs in zip(self._columns(), taken._columns(), strict=True):
             theirs[:] = ours[low:high]  # the lists of a chunk change hands
@@ -95,13 +100,13 @@ class KeyOrder:
         taken._be_whole()
         return taken
 
-    def take(self, count: int, has_row: Callable[[str], bool]) -> list[str]:
+    def take(self, count: int, with_rows: Callable[[list[str]], list[str]]) -> list[str]:
         """Take out the first ``count`` keys, or all if there are fewer."""
         self._catch_up()
         taken: list[str] = []
         while len(taken) < count and self._chunks:
             if self._gone[0]:
-                self._tidy(0, has_row)
+                self._tidy(0, with_rows)
             chunk = self._sort(0)
             part = chunk[: count - len(taken)]
             taken += part
@@ -114,13 +119,11 @@ class KeyOrder:
         return taken
 
     def retire(self) -> Iterator[None]:
-        """Drop all names, a chunk a step."""
+        """Drop all names, a chunk a step, and the last ones slowly."""
         chunks = self._chunks
         self._bounds, self._chunks, self._sorted, self._gone = [""], [[]], [0], [0]
         self._due, self.fresh, self.lost = [], [], []
-        while chunks:
-            chunks.pop()
-            yield
+        yield from emptied(chunks)
 
     def _place(self, key: str) -> int:
         return bisect_right(self._bounds, key) - 1
@@ -171,14 +174,14 @@ class KeyOrder:
             self._sorted[place] = len(chunk)
         return chunk
 
-    def _attend(self, name: str, has_row: Callable[[str], bool]) -> None:
+    def _attend(self, name: str, with_rows: Callable[[list[str]], list[str]]) -> None:
         place = self._place(name)
         if self.lost or self._gone[place]:
             # A name may stand twice: to divide between the two would count one of them for ever. And which names have
             # rows can be asked only when all that has changed is known.
             self._catch_up()
         if self._gone[place]:
-            self._tidy(place, has_row)
+            self._tidy(place, with_rows)
         chunk = self._sort(place)
         if len(chunk) >= 2 * CHUNK_KEYS:
             self._divide(place, chunk)
@@ -186,19 +189,19 @@ class KeyOrder:
             self._chunks[place - 1] += chunk
             self._drop(place)
 
-    def _tidy(self, place: int, has_row: Callable[[str], bool]) -> None:
+    def _tidy(self, place: int, with_rows: Callable[[list[str]], list[str]]) -> None:
         """Keep each key that has a row, once."""
         chunk = self._chunks[place]
-        left = filter(has_row, chunk) if self._gone[place] < len(chunk) else ()
+        left = with_rows(chunk) if self._gone[place] < len(chunk) else ()
         self._chunks[place], self._sorted[place], self._gone[place] = list(set(left)), 0, 0
 
-    def _begin_chunk(self, name: str, has_row: Callable[[str], bool]) -> int:
+    def _begin_chunk(self, name: str, with_rows: Callable[[list[str]], list[str]]) -> int:
         """Let a chunk begin at ``name``: its place."""
         place = self._place(name)
         if self._bounds[place] == name:
             return place
         if self._gone[place]:
-            self._tidy(place, has_row)
+            self._tidy(place, with_rows)
         chunk = self._sort(place)
         start = bisect_left(chunk, name)
         upper = chunk[start:]

@@ -30,6 +30,7 @@ from dkv.kv.expiries import Expiries
 from dkv.kv.history import DELETED, EXPIRED, History
 from dkv.kv.holds import Hold
 from dkv.kv.key_order import KeyOrder, end_of
+from dkv.kv.remains import Remains
 
 TABLES = 127
 """With 1e6 rows 8,000 each: one that grows takes a quarter of a millisecond. With 4096 small ones a checkpoint of 1e6
@@ -126,6 +127,7 @@ class Rows:
         "holds",
         "keeps_created",
         "order",
+        "remains",
         "size_bytes",
     )
 
@@ -147,6 +149,7 @@ class Rows:
         """Of prefixes, those that are not cleared yet, oldest first."""
         self.holds: list[Hold] = []
         """Those that are open: each is told what a key had before it changes."""
+        self.remains = Remains()
         self.digest = 0
         self.size_bytes = 0
         self.keeps_created = False
@@ -156,9 +159,12 @@ class Rows:
         record = self._find(key) if self._changes or key < "\x01" else self._tables[hash(key) % TABLES].get(key)
         return None if record is None else _decode(record[DIGEST_BYTES:])
 
-    def has(self, key: str) -> bool:
-        """Whether it has a row, which may have expired."""
-        return self._find(key) is not None
+    def all_of(self, keys: list[str]) -> list[str]:
+        """Those that have a row, which may have expired."""
+        if self._changes:
+            return [key for key in keys if self._find(key) is not None]
+        tables = self._tables  # users' keys: dkv's own are in no order
+        return [key for key in keys if key in tables[hash(key) % TABLES]]
 
     def record(self, key: str) -> Record | None:
         """As it rests, expired or not."""
@@ -278,7 +284,12 @@ class Rows:
         """Remove up to ``count_max`` rows that expired."""
         keys = self.expiries.take(clock_ms, count_max)
         if keys:
-            self.history.expire([key for key in keys if self._unlist(key, self._delete(key))])
+            self.history.expire([key for key in keys if self._unlist(key, self._sweep_away(key))])
+
+    def _sweep_away(self, key: str) -> Record:
+        record = self._delete(key)
+        self.remains.keep(key, record)
+        return record
 
     def _clear(self, key: str) -> Record:
         record = self._delete(key)
@@ -301,14 +312,14 @@ class Rows:
         rows are removed at once."""
         due = [key for key in self.expiries.due(clock_ms, EXPIRED_KEYS_MAX) if key.startswith(prefix)]
         expired = sum(self._is_expired(key, clock_ms) for key in due)
-        deletion = Deletion(prefix, index, self.order.cut(prefix, end_of(prefix), self.has))
+        deletion = Deletion(prefix, index, self.order.cut(prefix, end_of(prefix), self.all_of))
         count = len(deletion.order)
         if count:
             self.history.clear(prefix)
         if count > count_max:
             self.deletions.append(deletion)
         else:
-            for key in deletion.order.take(count, self.has):
+            for key in deletion.order.take(count, self.all_of):
                 self._clear(key)
         return count - expired
 
@@ -316,8 +327,8 @@ class Rows:
         """Remove up to so many rows that deletions hide: of the oldest one first, in the order of their keys."""
         while self.deletions and count_max:
             deletion = self.deletions[0]
-            for key in deletion.order.take(count_max, partial(self._is_hidden_by, deletion)):
-                self._clear(key)
+            for key in deletion.order.take(count_max, partial(self._all_hidden_by, deletion)):
+                self.remains.keep(key, self._clear(key))
                 count_max -= 1
             if not deletion.order:
                 self.deletions.pop(0)
@@ -331,9 +342,9 @@ class Rows:
     def _hidden_by(self, key: str, record: Record) -> Deletion | None:
         return deletions.find(self.deletions, key, _decode_dates(record[DIGEST_BYTES:]).revision)
 
-    def _is_hidden_by(self, deletion: Deletion, key: str) -> bool:
-        record = self._find(key)
-        return record is not None and self._hidden_by(key, record) is deletion
+    def _all_hidden_by(self, deletion: Deletion, keys: list[str]) -> list[str]:
+        records = zip(keys, map(self._find, keys), strict=True)
+        return [key for key, record in records if record is not None and self._hidden_by(key, record) is deletion]
 
     def _is_expired(self, key: str, clock_ms: int) -> bool:
         """Whether it is one that readers would see if it had not."""
@@ -379,7 +390,7 @@ class Rows:
         self.count += len(fresh) - before
         if self.deletions:
             self._sort_out(records, before)
-        self.order.settle(self.has)
+        self.order.settle(self.all_of)
         self.digest += _sum(records)
         self.size_bytes += sum(map(len, records.values())) - DIGEST_BYTES * len(records) + utf8_bytes("".join(records))
 
@@ -391,7 +402,7 @@ class Rows:
             deletion = self._hidden_by(key, records[key])
             (self.order if deletion is None else deletion.order).fresh.append(key)
         for deletion in self.deletions:
-            deletion.order.settle(partial(self._is_hidden_by, deletion))
+            deletion.order.settle(partial(self._all_hidden_by, deletion))
 
     @property
     def system(self) -> Mapping[str, Row]:

@@ -117,7 +117,7 @@ class KeyValue:
         ]
         self._answered.close(index, self.clock_ms)
         self._rows.history.close(index, len(payload))
-        self._rows.order.settle(self._rows.has)
+        self._rows.order.settle(self._rows.all_of)
         if self._system is not self._rows.system:
             self._follow_system()
         return results
@@ -302,6 +302,10 @@ class KeyValue:
         others = self.locks.recompute_digest() + deletions.digest(self._rows.deletions)
         return digest_hex(rows + groups + others + _hash_clock(self.clock_ms))
 
+    def tidy(self) -> bool:
+        """After each turn: give back some memory of what was removed; whether all of it is."""
+        return self._rows.remains.drop()
+
     # Snapshots
 
     def prepare(self) -> bool:
@@ -410,7 +414,7 @@ class KeyValue:
         yield from self._rows.retire(RETIRE_STEP)
         yield from self._answered.retire(RETIRE_STEP)
         yield from self.locks.retire(RETIRE_STEP)
-        yield from self.history.retire(RETIRE_STEP)
+        yield from self.history.retire()
 
 
 def _hash_clock(clock_ms: int) -> int:

@@ -73,6 +73,10 @@ class StateMachine(Protocol):
         """The entry at ``index`` → a result for each of its commands."""
         ...
 
+    def tidy(self) -> bool:
+        """After each turn: a step of some milliseconds of what nobody waits for. False: call again, a turn later."""
+        ...
+
     def prepare(self) -> bool:
         """A step of a few milliseconds towards a ``freeze`` that costs nothing. False: call again, a turn later."""
         ...

@@ -233,6 +233,7 @@ class State(Generic[M]):
         checkpoints.discard(start.discarded)
         self._machine_index = start.applied_index
         self._retiring: list[Iterator[None]] = []
+        self._is_tidy = True
         self._installed: int | None = None
         self._sender = SnapshotSender(checkpoints, options)
         self._receiver: SnapshotReceiver[M] = SnapshotReceiver(checkpoints, load_machine, background, options)
@@ -247,8 +248,8 @@ class State(Generic[M]):
 
     @property
     def has_more_to_do(self) -> bool:
-        """A checkpoint is being written, or an old machine taken apart: another turn should follow."""
-        return self._checkpointing.is_writing or bool(self._retiring)
+        """A checkpoint is being written, or what is no longer needed taken apart: another turn should follow."""
+        return self._checkpointing.is_writing or bool(self._retiring) or not self._is_tidy
 
     def apply(self, index: int, payload: bytes) -> Any:
         """The machine's results; None for what the checkpoint that we started from holds already."""
@@ -267,6 +268,7 @@ class State(Generic[M]):
         self._checkpointing.step(applied_index, self.machine, short_of_room=short_of_room)
         if self._retiring and next(self._retiring[0], self) is self:
             self._retiring.pop(0)
+        self._is_tidy = self.machine.tidy()
 
     def make_room(self) -> None:
         """Remove what is half written: a checkpoint, or a snapshot on its way in."""

@@ -107,7 +107,7 @@ def apply_us(keys: int) -> tuple[float, float]:
         return spent * 1e6 / len(payloads) / ENTRY_KEYS
 
     def without_order() -> mock._patch[object]:
-        return mock.patch.object(KeyOrder, "settle", lambda self, has_row: self.fresh.clear())
+        return mock.patch.object(KeyOrder, "settle", lambda self, with_rows: self.fresh.clear())
 
     for _ in range(keys // ENTRY_KEYS):
         payload = entry()

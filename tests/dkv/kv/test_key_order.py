@@ -40,13 +40,16 @@ class Ordered:
             self.keys.remove(key)
             self.order.lost.append(key)
 
+    def with_rows(self, names: list[str]) -> list[str]:
+        return [name for name in names if name in self.keys]
+
     def settle(self) -> None:
-        self.order.settle(self.keys.__contains__)
+        self.order.settle(self.with_rows)
 
     def cut(self, first: str, end: str) -> None:
         """A part goes, and is then taken apart from its beginning, while some of its keys go by themselves."""
         wanted = sorted(key for key in self.keys if first <= key < end)
-        taken = self.order.cut(first, end, self.keys.__contains__)
+        taken = self.order.cut(first, end, self.with_rows)
         self.keys.difference_update(wanted)
         left = set(wanted)
         assert len(taken) == len(wanted)
@@ -54,7 +57,7 @@ class Ordered:
             left.remove(key)
             taken.lost.append(key)
         found: list[str] = []
-        while some := taken.take(3, left.__contains__):
+        while some := taken.take(3, lambda names: [name for name in names if name in left]):
             assert len(some) == min(3, len(left) - len(found))
             found += some
             assert len(taken) == len(left) - len(found)

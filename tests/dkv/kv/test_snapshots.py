@@ -334,4 +334,4 @@ def test_retiring_goes_by_small_steps_and_leaves_a_running_snapshot_alone() -> N
     rest = list(frozen)
     assert KeyValue.load(iter([blocks.encode(blocks.Meta(3, 1, 5)), *rest])).digest() == digest
     other = filled(9000)
-    assert sum(1 for _ in other.retire()) == 9001 // 2000 + 9000 // CHUNK_KEYS
+    assert sum(1 for _ in other.retire()) >= 9001 // 2000 + 9000 // CHUNK_KEYS

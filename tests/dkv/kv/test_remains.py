@@ -1,0 +1,45 @@
+"""The last of many removed rows are freed a few at a time, and the state does not depend on when."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from weakref import WeakSet
+
+import pytest
+
+from dkv.kv.remains import DROPPED_MAX, HELD_MAX, SLOW_LISTS, Remains, emptied
+from dkv.kv.state_machine import KeyValue
+from tests.dkv.kv.test_deletions import CLOCK, apply, delete_prefix, put
+
+
+class Thing:
+    def __init__(self, alive: WeakSet[Thing]) -> None:
+        alive.add(self)
+
+
+def test_a_bounded_number_waits_and_goes_in_steps() -> None:
+    alive, remains = WeakSet(), Remains()
+    for _ in range(HELD_MAX):
+        remains.keep(Thing(alive), Thing(alive))
+    for left in range(HELD_MAX - DROPPED_MAX, -1, -DROPPED_MAX):
+        assert (remains.drop(), len(alive)) == (left == 0, left)
+
+
+def test_the_last_lists_are_emptied_slowly() -> None:
+    alive = WeakSet()
+    lists = [[Thing(alive) for _ in range(200)] for _ in range(SLOW_LISTS + 2)]
+    counts = [len(alive), *(len(alive) for _ in emptied(lists))]
+    dropped = [before - after for before, after in pairwise(counts)]
+    assert (dropped[:2], max(dropped[2:]), counts[-1]) == ([200, 200], DROPPED_MAX, 0)
+
+
+@pytest.mark.parametrize("ttl_ms", [0, 10], ids=["deleted", "expired"])
+def test_tidying_changes_nothing_in_the_state(ttl_ms: int) -> None:
+    tidied, untidy = KeyValue(), KeyValue()
+    keys = [put(f"a/{number}", ttl_ms=ttl_ms) for number in range(1200)]
+    entries = [keys, [CLOCK if ttl_ms else delete_prefix("a/")], [put("a/1")], [CLOCK], [CLOCK]]
+    for second, commands in enumerate(entries):
+        assert apply(tidied, *commands, time_ms=second * 1000) == apply(untidy, *commands, time_ms=second * 1000)
+        assert any(tidied.tidy() for _ in range(HELD_MAX))
+        assert tidied.digest() == untidy.digest()
+    assert not untidy.tidy()
