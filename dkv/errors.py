@@ -378,6 +378,7 @@ EXIT_CODES: Mapping[str, type[ExitCode]] = {
     "dkv": ClientExit,
     "dkv-harness": VerbExit,
     "dkv-harness chaos": VerdictExit,
+    "dkv-harness scenario": VerdictExit,
     "dkv-harness sweep": VerdictExit,
     "dkv-harness check": VerdictExit,
     "dkv-harness doctor": DoctorExit,

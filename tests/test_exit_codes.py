@@ -18,6 +18,7 @@ PAGES = {
     "dkv": ("dkv/docs/operations.md", "| other commands of `dkv` |"),
     "dkv-harness": ("harness/docs/testbed.md", "| code | `up` … `clean` |"),
     "dkv-harness chaos": ("harness/docs/chaos.md", "| code | `chaos`, `sweep` |"),
+    "dkv-harness scenario": ("harness/docs/chaos.md", "| code | `chaos`, `sweep` |"),
     "dkv-harness sweep": ("harness/docs/chaos.md", "| code | `chaos`, `sweep` |"),
     "dkv-harness doctor": ("harness/docs/chaos.md", "| code | `chaos`, `sweep` | `doctor` |"),
     "dkv-harness check": ("harness/docs/checker.md", "| code | |"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
@@ -31,7 +32,11 @@ class Renewal:
         self._files, self._load = files, load
         self._seen = self._loaded = self._contents()
         self.problem = ""
-        load()
+        try:
+            load()
+        except StartupError:  # This start may have fallen into a renewal.
+            time.sleep(LOOK_S)
+            load()
 
     def look(self) -> None:
         """Blocks. Files that belong together are replaced one by one, so they are blamed only once they stand still."""
@@ -65,8 +70,7 @@ class Credentials:
         self._tokens: Renewal | None = None
         if config.tls_cert is not None and config.tls_key is not None and config.tls_ca is not None:
             files = config.tls_cert, config.tls_key, config.tls_ca
-            self.certificates = Certificates(*files, config.id, plain_peers=config.plain_peers == "allow")
-            self._tls = Renewal(files, self.certificates.load)
+            self._tls = Renewal(files, lambda: self._load_certificates(config, files))
         if (path := config.token_file) is not None:
             if path.is_file():
                 self._tokens = Renewal([path], lambda: self._load_tokens(path))
@@ -92,6 +96,12 @@ class Credentials:
         if self._tls is not None and self.certificates is not None:
             self._tls.look()
             self.certificates.problem = self._tls.problem
+
+    def _load_certificates(self, config: Config, files: tuple[Path, Path, Path]) -> None:
+        if self.certificates is None:
+            self.certificates = Certificates(*files, config.id, plain_peers=config.plain_peers == "allow")
+        else:
+            self.certificates.load()
 
     def _load_tokens(self, path: Path) -> None:
         try:

@@ -79,6 +79,14 @@ def test_root_tokens_change_while_it_runs_and_a_broken_file_opens_nothing(tmp_pa
         Credentials(config)
 
 
+def test_a_start_outlasts_a_renewal(tmp_path, monkeypatch):
+    pki = Pki(tmp_path)
+    cert, key, ca = pki.issue("n1")
+    shutil.copy(pki.issue("n2")[1], key)
+    monkeypatch.setattr(time, "sleep", lambda seconds: pki.issue("n1"))
+    assert Credentials(Config(id="n1", data_dir=tmp_path, tls_cert=cert, tls_key=key, tls_ca=ca)).certificates
+
+
 def certs(*words):
     return CliRunner().invoke(program, ["certs", *map(str, words)])
 
