@@ -1,24 +1,109 @@
-"""``GET /v1/backup``: the whole state of the cluster, as one file."""
+"""``GET /v1/backup``: the whole state of the cluster, as one file that is sent as fast as its reader takes it."""
 
 from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
 
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import Exchange
 from dkv.api.limits import Limits
-from dkv.api.response import Response
+from dkv.api.response import BYTES, Response, StreamedResponse
 from dkv.api.routes import Resource
-from dkv.errors import Unimplemented
-from dkv.store.contract import Operations
+from dkv.errors import Busy
+from dkv.store.contract import Backup, Operations
+
+BACKUPS_MAX: Final = 4
+"""Under way at one node. Each may keep a checkpoint on the disk that the node would have deleted."""
+
+HAND_OVER_S: Final = 5.0
+"""The connection is handed over in the same pass of the loop, or never, because the client has left."""
+
+_NO_LENGTH: Final = "Content-Length: 0\r\n"
+
+log = logging.getLogger(__name__)
+
+
+class Download(asyncio.Protocol):
+    """The connection of one backup. The next chunk is read only when the kernel has taken the last."""
+
+    def __init__(self, patience_s: float) -> None:
+        """A reader who takes nothing for ``patience_s`` is cut off."""
+        self._patience_s = patience_s
+        self._transport: asyncio.Transport | None = None
+        self._writable = asyncio.Event()
+
+    def begin(self, transport: asyncio.Transport) -> None:
+        """The head of the reply was sent."""
+        self._transport = transport
+        self._writable.set()
+        transport.set_protocol(self)
+        transport.set_write_buffer_limits(high=0)
+
+    def pause_writing(self) -> None:
+        self._writable.clear()
+
+    def resume_writing(self) -> None:
+        self._writable.set()
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self._writable.set()
+
+    async def send(self, backup: Backup) -> None:
+        """Raises ``OSError``, of which ``TimeoutError`` is one. The connection ends either way."""
+        await asyncio.wait_for(self._writable.wait(), HAND_OVER_S)
+        transport = self._transport
+        assert transport is not None, "writable without a connection"
+        try:
+            while chunk := await asyncio.to_thread(next, backup.chunks, b""):
+                if transport.is_closing():
+                    raise ConnectionResetError("the reader hung up")
+                transport.write(chunk)
+                await asyncio.wait_for(self._writable.wait(), self._patience_s)
+        except BaseException:
+            transport.abort()
+            raise
+        transport.close()
 
 
 class BackupRoutes:
-    """Its handler."""
+    """The handler, and the backups that are under way."""
 
     def __init__(self, operations: Operations, envelope: Envelope, limits: Limits) -> None:
         self._operations, self._envelope, self._limits = operations, envelope, limits
+        self._preparing = 0
+        self._sending: set[asyncio.Task[None]] = set()
 
     def resource(self) -> Resource:
-        return Resource("/v1/backup", {"GET": self._send})
+        return Resource("/v1/backup", {"GET": self._get})
 
-    async def _send(self, exchange: Exchange) -> Response:
-        raise Unimplemented("This node cannot make backups yet. Nothing was done.")
+    async def _get(self, exchange: Exchange) -> Response:
+        exchange.parse_parameters(frozenset())
+        if exchange.method == "HEAD":  # The length is not worth a checkpoint, and may be left out (RFC 9110 §9.3.2).
+            reply = self._envelope.reply(exchange, b"", content_type=BYTES)
+            return Response(reply.status, reply.head.replace(_NO_LENGTH, ""), b"")
+        if self._preparing + len(self._sending) >= BACKUPS_MAX:
+            raise Busy(f"{BACKUPS_MAX} backups are under way at this node, which is its limit. Ask another node.")
+        self._preparing += 1
+        try:
+            backup = await self._operations.backup(exchange.deadline(self._limits.request_timeout_s))
+        finally:
+            self._preparing -= 1
+        download = Download(self._limits.write_timeout_s)
+        task = asyncio.create_task(_send(download, backup, exchange.client()))
+        self._sending.add(task)
+        task.add_done_callback(self._sending.discard)
+        name = f'Content-Disposition: attachment; filename="dkv-{backup.index}.backup"\r\n'
+        head = self._envelope.reply(exchange, b"", index=backup.index, content_type=BYTES, extra=name).head
+        return StreamedResponse(head.replace(_NO_LENGTH, f"Content-Length: {backup.size_bytes}\r\n"), download.begin)
+
+
+async def _send(download: Download, backup: Backup, reader: str) -> None:
+    try:
+        await download.send(backup)
+        log.info("sent a backup of revision %d (%d bytes) to %s", backup.index, backup.size_bytes, reader)
+    except OSError as error:
+        log.warning("the backup for %s was cut short: %s", reader, str(error) or "the reader took nothing for too long")
+    finally:
+        backup.close()

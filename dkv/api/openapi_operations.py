@@ -39,7 +39,6 @@ from dkv.errors import (
     Timeout,
     TooLarge,
     TxnFailed,
-    Unimplemented,
     UpgradePending,
 )
 
@@ -364,7 +363,14 @@ NODE: Final[Mapping[str, Operation]] = {
         errors=(NotReady,),
     ),
     "GET /v1/backup": Operation(
-        id="getBackup", tag="Cluster", summary="The whole state of the cluster, as one file", errors=(Unimplemented,)
+        id="getBackup",
+        tag="Cluster",
+        summary="The whole state of the cluster, as one file",
+        detail="It holds all that was acknowledged before the request. Any node makes it, best a follower. "
+        "`dkv backup --check` checks it, and `dkv restore` makes a new cluster of it.",
+        headers=("X-DKV-Timeout",),
+        answer_types=(BYTES,),
+        errors=(*ANY, NoLeader, Timeout, NoSpace),
     ),
     "GET /metrics": Operation(
         id="getMetrics", tag="Node", summary="Metrics for Prometheus", answer_types=("text/plain; version=0.0.4",)

@@ -2,12 +2,17 @@
 
 Law: drawn once, for an empty directory; a wiped directory means another incarnation, so that no identity ever votes
 twice in a term.
+
+The id of a cluster that began with another's data says so: ``OWN-from-MARK`` was restored, and ``OWN-after-MARK-…`` was
+recovered and replaces the clusters of these marks. A mark is the last eight digits of a cluster's own part. Whoever
+joins thus inherits the lineage, and a handshake that proves the id proves the lineage with it.
 """
 
 from __future__ import annotations
 
 import re
 import secrets
+import shlex
 
 import msgspec
 
@@ -21,9 +26,16 @@ replies of all versions it says which of two clusters is the older one. Before, 
 
 _TIMED = re.compile(rf"[0-9a-f]{{{_TIME_DIGITS + 2 * _CHANCE_BYTES}}}")
 
+_RESTORED, _RECOVERED = "-from-", "-after-"
+
+REPLACED_MAX = 4
+"""So many recoveries in a row an id remembers. It stands in gossip's tags, which have 512 bytes in all."""
+
+_SUCCESSOR = re.compile(rf"{_TIMED.pattern}{_RECOVERED}[0-9a-f-]{{8,100}}")
+
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
-    """Written before the first log entry, never changed but for ``alone``."""
+    """Written before the first log entry, never changed but for ``alone`` and ``replaced_by``."""
 
     cluster: str
     name: str
@@ -32,10 +44,18 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     format: int = FORMAT
     alone: bool = False
     """This node founded the cluster and has never let anybody in. Directories of older versions do not say so."""
-    former: str = ""
-    """The cluster whose place this one took after a majority of it was lost."""
     replaced_by: str = ""
     """The cluster that took the place of this one."""
+
+    @property
+    def origin(self) -> str:
+        """The mark of the cluster with whose data this one began. It is empty for one that began without data."""
+        return next(iter(_marks(self.cluster, _RESTORED) + _marks(self.cluster, _RECOVERED)), "")
+
+    @property
+    def former(self) -> str:
+        """The same as ``origin``."""
+        return self.origin
 
 
 def draw(name: str) -> str:
@@ -45,8 +65,47 @@ def draw(name: str) -> str:
 
 def founding(name: str, identity: str, wall_ms: int) -> Identity:
     """The first node of a new cluster, which is founded at ``wall_ms`` (since the epoch)."""
-    cluster = f"{wall_ms:0{_TIME_DIGITS}x}{secrets.token_hex(_CHANCE_BYTES)}"
-    return Identity(cluster=cluster, name=name, identity=identity, founder=identity, alone=True)
+    return Identity(cluster=_draw_cluster(wall_ms), name=name, identity=identity, founder=identity, alone=True)
+
+
+def restoring(name: str, origin: str, wall_ms: int) -> Identity:
+    """The first node of a cluster that has a copy of the data of ``origin``, and may run beside it."""
+    return _heir(name, _draw_cluster(wall_ms) + _RESTORED + _mark(origin))
+
+
+def recovering(name: str, former: str, wall_ms: int) -> Identity:
+    """The first node of a cluster that replaces ``former``, and those that ``former`` replaced."""
+    marks = [_mark(former), *_marks(former, _RECOVERED)][:REPLACED_MAX]
+    return _heir(name, _draw_cluster(wall_ms) + _RECOVERED + "-".join(marks))
+
+
+def _heir(name: str, cluster: str) -> Identity:
+    # It is not ``alone``, or it would give way to an older cluster that lists a member of its name and address.
+    identity = draw(name)
+    return Identity(cluster=cluster, name=name, identity=identity, founder=identity)
+
+
+def _draw_cluster(wall_ms: int) -> str:
+    return f"{wall_ms:0{_TIME_DIGITS}x}{secrets.token_hex(_CHANCE_BYTES)}"
+
+
+def replaces(cluster: str, other: str) -> bool:
+    """Whether ``cluster`` was recovered from ``other``, at once or by way of others. ``cluster`` may be any text."""
+    return _SUCCESSOR.fullmatch(cluster) is not None and _mark(other) in _marks(cluster, _RECOVERED)
+
+
+def own_part(cluster: str) -> str:
+    """The id without its lineage, which is unique by itself."""
+    return cluster.partition("-")[0]
+
+
+def _mark(cluster: str) -> str:
+    return own_part(cluster)[-2 * _CHANCE_BYTES :]
+
+
+def _marks(cluster: str, kind: str) -> list[str]:
+    marks = cluster.partition(kind)[2]
+    return marks.split("-") if marks else []
 
 
 def is_older(cluster: str, other: str) -> bool:
@@ -56,15 +115,15 @@ def is_older(cluster: str, other: str) -> bool:
 
 
 def _founded_ms(cluster: str) -> int:
-    return int(cluster[:_TIME_DIGITS], 16) if _TIMED.fullmatch(cluster) else 0
+    return int(cluster[:_TIME_DIGITS], 16) if _TIMED.fullmatch(own_part(cluster)) else 0
 
 
 def encode(identity: Identity) -> bytes:
     return msgspec.json.encode(identity)
 
 
-def decode(stored: bytes, name: str, directory: object) -> Identity:
-    """What ``encode`` wrote. Raises ``StartupError`` if it is not that of a node called ``name``."""
+def read(stored: bytes, directory: object) -> Identity:
+    """What ``encode`` wrote. Raises ``StartupError``."""
     try:
         identity = msgspec.json.decode(stored, type=Identity)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -74,14 +133,26 @@ def decode(stored: bytes, name: str, directory: object) -> Identity:
             f"{directory} was written by a newer dkv (format {identity.format}, this one knows {FORMAT}): "
             "start the newer version again."
         )
+    return identity
+
+
+def decode(stored: bytes, name: str, directory: object) -> Identity:
+    """As ``read``, and raises ``StartupError`` too unless a node called ``name`` may run with it."""
+    identity = read(stored, directory)
     if identity.name != name:
         raise StartupError(
             f"{directory} belongs to node {identity.name}, not to {name}: "
             f"use --id {identity.name}, or another --data-dir."
         )
     if identity.replaced_by:
-        raise StartupError(
-            f"{directory} belongs to cluster {identity.cluster}, which had lost its majority and was replaced by "
-            f"{identity.replaced_by}. To join that one, start this node with --join and another --data-dir."
-        )
+        raise StartupError(why_replaced(identity, directory))
     return identity
+
+
+def why_replaced(identity: Identity, directory: object) -> str:
+    """For the operator of a node that has stopped for good."""
+    return (
+        f"{directory} belongs to cluster {identity.cluster}, which dkv recover has replaced by {identity.replaced_by}. "
+        "To join that one, start this node with --join and an empty --data-dir. Its data are kept; to read them: "
+        f"dkv restore {shlex.quote(str(directory))} --data-dir NEW_DIR"
+    )

@@ -295,7 +295,8 @@ class OpenCheckpoint:
     no descriptor for it); ``FileNotFoundError``.
     """
 
-    def __init__(self, path: Path, files: Files = OS_FILES) -> None:
+    def __init__(self, path: Path, files: Files = OS_FILES, *, within: tuple[int, int] | None = None) -> None:
+        """``within``: the offset and length of the checkpoint, where it is a part of the file, as in a backup."""
         self._path = path
         try:
             self._file = files.open(path)
@@ -303,7 +304,7 @@ class OpenCheckpoint:
             if (later := passing(path, error)) is not None:
                 raise later from error
             raise
-        self.size_bytes = self._file.size_bytes
+        self._start, self.size_bytes = within or (0, self._file.size_bytes)
         try:
             with _naming(path):
                 check_prologue(self.read(0, PROLOGUE.size))
@@ -318,7 +319,7 @@ class OpenCheckpoint:
 
     def read(self, offset: int, size_bytes: int) -> bytes:
         """Bytes from ``offset`` on, fewer only at the end. From any thread."""
-        return self._file.read_at(offset, size_bytes)
+        return self._file.read_at(self._start + offset, max(0, min(size_bytes, self.size_bytes - offset)))
 
     def blocks(self) -> Iterator[bytes]:
         """Every block, checked before it is handed out; the file as a whole is checked at the end."""

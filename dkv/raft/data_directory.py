@@ -7,6 +7,7 @@ descriptors; any other failure of a write or an fsync leaves unknown bytes on th
 
 from __future__ import annotations
 
+import copy
 import errno
 import fcntl
 import os
@@ -169,6 +170,12 @@ class DirectoryLock:
         with suppress(OSError):  # The pid only makes the message above kinder.
             os.pwrite(self._fd, f"{os.getpid()}\n".encode("ascii"), 0)
 
+    def share(self) -> DirectoryLock:
+        """The same lock for a second holder. The directory is free when both have released it."""
+        other = copy.copy(self)
+        other._fd = os.dup(self._fd)
+        return other
+
     def release(self) -> None:
         """Let another process in. The file stays: deleting it would open a race."""
         os.close(self._fd)
@@ -268,6 +275,10 @@ class Space:
             self._disk.be_sparing(self._room is not Room.ALL)
         # What is too large for the rest of a disk leaves room for others.
         return room_on(free_bytes - COPIES * size_bytes, reserve_bytes, self.checkpoint_bytes, self._room)
+
+    def fits(self, file_bytes: int) -> bool:
+        """Whether sets would still be taken after a file of this size was written."""
+        return room_on(self._disk.free_bytes() - file_bytes, self._disk.reserve_bytes, 0, self._room) is Room.ALL
 
     def check(self, size_bytes: int = 0, needs: Room = Room.ALL) -> None:
         """Raises ``NoSpace`` if there is no room for what ``needs`` so much."""

@@ -16,7 +16,7 @@ from dkv.clock import Clock
 from dkv.errors import DkvError, NotLeader
 from dkv.raft import messages as m
 from dkv.raft.configuration import ChangeOp, decode_change
-from dkv.raft.contracts import CheckpointStore, GroupId, GroupLog, NodeId, StateMachine, Ticket
+from dkv.raft.contracts import CheckpointFile, CheckpointStore, GroupId, GroupLog, NodeId, StateMachine, Ticket
 from dkv.raft.election import Candidate, Elections
 from dkv.raft.follower import Follower
 from dkv.raft.guard import Guard
@@ -323,6 +323,14 @@ class Replica(Generic[M]):
         for ticket, value, error in ends:
             ticket.complete(value) if error is None else ticket.fail(error)
         self._state.settle(self._library.applied_index, short_of_room=short_of_room)
+
+    def want_checkpoint(self, index: int) -> None:
+        """Have a checkpoint written that holds ``index``, unless there is one."""
+        self._state.want_checkpoint(index)
+
+    def open_checkpoint(self) -> CheckpointFile:
+        """The newest durable one, which the caller closes."""
+        return self._state.open_checkpoint()
 
     def make_room(self) -> None:
         """The commit found the disk full: give back what unfinished files take of it."""

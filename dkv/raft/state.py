@@ -8,6 +8,7 @@ from typing import Any, Generic, TypeVar
 from dkv.errors import StartupError
 from dkv.raft.contracts import (
     CheckpointCorrupt,
+    CheckpointFile,
     CheckpointHeader,
     CheckpointStore,
     CheckpointWriter,
@@ -56,6 +57,8 @@ class Checkpointing:
         self._log, self._store, self._options, self._background = log, store, options, background
         self._cluster, self._group = cluster, group
         self.index = index
+        self.wanted_index = 0
+        """A backup waits for a checkpoint that holds this entry."""
         self._state_bytes = 0
         self._blocks: Iterator[bytes] | None = None
         self._writer: CheckpointWriter | None = None
@@ -117,6 +120,8 @@ class Checkpointing:
         entries = applied_index - max(self.index, 1)
         if entries <= 0 or applied_index <= self._log.first_index + 1:
             return False
+        if self.index < self.wanted_index <= applied_index:
+            return True
         if self._was_short and machine.size_bytes < self.written_bytes * (1 - SHRUNK):
             return True
         later = 1 + self._options.checkpoint_lag
@@ -224,7 +229,7 @@ class State(Generic[M]):
         send: Callable[[NodeId, Message], None],
     ) -> None:
         """Load what ``start`` says. Blocking; raises ``StartupError`` if it is damaged."""
-        self._send = send
+        self._send, self._checkpoints = send, checkpoints
         self.applied_count = 0
         """Commands, by this process, whoever proposed them."""
         self.machine: M = new_machine()
@@ -284,6 +289,16 @@ class State(Generic[M]):
     def is_receiving(self) -> bool:
         """A snapshot is on its way in."""
         return self._receiver.is_busy
+
+    # ---- backups
+
+    def want_checkpoint(self, index: int) -> None:
+        """See ``Replica``."""
+        self._checkpointing.wanted_index = max(index, self._checkpointing.wanted_index)
+
+    def open_checkpoint(self) -> CheckpointFile:
+        """See ``Replica``."""
+        return self._checkpoints.open(self._checkpointing.index)
 
     # ---- snapshots
 

@@ -23,8 +23,8 @@ from dkv.errors import FatalError, StartupError
 from dkv.faults.disk_sqlite import FaultyVfs
 from dkv.faults.points import Hit, pass_by
 from dkv.faults.state import Faults, files_of
-from dkv.raft.contracts import GENESIS, DiskFull, Entry, GroupId, NodeId
-from dkv.raft.data_directory import default_reserve_bytes, disk_full, has_room, open_directory
+from dkv.raft.contracts import GENESIS, CheckpointHeader, DiskFull, Entry, GroupId, NodeId
+from dkv.raft.data_directory import DirectoryLock, default_reserve_bytes, disk_full, has_room, open_directory
 from dkv.raft.log_buffer import Deed, GroupState, LogBuffer, entry_crc, genesis_state, state_crc
 
 if TYPE_CHECKING:
@@ -245,14 +245,21 @@ class Storage:
     One caller at a time, from any thread. Constructor: ``StartupError`` if the file cannot be used.
     """
 
-    def __init__(self, path: Path, *, reserve_bytes: int | None = None, faults: Faults | None = None) -> None:
-        """``faults``: the disk and the points of a node under test."""
+    def __init__(
+        self,
+        path: Path,
+        *,
+        reserve_bytes: int | None = None,
+        faults: Faults | None = None,
+        lock: DirectoryLock | None = None,
+    ) -> None:
+        """``faults``: the disk and the points of a node under test. ``lock``: the directory's, if it is taken."""
         self._path = path
         self._faults = faults
         self._files = files_of(faults)
         self._hit: Hit = pass_by if faults is None else faults.points.hit
         self._directory = path.parent
-        self._lock = open_directory(self._directory, self._files)
+        self._lock = lock or open_directory(self._directory, self._files)
         self.reserve_bytes = default_reserve_bytes(self._directory) if reserve_bytes is None else reserve_bytes
         """When less is free, writes are refused, so that terms, votes and deletes can still be written."""
         self._logs: dict[GroupId, LogBuffer] = {}
@@ -288,18 +295,26 @@ class Storage:
 
     def write_identity(self, identity: bytes) -> None:
         """Durable on return."""
-        row = (identity, state_crc(0, identity))
-        self._db.transact(lambda: self._db.execute("INSERT OR REPLACE INTO node VALUES ('identity', ?, ?)", row))
+        self._db.transact(partial(self._put_identity, identity))
 
     def raise_format(self, to: int) -> None:
         """Versions that know lower formats only do not open the file any more. Durable on return."""
-        assert to <= FORMAT_MAX, f"format {to} is not known here"
+        self._db.transact(partial(self._put_format, to))
+
+    def begin_anew(self, identity: bytes, header: CheckpointHeader, file_format: int) -> None:
+        """Become another node, whose log begins at the checkpoint of ``header``. One transaction does all of it."""
+        group, previous, last = header.group, header.previous, header.last
+        state = GroupState(last.term, None, last.index, header.voters, previous.index, last.index)
 
         def write() -> None:
-            if self._db.select("SELECT * FROM pragma_user_version")[0][0] < to:
-                self._db.execute(f"PRAGMA user_version = {to}")
+            self._delete(_key(group, 0), _key(group + 1, 0) - 1)
+            self._insert(group, (previous, last))
+            self._put_state(group, state)
+            self._put_identity(identity)
+            self._put_format(file_format)
 
         self._db.transact(write)
+        self._logs[group] = self._buffer(group, state)
 
     # ---- the groups
 
@@ -446,6 +461,14 @@ class Storage:
         for entry in entries:
             row = (_key(group, entry.index), entry.term, entry_crc(group, entry), entry.command)
             execute("INSERT INTO entries VALUES (?, ?, ?, ?)", row)
+
+    def _put_identity(self, identity: bytes) -> None:
+        self._db.execute("INSERT OR REPLACE INTO node VALUES ('identity', ?, ?)", (identity, state_crc(0, identity)))
+
+    def _put_format(self, to: int) -> None:
+        assert to <= FORMAT_MAX, f"format {to} is not known here"
+        if self._db.select("SELECT * FROM pragma_user_version")[0][0] < to:
+            self._db.execute(f"PRAGMA user_version = {to}")
 
     def _put_state(self, group: GroupId, state: GroupState) -> None:
         stored = msgspec.json.encode(state)

@@ -6,7 +6,7 @@ clock's time (``time.monotonic``); whoever is given one answers or raises ``Time
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
@@ -85,6 +85,15 @@ class ScanReply(msgspec.Struct, frozen=True):
     index: int
     level: Level
     prefix: str
+
+
+class Backup(msgspec.Struct, frozen=True):
+    """The state at ``index``, ready to be sent. Each of the ``chunks`` waits for the disk, and ``close`` is owed."""
+
+    index: int
+    size_bytes: int
+    chunks: Iterator[bytes]
+    close: Callable[[], None]
 
 
 class Store(Protocol):
@@ -187,8 +196,8 @@ class Operations(Protocol):
         ...
 
     async def remove(self, name: str, deadline: float) -> None: ...
-    async def backup(self, deadline: float) -> Any:
-        """The whole state of the cluster, as of now or later."""
+    async def backup(self, deadline: float) -> Backup:
+        """The whole state of the cluster, as of now or later. Writing it down may take beyond ``deadline``."""
         ...
 
     async def find_history(self, index: int, deadline: float) -> LeaderHint | None:

@@ -1,0 +1,146 @@
+"""Writes the data directory of a new cluster with one member, from a backup or from the data of a stopped node."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from dkv import backup_format
+from dkv.backup_format import BadBackup
+from dkv.cluster import identity as identities
+from dkv.cluster import lost
+from dkv.cluster.identity import Identity
+from dkv.directory import KEY_PREFIX as MEMBER_PREFIX
+from dkv.errors import StartupError
+from dkv.files import OS_FILES
+from dkv.kv import copies, features
+from dkv.node.stopped import LOG_FILES, Progress, counted, stopped_node
+from dkv.node.wiring import DATA_GROUP
+from dkv.raft.checkpoint import FileCheckpoints, OpenCheckpoint
+from dkv.raft.contracts import NO_OP, CheckpointHeader, Entry
+from dkv.raft.data_directory import open_directory
+from dkv.raft.storage import INDEX_BITS, Storage
+
+REVISION_GAP: Final = 10**9
+"""The old cluster went on after the state was taken, and clients hold its revisions and fencing tokens. The new one
+begins so much higher, which is what 1,000 entries a second come to in eleven days."""
+
+AGE_MS_MAX: Final = 365 * 86_400_000
+"""Each millisecond of the state's age adds one more, so a second restore of one backup begins above the first. An age
+counts for a year at most, or a wrong clock would use all revisions up."""
+
+FIRST_REVISION_MAX: Final = (1 << INDEX_BITS) - 50 * REVISION_GAP
+"""Leaves the log room for more than a year at 1,000 entries a second."""
+
+_NOT_DATA: Final = frozenset({"lost+found", "lock"})
+
+
+class Founded(NamedTuple):
+    """A new cluster of one ``node``, with the data that ``origin`` had at ``origin_revision``."""
+
+    node: str
+    cluster: str
+    revision: int
+    keys: int
+    origin: str
+    origin_revision: int
+
+
+class _Source(NamedTuple):
+    cluster: str
+    last: Entry
+    survey: copies.Survey
+    taken_ms: int
+    blocks: Iterable[bytes]
+
+
+def first_revision(greatest: int, age_ms: int, above: int) -> int:
+    """Where a new cluster begins whose state has revisions and tokens up to ``greatest``. Raises ``StartupError``."""
+    revision = max(greatest + REVISION_GAP + min(max(age_ms, 0), AGE_MS_MAX), above)
+    if revision > FIRST_REVISION_MAX:
+        raise StartupError(f"revisions would begin at {revision}, and a log has no room beyond {FIRST_REVISION_MAX}")
+    return revision
+
+
+def first_header(identity: Identity, revision: int, term: int) -> CheckpointHeader:
+    """The header of a new cluster's first checkpoint, in which its founder is the only voter."""
+    previous, last = Entry(NO_OP, revision - 1, term), Entry(NO_OP, revision, term)
+    return CheckpointHeader(identity.cluster, DATA_GROUP, previous, last, (identity.identity,))
+
+
+def write_checkpoint(directory: Path, header: CheckpointHeader, blocks: Iterable[bytes]) -> None:
+    """It is durable on return, and nothing is left of it after an error."""
+    writer = FileCheckpoints(directory, header.cluster, header.group).create(header)
+    try:
+        for block in blocks:
+            writer.add(block)
+        writer.finish()
+    finally:
+        writer.abort()
+
+
+def restore(source: Path, directory: Path, name: str, *, above: int, wall_ms: int, progress: Progress) -> Founded:
+    """All of ``source`` is checked before anything is written, and after an error nothing is left."""
+    _require_empty(directory)
+    with (_from_directory if source.is_dir() else _from_backup)(source, progress) as state:
+        identity = identities.restoring(name, state.cluster, wall_ms)
+        revision = first_revision(max(state.last.index, state.survey.token), wall_ms - state.taken_ms, above)
+        header = first_header(identity, revision, state.last.term + 1)
+        with _new_storage(directory) as storage:
+            # The log comes first. After a kill a node then misses its checkpoint and refuses to start, where it would
+            # have founded an empty cluster.
+            storage.begin_anew(identities.encode(identity), header, state.survey.feature_level)
+            write_checkpoint(directory, header, copies.copy(state.blocks, revision, (MEMBER_PREFIX, lost.KEY)))
+    return Founded(name, identity.cluster, revision, state.survey.keys, state.cluster, state.last.index)
+
+
+@contextmanager
+def _from_backup(path: Path, progress: Progress) -> Iterator[_Source]:
+    if path.exists() and not path.is_file():
+        raise BadBackup("it is no ordinary file, and has to be read twice: save it first")
+    with path.open("rb") as source:
+        manifest, checkpoint_at, _ = backup_format.check(source.read, partial(progress, "checking"))
+    if manifest.feature_level > features.LATEST:
+        raise BadBackup(f"it needs a newer dkv: version {manifest.version} made it, with features that this one lacks")
+    with closing(OpenCheckpoint(path, within=(checkpoint_at, manifest.checkpoint_bytes))) as file:
+        survey = copies.survey(counted(file.blocks(), "reading", file.size_bytes, progress))
+        blocks = counted(file.blocks(), "writing", file.size_bytes, progress)
+        yield _Source(file.header.cluster, file.header.last, survey, manifest.created_ms, blocks)
+
+
+@contextmanager
+def _from_directory(path: Path, progress: Progress) -> Iterator[_Source]:
+    with stopped_node(path, progress) as node:
+        machine = node.machine
+        survey = copies.Survey(machine.count, machine.locks.token, machine.feature_level)
+        blocks = counted(machine.freeze(), "writing", machine.size_bytes, progress)
+        yield _Source(node.identity.cluster, node.last, survey, int(node.written_s * 1000), blocks)
+
+
+def _require_empty(directory: Path) -> None:
+    if directory.exists() and (names := sorted(set(os.listdir(directory)) - _NOT_DATA)):
+        raise StartupError(f"{directory} is not empty (it has {names[0]}): move it away, or choose another --data-dir")
+
+
+@contextmanager
+def _new_storage(directory: Path) -> Iterator[Storage]:
+    made = [each for each in (directory, *directory.parents) if not each.exists()]
+    lock = open_directory(directory, OS_FILES)
+    try:
+        _require_empty(directory)  # A node may have run there while the source was checked.
+        try:
+            with closing(Storage(directory / LOG_FILES[0], lock=lock.share())) as storage:
+                yield storage
+        except BaseException:
+            with suppress(OSError):
+                for path in (*directory.glob("checkpoint-*"), *directory.glob("log.db*"), directory / "lock"):
+                    path.unlink()
+                for each in made:
+                    each.rmdir()
+            raise
+    finally:
+        lock.release()
