@@ -45,7 +45,7 @@ class LockClient(DkvClient):
     """See ``base.Client``."""
 
     def __init__(self, shelf: Shelf, addresses: Any, timeout_s: float, name_of: Callable[[str], str]) -> None:
-        super().__init__(addresses, timeout_s, name_of)
+        super().__init__(addresses, timeout_s, *rest)
         self._shelf, self._timeout_s = shelf, timeout_s
 
     async def read(self, key: str) -> Version:
