@@ -8,7 +8,6 @@ write over what it has not seen, and no order explains that.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from itertools import count
 from typing import Any
 
@@ -44,7 +43,7 @@ class Shelf:
 class LockClient(DkvClient):
     """See ``base.Client``."""
 
-    def __init__(self, shelf: Shelf, addresses: Any, timeout_s: float, name_of: Callable[[str], str]) -> None:
+    def __init__(self, shelf: Shelf, addresses: Any, timeout_s: float, *rest: Any) -> None:
         super().__init__(addresses, timeout_s, *rest)
         self._shelf, self._timeout_s = shelf, timeout_s
 
