@@ -1,21 +1,23 @@
-"""How much memory this process may have: the machine's, or its container's where that is less."""
+"""How much memory this process may have, and sizes as people write and read them."""
 
 from __future__ import annotations
 
 import os
-from pathlib import Path
+import re
+from collections.abc import Iterator
+from fractions import Fraction
+from pathlib import Path, PurePosixPath
 from typing import Final
 
-CGROUP_LIMITS: Final = (
-    Path("/sys/fs/cgroup/memory.max"),  # version 2: "max" where there is none
-    Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"),  # version 1: a number beyond any machine where there is none
-)
+_PREFIXES: Final = "KMGT"
+_SIZE: Final = re.compile(r"([0-9]{1,18})(?:\s*B|(\.[0-9]{1,9})?\s*([KMGT])(I?B?))?")
 
 
-def memory_bytes() -> int:
-    """What there is, used or not."""
+def memory_bytes(root: Path = Path("/")) -> int:
+    """The machine's memory, or the limit of a container or a systemd unit where that is less, used or not."""
     machine = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    return min([machine, *filter(None, map(_limit, CGROUP_LIMITS))])
+    limits = [int(text) for text in map(_read, _limit_files(root)) if text.isdecimal()]
+    return min([machine, *filter(None, limits)])
 
 
 def share_of_memory(share: float) -> int:
@@ -23,9 +25,42 @@ def share_of_memory(share: float) -> int:
     return int(memory_bytes() * share)
 
 
-def _limit(path: Path) -> int | None:
+def _limit_files(root: Path) -> Iterator[Path]:
+    """Those of this process's cgroup and of all above it, because each of them binds. A container may see its own
+    cgroup at the top, whatever the path says. Without a limit, version 2 has "max" there, and version 1 a huge number.
+    """
+    top = root / "sys/fs/cgroup"
+    for line in _read(root / "proc/self/cgroup").splitlines() or ("0::/", "1:memory:/"):
+        controllers, _, path = line.partition(":")[2].partition(":")
+        own = PurePosixPath(path.lstrip("/"))
+        for group in (own, *own.parents):
+            if not controllers:
+                # Beyond memory.high the kernel slows a process down so much that the others take it for dead.
+                yield from (top / group / "memory.max", top / group / "memory.high")
+            elif "memory" in controllers.split(","):
+                yield top / "memory" / group / "memory.limit_in_bytes"
+
+
+def _read(path: Path) -> str:
     try:
-        text = path.read_text().strip()
+        return os.fsdecode(path.read_bytes()).strip()
     except OSError:
+        return ""
+
+
+def parse_size(text: str) -> int | None:
+    """Bytes, or None for what is no size. ``2GB`` counts in thousands. ``2GiB``, ``2Gi`` and, as for systemd and
+    Docker, ``2G`` count in 1,024s."""
+    match = _SIZE.fullmatch(text.strip().upper())
+    if match is None:
         return None
-    return int(text) if text.isdecimal() and int(text) else None
+    whole, fraction, prefix, suffix = match.groups("")
+    unit = (1000 if suffix == "B" else 1024) ** (_PREFIXES.index(prefix) + 1) if prefix else 1
+    size_bytes = int(Fraction(whole + fraction) * unit)
+    return size_bytes if size_bytes < 10**18 else None  # Gossip tells the others at most 18 digits.
+
+
+def format_size(size_bytes: int) -> str:
+    """As ``1.5 GiB``."""
+    power = min(max(size_bytes.bit_length() - 1, 0) // 10, len(_PREFIXES))
+    return f"{size_bytes / 1024**power:.1f} {_PREFIXES[power - 1]}iB" if power else f"{size_bytes} B"
