@@ -89,9 +89,14 @@ def _draw_cluster(wall_ms: int) -> str:
     return f"{wall_ms:0{_TIME_DIGITS}x}{secrets.token_hex(_CHANCE_BYTES)}"
 
 
+def is_recovered(cluster: str) -> bool:
+    """Whether ``cluster`` replaces any other."""
+    return _SUCCESSOR.fullmatch(cluster) is not None
+
+
 def replaces(cluster: str, other: str) -> bool:
     """Whether ``cluster`` was recovered from ``other``, at once or by way of others. ``cluster`` may be any text."""
-    return _SUCCESSOR.fullmatch(cluster) is not None and _mark(other) in _marks(cluster, _RECOVERED)
+    return is_recovered(cluster) and _mark(other) in _marks(cluster, _RECOVERED)
 
 
 def own_part(cluster: str) -> str:

@@ -1,0 +1,187 @@
+"""Nodes that were given up as lost stop for good when they come back, before they serve a client.
+
+Either side may have moved, so each looks for the other. An old node asks at its members' addresses and looks into
+gossip (``Lookout``), and the recovered cluster dials the addresses of the lost (``Herald``). Only a handshake at a Raft
+address counts, so whoever stops a node has the cluster's secret and a certificate, where these exist:
+
+- The old node dials, and the other proves a cluster id that says whom it replaces (``dkv.cluster.identity``).
+- The herald dials with the old cluster's id, and proves itself as ``NAME.replaced-by.CLUSTER``. No node takes such a
+  name for another reason, so nobody can trick one into making this proof for them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from dkv.clock import Clock
+from dkv.cluster.discovery import Gossip, sightings
+from dkv.cluster.identity import is_recovered, own_part, replaces
+from dkv.cluster.lost import Lost, lost_in
+from dkv.cluster.membership import Call
+from dkv.cluster.precedence import Nodes
+from dkv.directory import MemberInfo
+from dkv.errors import DkvError
+from dkv.logs import Reminders
+from dkv.net.handshake import HandshakeRefused, Refusal
+from dkv.node.status import Components
+
+DIAL_S: Final = 0.25
+"""Between two dials of a herald, as between those to any member that is down."""
+
+LOOK_S: Final = 0.025
+LOOKS: Final = 40
+"""A node that misses a member listens for a second before it serves, which is four dials of a herald. Looks are counted
+in place of time, because a node hears nothing while it applies a long log."""
+
+CALL_S: Final = 2.0
+"""For one answer or one handshake. A healthy node takes milliseconds."""
+
+WATCH_S: Final = 1.0
+"""Between two searches of a node that serves."""
+
+CLAIMS_MAX: Final = 16
+"""Of gossip's claims, so many are tried in one search, because anybody may make them."""
+
+ANSWERED_S: Final = 2.0
+"""A herald's pause after something answered at the address, or after its name was not found."""
+
+EAGER_MS: Final = 30 * 86_400_000
+LATE_S: Final = 10.0
+"""A month after the recovery the addresses are probably somebody else's, and are dialled only so often."""
+
+_REPLACED_BY: Final = ".replaced-by."
+
+Prove = Callable[[MemberInfo, str, str, str], Awaitable[None]]
+"""``prove(me, raft, cluster, identity)``: see ``dkv.net.strangers``."""
+
+log = logging.getLogger(__name__)
+
+
+class Lookout:
+    """Finds out whether another cluster has replaced this node's."""
+
+    def __init__(self, components: Components, gossip: Gossip, call: Call, prove: Prove, clock: Clock) -> None:
+        self._components, self._gossip, self._call, self._prove, self._clock = components, gossip, call, prove, clock
+        self._successor = ""
+        self._is_found = asyncio.Event()
+        self._reminders = Reminders()
+
+    def called_by(self, caller: str) -> None:
+        """``caller`` has proven itself at this node's Raft address."""
+        if successor := caller.partition(_REPLACED_BY)[2]:
+            self._find(successor)
+
+    async def successor(self) -> str:
+        """Searches until there is one."""
+        search = asyncio.create_task(self._search())
+        search.add_done_callback(lambda _: self._is_found.set())
+        try:
+            await self._is_found.wait()
+            if search.done():
+                search.result()
+            return self._successor
+        finally:
+            search.cancel()
+
+    async def may_serve(self) -> bool:
+        """For a node that starts again, while ``successor`` runs. A survivor would be one of the members, so there is
+        nothing to wait for once all of them are linked."""
+        for _ in range(LOOKS):
+            if self._successor or not self._missed():
+                break
+            await asyncio.sleep(LOOK_S)
+        if not self._successor:
+            await self._look_into_gossip()
+        return not self._successor
+
+    def _find(self, successor: str) -> None:
+        self._successor = self._successor or successor
+        self._is_found.set()
+
+    def _missed(self) -> list[MemberInfo]:
+        directory, peers = self._components.directory, self._components.peers
+        others = [member for member in directory.members() if member.identity != directory.me.identity]
+        return [member for member in others if not peers.is_up(member.identity)]
+
+    async def _search(self) -> None:
+        while True:
+            await asyncio.gather(self._look_into_gossip(), *map(self._ask, self._missed()))
+            await asyncio.sleep(WATCH_S)
+
+    async def _look_into_gossip(self) -> None:
+        ours = self._components.cluster
+        claims = [seen for seen in sightings(self._gossip.members()) if seen.is_alive and replaces(seen.cluster, ours)]
+        await asyncio.gather(
+            *(self._try(seen.member.raft, seen.cluster, seen.member.identity) for seen in claims[:CLAIMS_MAX])
+        )
+
+    async def _ask(self, member: MemberInfo) -> None:
+        with suppress(DkvError, msgspec.ValidationError):
+            answer = await self._call(member.rest, "GET", "/nodes", None, self._clock.now() + CALL_S)
+            theirs = msgspec.convert(answer, Nodes)
+            teller = next((each for each in theirs.members if each.id == theirs.node), None)
+            if teller is not None and replaces(theirs.cluster, self._components.cluster):
+                await self._try(teller.raft, theirs.cluster, teller.identity)
+
+    async def _try(self, raft: str, cluster: str, identity: str) -> None:
+        try:
+            async with asyncio.timeout(CALL_S):
+                await self._prove(self._components.directory.me, raft, cluster, identity)
+        except (HandshakeRefused, OSError, ValueError) as error:
+            if self._reminders.is_due(cluster, self._clock.now()):
+                text = "%s says that cluster %s has replaced ours, and does not prove it (%s): this node goes on"
+                log.warning(text, raft, cluster, str(error) or "no answer")
+        else:
+            self._find(own_part(cluster))
+
+
+class Herald:
+    """Tells the members that a recovery left behind, whenever one listens at its old address again."""
+
+    def __init__(self, components: Components, prove: Prove, clock: Clock) -> None:
+        self._components, self._prove, self._clock = components, prove, clock
+        me = components.directory.me
+        self._me = msgspec.structs.replace(me, identity=me.name + _REPLACED_BY + own_part(components.cluster))
+        self._reminders = Reminders()
+
+    async def run(self) -> None:
+        """Until it is cancelled. It ends at once in a cluster that was never recovered."""
+        while is_recovered(self._components.cluster):
+            await asyncio.gather(*map(self._keep_telling, lost_in(self._components.replica.machine.system)))
+            await asyncio.sleep(WATCH_S)  # A joiner knows of nobody until it has the state.
+
+    async def _keep_telling(self, lost: Lost) -> None:
+        while True:
+            pause_s = DIAL_S if self._is_ours(lost.raft) else await self._tell(lost)
+            await asyncio.sleep(pause_s if self._components.wall_ms() < lost.since_ms + EAGER_MS else LATE_S)
+
+    def _is_ours(self, raft: str) -> bool:
+        members, peers = self._components.directory.members(), self._components.peers
+        return raft == self._me.raft or any(each.raft == raft and peers.is_up(each.identity) for each in members)
+
+    async def _tell(self, lost: Lost) -> float:
+        """Returns how long to pause."""
+        try:
+            async with asyncio.timeout(CALL_S):
+                await self._prove(self._me, lost.raft, lost.cluster, lost.identity)
+        except HandshakeRefused as refused:
+            if refused.reason in (Refusal.WRONG_SECRET, Refusal.WRONG_NODE, Refusal.WRONG_NAME):
+                self._warn(lost, f"cannot be told to stop ({refused}). Stop it yourself")
+        except (socket.gaierror, ValueError):
+            pass
+        except OSError:
+            return DIAL_S
+        else:
+            self._warn(lost, "was told to stop. If it goes on, its version is too old for that: stop it yourself")
+        return ANSWERED_S
+
+    def _warn(self, lost: Lost, outcome: str) -> None:
+        if self._reminders.is_due(lost, self._clock.now()):
+            log.warning("a node of the replaced cluster %s is back at %s, and %s", lost.cluster, lost.raft, outcome)
