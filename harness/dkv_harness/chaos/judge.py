@@ -157,7 +157,7 @@ class _Key:
 
 def presence(events: Iterable[Event], finals: Sequence[Event], workload: str) -> Check:
     """``finals``: completed reads after which nothing was written."""
-    if workload == "register":
+    if workload in ("register", "store"):
         return Check(name=NAME, validity=Validity.VALID, detail={"by": "final reads in the history"})
     keys = _done(events)
     judge = _counter if workload == "counter" else _list

@@ -8,14 +8,17 @@ looked without being told what it saw, becomes no action: it constrains nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from enum import IntEnum
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dkv_harness.history.edn import freeze
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import MISMATCH, HistoryError, Operation
+
+if TYPE_CHECKING:
+    from dkv_harness.checker.machine import Machine
 
 
 class Kind(IntEnum):
@@ -55,6 +58,9 @@ class Model:
 
     ``precedes(a, b)``: whether steps may lead from state a to state b. A model with ``precedes`` grows: no sequence of
     steps leads back to a state that was left.
+
+    A model with a ``machine`` has no actions: the machine judges the operations. ``initials`` has the first values of
+    the keys that do not begin with ``initial``.
     """
 
     name: str
@@ -62,6 +68,16 @@ class Model:
     translate: dict[str, Translate]
     step: Step | None = None
     precedes: Callable[[Any, Any], bool] | None = None
+    machine: Callable[[Model, Sequence[Operation]], Machine] | None = None
+    initials: Mapping[str, Any] = field(default_factory=dict)
+
+    def initial_of(self, key: Any) -> Any:
+        """What a key has at the beginning. The name x stands for EDN's keyword :x as well."""
+        return self.initials.get(str(key), self.initials.get(str(key).removeprefix(":"), self.initial))
+
+    def at(self, key: str | None) -> Model:
+        """The model of one key."""
+        return replace(self, initial=self.initial_of(key)) if self.initials and key is not None else self
 
     def actions(self, operations: Iterable[Operation]) -> list[Action]:
         """Of one key, in the order of invocation. Raises HistoryError for an ``f`` that the model does not have."""

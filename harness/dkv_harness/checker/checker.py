@@ -16,11 +16,13 @@ from dkv_harness.checker import zones
 from dkv_harness.checker.actions import Model
 from dkv_harness.checker.explanation import explain, named
 from dkv_harness.checker.models import MODELS, infer, starting_with
+from dkv_harness.checker.orders import Orders
 from dkv_harness.checker.problem import Problem, Start
-from dkv_harness.checker.search import Outcome, Search
+from dkv_harness.checker.search import Search
 from dkv_harness.checker.serial import Serial
+from dkv_harness.checker.store import STORE, stores
 from dkv_harness.checker.transactions import is_transactional
-from dkv_harness.checker.verdicts import ADVICE, Explanation, Judgement, KeyVerdict, overlap
+from dkv_harness.checker.verdicts import ADVICE, Explanation, Judgement, KeyVerdict, Outcome, overlap
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import MISMATCH, NEVER, Operation, Pairing
 from dkv_harness.history.records import Check, Validity
@@ -44,8 +46,16 @@ class KeyJudge:
         self.key = key
         self.operations = [o for o in operations if o.type is not EventType.FAIL or o.error == MISMATCH]
         self.count = len(operations)
-        self.search: zones.Searches | Serial | None = None
+        self.search: zones.Searches | Serial | Orders | None = None
         self.validity: Validity | None = None
+        model = model.at(key)
+        if model.machine is not None:
+            machine = model.machine(model, operations)
+            if machine.flaw():
+                self.validity = Validity.INVALID
+            else:
+                self.search = machine.search()
+            return
         actions = model.actions(operations)
         decided = zones.decide(model, actions) if initial is None else None
         if decided is not None:
@@ -182,12 +192,14 @@ class Checker:
         a key that was not decided is judged again next time). Raises HistoryError for operations that the model does
         not have."""
         model = self.model
+        if model.name == STORE.name and (whole := stores(self.operations).get(None)):
+            self._keys = {None: _Key(None, NEVER, whole, list(whole))}
         touched = [key for key in self._keys.values() if key.touched or self._model is None]
         judges = {}
         for key in touched:
             if key.verdict is None or key.verdict.validity is not Validity.INVALID:
-                if self._model and key.searched and not is_transactional(model):
-                    _cut(model, key, self._cut_after)
+                if self._model and key.searched and not is_transactional(model) and model.machine is None:
+                    _cut(model.at(key.key), key, self._cut_after)
                 start = key.start if self._model else None
                 judges[key.key] = KeyJudge(model, key.key, key.recent if self._model else key.all, start)
         settle(list(judges.values()), steps_max or self._steps_max)

@@ -18,7 +18,8 @@ from typing import NamedTuple
 
 from dkv_harness.checker.actions import OBSERVERS, Kind
 from dkv_harness.checker.problem import DEAD, Problem
-from dkv_harness.checker.search import COMPARED, Outcome
+from dkv_harness.checker.search import COMPARED
+from dkv_harness.checker.verdicts import Outcome
 
 SEES, SEES_NOT, SETS, SWAPS, ENDS, STEPS = Kind
 REMEMBERED_MAX = 400_000

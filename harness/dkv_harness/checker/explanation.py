@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Iterable, Sequence, Sized
 from dataclasses import replace
 from typing import Any
@@ -12,37 +11,20 @@ from dkv_harness.checker.actions import OBSERVERS, Action, Kind, Model, value_of
 from dkv_harness.checker.cycles import Contradiction, Link
 from dkv_harness.checker.minimal import Reduction, shortest_prefix, until
 from dkv_harness.checker.ranks import Decline, Flaw, OutOfBounds, Refutation
-from dkv_harness.checker.search import Outcome
 from dkv_harness.checker.serial import Serial
 from dkv_harness.checker.transactions import are_lists, is_transactional
-from dkv_harness.checker.verdicts import Explanation
+from dkv_harness.checker.verdicts import Explanation, Outcome
+from dkv_harness.checker.words import answerer, interval, shown
 from dkv_harness.checker.zones import decide, search
-from dkv_harness.history.edn import Keyword, written
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import MISMATCH, Operation
-from dkv_harness.terminal import bare, counted
+from dkv_harness.terminal import counted
 
 # Violations in one sentence, for a person: who answered what, and which earlier answer forbids it.
 
 
-CHARS_MAX = 60
 CHANGES = (Kind.SETS, Kind.SWAPS, Kind.ENDS)
 LOCKING = {"acquire": "acquired", "release": "released"}
-
-
-def shown(value: Any) -> str:
-    """A value on one short line, the end of it if it is long: there lists and texts differ."""
-    if value is None:
-        return "nothing"
-    if isinstance(value, tuple) and len(value) == 2 and value[0] == "bool":
-        value = value[1]
-    if isinstance(value, frozenset):
-        value = sorted(value, key=repr)
-    if isinstance(value, Keyword):
-        text = written(value)
-    else:
-        text = bare(value) if isinstance(value, str) else json.dumps(value, default=str, ensure_ascii=False)
-    return text if len(text) <= CHARS_MAX else f"…{text[1 - CHARS_MAX :]}"
 
 
 def divergence(first: Any, second: Any) -> list[Any]:
@@ -246,28 +228,6 @@ def _seen(culprit: Action, others: Sequence[Action]) -> str | None:
 # ---- words
 
 
-def described(operation: Operation) -> str:
-    """``write v21``, ``read → v17``, ``cas v1 → v2``, ``delete → found``."""
-    f, value = operation.f, operation.value
-    if f in ("read", "get"):
-        return f"{f} → {shown(operation.result) if operation.known else '?'}"
-    if f == "cas" and isinstance(value, list | tuple) and len(value) == 2:
-        return f"cas {shown(value[0])} → {shown(value[1])}"
-    if f == "txn":
-        told = operation.result if operation.known and operation.result is not None else value
-        return ", ".join(_micro(micro, operation.known) for micro in told or ())
-    if f == "delete" and isinstance(operation.result, bool):
-        return f"delete → {'found' if operation.result else 'nothing there'}"
-    return f if value is None else f"{f} {shown(value)}"
-
-
-def _micro(told: Any, known: bool) -> str:
-    f, key, value = told
-    if f in ("r", "read"):
-        return f"{shown(key)} → {shown(value) if known else '?'}"
-    return f"{shown(key)} {'+' if f == 'append' else '='} {shown(value)}"
-
-
 def _answer(action: Action, key: str | None) -> str:
     who, where = answerer(action.operation), named(key)
     if action.operation.f in LOCKING:
@@ -280,11 +240,6 @@ def _answer(action: Action, key: str | None) -> str:
         found = "something" if action.kind is Kind.ENDS else "nothing"
         return f"{who} said that a delete of {where} found {found}"
     return f"{who} returned {shown(action.need)}{_at(key)}"
-
-
-def answerer(operation: Operation) -> str:
-    """The node that answered, or whom it answered."""
-    return operation.node or f"process {operation.process}"
 
 
 def named(key: str | None) -> str:
@@ -316,16 +271,6 @@ def _size(model: Model, state: Sized) -> str:
 
 def _count(number: int) -> str:
     return f"the {number} other operations" if number != 1 else "the other operation"
-
-
-def interval(earlier: Operation, later: Operation) -> str:
-    """``"40 ms "`` from the end of one to the beginning of the other; empty where the history has no times."""
-    if earlier.return_s is None or later.invoke_s <= earlier.return_s:
-        return ""
-    gap_ms = (later.invoke_s - earlier.return_s) * 1000
-    if gap_ms >= 1000:
-        return f"{gap_ms / 1000:.1f} s "
-    return f"{gap_ms:.0f} ms " if gap_ms >= 10 else f"{gap_ms:.2g} ms " if gap_ms < 1 else f"{gap_ms:.1f} ms "
 
 
 # Why transactions are not linearizable: the few that contradict each other, and in one sentence how.
@@ -401,7 +346,7 @@ def _link(link: Link, actions: Sequence[Action]) -> str:
 def _fewest(model: Model, actions: Sequence[Action]) -> list[Action]:
     """Those around the moment at which the search ended; then without halves, quarters, … and single ones, as long as
     the rest is refuted by itself."""
-    search = Serial(actions, model.initial)
+    search = Serial(actions, model.initial, initials=model.initials)
     search.advance(SEARCH_STEPS_MAX)
     moment, size = search.reached(), 4
     here = next((place for place, action in enumerate(actions) if action.operation.invoked > moment), len(actions))
@@ -433,7 +378,7 @@ def _refuted(model: Model, actions: Sequence[Action], gone: Collection[Action]) 
             replace(action, gives=tuple(micro for micro in action.gives if micro.f == "w" or micro[1:] not in lost))
             for action in actions
         ]
-    return Serial(actions, model.initial).advance(TRIAL_STEPS_MAX) is Outcome.NOT
+    return Serial(actions, model.initial, initials=model.initials).advance(TRIAL_STEPS_MAX) is Outcome.NOT
 
 
 def _of_registers(members: Sequence[Action]) -> str:
@@ -448,12 +393,16 @@ def _of_registers(members: Sequence[Action]) -> str:
 
 OPERATIONS_SHOWN_MAX = 8
 """Where steps cannot be told apart the proof may need more: those nearest to the violation are shown then."""
+PROOF_SHOWN_MAX = 20
 STEPS_MAX = 150_000
 """For each prefix tried; one that is not decided by then counts as linearizable, and a longer one is shown."""
 
 
 def explain(model: Model, key: str | None, operations: Sequence[Operation]) -> Explanation:
     """Of one key's operations, which are not linearizable."""
+    model = model.at(key)
+    if model.machine is not None:
+        return explanation_of(key, *model.machine(model, operations).explain())
     if is_transactional(model):
         return explain_transactions(model, key, operations)
     position = shortest_prefix(operations, lambda prefix: refuted(model, prefix))
@@ -465,6 +414,14 @@ def explain(model: Model, key: str | None, operations: Sequence[Operation]) -> E
         sentence += f" (the {OPERATIONS_SHOWN_MAX} operations nearest to it are shown)"
     chosen = sorted({action.operation for action in shown}, key=lambda operation: operation.invoked)
     return Explanation(key, sentence, tuple(chosen), broken.return_s or 0.0)
+
+
+def explanation_of(key: str | None, sentence: str, operations: Iterable[Operation]) -> Explanation:
+    """With the operations in their order, and no more of them than a person reads."""
+    told = sorted(set(operations), key=lambda operation: operation.invoked)
+    if len(told) > PROOF_SHOWN_MAX:
+        sentence += f" (the last {PROOF_SHOWN_MAX} of {len(told)} operations are shown)"
+    return Explanation(key, sentence, tuple(told[-PROOF_SHOWN_MAX:]), max(each.return_s or 0.0 for each in told))
 
 
 def _shown(

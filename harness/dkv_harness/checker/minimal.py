@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace as replaced
 
 from dkv_harness.checker.actions import CHANGES, OBSERVERS, Action, Kind, Model
-from dkv_harness.checker.search import Outcome
+from dkv_harness.checker.verdicts import Outcome
 from dkv_harness.checker.zones import decide, search
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import NEVER, Operation

@@ -7,10 +7,12 @@ from dataclasses import replace
 from typing import Any
 
 from dkv_harness.checker.actions import Action, Kind, Model, Translate, value_of
+from dkv_harness.checker.store import STORE
 from dkv_harness.checker.transactions import TRANSACTIONS
 from dkv_harness.history.edn import freeze
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import HistoryError, Operation
+from dkv_harness.history.requests import WIDE
 
 
 def _read(empty: Any = None, shape: Callable[[Any], Any] = value_of) -> Translate:
@@ -143,7 +145,7 @@ COUNTER = Model(
 RISING = replace(COUNTER, precedes=lambda state, later: state <= later)
 """A counter that nobody decrements."""
 MUTEX = Model("mutex", 0, {"acquire": _between(0, 1), "release": _between(1, 0)})
-MODELS = {model.name: model for model in (REGISTER, KV, APPEND, SET, COUNTER, MUTEX, TRANSACTIONS)}
+MODELS = {model.name: model for model in (REGISTER, KV, APPEND, SET, COUNTER, MUTEX, TRANSACTIONS, STORE)}
 
 
 def starting_with(model: Model, initial: Any) -> Model:
@@ -157,11 +159,19 @@ def starting_with(model: Model, initial: Any) -> Model:
     return replace(model, initial=value_of(initial))
 
 
+def _is_elles(operation: Operation) -> bool:
+    """Whether it is a transaction without comparisons, deletions and scans."""
+    if operation.f != "txn" or isinstance(operation.value, dict):
+        return False
+    commands = operation.value if isinstance(operation.value, list | tuple) else ()
+    return not any(isinstance(each, list | tuple) and each and each[0] in ("d", "delete", *WIDE) for each in commands)
+
+
 def infer(operations: Sequence[Operation]) -> Model:
     """The model that a history without a header is about, by its operations' names. Raises HistoryError."""
     names = {operation.f for operation in operations}
-    if "txn" in names:
-        return TRANSACTIONS
+    if names & set(WIDE):
+        return TRANSACTIONS if all(map(_is_elles, operations)) else STORE
     reads = [operation.result for operation in operations if operation.f in ("read", "get") and operation.known]
     lists = any(isinstance(result, list | tuple | set | frozenset) for result in reads)
     written = [operation.value for operation in operations]

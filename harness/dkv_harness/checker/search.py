@@ -32,11 +32,11 @@ from __future__ import annotations
 
 from bisect import insort
 from collections.abc import Sequence
-from enum import IntEnum
 from typing import NamedTuple
 
 from dkv_harness.checker.actions import OBSERVERS, Kind
 from dkv_harness.checker.problem import DEAD, Problem, Prospects, Start
+from dkv_harness.checker.verdicts import Outcome
 from dkv_harness.history.operations import NEVER
 
 # Which open writes may be hidden at one return: rules 4 and 5 of the search.
@@ -277,15 +277,6 @@ WIDTH_MAX = 200_000
 
 COMPARED = 100
 """Comparisons that take as long as a step."""
-
-
-class Outcome(IntEnum):
-    """Of a search, so far."""
-
-    RUNNING = 0
-    LINEARIZABLE = 1
-    NOT = 2
-    TOO_WIDE = 3
 
 
 class Search:

@@ -8,12 +8,13 @@ still read it and nobody can write it again; values that nobody reads are one; a
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from dkv_harness.checker.actions import Action
-from dkv_harness.checker.search import WIDTH_MAX, Outcome
+from dkv_harness.checker.search import WIDTH_MAX
 from dkv_harness.checker.transactions import UNREAD
+from dkv_harness.checker.verdicts import Outcome
 
 STEP_COST = 5
 """Of a configuration here, in those of ``search``."""
@@ -27,9 +28,17 @@ UNREAD_VALUE, ANYTHING = object(), object()
 
 
 class Serial:
-    """Used as ``Search`` is. ``initial``: what every key has at the beginning (None: whatever was first read)."""
+    """Used as ``Search`` is. ``initial``: what every key has at the beginning (None: whatever was first read),
+    unless ``initials`` names it."""
 
-    def __init__(self, actions: Sequence[Action], initial: Any = None, width_max: int = WIDTH_MAX) -> None:
+    def __init__(
+        self,
+        actions: Sequence[Action],
+        initial: Any = None,
+        width_max: int = WIDTH_MAX,
+        initials: Mapping[str, Any] | None = None,
+    ) -> None:
+        self._initials = initials or {}
         self._initial = ANYTHING if initial is None else initial
         self._width_max = width_max
         read = {
@@ -99,12 +108,13 @@ class Serial:
         for _, key, _ in self.actions[index].gives:
             if key in self._slot or not self._waited.get(key):
                 continue
+            initial = self._initials.get(str(key), self._initial)
             if self._free:
                 slot = self._slot[key] = self._free.pop()
-                self._set(slot, self._initial)
+                self._set(slot, initial)
             else:
                 self._slot[key] = len(self._slot)
-                self._configurations = {((*state, self._initial), mask) for state, mask in self._configurations}
+                self._configurations = {((*state, initial), mask) for state, mask in self._configurations}
 
     def _set(self, slot: int, value: Any) -> None:
         self._configurations = {

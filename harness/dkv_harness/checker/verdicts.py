@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from enum import IntEnum
 
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Validity
@@ -11,6 +12,15 @@ ADVICE = (
     "more operations overlap on it than can be searched: fewer clients a key, values that are written once, fewer "
     "operations of unknown outcome (longer client time-outs), or more steps"
 )
+
+
+class Outcome(IntEnum):
+    """Of a search, so far."""
+
+    RUNNING = 0
+    LINEARIZABLE = 1
+    NOT = 2
+    TOO_WIDE = 3
 
 
 @dataclass(frozen=True, slots=True)

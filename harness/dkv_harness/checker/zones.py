@@ -22,9 +22,10 @@ from dkv_harness.checker import cycles, ranks
 from dkv_harness.checker.actions import Action, Kind, Model
 from dkv_harness.checker.depth_first import DepthFirst
 from dkv_harness.checker.problem import Problem, Start
-from dkv_harness.checker.search import Outcome, Search
+from dkv_harness.checker.search import Search
 from dkv_harness.checker.serial import Serial
 from dkv_harness.checker.transactions import are_lists, is_transactional
+from dkv_harness.checker.verdicts import Outcome
 
 BEGINNING = -1
 """The initial value's write returned before anything began."""
@@ -169,7 +170,7 @@ def search(model: Model, actions: Sequence[Action], initial: Iterable[Start] | N
     """The search for what is not decided. ``initial``: where the key stood before these actions (None: at the
     beginning)."""
     if is_transactional(model):
-        return Serial(actions, model.initial)
+        return Serial(actions, model.initial, initials=model.initials)
     return Searches(Problem(model, actions, initial))
 
 

@@ -16,7 +16,7 @@ from dkv_harness.exits import Results, ended, wants_json
 if TYPE_CHECKING:
     from dkv_harness.checker.meaning import Meaning
 
-MODELS = ("register", "kv", "append", "set", "counter", "mutex", "transactions")
+MODELS = ("register", "kv", "append", "set", "counter", "mutex", "transactions", "store")
 
 
 @click.command("check", epilog=exit_codes("dkv-harness check"))

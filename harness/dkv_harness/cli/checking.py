@@ -10,10 +10,10 @@ from typing import Any
 from dkv.errors import VerdictExit
 from dkv_harness.checker import checker as checker_module
 from dkv_harness.checker.checker import STEPS_MAX
-from dkv_harness.checker.explanation import described
 from dkv_harness.checker.meaning import AS_TOLD, Meaning, as_numbers, judge, other_meaning
 from dkv_harness.checker.transactions import TRANSACTIONS
 from dkv_harness.checker.verdicts import Explanation, Judgement, KeyVerdict
+from dkv_harness.checker.words import described
 from dkv_harness.exits import VERDICTS
 from dkv_harness.history import files
 from dkv_harness.history.events import EventType, Header

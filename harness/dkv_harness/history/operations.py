@@ -48,6 +48,11 @@ class Operation:
         """It certainly happened."""
         return self.type is EventType.OK
 
+    @property
+    def answered(self) -> bool:
+        """Its end tells something about the data: it happened, or its comparison failed."""
+        return self.known or (self.type is EventType.FAIL and self.error == MISMATCH and self.f in ("cas", "txn"))
+
     def as_dict(self) -> dict[str, Any]:
         """For ``records.Check.operations``."""
         return {

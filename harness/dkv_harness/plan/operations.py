@@ -24,6 +24,8 @@ CLIENTS, CLIENT_RATE = (10, 200), 30.0
 """Least and most, if nobody says how many; operations a second of each: they take 10 to 50 ms on a busy machine."""
 LIST_OPERATIONS_MAX = 160
 """Of a key that holds a whole list, which each operation reads and writes."""
+STORE_OPERATIONS_MAX = 200
+"""The keys under one key of the plan are judged together, and anew whenever one of them was touched."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +48,17 @@ WORKLOADS: dict[str, Workload] = {
         {"read": (0.3, 0.6), "write": (0.2, 0.5), "cas": (0.1, 0.4), "delete": (0.02, 0.1)},
         keys=(2, 4),
         operations=(100, KEY_OPERATIONS_MAX),
+    ),
+    "store": Workload(
+        {
+            "txn": (0.4, 0.7),
+            "write": (0.05, 0.2),
+            "read": (0.1, 0.3),
+            "scan": (0.1, 0.2),
+            "delete-prefix": (0.02, 0.08),
+        },
+        keys=(3, 6),
+        operations=(60, STORE_OPERATIONS_MAX),
     ),
     "lock": Workload(
         {"read": (0.3, 0.5), "write": (0.1, 0.3), "cas": (0.3, 0.5), "delete": (0.02, 0.1)},
@@ -131,7 +144,7 @@ def _take(rng: random.Random, slots: list[_Slot], fresh: Callable[[], _Slot]) ->
 def _value(f: str, number: int) -> str | int | None:
     if f == "increment":
         return 1 + number % 3
-    return f"v{number}" if f in ("write", "cas", "append", "add") else None
+    return f"v{number}" if f in ("write", "cas", "append", "add", "txn") else None
 
 
 def clients_for(rate: float) -> int:

@@ -1,4 +1,4 @@
-"""Registers that are made of three keys each: what transactions and pages of keys promise, in terms of a register.
+"""dkv's transactions and pages: as they are for the store workload, and as registers of three keys for txn.
 
 Every write sets the three keys of a register to one value in one transaction; a read takes them from one page of a
 scan, or from one batch. So all that the testbed knows of registers judges transactions as well. If a transaction took
@@ -8,16 +8,21 @@ wrote.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import count
 from typing import Any
 
-from dkv.client import Answer, Delete, DkvError, Get, Item, Set
+from dkv.client import Answer, Delete, DkvError, Get, Item, Set, TxnFailed
+from dkv_harness.history.requests import LOST
 from dkv_harness.system import Mismatch, Version
 from dkv_harness.systems.dkv import DkvClient
 
 PARTS = ("a", "b", "c")
 CAS_MISMATCH = "CAS_MISMATCH"
+PAGE_KEYS = 100
+"""It is more than any prefix of a workload has."""
+Transacted = tuple[dict[str, Any], dict[str, Version]]
+"""The answer as a history writes it, and the new versions of the keys that were changed."""
 
 
 class TxnClient(DkvClient):
@@ -56,6 +61,59 @@ class TxnClient(DkvClient):
         txn = self._client.txn().compare(parts[-1], exists=True)
         done = await self._do(txn.then(*map(Delete, parts)).otherwise(Get(parts[0])).commit())
         return done.succeeded
+
+    async def page(self, prefix: str, after: str = "", limit: int = PAGE_KEYS) -> list[tuple[str, Version]]:
+        """The first page of a scan, which is one state."""
+
+        async def first() -> list[tuple[str, Version]]:
+            items = []
+            async for item in self._client.scan(prefix, after=after, page_size=limit):
+                items.append((item.key, Version(str(item.value), item.revision)))
+                if len(items) == limit:
+                    break
+            return items
+
+        self.node = None
+        return await self._do(first())
+
+    async def delete_prefix(self, prefix: str) -> int:
+        """Returns how many keys went."""
+        self.node = None
+        return await self._do(self._client.delete_prefix(prefix))
+
+    async def transact(self, asked: Mapping[str, Any], revisions: Mapping[str, int]) -> Transacted:
+        """Send a transaction as a history writes it. The keys in ``revisions`` are compared by these."""
+        self.node = None
+        return await self._do(self._transact(asked, revisions))
+
+    async def _transact(self, asked: Mapping[str, Any], revisions: Mapping[str, int]) -> Transacted:
+        txn = self._client.txn().then(*map(_command, asked["then"]))
+        if "else" in asked:
+            txn = txn.otherwise(*map(_command, asked["else"]))
+        for key, relation, value in asked.get("compare", ()):
+            if key in revisions:
+                txn = txn.compare(key, relation, revision=revisions[key])
+            elif value is None:
+                txn = txn.compare(key, exists=relation == "!=")
+            else:
+                txn = txn.compare(key, relation, value=value)
+        try:
+            done = await txn.commit()
+        except TxnFailed:
+            return {"succeeded": False, "results": []}, {}
+        results, changed = list[Any](), {}
+        for (f, key, *value), answer in zip(asked.get("then" if done else "else", ()), done.answers, strict=False):
+            if f == "r":
+                results.append(LOST if answer.is_lost else answer.val)
+            else:
+                results.append(answer.found if f == "d" else None)
+                changed[key] = Version(None, 0) if f == "d" else Version(value[0], answer.revision)
+        return {"succeeded": done.succeeded, "results": results}, changed
+
+
+def _command(told: Sequence[str]) -> dict[str, Any]:
+    f, key, *value = told
+    return Set(key, value[0]) if f == "w" else Get(key) if f == "r" else Delete(key)
 
 
 def _parts(key: str) -> list[str]:

@@ -91,7 +91,7 @@ class News:
     _changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def __call__(self, event: Event) -> None:
-        if event.type is EventType.OK and event.f != "read" and event.key is not None:
+        if event.type is EventType.OK and event.f not in ("read", "scan") and event.key is not None:
             self.key = event.key
             self._changed.set()  # who waits goes on, though
             self._changed.clear()  # nobody who comes later finds it set

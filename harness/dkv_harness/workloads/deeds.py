@@ -13,6 +13,8 @@ from typing import Any
 from dkv_harness.history.events import EventType
 from dkv_harness.plan.plan import Operation
 from dkv_harness.system import Client, Mismatch, NotApplied, Unknown, Version
+from dkv_harness.systems.dkv_txn import TxnClient
+from dkv_harness.workloads import transactions
 from dkv_harness.workloads.recorder import Actor, Order
 
 ATTEMPTS_MAX = 20
@@ -48,8 +50,11 @@ class Deed:
 
 async def perform(operation: Operation, workload: str, client: Client, actor: Actor, known: Known) -> EventType:
     """Do it and record it; how it ended. Only what the system raises as its own answer is caught."""
-    deed = _deed(operation, workload, client, known)
     f, key = operation.f, operation.key
+    if workload == "store":
+        f, deed = _wide_deed(operation, client, known)
+    else:
+        deed = _deed(operation, workload, client, known)
     actor.invoke(f, key, deed.invoked)
     try:
         value = await deed.run()
@@ -76,6 +81,30 @@ def _deed(operation: Operation, workload: str, client: Client, known: Known) -> 
         return Deed([expected.value, value], lambda: _cas(client, key, expected, str(value), known))
     change = _CHANGES[operation.f]
     return Deed(value, lambda: _loop(client, key, value, change, known))
+
+
+def _wide_deed(operation: Operation, client: Client, known: Known) -> tuple[str, Deed]:
+    assert isinstance(client, TxnClient), "the store workload is planned only for a system with transactions"
+    f, asked, revisions = transactions.draw(operation, known.versions)
+
+    async def scan() -> Any:
+        page = await client.page(**asked)
+        for key, version in page:
+            known.saw(key, version)
+        return [[key, version.value] for key, version in page]
+
+    async def transact() -> Any:
+        before = known.order.newest
+        answer, changed = await client.transact(asked, revisions)
+        for key, version in changed.items():
+            known.saw(key, version)
+        if revision := max((version.token for version in changed.values()), default=0):
+            known.order.acknowledged(before, operation.key, revision, client.node)
+        return answer
+
+    if f == "scan":
+        return f, Deed(asked, scan, effect=False)
+    return f, Deed(asked, transact if f == "txn" else lambda: client.delete_prefix(asked))
 
 
 async def _read(client: Client, key: str, workload: str, known: Known) -> Any:

@@ -10,7 +10,8 @@ from dkv_harness.checker.checker import judge
 from dkv_harness.checker.depth_first import DepthFirst
 from dkv_harness.checker.models import MODELS
 from dkv_harness.checker.problem import Problem
-from dkv_harness.checker.search import Outcome, Search
+from dkv_harness.checker.search import Search
+from dkv_harness.checker.verdicts import Outcome
 from dkv_harness.checker.zones import decide
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import Operation

@@ -1,0 +1,206 @@
+"""A search for a linearization under any sequential specification.
+
+A configuration is a set of placed operations and the state that they lead to. The one that has come furthest is
+continued first. Operations of unknown outcome are tried last, because most of them never took effect.
+
+Remembering which of those were used up makes the search exponential in their number. So where there are finitely many
+states, each may at first be used again and again. If there is no order even then, there is none. If the order that is
+found uses some of them twice, the search begins again and keeps count of these.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from heapq import heappop, heappush
+from itertools import count
+from typing import Any, NamedTuple
+
+from dkv_harness.checker.verdicts import Outcome
+from dkv_harness.history.operations import Operation
+
+CONFIGURATIONS_MAX = 600_000
+"""The search gives up when it remembers this many small states, which take some 300 MB."""
+DETOUR = 6
+"""Other orders of about this many last operations are tried before an operation of unknown outcome is."""
+STATES_SHOWN_MAX = 4
+
+
+class Times(Enum):
+    """How often a move takes effect."""
+
+    ONCE = 0
+    AT_MOST_ONCE = 1
+    ANY = 2
+
+
+@dataclass(slots=True, eq=False)
+class Move:
+    """``step`` gives the states that the operation may lead to, and none if it cannot happen in this state. It takes
+    effect before the event at ``deadline``. ``only_looks`` promises that it changes no state."""
+
+    operation: Operation
+    step: Callable[[Any], Iterable[Any]]
+    times: Times
+    deadline: int
+    only_looks: bool = False
+
+    @classmethod
+    def of(cls, operation: Operation, step: Callable[[Any], Iterable[Any]], *, only_looks: bool = False) -> Move:
+        """The move of an operation that was answered, or whose outcome is unknown."""
+        times = Times.ONCE if operation.answered else Times.AT_MOST_ONCE
+        return cls(operation, step, times, operation.returned, only_looks)
+
+
+Awaited = Callable[[Move, Any, Any], Iterable[Move]]
+"""Given a move and the states before and after it, names moves (of ``Times.ONCE``) that cannot come later."""
+
+
+class _Configuration(NamedTuple):
+    """All moves before ``first`` are placed, and of the following those in the bits of ``placed``. ``latest`` is the
+    last invocation among them. ``used`` and ``twice`` have a bit for each optional move."""
+
+    first: int
+    placed: int
+    state: Any
+    latest: int
+    used: int
+    twice: int
+
+
+class Orders:
+    """Used as ``Search`` is. ``finite`` says that repeating moves leads to finitely many states. ``weight`` is what a
+    state costs in time and memory, compared with a small one."""
+
+    def __init__(
+        self,
+        initial: Any,
+        moves: Sequence[Move],
+        *,
+        finite: bool = False,
+        awaited: Awaited | None = None,
+        weight: int = 1,
+    ) -> None:
+        self._initial, self._awaited, self._weight = initial, awaited, weight
+        self._required = sorted((move for move in moves if move.times is Times.ONCE), key=lambda move: move.deadline)
+        self._optional = [move for move in moves if move.times is not Times.ONCE]
+        self._place = {move: place for place, move in enumerate(self._required)}
+        self._open = _open_at_deadlines(self._required)
+        self._counted = 0 if finite else -1
+        self._ticket = count(0, -1)
+        self.outcome = Outcome.RUNNING
+        self.steps = self.width = 0
+        self._begin()
+
+    def _begin(self) -> None:
+        self._seen: dict[tuple[int, int, Any], list[int]] = {}
+        self._waiting: list[tuple[int, int, bool, _Configuration]] = []
+        self._furthest = self._held = 0
+        self.last_states: list[Any] = []
+        self._offer(0, _Configuration(0, 0, self._initial, -1, 0, 0))
+
+    def advance(self, steps: int) -> Outcome:
+        """Go on for about so many steps."""
+        limit = self.steps + steps
+        while self.outcome is Outcome.RUNNING and self.steps < limit:
+            if not self._waiting:
+                self.outcome = Outcome.NOT
+            elif self._held * self._weight > CONFIGURATIONS_MAX:
+                self.outcome = Outcome.TOO_WIDE
+            else:
+                self._continue()
+        if self.outcome is not Outcome.RUNNING:
+            self._seen, self._waiting = {}, []
+        return self.outcome
+
+    @property
+    def obstacle(self) -> Operation:
+        """The first operation that no order got past. ``last_states`` has some of the states that it was tried in."""
+        return self._required[min(self._furthest, len(self._required) - 1)].operation
+
+    def moment(self) -> tuple[int, float]:
+        """About how many events were gone through, and the time that they reach to."""
+        return 2 * self._furthest, self.obstacle.invoke_s
+
+    def _continue(self) -> None:
+        cost, _, detour, at = heappop(self._waiting)
+        if at.first < len(self._required):
+            (self._place_optional if detour else self._place_required)(cost, at)
+        elif at.twice:
+            self._counted |= at.twice
+            self._begin()
+        else:
+            self.outcome = Outcome.LINEARIZABLE
+
+    def _place_required(self, cost: int, at: _Configuration) -> None:
+        ready = [self._required[place] for place in self._open[at.first] if not at.placed >> place - at.first & 1]
+        for move in ready:
+            if move.only_looks and self._after(at, move):  # Placing it now takes no choice away from the others.
+                self._offer(cost - 1, self._with(at, move, at.state))
+                if not any(other.deadline < move.operation.invoked for other in self._available(at)):
+                    return
+        for move in reversed(ready):
+            for state in () if move.only_looks else self._after(at, move):
+                self._offer(cost - 1, self._with(at, move, state))
+        if self._optional:
+            heappush(self._waiting, (cost + DETOUR, next(self._ticket), True, at))
+
+    def _available(self, at: _Configuration) -> Iterable[Move]:
+        return (move for move in self._optional if move.deadline > at.latest)
+
+    def _place_optional(self, cost: int, at: _Configuration) -> None:
+        now = self._required[at.first].deadline
+        for number, move in enumerate(self._optional):
+            bit = 0 if move.times is Times.ANY else 1 << number
+            again = at.used & bit
+            if move.operation.invoked > now or move.deadline < at.latest or again & self._counted:
+                continue
+            for state in self._after(at, move):
+                if state != at.state:
+                    found = _Configuration(at.first, at.placed, state, at.latest, at.used | bit, at.twice | again)
+                    self._offer(cost + DETOUR * bool(again), found)
+
+    def _after(self, at: _Configuration, move: Move) -> list[Any]:
+        self.steps += self._weight
+        return [state for state in move.step(at.state) if not self._is_premature(at, move, state)]
+
+    def _is_premature(self, at: _Configuration, move: Move, state: Any) -> bool:
+        for other in self._awaited(move, at.state, state) if self._awaited else ():
+            distance = self._place[other] - at.first
+            if other is not move and distance >= 0 and not at.placed >> distance & 1:
+                return True
+        return False
+
+    def _with(self, at: _Configuration, move: Move, state: Any) -> _Configuration:
+        first, placed = at.first, at.placed | 1 << self._place[move] - at.first
+        while placed & 1:
+            first, placed = first + 1, placed >> 1
+        return _Configuration(first, placed, state, max(at.latest, move.operation.invoked), at.used, at.twice)
+
+    def _offer(self, cost: int, at: _Configuration) -> None:
+        used, rivals = at.used & self._counted, self._seen.setdefault(at[:3], [])
+        self.steps += len(rivals) // 32
+        if any(not rival & ~used for rival in rivals):
+            return
+        rivals.append(used)
+        self._held += 1
+        if at.first > self._furthest:
+            self._furthest, self.last_states = at.first, []
+        if at.first == self._furthest and len(self.last_states) < STATES_SHOWN_MAX and at.state not in self.last_states:
+            self.last_states.append(at.state)
+        heappush(self._waiting, (cost, next(self._ticket), False, at))
+        self.width = max(self.width, len(self._waiting))
+
+
+def _open_at_deadlines(moves: Sequence[Move]) -> list[list[int]]:
+    """For each move, the places of those that have begun by its deadline and are not due before it."""
+    coming = sorted(range(len(moves)), key=lambda place: -moves[place].operation.invoked)
+    found, open_ = [], list[int]()
+    for place, move in enumerate(moves):
+        begun = []
+        while coming and moves[coming[-1]].operation.invoked < move.deadline:
+            begun.append(coming.pop())
+        open_ = sorted(other for other in open_ + begun if other >= place)
+        found.append(open_)
+    return found

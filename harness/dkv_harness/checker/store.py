@@ -1,0 +1,239 @@
+"""The store model: transactions with compare, then and else, scans and deletions, with all keys as one object.
+
+Four things keep the search small. Keys that nobody looks at are left out. Values that no condition tells apart count
+as one. A transaction of unknown outcome whose value was read has happened by then. A value that is written once is not
+overwritten while somebody still has to read it.
+
+An explanation excuses as many operations as it can. An excused operation may do the writes of its branch (of either, if
+its outcome is unknown) at any moments while it runs, or not at all, and its answer is ignored. That only permits more,
+so the remaining operations contradict each other whatever the others did.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+from dkv_harness.checker.actions import Model
+from dkv_harness.checker.machine import Finding, Machine
+from dkv_harness.checker.orders import Move, Orders, Times
+from dkv_harness.checker.programs import Condition, Look, Program, Put, programs_of
+from dkv_harness.checker.shrinking import fewest
+from dkv_harness.checker.verdicts import Outcome
+from dkv_harness.checker.words import answerer, described, interval, shown
+from dkv_harness.history.events import EventType
+from dkv_harness.history.operations import HistoryError, Operation
+from dkv_harness.history.requests import SINGLE, WIDE
+
+TRIAL_STEPS_MAX, EXPLANATION_STEPS_MAX = 100_000, 1_500_000
+"""An explanation takes seconds at most. An operation whose trial is not decided stays in it."""
+CLAUSES_MAX = 3
+KEYS_A_STEP = 50
+"""Copying a state of so many keys costs about as much as the rest of a step."""
+State = tuple[Any, ...]
+Programs = Mapping[Operation, Sequence[Program]]
+
+
+def stores(operations: Iterable[Operation]) -> dict[str | None, list[Operation]]:
+    """The ``key`` of an operation on several keys names a store of its own. Raises HistoryError."""
+    found: dict[str | None, list[Operation]] = {}
+    for operation in operations:
+        found.setdefault(operation.key if operation.f in WIDE else None, []).append(operation)
+    if None in found and len(found) > 1:
+        raise HistoryError(
+            "some transactions or scans have a key, which names a store of their own, and other operations name no "
+            "store: leave that key out, and put keys and prefixes into the value"
+        )
+    return found
+
+
+class Store(Machine):
+    """See the module's docstring."""
+
+    NAMES = (*WIDE, *SINGLE)
+
+    def __init__(self, model: Model, operations: Sequence[Operation]) -> None:
+        super().__init__(model, operations)
+        possible = [each for each in operations if each.answered or each.type is EventType.INFO]
+        self._programs = programs_of(possible, model.initials)
+        self._spent = 0
+
+    def search(self) -> Orders:
+        return _search(self.model, self._programs, {})
+
+    def explain(self) -> Finding:
+        ordered = sorted(self._programs, key=lambda each: each.returned if each.answered else each.invoked)
+        end = bisect_left(range(len(ordered)), True, key=lambda size: self._contradict(ordered[:size]))
+        size = 2
+        while size < end and not self._contradict(ordered[end - size : end]):
+            size *= 2
+        kept = {each: self._programs[each] for each in fewest(ordered[max(0, end - size) : end], self._contradict)}
+        for operation in [each for each in kept if each.answered]:
+            kept[operation] = [self._essence(kept, operation)]
+        return Finding(self._sentence(kept), [*kept, *self._origins(kept)])
+
+    def _origins(self, kept: Programs) -> Iterator[Operation]:
+        """The only writer of each value that was found, so that a reader sees how old the value is."""
+        for need in {need for each in kept if each.answered for need in _needs(kept[each][0])}:
+            makers = [each for each, programs in self._programs.items() if any(need in its for its in programs)]
+            if len(makers) == 1:
+                yield makers[0]
+
+    def _contradict(self, operations: Sequence[Operation]) -> bool:
+        return self._refuted({each: self._programs[each] for each in operations})
+
+    def _refuted(self, kept: Programs) -> bool:
+        if self._spent > EXPLANATION_STEPS_MAX:
+            return False
+        search = _search(self.model, kept, {each: its for each, its in self._programs.items() if each not in kept})
+        outcome = search.advance(TRIAL_STEPS_MAX)
+        self._spent += search.steps + len(self._programs)
+        return outcome is Outcome.NOT
+
+    def _essence(self, kept: Programs, operation: Operation) -> Program:
+        """Its program without the looks that the contradiction does not need."""
+        (program,) = kept[operation]
+
+        def only(places: Sequence[int]) -> Program:
+            return tuple(step for place, step in enumerate(program) if isinstance(step, Put) or place in places)
+
+        looks = [place for place, step in enumerate(program) if isinstance(step, Look)]
+        return only(fewest(looks, lambda places: self._refuted({**kept, operation: [only(places)]})))
+
+    def _sentence(self, kept: Programs) -> str:
+        culprit = [each for each in kept if each.answered and any(_looks(kept[each]))][-1]
+        keys = {each.key for programs in kept.values() for look in _looks(programs) for each in look.conditions}
+        said = f"{answerer(culprit)} {_deeds(_looks(kept[culprit]), keys)}"
+        others = [each for each in kept if each is not culprit]
+        if not keys:
+            return said
+        if not others:
+            return f"{said}, although the writes that may have happened by then lead to no such state"
+        if len(others) > CLAUSES_MAX:
+            return f"{said}, and no order of the operations shown explains all their answers"
+        return f"{said}, although " + ", and ".join(_clause(each, kept[each][0], keys, culprit) for each in others)
+
+
+def _clause(operation: Operation, program: Program, keys: set[Any], culprit: Operation) -> str:
+    if not operation.answered:
+        return f"‘{described(operation)}’, whose outcome is unknown, ran once at most"
+    when = f"{interval(operation, culprit)}before that began" if operation.returned < culprit.invoked else "meanwhile"
+    return f"{answerer(operation)} {_deeds(program, keys) or 'answered'} {when}"
+
+
+def _deeds(steps: Iterable[Look | Put], keys: set[Any]) -> str:
+    told = []
+    for step in steps:
+        if isinstance(step, Look):
+            told.append(step.words)
+        elif step.key in keys:
+            key = shown(step.key)
+            told.append(f"deleted {key}" if step.value is None else f"set {key} to {shown(step.value)}")
+    return " and ".join(dict.fromkeys(told))
+
+
+def _looks(programs: Iterable[Program]) -> Iterator[Look]:
+    return (step for program in programs for step in program if isinstance(step, Look))
+
+
+def _needs(program: Program) -> Iterator[Put]:
+    """The values that a program must find when it begins."""
+    own = set()
+    for step in program:
+        if isinstance(step, Put):
+            own.add(step.key)
+        elif len(step.conditions) == 1 and step.least == step.most:
+            key, relation, operand = step.conditions[0]
+            if relation == ("=" if step.least else "!=") and key not in own:
+                yield Put(key, operand)
+
+
+class _Layout:
+    """Which keys a state has, and which values stand for all that no condition tells apart."""
+
+    def __init__(self, programs: Programs) -> None:
+        self.slots: dict[Any, int] = {}
+        self._named: set[tuple[Any, Any]] = set()
+        self._bounds: dict[Any, list[Condition]] = defaultdict(list)
+        self._stand_ins: dict[tuple[Any, ...], Any] = {}
+        for condition in (each for its in programs.values() for look in _looks(its) for each in look.conditions):
+            self.slots.setdefault(condition.key, len(self.slots))
+            if condition.relation in ("=", "!="):
+                self._named.add((condition.key, condition.operand))
+            else:
+                self._bounds[condition.key].append(condition)
+
+    def value(self, key: Any, value: Any) -> Any:
+        if (key, value) in self._named:
+            return value
+        return self._stand_ins.setdefault((key, *(bound.holds(value) for bound in self._bounds[key])), value)
+
+    def step(self, programs: Sequence[Program]) -> Callable[[State], Iterator[State]]:
+        reduced = [
+            [
+                step if isinstance(step, Look) else Put(step.key, self.value(*step))
+                for step in program
+                if isinstance(step, Look) or step.key in self.slots
+            ]
+            for program in programs
+        ]
+
+        def run(state: State) -> Iterator[State]:
+            for program in reduced:
+                values = list(state)
+                for step in program:
+                    if isinstance(step, Put):
+                        values[self.slots[step.key]] = step.value
+                        continue
+                    held = sum(each.holds(values[self.slots[each.key]]) for each in step.conditions)
+                    if not step.least <= held <= step.most:
+                        break
+                else:
+                    yield tuple(values)
+
+        return run
+
+
+def _search(model: Model, kept: Programs, excused: Programs) -> Orders:
+    layout, moves = _Layout(kept), []
+    makers: dict[Put, list[Move]] = defaultdict(list)
+    readers: dict[Put, list[Move]] = defaultdict(list)
+    writes: dict[Move, list[Any]] = {}
+    for operation, programs in {**kept, **excused}.items():
+        blind = [
+            tuple(step for step in each if isinstance(step, Put) and step.key in layout.slots) for each in programs
+        ]
+        puts = {put for each in blind for put in each}
+        if operation in excused:
+            move = Move(operation, layout.step(blind), Times.ANY, operation.returned)
+        else:
+            move = Move.of(operation, layout.step(programs), only_looks=not puts)
+        if puts or move.times is Times.ONCE:
+            moves.append(move)
+        writes[move] = [put.key for put in puts]
+        for put in puts:
+            makers[put].append(move)
+        for need in _needs(programs[0]) if move.times is Times.ONCE else ():
+            readers[need].append(move)
+    once: dict[tuple[Any, Any], list[Move]] = {}
+    for need, its in readers.items():
+        sources = len(makers[need]) + (need.value == model.initial_of(need.key))
+        if sources == 1 and all(maker.times is not Times.ANY for maker in makers[need]):
+            once[need] = its
+            for maker in makers[need]:
+                maker.times = Times.ONCE
+                maker.deadline = min(maker.deadline, *(reader.operation.returned for reader in its))
+
+    def awaited(move: Move, before: State, after: State) -> Iterator[Move]:
+        for key in writes[move]:
+            slot = layout.slots[key]
+            if before[slot] != after[slot]:
+                yield from once.get((key, before[slot]), ())
+
+    initial = tuple(layout.value(key, model.initial_of(key)) for key in layout.slots)
+    return Orders(initial, moves, finite=True, awaited=awaited, weight=1 + len(initial) // KEYS_A_STEP)
+
+
+STORE = Model("store", None, {}, machine=Store)

@@ -1,0 +1,70 @@
+"""Values, operations and spans of time as the checker's sentences and tables write them."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from dkv_harness.history.edn import Keyword, written
+from dkv_harness.history.operations import Operation
+from dkv_harness.history.requests import phrase
+from dkv_harness.terminal import bare
+
+CHARS_MAX = 60
+
+
+def shown(value: Any) -> str:
+    """A value on one short line, the end of it if it is long: there lists and texts differ."""
+    if value is None:
+        return "nothing"
+    if isinstance(value, tuple) and len(value) == 2 and value[0] == "bool":
+        value = value[1]
+    if isinstance(value, frozenset):
+        value = sorted(value, key=repr)
+    if isinstance(value, Keyword):
+        text = written(value)
+    else:
+        text = (
+            bare(value) if isinstance(value, str) else json.dumps(value, default=str, skipkeys=True, ensure_ascii=False)
+        )
+    return text if len(text) <= CHARS_MAX else f"…{text[1 - CHARS_MAX :]}"
+
+
+def described(operation: Operation) -> str:
+    """``write v21``, ``read → v17``, ``cas v1 → v2``, ``delete → found``."""
+    f, value = operation.f, operation.value
+    if wide := phrase(operation, shown):
+        return wide
+    if f in ("read", "get", "dequeue"):
+        return f"{f} → {shown(operation.result) if operation.known else '?'}"
+    if f == "cas" and isinstance(value, list | tuple) and len(value) == 2:
+        return f"cas {shown(value[0])} → {shown(value[1])}"
+    told = operation.result if operation.known and operation.result is not None else value
+    if f == "txn" and isinstance(told, list | tuple) and all(isinstance(m, list | tuple) and len(m) == 3 for m in told):
+        return ", ".join(_micro(micro, operation.known) for micro in told)
+    if f == "delete" and isinstance(operation.result, bool):
+        return f"delete → {'found' if operation.result else 'nothing there'}"
+    asked = f if value is None else f"{f} {shown(value)}"
+    return asked if told == value else f"{asked} → {shown(told)}"
+
+
+def _micro(told: Any, known: bool) -> str:
+    f, key, value = told
+    if f in ("r", "read"):
+        return f"{shown(key)} → {shown(value) if known else '?'}"
+    return f"{shown(key)} {'+' if f == 'append' else '='} {shown(value)}"
+
+
+def answerer(operation: Operation) -> str:
+    """The node that answered, or whom it answered."""
+    return operation.node or f"process {operation.process}"
+
+
+def interval(earlier: Operation, later: Operation) -> str:
+    """``"40 ms "`` from the end of one to the beginning of the other; empty where the history has no times."""
+    if earlier.return_s is None or later.invoke_s <= earlier.return_s:
+        return ""
+    gap_ms = (later.invoke_s - earlier.return_s) * 1000
+    if gap_ms >= 1000:
+        return f"{gap_ms / 1000:.1f} s "
+    return f"{gap_ms:.0f} ms " if gap_ms >= 10 else f"{gap_ms:.2g} ms " if gap_ms < 1 else f"{gap_ms:.1f} ms "

@@ -1,0 +1,170 @@
+"""How a history writes operations on a store of many keys, read into one form: compare, then, else."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from dkv_harness.history.operations import HistoryError, Operation
+
+SINGLE = ("read", "get", "write", "put", "set", "cas", "delete")
+WIDE = ("txn", "scan", "delete-prefix")
+COMMANDS = {"r": "r", "read": "r", "get": "r", "w": "w", "write": "w", "put": "w", "set": "w", "d": "d", "delete": "d"}
+COMMANDS |= {"scan": "scan", "delete-prefix": "delete-prefix"}
+RELATIONS = ("=", "!=", "<", ">")
+LOST = {"lost": True}
+"""The result of a read that found a value and cannot tell which."""
+UNTOLD = object()
+"""The result of a command that was not answered."""
+Show = Callable[[Any], str]
+
+
+class Command(NamedTuple):
+    """``value`` is what a write writes and what any other command returned. The ``key`` of a scan is its range."""
+
+    f: str
+    key: Any
+    value: Any
+
+
+class Request(NamedTuple):
+    """``succeeded`` tells which branch ran, and is None if there was no answer."""
+
+    compare: Sequence[Sequence[Any]]
+    then: Sequence[Command]
+    otherwise: Sequence[Command]
+    succeeded: bool | None
+
+
+def request_of(operation: Operation) -> Request:
+    """Raises HistoryError."""
+    try:
+        return _request(operation)
+    except HistoryError as error:
+        raise HistoryError(f"event {operation.invoked + 1}: {error}") from None
+
+
+def _request(operation: Operation) -> Request:
+    f, key, value = operation.f, operation.key, operation.value
+    succeeded = operation.known if operation.answered else None
+    result = operation.result if operation.known else UNTOLD
+    if f == "txn" and isinstance(value, Mapping):
+        return _conditional(value, result, succeeded)
+    if f == "cas":
+        if not isinstance(value, list | tuple) or len(value) != 2:
+            raise HistoryError(f"a cas needs [expected, new], not {value!r:.60}")
+        return Request([(key, "=", value[0])], [Command("w", key, value[1])], (), succeeded)
+    if f != "txn":
+        then = [_command((f, value) if f in WIDE else (f, key, value), result)]
+    elif result is UNTOLD or result is None:
+        then = [_command(each, UNTOLD) for each in _list(value)]
+    else:
+        then = [_command(each, each[2] if len(_list(each)) == 3 else UNTOLD) for each in _list(result)]
+    return Request((), then, (), succeeded)
+
+
+def _conditional(asked: Mapping[str, Any], answer: Any, succeeded: bool | None) -> Request:
+    if strange := asked.keys() - {"compare", "then", "else"}:
+        raise HistoryError(f"a transaction has compare, then and else, but no {min(map(str, strange))}")
+    compare = _list(asked.get("compare"))
+    for each in compare:
+        if len(_list(each)) != 3 or each[1] not in RELATIONS:
+            raise HistoryError(f"a comparison is [key, one of {' '.join(RELATIONS)}, value], not {each!r:.60}")
+    results = None
+    if answer is not UNTOLD:
+        told = isinstance(answer, Mapping) and answer.keys() <= {"succeeded", "results", *asked}
+        if not told or not isinstance(answer.get("succeeded"), bool):
+            raise HistoryError(f'a transaction ends with {{"succeeded": …, "results": […]}}, not {answer!r:.60}')
+        succeeded, results = answer["succeeded"], answer.get("results")
+    then = _branch(_list(asked.get("then")), results if succeeded else None)
+    return Request(compare, then, _branch(_list(asked.get("else")), None if succeeded else results), succeeded)
+
+
+def _branch(commands: Sequence[Any], results: Any) -> list[Command]:
+    results = [UNTOLD] * len(commands) if results is None else _list(results)
+    if len(results) != len(commands):
+        raise HistoryError(f"the branch that ran needs a result for each command: {len(commands)}, not {len(results)}")
+    return [_command(*each) for each in zip(commands, results, strict=True)]
+
+
+def _list(told: Any) -> Sequence[Any]:
+    if told is not None and not isinstance(told, list | tuple):
+        raise HistoryError(f"a list is expected where {told!r:.60} stands")
+    return told or ()
+
+
+def _command(told: Any, result: Any) -> Command:
+    f = COMMANDS.get(str(told[0])) if len(_list(told)) in (2, 3) else None
+    if f is None or (f == "w" and len(told) != 3):
+        raise HistoryError(
+            f"a command is [r key], [w key value], [d key], [scan range] or [delete-prefix prefix], not {told!r:.60}"
+        )
+    if f == "scan":
+        return Command(f, _range(told[1]), result if result is UNTOLD else _items(result))
+    if f == "delete-prefix" and not isinstance(told[1], str):
+        raise HistoryError(f"a prefix is a text, not {told[1]!r:.60}")
+    if f == "delete-prefix" and result not in (UNTOLD, None, told[1]) and type(result) is not int:
+        raise HistoryError(f"deleting a prefix returns a number of keys or null, not {result!r:.60}")
+    if f == "d" and result not in (UNTOLD, None) and not isinstance(result, bool):
+        raise HistoryError(f"a delete returns true, false or null, not {result!r:.60}")
+    return Command(f, told[1], told[2] if f == "w" else result)
+
+
+def _range(told: Any) -> Mapping[str, Any]:
+    asked = told if isinstance(told, Mapping) else {"prefix": told}
+    types = {"prefix": str, "after": str, "limit": int}
+    if not all(each is None or isinstance(each, types.get(name, ())) for name, each in asked.items()):
+        raise HistoryError(f'a scan asks for a prefix, or for {{"prefix", "after", "limit"}}, not for {told!r:.60}')
+    return asked
+
+
+def _items(page: Any) -> Sequence[Any]:
+    items = sorted(page.items(), key=lambda item: str(item[0])) if isinstance(page, Mapping) else _list(page)
+    if not all(len(_list(item)) == 2 and isinstance(item[0], str) for item in items):
+        raise HistoryError(f"a scan returns [key, value] pairs whose keys are texts, not {page!r:.60}")
+    return items
+
+
+def phrase(operation: Operation, shown: Show) -> str | None:
+    """An operation on several keys in one line, with the branch that ran. None for any other operation."""
+    if operation.f in WIDE:
+        with suppress(HistoryError):  # Other models give these names a meaning of their own.
+            return _phrase(_request(operation), shown)
+    return None
+
+
+def _phrase(request: Request, shown: Show) -> str:
+    then, otherwise = (
+        ", ".join(_told(command, shown) for command in branch) or "nothing"
+        for branch in (request.then, request.otherwise)
+    )
+    if not request.compare:
+        return then
+    condition = " and ".join(comparison(each, shown) for each in request.compare)
+    if request.succeeded is None:
+        return f"if {condition} then {then} else {otherwise}"
+    return f"if {condition}: " + (f"yes, so {then}" if request.succeeded else f"no, so {otherwise}")
+
+
+def comparison(told: Sequence[Any], shown: Show) -> str:
+    """``a = 1``, ``a exists``."""
+    key, relation, operand = told
+    if operand is None:
+        return f"{shown(key)} {'is absent' if relation == '=' else 'exists'}"
+    return f"{shown(key)} {relation} {shown(operand)}"
+
+
+def _told(command: Command, shown: Show) -> str:
+    f, key, value = command
+    if f == "w":
+        return f"{shown(key)} = {shown(value)}"
+    if f == "r":
+        return f"{shown(key)} → {'?' if value is UNTOLD or value == LOST else shown(value)}"
+    if f == "d":
+        return f"delete {shown(key)}" + {True: " → found", False: " → nothing there"}.get(value, "")
+    if f == "delete-prefix":
+        return f"delete {key}*" + (f" → {value}" if isinstance(value, int) else "")
+    bounds = "".join(f" {name} {key[name]}" for name in ("after", "limit") if key.get(name))
+    page = "?" if value is UNTOLD else "{" + ", ".join(f"{shown(k)}: {shown(v)}" for k, v in value) + "}"
+    return f"scan {key.get('prefix') or ''}*{bounds} → {page}"

@@ -1,0 +1,60 @@
+"""What the store workload sends: transactions, pages and prefix deletions on the four keys under a key of the plan.
+
+Keys and commands are drawn from the plan's operation, so a replay sends the same ones. What a comparison expects is a
+fact of the run: it is the version that any client saw last, so that both branches are taken often.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping
+from typing import Any
+
+from dkv_harness.plan.plan import Operation
+from dkv_harness.system import Version
+
+NAMES = ("a/1", "a/2", "b/1", "b/2")
+PREFIXES = ("", "a/", "b/")
+
+
+def draw(operation: Operation, seen: Mapping[str, Version]) -> tuple[str, Any, dict[str, int]]:
+    """The ``f`` and ``value`` of the history, and the revisions by which keys are compared in place of their values.
+
+    A value is written to a key once, so comparing its revision for equality means the same as comparing the value.
+    """
+    rng, root = random.Random(repr(operation)), f"{operation.key}/"
+    keys = [root + name for name in NAMES]
+    if operation.f == "read":
+        return "scan", {"prefix": root}, {}
+    if operation.f == "scan":
+        prefix = root + rng.choice(PREFIXES)
+        after = rng.choice(["", *(key for key in keys[:-1] if key.startswith(prefix))])
+        return "scan", {"prefix": prefix, "after": after, "limit": rng.randint(1, 3)}, {}
+    if operation.f == "delete-prefix":
+        return "delete-prefix", root + rng.choice(PREFIXES), {}
+    if operation.f == "write":
+        return "txn", {"then": [["w", key, operation.value] for key in rng.sample(keys, rng.randint(1, 3))]}, {}
+    compare, revisions = [], {}
+    for key in rng.sample(keys, rng.choice((1, 1, 2))):
+        version = seen.get(key) if rng.random() < 0.8 else None
+        if version is None or version.value is None:
+            compare.append([key, rng.choice(("=", "!=")), None])
+            continue
+        relation = rng.choice(("=", "=", "=", "=", "!=", "<", ">"))
+        compare.append([key, relation, version.value])
+        if relation in ("=", "!=") and rng.random() < 0.5:
+            revisions[key] = version.token
+    rng.seed(f"the branches of {operation!r}")  # They must not depend on what was seen.
+    asked = {"compare": compare, "then": _branch(rng, keys, f"{operation.value}t")}
+    if rng.random() < 0.8:
+        asked["else"] = _branch(rng, keys, f"{operation.value}e")
+    return "txn", asked, revisions
+
+
+def _branch(rng: random.Random, keys: list[str], value: str) -> list[list[Any]]:
+    """No key is changed twice, which dkv and etcd refuse. A read may come before or after a change of its key."""
+    changed = rng.sample(keys, rng.randint(0, 3))
+    commands = [["d", key] if rng.random() < 0.3 else ["w", key, value] for key in changed]
+    commands += [["r", key] for key in rng.sample(keys, rng.randint(0 if changed else 1, 2))]
+    rng.shuffle(commands)
+    return commands
