@@ -59,7 +59,7 @@ class Expiries:
     def take(self, clock_ms: int, count_max: int) -> list[str]:
         """Removes and returns up to ``count_max`` keys that are due."""
         taken: list[str] = []
-        while len(taken) < count_max:
+        while (self._heap or self._draining) and len(taken) < count_max:
             if not self._draining:
                 due_ms = self.next_ms()
                 if due_ms is None or due_ms > clock_ms:

@@ -66,6 +66,8 @@ class KeyOrder:
         """Now and then put the keys where they belong, and see to some chunks that need it."""
         if len(self.fresh) + len(self.lost) >= WAITING_MAX:
             self._catch_up()
+        if not self._due:
+            return
         for _ in range(min(len(self._due), ATTENDED_MAX)):
             self._attend(self._due.pop(), with_rows)
 

@@ -106,6 +106,12 @@ def unlock(name: str, id: str, command_id: str = "") -> Command:
     return Command(Op.UNLOCK, name, id, ANY_REVISION, 0, command_id)
 
 
+def claimant(command: Command) -> str:
+    """Who asks in a command that ``lock`` made."""
+    assert isinstance(command.value, bytes), f"{command.op.name} carries no claim"
+    return _decode_ask(command.value).id
+
+
 def validate_name(name: str) -> None:
     """Raises ``BadRequest`` or ``TooLarge``."""
     if not name:

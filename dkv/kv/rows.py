@@ -71,7 +71,10 @@ _AGE_BYTES = 10
 """How an aged row ends: with 0, for it never expires, and a revision of eight bytes and their type. So the next value
 of the key takes over these bytes as they are: to read them was a tenth of what a set in a batch costs."""
 
-_hash_of = itemgetter(slice(DIGEST_BYTES))
+_HASH, _ELEMENTS, _AGE = slice(DIGEST_BYTES), slice(1, None), slice(-_AGE_BYTES, None)
+"""Python would build these slices anew for each set."""
+
+_hash_of = itemgetter(_HASH)
 _data_of = itemgetter(slice(DIGEST_BYTES, None))
 
 Table = dict[str, Record]
@@ -187,22 +190,23 @@ class Rows:
         data = _encode((value, revision))
         if old is not None:
             if old[DIGEST_BYTES] == _AGED:
-                data = _AGED_HEADER + data[1:] + old[-_AGE_BYTES:]
+                data = _AGED_HEADER + data[_ELEMENTS] + old[_AGE]
             elif self.keeps_created or old[DIGEST_BYTES] != _PLAIN:
                 return self._put(key, value, revision, expires_ms, clock_ms)
         # hash_row is spelled out here: as a call it was a part of what an entry costs.
-        hashed = hash_row_bytes(data + key.encode())
+        name = key.encode()
+        hashed = hash_row_bytes(data + name)
         table[key] = record = hashed + data
         history = self.history
         history.keys.append(key)
         history.records.append(record)
         if old is None:
             self.digest += number(hashed)
-            self.size_bytes += len(data) + utf8_bytes(key)
+            self.size_bytes += len(data) + len(name)
             self.count += 1
             self.order.fresh.append(key)
             return False
-        self.digest += number(hashed) - number(old[:DIGEST_BYTES])
+        self.digest += number(hashed) - number(old[_HASH])
         self.size_bytes += len(record) - len(old)
         return True
 

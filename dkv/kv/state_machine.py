@@ -48,7 +48,7 @@ PREPARE_STEP = 2000
 RETIRE_STEP = 2000
 """Rows or ids; well below a millisecond."""
 
-_SET, _GET = Op.SET, Op.GET
+_SET, _GET, _CLOCK, _BUSY = Op.SET, Op.GET, Op.CLOCK, Code.BUSY
 _OK, _NOT_FOUND, _CAS_MISMATCH, _ID_REUSED = Code.OK, Code.NOT_FOUND, Code.CAS_MISMATCH, Code.ID_REUSED
 
 
@@ -103,22 +103,26 @@ class KeyValue:
         self.applied_index = index
         if batch.time_ms > self.clock_ms:
             self.clock_ms = batch.time_ms
-        self._rows.sweep(self.clock_ms, SWEEP_ROWS_MAX)
+        rows, clock_ms = self._rows, self.clock_ms
+        rows.sweep(clock_ms, SWEEP_ROWS_MAX)
         if self.locks.count:
-            self.locks.sweep(index, self.clock_ms, SWEEP_ROWS_MAX)
-        if self._rows.deletions:
-            self._rows.clear(self.cleared_rows_max)
-        self._rows.merge(MERGE_STEP + len(batch.commands))
-        self._set_results = (Result(_OK, index, False), Result(_OK, index, True))
-        put = self._set
-        results = [
-            put(command) if command.op is _SET and not command.id else self._execute(command)
-            for command in batch.commands
-        ]
-        self._answered.close(index, self.clock_ms)
-        self._rows.history.close(index, len(payload))
-        self._rows.order.settle(self._rows.all_of)
-        if self._system is not self._rows.system:
+            self.locks.sweep(index, clock_ms, SWEEP_ROWS_MAX)
+        if rows.deletions:
+            rows.clear(self.cleared_rows_max)
+        rows.merge(MERGE_STEP + len(batch.commands))
+        self._set_results = answers = (Result(_OK, index, False), Result(_OK, index, True))
+        results = []
+        for command in batch.commands:
+            if command.op is not _SET or command.id:
+                results.append(self._execute(command))
+            elif command.cas != ANY_REVISION or command.ttl_ms or rows.deletions:
+                results.append(self._set(command))
+            else:  # Most commands come here, and the call of ``_set`` would be a tenth of their cost.
+                results.append(answers[rows.put(command.key, command.value, index, 0, clock_ms)])
+        self._answered.close(index, clock_ms)
+        rows.history.close(index, len(payload))
+        rows.order.settle(rows.all_of)
+        if self._system is not rows.system:
             self._follow_system()
         return results
 
@@ -132,7 +136,7 @@ class KeyValue:
         """Anything but a set without an id, which is what nearly all commands are."""
         if command.op is _GET:
             return self._get(command)
-        if command.op is Op.CLOCK:
+        if command.op is _CLOCK:
             return Result(_OK, 0, False)
         return self._execute_once(command) if command.id else self._change(command)
 
@@ -141,7 +145,7 @@ class KeyValue:
         answer = self._answered.find(command.id)
         if answer is None:
             result = self._change(command)
-            if result.code is not Code.BUSY:
+            if result.code is not _BUSY:
                 self._answered.record(Answer(command.id, what, transactions.remembered(result)))
             return result
         if answer.fingerprint != what:
@@ -232,6 +236,10 @@ class KeyValue:
         if self._rows.deletions and deletions.find(self._rows.deletions, key, row.revision) is not None:
             return None
         return row
+
+    def has_answered(self, id: str) -> bool:
+        """Whether a command with this idempotency id would only be told how the first one ended."""
+        return self._answered.find(id) is not None
 
     def page(self, query: Query, hold: Hold | None = None) -> Page:
         """Keys in order, of the state as it is, or as it was when ``hold`` began, which must not be lost."""
