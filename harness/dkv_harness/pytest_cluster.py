@@ -9,18 +9,20 @@ themselves; ``judge`` ends and heals them first, and has an epilogue. Law: whate
 from __future__ import annotations
 
 import asyncio
+import itertools
 import platform
 import random
 import threading
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TypeVar
+from typing import Self, TypeVar
 
 from dkv.client import AsyncClient, Client
 from dkv_harness.chaos import judge
+from dkv_harness.chaos.fault_blocks import FaultBlock, FaultBlocks, Step
 from dkv_harness.chaos.files import CLUSTER, Manifest, RunFiles
 from dkv_harness.chaos.finale import BOUND_S, epilogue
 from dkv_harness.chaos.judge import due, fired
@@ -31,15 +33,17 @@ from dkv_harness.chaos.safety import Safety
 from dkv_harness.checker.checker import Checker, checks, explanations
 from dkv_harness.cluster import ports, roster, startup
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.partitions import DELAY_S_MAX
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.waking import BEAT_S, WakingClock, beats
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.catalog import asked
+from dkv_harness.faults.fault import Fault
 from dkv_harness.history.records import Check, FaultRecord, Validity, Verdict
 from dkv_harness.plan.drawing import draw
 from dkv_harness.recorded_client import RecordedClient
 from dkv_harness.report import files as reports
-from dkv_harness.system import Ability
+from dkv_harness.system import Ability, Shape
 
 T = TypeVar("T")
 
@@ -137,6 +141,8 @@ class PytestCluster:
         self._runner = asyncio.Runner()
         """Of that thread alone: one loop for the faults and for what follows them."""
         self._torment: Future[None] | None = None
+        self._resuming = threading.Lock()
+        self._is_stopped = False
         self._calm_s = 0.0
         self._verdict: Verdict | None = None
         self._judged = 0
@@ -151,7 +157,22 @@ class PytestCluster:
         self._witness = RecordedClient(self._now, self._origin_s, lambda address: names.get(address, address))
         world = self._rig.world(self._now)
         self._observer = Observer(world, self._clock, self._files.sample, self._files.flush, self._safety)
-        self._torment = self._thread.submit(lambda: self._runner.run(self._tormented()))
+        self._torment = self._thread.submit(lambda: self._runner.run(self._tormented(self._plan.faults)))
+        self._blocks = FaultBlocks(
+            self.cluster,
+            world,
+            self._run,
+            self._clock,
+            self._files.fault,
+            is_calm=lambda: not (self._plan.faults and self.tormented),
+            numbers=itertools.count(max((fault.number for fault in self._plan.faults), default=0) + 1),
+        )
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
 
     @property
     def tormented(self) -> bool:
@@ -170,6 +191,39 @@ class PytestCluster:
     def async_client(self, timeout_s: float = CLIENT_S) -> AsyncClient:
         """One for any number of tasks, recorded as well."""
         return self._witness.async_client(self.addresses, timeout_s)
+
+    def cut(self, nodes: str, others: str | None = None, *, one_way: bool = False) -> FaultBlock:
+        """Within the block no message passes between ``nodes`` and ``others``, by default all the rest. With
+        ``one_way`` only what ``nodes`` send is lost. Clients reach every node as before."""
+        return FaultBlock(self._blocks.on_links(nodes, others, None, one_way=one_way))
+
+    def slow(self, nodes: str, others: str | None = None, *, delay_s: float, one_way: bool = False) -> FaultBlock:
+        """Within the block the messages that ``cut`` would lose arrive ``delay_s`` later."""
+        if not 0 < delay_s <= DELAY_S_MAX:
+            raise UsageError(f"delay_s is in seconds, above 0 and up to {DELAY_S_MAX:g}, not {delay_s:g}")
+        return FaultBlock(self._blocks.on_links(nodes, others, Shape(delay_s=delay_s), one_way=one_way))
+
+    def pause(self, nodes: str) -> FaultBlock:
+        """Within the block these processes stand still (SIGSTOP), and their connections stay open."""
+        return FaultBlock(self._blocks.on_nodes("pause", nodes))
+
+    def kill(self, nodes: str) -> FaultBlock:
+        """Within the block these processes are dead (SIGKILL). Afterwards they start again from their data."""
+        return FaultBlock(self._blocks.on_nodes("kill", nodes))
+
+    def fill_disk(self, nodes: str) -> FaultBlock:
+        """Within the block these nodes' writes fail as on a full disk. The real disk is not filled."""
+        return FaultBlock(self._blocks.on_nodes("disk-full", nodes, full=True))
+
+    def _run(self, step: Step) -> object:
+        """In the loop of the faults. ``heal`` ends that loop, so the next test of a shared cluster resumes it."""
+        with self._resuming:
+            if self._ending.is_set():
+                self.heal()
+                self._ending.clear()
+                self._verdict = None
+                self._torment = self._thread.submit(lambda: self._runner.run(self._tormented(())))
+        return _await(asyncio.run_coroutine_threadsafe(step(), self._runner.get_loop()), HEAL_S)
 
     def heal(self) -> None:
         """End the faults and take back what is still on. TimeoutError if that does not come about."""
@@ -209,7 +263,10 @@ class PytestCluster:
         return judge.verdict(found, held, {"operations": sum(event.type == "invoke" for event in events)})
 
     def stop(self) -> None:
-        """End every process; the files stay."""
+        """End every process; the files stay. A second call does nothing."""
+        if self._is_stopped:
+            return
+        self._is_stopped = True
         try:
             self.heal()
         finally:
@@ -224,16 +281,16 @@ class PytestCluster:
     def _clock(self) -> float:
         return self._now() - self._origin_s
 
-    async def _tormented(self) -> None:
+    async def _tormented(self, planned: Sequence[Fault]) -> None:
         nemesis = Nemesis(self._observer.world, self._plan.seed, self._clock, self._note)
         await self._observer.look(digests=False)
         async with asyncio.TaskGroup() as group:
             watching = [group.create_task(self._observer.run()), group.create_task(self._now.beat())]
-            faults = group.create_task(nemesis.run(self._plan.faults))
+            faults = group.create_task(nemesis.run(planned))
             faults.add_done_callback(lambda _: self._calm.set())
             while not self._ending.is_set():  # noqa: ASYNC110 - set by another thread
                 await asyncio.sleep(0.05)
-            self._calm_s = self._clock()
+            self._calm_s = self._calm_s or self._clock()
             faults.cancel()
             await asyncio.wait((faults,))
             await self._observer.world.heal_all()

@@ -7,6 +7,8 @@
                 client.set("colour", "green")
         cluster.history.assert_linearizable()
 
+A test makes faults of its own by ``with cluster.kill("leader"):``, or ``cut``, ``slow``, ``pause`` and ``fill_disk``.
+
 The test may be a coroutine as well (``cluster.async_client()``). ``dkv_cluster_factory`` is the same for fixtures that
 outlive a test, as ``tmp_path_factory`` is for directories; its clusters are stopped when the session ends.
 
@@ -46,7 +48,7 @@ def dkv_cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Make
 
 @pytest.fixture(scope="session")
 def dkv_cluster_factory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MakeCluster]:
-    """The same for fixtures of any scope: its clusters are stopped when the session ends."""
+    """The same for fixtures of any scope. A cluster is stopped when the session ends, or when its ``with`` does."""
     yield from _clusters(tmp_path_factory.mktemp("dkv"), "pytest")
 
 
