@@ -10,9 +10,9 @@ import signal
 import time
 from collections.abc import Callable, Iterable, Sequence
 
-from dkv_harness.cluster import observe
+from dkv_harness.cluster import observe, security
 from dkv_harness.cluster.control import ANSWER_S, ask
-from dkv_harness.cluster.exchange import get_all
+from dkv_harness.cluster.exchange import Credentials, get_all
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.selectors import asks_who_leads, select
 from dkv_harness.cluster.survey import Member, State, Survey, electing, quorum_runs
@@ -42,6 +42,11 @@ class Cluster:
 
     def __init__(self, run_dir: RunDir, rng: random.Random, say: Say, election_s: float = ELECTION_S) -> None:
         self.run_dir, self.rng, self.say, self._election_s = run_dir, rng, say, election_s
+
+    @property
+    def credentials(self) -> Credentials:
+        """What its nodes want of an operator."""
+        return security.credentials(self.run_dir)
 
     def survey(self, *, detailed: bool = False) -> Survey:
         """How everything stands now; ``detailed``: as of ``observe.survey``."""
@@ -110,12 +115,20 @@ class Cluster:
         ask(self.run_dir, "start", names=list(names))
         self.say(f"waiting until {', '.join(names)} can serve")
         what = f"{', '.join(names)} to be ready"
-        survey = self.wait(lambda now: not quorum_runs(now) or _all_ready(now, names), READY_S, what, names)
+        survey = self.wait(
+            lambda now: not quorum_runs(now) or _all_ready(now, names, self.credentials), READY_S, what, names
+        )
         self.raise_if_dead(survey, names)
         if not quorum_runs(survey):
             raise Undecided(f"{', '.join(names)} started, and can serve when a majority of the voters runs")
         elapsed_s = time.monotonic() - began
         return [f"started {name} (pid {survey.member(name).pid}), ready after {elapsed_s:.1f} s" for name in names]
+
+    def wait_ready(self, names: Sequence[str]) -> None:
+        """Wait for the ``/readyz`` of nodes that were started, however few others run. Raises as ``wait`` does."""
+        self.wait(
+            lambda now: _all_ready(now, names, self.credentials), READY_S, f"{', '.join(names)} to be ready", names
+        )
 
     def wait(
         self,
@@ -149,8 +162,8 @@ class Cluster:
         return chosen
 
 
-def _all_ready(survey: Survey, names: Sequence[str]) -> bool:
-    replies = get_all([(survey.member(name).rest, "/readyz") for name in names], observe.STATUS_S)
+def _all_ready(survey: Survey, names: Sequence[str], credentials: Credentials) -> bool:
+    replies = get_all([(survey.member(name).rest, "/readyz") for name in names], observe.STATUS_S, credentials)
     return all(reply is not None and reply.status == 200 for reply in replies)
 
 

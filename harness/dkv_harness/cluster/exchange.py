@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import http.client
 import json
+import ssl
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import lru_cache
+from pathlib import Path
 from typing import Any
 
 from dkv_harness.cluster.waking import is_heard
@@ -40,6 +43,39 @@ class Reply:
         return f"status {self.status}"
 
 
+@dataclass(frozen=True, slots=True)
+class Credentials:
+    """What a cluster wants of its callers: TLS if there is a ``ca`` to trust, and a ``token`` if there is one."""
+
+    ca: Path | None = None
+    token: str | None = field(default=None, repr=False)
+
+    @property
+    def scheme(self) -> str:
+        return "http" if self.ca is None else "https"
+
+    @property
+    def headers(self) -> dict[str, str]:
+        return {} if self.token is None else {"Authorization": f"Bearer {self.token}"}
+
+    def context(self) -> ssl.SSLContext | None:
+        return None if self.ca is None else _trusting(self.ca.read_text())
+
+    def connection(self, address: str, timeout_s: float) -> http.client.HTTPConnection:
+        """A connection to ``host:port`` that is not open yet."""
+        if self.ca is None:
+            return http.client.HTTPConnection(address, timeout=timeout_s)
+        return http.client.HTTPSConnection(address, timeout=timeout_s, context=self.context())
+
+
+ANONYMOUS = Credentials()
+
+
+@lru_cache(maxsize=8)
+def _trusting(authority: str) -> ssl.SSLContext:
+    return ssl.create_default_context(cadata=authority)
+
+
 def exchange(
     address: str,
     method: str,
@@ -47,16 +83,17 @@ def exchange(
     body: Any = None,
     timeout_s: float = 1.0,
     headers: Mapping[str, str] | None = None,
+    credentials: Credentials = ANONYMOUS,
 ) -> Reply:
     """Ask the node at ``host:port``. ``timeout_s`` holds for each wait on the socket. Raises Unanswered."""
-    connection = http.client.HTTPConnection(address, timeout=timeout_s)
+    connection = credentials.connection(address, timeout_s)
     sent = False
     try:
         connection.connect()
         sent = True
         payload = None if body is None else json.dumps(body)
         kind = {"Content-Type": "application/json"} if payload else {}
-        connection.request(method, path, payload, {**(headers or {}), **kind})
+        connection.request(method, path, payload, {**credentials.headers, **(headers or {}), **kind})
         if not is_heard(connection.sock, timeout_s):
             raise TimeoutError(f"no answer within {timeout_s:g} s")
         response = connection.getresponse()
@@ -68,17 +105,21 @@ def exchange(
         connection.close()
 
 
-def get_all(requests: Iterable[tuple[str, str]], timeout_s: float) -> list[Reply | None]:
+def get_all(
+    requests: Iterable[tuple[str, str]], timeout_s: float, credentials: Credentials = ANONYMOUS
+) -> list[Reply | None]:
     """GET each (address, path) at the same time: a paused node must not hold up the others. None: no answer."""
-    return exchange_all(((address, "GET", path, None) for address, path in requests), timeout_s)
+    return exchange_all(((address, "GET", path, None) for address, path in requests), timeout_s, credentials)
 
 
-def exchange_all(requests: Iterable[tuple[str, str, str, Any]], timeout_s: float) -> list[Reply | None]:
+def exchange_all(
+    requests: Iterable[tuple[str, str, str, Any]], timeout_s: float, credentials: Credentials = ANONYMOUS
+) -> list[Reply | None]:
     """Each (address, method, path, body) at the same time, as ``get_all``."""
 
     def ask(request: tuple[str, str, str, Any]) -> Reply | None:
         try:
-            return exchange(*request, timeout_s=timeout_s)
+            return exchange(*request, timeout_s=timeout_s, credentials=credentials)
         except Unanswered:
             return None
 

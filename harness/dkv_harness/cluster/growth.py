@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from dkv_harness.cluster import security
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.exchange import Reply, Unanswered, exchange
@@ -21,17 +22,18 @@ NO_MEMBER = 404
 
 def add(cluster: Cluster, place: Place = HERE, timeout_s: float = CHANGE_S) -> list[str]:
     """Start a node of the next name and wait until it votes."""
-    name: str = ask(cluster.run_dir, "add", host=place.host, entry=place.entry)["name"]
+    with security.next_node_certified(cluster.run_dir, place.host):
+        name: str = ask(cluster.run_dir, "add", host=place.host, entry=place.entry)["name"]
     cluster.say(f"waiting until {name} is a voter")
     survey = cluster.wait(lambda s: _votes(s, name), timeout_s, f"{name} to become a voter", [name])
     member = survey.member(name)
-    return [f"added {name} (pid {member.pid}, http://{member.rest}): {counted(len(survey.voters), 'voter')} now"]
+    return [f"added {name} (pid {member.pid}, {member.url}): {counted(len(survey.voters), 'voter')} now"]
 
 
 def leave(cluster: Cluster, selector: str, timeout_s: float = CHANGE_S) -> list[str]:
     """Ask one node to leave; wait until its process has ended by itself; forget it."""
     member = _one(cluster, selector)
-    reply = _call(member, "POST", "/leave", timeout_s=timeout_s)
+    reply = _call(cluster, member, "POST", "/leave", timeout_s=timeout_s)
     if reply is not None and reply.status >= 300:
         raise Refused(f"{member.name} does not leave: {reply.error}")
     cluster.say(f"waiting until {member.name} has left")
@@ -50,7 +52,7 @@ def remove(cluster: Cluster, name: str, timeout_s: float = CHANGE_S) -> list[str
     more, because an earlier removal was done though nobody heard of it, is stopped and forgotten."""
     survey = cluster.survey_for("leader")
     gone, leader = survey.member(_known(survey, name)), _leader(survey)
-    reply = _call(leader, "DELETE", f"/nodes/{name}", timeout_s=timeout_s)
+    reply = _call(cluster, leader, "DELETE", f"/nodes/{name}", timeout_s=timeout_s)
     if reply is not None and reply.status >= 300 and reply.status != NO_MEMBER:
         raise Refused(f"{leader.name} does not remove {name}: {reply.error}")
     cluster.say(f"waiting until {name} is no voter any more")
@@ -70,7 +72,7 @@ def transfer(cluster: Cluster, name: str | None, timeout_s: float = CHANGE_S) ->
     target = survey.member(_known(survey, name)) if name else _best_follower(survey, leader)
     if target.name == leader.name:
         return [f"{leader.name} leads already"]
-    reply = _call(leader, "POST", "/leader", {"target": target.name}, timeout_s=timeout_s)
+    reply = _call(cluster, leader, "POST", "/leader", {"target": target.name}, timeout_s=timeout_s)
     if reply is not None and reply.status >= 300:
         raise Refused(f"{leader.name} does not hand over: {reply.error}")
     cluster.say(f"waiting until {target.name} leads")
@@ -112,10 +114,12 @@ def _best_follower(survey: Survey, leader: Member) -> Member:
     return max(able, key=lambda pair: pair[0])[1]
 
 
-def _call(member: Member, method: str, path: str, body: Any = None, *, timeout_s: float) -> Reply | None:
+def _call(
+    cluster: Cluster, member: Member, method: str, path: str, body: Any = None, *, timeout_s: float
+) -> Reply | None:
     """The node's reply; None if it was cut off after sending (a node that leaves may end first): look what happened."""
     try:
-        reply = exchange(member.rest, method, path, body, timeout_s=timeout_s)
+        reply = exchange(member.rest, method, path, body, timeout_s=timeout_s, credentials=cluster.credentials)
     except Unanswered as error:
         if error.sent:
             return None

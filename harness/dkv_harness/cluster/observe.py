@@ -6,10 +6,11 @@ import time
 from dataclasses import replace
 from typing import Any
 
+from dkv_harness.cluster import security
 from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.exchange import Reply, Unanswered, exchange, get_all
+from dkv_harness.cluster.exchange import Credentials, Reply, Unanswered, exchange, get_all
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import Member, State, Survey, Word, decisions, sightings, troubles_of
+from dkv_harness.cluster.survey import FIRST_LEVEL, Member, State, Survey, Word, decisions, sightings, troubles_of
 
 STATUS_S = 1.0
 """A node that runs answers within milliseconds; one that is paused never does."""
@@ -22,23 +23,24 @@ def survey(run_dir: RunDir, *, detailed: bool = False) -> Survey:
     facts = ask(run_dir, "state")["nodes"]
     running = [node for node in facts if node["running"]]
     paths = ("/status", "/nodes") if detailed else ("/status",)
-    replies = get_all([(node["rest"], path) for path in paths for node in running], STATUS_S)
+    credentials = security.credentials(run_dir)
+    replies = get_all([(node["rest"], path) for path in paths for node in running], STATUS_S, credentials)
     words = {node["name"]: _word(node, reply) for node, reply in zip(running, replies, strict=False)}
     views = zip(running, replies[len(running) :], strict=False)
     bodies = {node["name"]: reply.body for node, reply in views if reply and words[node["name"]]}
     seen = sightings([node["name"] for node in facts], bodies)
     usage = _usage([node["pid"] for node in running]) if detailed else {}
-    members = tuple(_member(node, words.get(node["name"]), usage) for node in facts)
+    members = tuple(_member(node, words.get(node["name"]), usage, credentials.scheme) for node in facts)
     found = Survey(
         tuple(replace(member, gossip=seen.nodes.get(member.name, {})) for member in members), strangers=seen.strangers
     )
     return replace(found, autopilot=decisions(bodies.get(found.leader.name)) if found.leader else ())
 
 
-def is_ours(node: dict[str, Any]) -> bool:
+def is_ours(node: dict[str, Any], credentials: Credentials) -> bool:
     """Whether the supervisor's child is who answers at the node's address: another process may have got its port."""
     try:
-        return _is_from(exchange(node["rest"], "GET", "/status", timeout_s=STATUS_S), node)
+        return _is_from(exchange(node["rest"], "GET", "/status", timeout_s=STATUS_S, credentials=credentials), node)
     except Unanswered:
         return False
 
@@ -66,12 +68,14 @@ def _word(node: dict[str, Any], reply: Reply | None) -> Word | None:
             voters=tuple(sorted(name_of(str(identity)) for identity in body.get("voters", ()))),
             troubles=troubles_of(body.get("troubles", ())),
             clock_s=body["wall_ms"] / 1000 - time.time() if "wall_ms" in body else None,
+            version=str(body.get("version", "")),
+            feature_level=int(body.get("feature_level", FIRST_LEVEL)),
         )
     except (KeyError, TypeError, ValueError):
         return None
 
 
-def _member(node: dict[str, Any], word: Word | None, usage: dict[int, tuple[int, float]]) -> Member:
+def _member(node: dict[str, Any], word: Word | None, usage: dict[int, tuple[int, float]], scheme: str) -> Member:
     memory_bytes, cpu_percent = usage.get(node["pid"], (None, None))
     return Member(
         name=node["name"],
@@ -84,6 +88,7 @@ def _member(node: dict[str, Any], word: Word | None, usage: dict[int, tuple[int,
         cpu_percent=cpu_percent,
         log_start=node["log_start"],
         gossip_rpc=node["gossip_rpc"],
+        scheme=scheme,
     )
 
 

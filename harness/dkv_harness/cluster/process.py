@@ -18,7 +18,9 @@ from pathlib import Path
 LOOK_S = 0.05
 """Between two looks at a process whose end nobody tells."""
 _PR_SET_PDEATHSIG = 1
-_NOT_FOR_NODES = frozenset({"DKV_JOIN", "DKV_FAULT_PORT", "DKV_GOSSIP_KEY", "DKV_GOSSIP_LABEL"})
+_NOT_FOR_NODES = frozenset(
+    {"DKV_JOIN", "DKV_FAULT_PORT", "DKV_GOSSIP_KEY", "DKV_GOSSIP_LABEL", "DKV_TLS_CA", "DKV_TOKEN_FILE"}
+)
 
 
 def die_with_parent(parent_pid: int) -> Callable[[], None]:

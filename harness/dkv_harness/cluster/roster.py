@@ -67,7 +67,7 @@ class Roster:
 
     ``system``: whose flags they are. ``fault_ports``: whether new nodes get one. ``founded``:
     the cluster acknowledged its first write. ``encrypted``: gossip, by the key in the run directory. ``told``: somebody
-    chose the command; else it is whatever Python runs dkv-harness.
+    chose the command; else it is whatever Python runs dkv-harness. ``tls``, ``tokens``: the nodes demand them.
     """
 
     command: tuple[str, ...]
@@ -79,6 +79,8 @@ class Roster:
     fault_ports: bool = False
     encrypted: bool = False
     told: bool = False
+    tls: bool = False
+    tokens: bool = False
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -161,8 +163,9 @@ def with_command(roster: Roster, given: tuple[str, ...], own: tuple[str, ...]) -
 def encode(roster: Roster) -> str:
     """The text of ``cluster.json``."""
     fields = asdict(roster)
-    if not roster.told:
-        del fields["told"]  # as versions that do not know it read and write the file
+    for name in ("told", "tls", "tokens"):
+        if not fields[name]:
+            del fields[name]  # as versions that do not know it read and write the file
     return json.dumps({"format": FORMAT, **fields}, indent=2) + "\n"
 
 

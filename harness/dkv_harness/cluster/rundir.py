@@ -5,6 +5,7 @@
     control.sock        the supervisor's ear
     supervisor.log
     gossip.key          of `up --gossip-key`
+    cluster.secrets/    of `up --tls` and `up --tokens`
     nodes/n1/data/ , stderr.log , stdout.log
 
 The lock answers "is it running?": the kernel releases it when its holder ends, however that came about, so a process id
@@ -58,6 +59,29 @@ class RunDir:
     def gossip_key(self) -> Path:
         """The key by which all nodes encrypt their gossip, in base64; where no cluster does, there is no such file."""
         return self.path / "gossip.key"
+
+    @property
+    def secrets(self) -> Path:
+        """The folder of certificates, their keys and the root token."""
+        return self.path / "cluster.secrets"
+
+    @property
+    def authority(self) -> Path:
+        """The certificate that signed those of the nodes. A cluster without TLS has no such file."""
+        return self.secrets / "ca.pem"
+
+    @property
+    def root_token(self) -> Path:
+        """The token that may do everything. A cluster without tokens has no such file."""
+        return self.secrets / "root.token"
+
+    def certificate(self, name: str) -> Path:
+        """The node's certificate, where ``dkv certs`` puts it."""
+        return self.secrets / f"{name}.pem"
+
+    def key(self, name: str) -> Path:
+        """The private key of the node's certificate."""
+        return self.secrets / f"{name}-key.pem"
 
     def data(self, name: str) -> Path:
         """The node's ``--data-dir``."""
@@ -158,8 +182,9 @@ class RunDir:
         """Delete what the harness made, and nothing else; the directory itself only if it is then empty."""
         if self.supervisor_pid() is not None:
             raise Refused(f"a cluster is running in {self.path}: `dkv-harness down` stops it")
-        if (self.path / "nodes").exists():
-            shutil.rmtree(self.path / "nodes")
+        for folder in (self.path / "nodes", self.secrets):
+            if folder.exists():
+                shutil.rmtree(folder)
         for name in ("cluster.json", "cluster.json.new", "control.sock", "supervisor.log", "gossip.key", "lock"):
             (self.path / name).unlink(missing_ok=True)
         if self.path.is_dir() and not any(self.path.iterdir()):

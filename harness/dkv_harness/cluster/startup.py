@@ -9,13 +9,13 @@ import signal
 import subprocess
 import time
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from dkv_harness.cluster import observe, ports, roster
+from dkv_harness.cluster import observe, ports, roster, security
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.exchange import Reply, Unanswered, exchange
+from dkv_harness.cluster.exchange import Credentials, Reply, Unanswered, exchange
 from dkv_harness.cluster.ports import Held
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.roster import Places, Roster
@@ -83,11 +83,14 @@ def prepare(
     *,
     fault_ports: bool = False,
     encrypted: bool = False,
+    tls: bool = False,
+    tokens: bool = False,
     places: Places = lambda _: roster.HERE,
 ) -> Plan:
     """The roster to start: the one in the directory, else a new one. Refused if it runs, or is another one.
 
     ``encrypted``: a new one gossips by a key that is made for it; one that is there already does so or does not.
+    ``tls``, ``tokens``: switch them on, also for a cluster that ran without. They stay on.
     """
     if (pid := run_dir.supervisor_pid()) is not None:
         raise Refused(
@@ -109,6 +112,8 @@ def prepare(
         made = _startable(roster.with_command(made, command, NODE_COMMAND))
         if encrypted and known is None:
             run_dir.make_gossip_key()
+        made = replace(made, tls=made.tls or tls, tokens=made.tokens or tokens)
+        security.prepare(run_dir, made)
         run_dir.save(made)
         undo.pop_all()
     return Plan(made, known is not None, held)
@@ -244,7 +249,7 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
         all_voters_s = time.time() - began
     except Undecided:
         pass  # it serves: whoever started it sees in the table who does not vote
-    _write(writer, {"cmd": "delete", "key": PROBE_KEY})
+    _write(writer, {"cmd": "delete", "key": PROBE_KEY}, cluster.credentials)
     return Serving(first_write_s, all_voters_s, cluster.survey(detailed=True))
 
 
@@ -275,17 +280,17 @@ def _is_there(run_dir: RunDir, pid: int) -> bool:
 
 def _first_write(cluster: Cluster, patience: Patience) -> str:
     """The address that acknowledged it. Refused if a node says again and again why it takes none."""
-    refusals = Refusals()
+    refusals, credentials = Refusals(), cluster.credentials
     while not patience.is_over:
         for node in ask(cluster.run_dir, "state")["nodes"]:
             if node["exit_code"] is not None:
                 cluster.raise_if_dead(observe.survey(cluster.run_dir), [node["name"]])
             address = node["rest"]
-            if not observe.is_ours(node):
+            if not observe.is_ours(node, credentials):
                 continue
-            reply = _write(address, {"cmd": "set", "key": PROBE_KEY, "val": "serving"})
+            reply = _write(address, {"cmd": "set", "key": PROBE_KEY, "val": "serving"}, credentials)
             if reply is not None and reply.status == 307 and (address := _location(reply)):
-                reply = _write(address, {"cmd": "set", "key": PROBE_KEY, "val": "serving"})
+                reply = _write(address, {"cmd": "set", "key": PROBE_KEY, "val": "serving"}, credentials)
             if reply is not None and reply.status == 200:
                 return str(address)
             refusals.hear(address, reply)
@@ -317,9 +322,9 @@ class Refusals:
             raise Refused(f"the node at {address} takes no writes: {reply.error}")
 
 
-def _write(address: str, command: dict[str, str]) -> Reply | None:
+def _write(address: str, command: dict[str, str], credentials: Credentials) -> Reply | None:
     try:
-        return exchange(address, "POST", "/", command, timeout_s=WRITE_S)
+        return exchange(address, "POST", "/", command, timeout_s=WRITE_S, credentials=credentials)
     except Unanswered:
         return None
 

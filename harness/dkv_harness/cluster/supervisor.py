@@ -45,6 +45,10 @@ class Home:
     data_dir: str
     gossip_key: str = ""
     settled: bool = False
+    certificate: str = ""
+    key: str = ""
+    authority: str = ""
+    root_token: str = ""
 
 
 _Flags = Callable[[Roster, Node, Home], list[str]]
@@ -62,6 +66,11 @@ def _dkv(roster: Roster, node: Node, home: Home) -> list[str]:
     flags += ["--gossip", node.gossip, "--gossip-profile", GOSSIP_PROFILE, "--gossip-rpc", node.gossip_rpc]
     if roster.encrypted:
         flags += ["--gossip-key", home.gossip_key]
+    if roster.tls:
+        flags += ["--tls-cert", home.certificate, "--tls-key", home.key, "--tls-ca", home.authority]
+        flags += ["--plain-http", "refuse"]
+    if roster.tokens:
+        flags += ["--token-file", home.root_token]
     if contacts := () if home.settled else _contacts(roster, node):
         flags += ["--join", ",".join(contact.gossip for contact in contacts)]
     if node.fault:
@@ -129,6 +138,7 @@ class Supervisor:
             "add": self._add,
             "drop": self._drop,
             "founded": self._founded,
+            "install": self._install,
             "down": self._down,
         }
 
@@ -241,6 +251,11 @@ class Supervisor:
         self._save(replace(self._roster, founded=True))
         return {}
 
+    async def _install(self, request: Request) -> Request:
+        """Start nodes by another ``command`` from now on. Those that run are left alone."""
+        self._save(replace(self._roster, command=tuple(request["command"]), told=True))
+        return {}
+
     async def _down(self, request: Request) -> Request:
         return await self._stop({"names": list(self._children), "grace_s": request["grace_s"]})
 
@@ -256,7 +271,15 @@ class Supervisor:
         run_dir, name = self._run_dir, child.name
         if run_dir.is_empty(name):
             run_dir.out(name).unlink(missing_ok=True)  # what a wiped node had said is no longer true
-        home = Home(str(run_dir.data(name)), str(run_dir.gossip_key), settled=run_dir.was_ready(name))
+        home = Home(
+            str(run_dir.data(name)),
+            str(run_dir.gossip_key),
+            settled=run_dir.was_ready(name),
+            certificate=str(run_dir.certificate(name)),
+            key=str(run_dir.key(name)),
+            authority=str(run_dir.authority),
+            root_token=str(run_dir.root_token),
+        )
         child.start(command_line(self._roster, name, home), _say_ended)
         _say("started", node=child.name, pid=child.pid)
 

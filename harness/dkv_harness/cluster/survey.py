@@ -115,6 +115,8 @@ class State(StrEnum):
     DEAD = "dead"
 
 
+FIRST_LEVEL = 1
+"""The feature level of a node that tells none, as those of version 0.1."""
 LAG_MAX = 10_000
 """Entries. A node that keeps up under the heaviest load is some hundred behind at the moment that it is asked."""
 DISK_FULL, NO_LEADER, NO_VOTE = "disk_full", "no_leader", "no_vote"
@@ -149,6 +151,8 @@ class Word:
     """Names, as this node knows them; empty if it does not say."""
     troubles: tuple[Trouble, ...] = ()
     clock_s: float | None = None
+    version: str = ""
+    feature_level: int = FIRST_LEVEL
 
     @property
     def is_silent(self) -> bool:
@@ -174,6 +178,11 @@ class Member:
     log_start: int = 0
     gossip_rpc: str = ""
     gossip: Seen = field(default_factory=dict)
+    scheme: str = "http"
+
+    @property
+    def url(self) -> str:
+        return f"{self.scheme}://{self.rest}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -352,6 +361,21 @@ def headline(survey: Survey, *figures: str) -> str:
     return " · ".join([*parts, *figures, *causes(survey)])
 
 
+def versions(survey: Survey) -> str:
+    """Which versions run, and on which nodes if they differ; "" if no node tells."""
+    words = {member.name: member.word for member in survey.members if member.word and member.word.version}
+    nodes: dict[str, list[str]] = {}
+    for name, word in words.items():
+        nodes.setdefault(word.version, []).append(name)
+    if not nodes:
+        return ""
+    level = f"feature level {max(word.feature_level for word in words.values())}"
+    if len(nodes) == 1:
+        return f"version {next(iter(nodes))} · {level}"
+    each = "; ".join(f"{version} on {', '.join(names)}" for version, names in nodes.items())
+    return f"mixed versions: {each} · {level}"
+
+
 def changes(before: Survey, after: Survey) -> list[str]:
     """What happened between two surveys, a sentence each: for whoever watches."""
     told: list[str] = []
@@ -423,10 +447,12 @@ def _row(survey: Survey, member: Member) -> dict[str, Any]:
     word = member.word
     return {
         "name": member.name,
-        "url": f"http://{member.rest}",
+        "url": member.url,
         "state": member.state.value,
         "pid": member.pid,
         "exit_code": member.exit_code,
+        "version": (word.version or None) if word else None,
+        "feature_level": word.feature_level if word else None,
         "role": word.role if word else None,
         "gossip": {status: list(names) for status, names in member.gossip.items()},
         "gossip_rpc": member.gossip_rpc or None,

@@ -15,7 +15,18 @@ from typing import Any, BinaryIO
 from dkv_harness.cluster.cluster import Say
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import Health, Member, State, Stranger, Survey, described, document, headline, health
+from dkv_harness.cluster.survey import (
+    Health,
+    Member,
+    State,
+    Stranger,
+    Survey,
+    described,
+    document,
+    headline,
+    health,
+    versions,
+)
 from dkv_harness.errors import HarnessError
 from dkv_harness.terminal import clean
 
@@ -87,6 +98,8 @@ class View:
             console.print(Text(sentence, style="bold magenta"))
         rows = [_cells(survey, member) for member in survey.members]
         print_fitting(console, (table_of(rows, columns) for columns in (_COLUMNS, *_NARROW)))
+        if running := versions(survey):
+            console.print(Text(clean(running), style="dim"))
         for stranger in survey.strangers:
             console.print(Text(_introduced(stranger), style="dim"))
         for sentence in _unasked(survey):
@@ -173,7 +186,7 @@ def _cells(survey: Survey, member: Member) -> dict[str, str | None]:
         "pid": _shown(member.pid),
         "memory": _shown(member.memory_bytes, " MiB", 2**20),
         "cpu": _shown(member.cpu_percent, " %"),
-        "url": f"http://{member.rest}",
+        "url": member.url,
         "address": member.rest,
         "style": _STATE_STYLE[member.state],
     }

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 import psutil
 
-from dkv_harness.cluster.exchange import BODY_BYTES_MAX
+from dkv_harness.cluster.exchange import ANONYMOUS, BODY_BYTES_MAX, Credentials
 from dkv_harness.cluster.process import watch
 from dkv_harness.cluster.waking import is_heard
 from dkv_harness.live import meters
@@ -33,8 +33,9 @@ PATIENCE_S = 1.0
 class Line:
     """To ``host:port``. ``get`` is for one thread at a time; ``close`` for any, and never waits."""
 
-    def __init__(self, address: str) -> None:
-        self._connection = http.client.HTTPConnection(address, timeout=PATIENCE_S)
+    def __init__(self, address: str, credentials: Credentials = ANONYMOUS) -> None:
+        self._connection = credentials.connection(address, PATIENCE_S)
+        self._headers = credentials.headers
         self._busy = threading.Lock()
         self._over = False
 
@@ -44,7 +45,7 @@ class Line:
         with self._busy:
             try:
                 for path in paths:
-                    self._connection.request("GET", path)
+                    self._connection.request("GET", path, headers=self._headers)
                     if not is_heard(self._connection.sock, PATIENCE_S):
                         raise TimeoutError
                     response = self._connection.getresponse()
@@ -74,7 +75,7 @@ STANDS_S = 1.5
 class Post:
     """``node``: the supervisor's facts. ``links``: what it does to its links. ``on_end``: hears that it has ended."""
 
-    def __init__(self, node: dict[str, Any], on_end: Callable[[], None]) -> None:
+    def __init__(self, node: dict[str, Any], on_end: Callable[[], None], credentials: Credentials) -> None:
         self.pid: int | None = node["pid"]
         self.view: Any = None
         self.meters: Meters | None = None
@@ -85,7 +86,7 @@ class Post:
         self._report: Report | None = None
         self._heard_s = 0.0
         self._asked_s: dict[str, float] = {}
-        self._rest = Line(node["rest"])
+        self._rest = Line(node["rest"], credentials)
         self._fault = Line(node["fault"]) if node["fault"] else None
         self._process: psutil.Process | None = None
         self._answer: asyncio.Future[None] | None = None

@@ -15,7 +15,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from dkv_harness.cluster import links
+from dkv_harness.cluster import links, security
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.observe import state_of
 from dkv_harness.cluster.roster import NODES_MAX
@@ -94,7 +94,7 @@ class Watcher:
             if post is None or post.pid != node["pid"]:
                 if post is not None:
                     post.close()
-                post = Post(node, partial(self._hear_end, node["name"]))
+                post = Post(node, partial(self._hear_end, node["name"]), security.credentials(self._run_dir))
             kept[node["name"]] = post
         for post in self._posts.values():
             post.close()

@@ -25,6 +25,7 @@ from dkv_harness.cluster.survey import (
     serves,
     sightings,
     troubles_of,
+    versions,
 )
 from dkv_harness.system import Link
 
@@ -333,3 +334,17 @@ def test_strangers_are_those_that_are_not_ours_and_there() -> None:
         Stranger("byhand", "127.0.0.1:40001", {}, {"alive": ("n1",)}),
         Stranger("web-1", "127.0.0.1:7946", {"role": "web"}, {"alive": ("n1",), "failed": ("n2",)}),
     )
+
+
+@pytest.mark.parametrize(
+    ("running", "line"),
+    [
+        (["", ""], ""),
+        (["0.1.0", "", "0.1.0"], "version 0.1.0 · feature level 1"),
+        (["0.1.0", "0.3.0", "0.1.0"], "mixed versions: 0.1.0 on n1, n3; 0.3.0 on n2 · feature level 1"),
+    ],
+)
+def test_which_versions_run(running: list[str], line: str) -> None:
+    words = [Word("follower", 1, 1, 1, version=version) if version else None for version in running]
+    members = (Member(f"n{number}", "", State.RUNNING, word=word) for number, word in enumerate(words, 1))
+    assert versions(Survey(tuple(members))) == line

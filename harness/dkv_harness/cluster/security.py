@@ -1,0 +1,123 @@
+"""The certificates and tokens of a cluster of the testbed: making them, renewing them and using them."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import secrets
+import shlex
+import socket
+import ssl
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import replace
+
+from dkv_harness.cluster.dkv_command import run_dkv
+from dkv_harness.cluster.exchange import Credentials
+from dkv_harness.cluster.roster import Node, Roster
+from dkv_harness.cluster.rundir import RunDir
+
+TOKEN_BYTES = 32
+HANDSHAKE_S = 2.0
+CLIENT_TOKEN = "testbed-clients"
+
+
+def prepare(run_dir: RunDir, roster: Roster) -> None:
+    """Make what the nodes need to start. Certificates are always new, since a stopped cluster's may have expired."""
+    if roster.tls or roster.tokens:
+        run_dir.secrets.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if not roster.tls:  # An `up` that failed may have left these, and `credentials` goes by the files.
+        run_dir.authority.unlink(missing_ok=True)
+    if not roster.tokens:
+        run_dir.root_token.unlink(missing_ok=True)
+    if roster.tls:
+        renew(run_dir, roster)
+    if roster.tokens and not run_dir.root_token.exists():
+        run_dir.root_token.touch(mode=0o600)
+        run_dir.root_token.write_text(secrets.token_urlsafe(TOKEN_BYTES) + "\n")
+
+
+def credentials(run_dir: RunDir) -> Credentials:
+    """With these the testbed may do everything in the cluster of this directory."""
+    return Credentials(
+        run_dir.authority if run_dir.authority.exists() else None,
+        run_dir.root_token.read_text().strip() if run_dir.root_token.exists() else None,
+    )
+
+
+def client_credentials(run_dir: RunDir, roster: Roster) -> Credentials:
+    """Have the running cluster make a token that reads and writes all keys and administers nothing."""
+    root = credentials(run_dir)
+    if not roster.tokens:
+        return root
+    grants = ("--read", "", "--write", "")
+    return replace(root, token=run_dkv("token", "create", CLIENT_TOKEN, *grants, *flags(run_dir, roster)).strip())
+
+
+def flags(run_dir: RunDir, roster: Roster) -> list[str]:
+    """The options by which a ``dkv`` command reaches this cluster."""
+    return [
+        *("--nodes", ",".join(node.rest for node in roster.nodes)),
+        *(("--tls-ca", str(run_dir.authority)) if roster.tls else ()),
+        *(("--token-file", str(run_dir.root_token)) if roster.tokens else ()),
+    ]
+
+
+def exports(run_dir: RunDir, roster: Roster) -> list[str]:
+    """The lines that give a shell's ``dkv`` commands the authority and the root token."""
+    files = (("DKV_TLS_CA", run_dir.authority, roster.tls), ("DKV_TOKEN_FILE", run_dir.root_token, roster.tokens))
+    return [f"export {name}={shlex.quote(str(path))}" for name, path, is_on in files if is_on]
+
+
+def curl(roster: Roster) -> str:
+    """How a ``curl`` command for this cluster begins, in a shell that has the ``exports``."""
+    authority = ("--cacert", '"$DKV_TLS_CA"') if roster.tls else ()
+    token = ("-H", '"Authorization: Bearer $(cat "$DKV_TOKEN_FILE")"') if roster.tokens else ()
+    return " ".join(("curl", "-sS", *authority, *token))
+
+
+def renew(run_dir: RunDir, roster: Roster) -> None:
+    """Give every node a new key and certificate from the same authority."""
+    with _issuing(run_dir):
+        _issue(run_dir, {node.name: node.rest.rpartition(":")[0] for node in roster.nodes})
+
+
+@contextmanager
+def next_node_certified(run_dir: RunDir, host: str) -> Iterator[None]:
+    """Inside, the node that is added next has a certificate, and no other ``add`` can take its name."""
+    if not run_dir.authority.exists():
+        yield
+        return
+    with _issuing(run_dir):
+        if (roster := run_dir.load()) is not None:
+            _issue(run_dir, {f"n{roster.next_number}": host})
+        yield
+
+
+def serves_newest(run_dir: RunDir, node: Node) -> bool:
+    """Whether the node shows a new connection the certificate that is in its file now."""
+    context, (host, _, port) = credentials(run_dir).context(), node.rest.rpartition(":")
+    assert context is not None, "only a cluster with TLS is asked for its certificates"
+    newest = ssl.PEM_cert_to_DER_cert(run_dir.certificate(node.name).read_text())
+    try:
+        with (
+            socket.create_connection((host, int(port)), HANDSHAKE_S) as plain,
+            context.wrap_socket(plain, server_hostname=host) as secured,
+        ):
+            return secured.getpeercert(binary_form=True) == newest
+    except OSError:
+        return False
+
+
+@contextmanager
+def _issuing(run_dir: RunDir) -> Iterator[None]:
+    descriptor = os.open(run_dir.secrets, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _issue(run_dir: RunDir, hosts: Mapping[str, str]) -> None:
+    run_dkv("certs", run_dir.secrets, *(f"{name}={host}" for name, host in hosts.items()))
