@@ -28,7 +28,7 @@ jobs:
       - name: Peers, and the packet filter that cuts links in the kernel
         run: |
           sudo apt-get update -qq
-          sudo apt-get install -y -qq --no-install-recommends nftables iproute2 util-linux etcd-server serf || true
+          sudo apt-get install -y -qq --no-install-recommends nftables iproute2 util-linux etcd-server serf prometheus || true
           # Ubuntu forbids what the chaos tests' network needs unless asked (unprivileged user namespaces).
           sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
@@ -68,7 +68,8 @@ jobs:
         run: |
           code=0
           for run in 1 2 3 4 5; do
-            .venv/bin/dkv-harness chaos --nodes 5 --time 300 --faults all --workload ${{ matrix.workload }} \
+            security=$(if [ $run = 5 ]; then echo --tls --tokens; fi)
+            .venv/bin/dkv-harness chaos --nodes 5 $security --time 300 --faults all --workload ${{ matrix.workload }} \
               --seed $((GITHUB_RUN_NUMBER * 100 + ${{ matrix.part }} * 10 + run)) --out runs/$run || code=$?
             { echo '```'; cat runs/$run/report.txt; echo '```'; } >> "$GITHUB_STEP_SUMMARY" || true
           done

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
+from pathlib import Path
 from typing import Protocol
 
 from dkv_harness.history.events import Event
@@ -238,6 +239,41 @@ class Gossip(Protocol):
 
     async def views(self) -> Mapping[str, Mapping[str, str]]:
         """Who sees → whom → status (alive, leaving, left, failed), of the nodes that tell. Takes about a second."""
+        ...
+
+
+class Backups(Protocol):
+    """Of a system whose state can be saved while it runs."""
+
+    async def take(self, node: str, file: Path) -> None:
+        """Have this node send a backup. Raises NotApplied, and leaves no file, unless all of it came."""
+        ...
+
+    async def restored(self, file: Path) -> Mapping[str, str]:
+        """Every key and value of a new cluster that was made of this backup.
+
+        Raises Unrestorable if the system does not take the file, and HarnessError for the testbed's own trouble.
+        """
+        ...
+
+    def client(self, timeout_s: float) -> Client:
+        """One whose keys and values are stored as they are, whatever the workload."""
+        ...
+
+
+class Unrestorable(Exception):
+    """The system gave a backup of which it cannot make a cluster."""
+
+
+class Certificates(Protocol):
+    """Of a system that runs with TLS."""
+
+    async def renew_certificates(self) -> None:
+        """Replace every node's files, and tell nobody."""
+        ...
+
+    async def with_old_certificates(self) -> Sequence[str]:
+        """The nodes that do not show a client their newest certificate."""
         ...
 
 

@@ -43,6 +43,7 @@ class Harness:
 
     directory: Path
     environ: dict[str, str] = field(default_factory=dict)
+    timeout_s: float = VERB_S
 
     def command(self, *arguments: str) -> list[str]:
         return [sys.executable, "-m", "dkv_harness", "--dir", str(self.directory), *arguments]
@@ -52,7 +53,7 @@ class Harness:
             self.command(*arguments),
             capture_output=True,
             text=True,
-            timeout=VERB_S,
+            timeout=self.timeout_s,
             env={**os.environ, **self.environ},
             check=False,
         )

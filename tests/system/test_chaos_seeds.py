@@ -16,14 +16,18 @@ SEEDS = {
     103: ("append", "kill,pause,partition"),
 }
 """Seed → workload and families of faults."""
+SECURED = 101
+"""This one runs with TLS and tokens, which the nodes that it adds need too."""
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_acknowledged_is_lost_and_no_read_is_stale(seed: int, tmp_path: Path) -> None:
     workload, faults = SEEDS[seed]
     options = ("--nodes", "5", "--time", "20", "--rate", "150", "--seed", str(seed))
-    code, told = chaos(tmp_path / "run", *options, "--workload", workload, "--faults", faults)
+    security = ("--tls", "--tokens") if seed == SECURED else ()
+    code, told = chaos(tmp_path / "run", *options, *security, "--workload", workload, "--faults", faults)
     print(f"network: {told['statistics']['network']}, faults: {told['statistics']['faults']}")
     assert (code, told["validity"]) == (0, "valid"), told
     assert sum(told["statistics"]["faults"].values()) >= 3
     assert told["statistics"]["ok"] >= 100
+    assert ("certificates renewed" in [check["name"] for check in told["checks"]]) == bool(security)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from tests.zoo.backups import BACKUPS
 from tests.zoo.consensus import CONSENSUS
 from tests.zoo.serving import SERVING
 from tests.zoo.storage import STORAGE
 from tests.zoo.watches import WATCHES
 
-MUTANTS = {mutant.name: mutant for mutant in (*STORAGE, *CONSENSUS, *SERVING, *WATCHES)}
+MUTANTS = {mutant.name: mutant for mutant in (*STORAGE, *CONSENSUS, *SERVING, *WATCHES, *BACKUPS)}

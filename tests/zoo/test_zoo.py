@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import json
 import logging
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -13,6 +14,7 @@ import msgspec
 import pytest
 
 from tests.sim.world import World
+from tests.system.test_chaos import chaos
 from tests.zoo import table, trials
 from tests.zoo.mutant import REACHED, Mutant, edit, watching
 from tests.zoo.mutants import MUTANTS
@@ -31,6 +33,7 @@ REQUESTS = (
     ("GET", "/v1/kv", None),
     ("POST", "/v1/txn", '{"then": [{"cmd": "get", "key": "k"}]}'),
     ("PUT", "/v1/locks/l?id=a&ttl=5", None),
+    ("GET", "/v1/backup", None),
     ("DELETE", "/v1/kv/k", None),
 )
 
@@ -159,3 +162,14 @@ def test_the_testbed_finds_it(name: str, tmp_path: Path) -> None:
     trial: Trial = Laboratory("now", tmp_path, 20.0).make(Laboratory("now", tmp_path, 20.0).blank(mutant, SEED))
     assert (trial.outcome, trial.check) == (Outcome.INVALID, "linearizability"), trial
     assert trial.found_s is not None
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_a_torn_backup_is_found_by_restoring_it(tmp_path: Path) -> None:
+    node = shlex.join([*NODE, "--mutant", "torn-backup", "serve"])
+    options = ("--nodes", "1", "--time", "5", "--seed", "1", "--faults", "none", "--backups", "4")
+    code, told = chaos(tmp_path / "run", *options, "--node-command", node)
+    assert code == 1, told
+    assert "is not one state" in told["sentence"]
+    assert "is not one state" in (tmp_path / "run" / "report.txt").read_text()

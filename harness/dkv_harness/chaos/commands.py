@@ -13,18 +13,19 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 import uvloop
 
 import dkv
 from dkv.errors import NodeExit
+from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.files import CLUSTER, Manifest, RunFiles, load_manifest, load_plan, load_verdict
 from dkv_harness.chaos.live import ChildJudge
 from dkv_harness.chaos.rig import Rig, build
@@ -53,6 +54,7 @@ LINE_EVERY_S = 5.0
 """Where no terminal is: often enough for somebody who reads a CI log."""
 _STYLE = {Validity.VALID: "bold green", Validity.INVALID: "bold red", Validity.UNKNOWN: "bold yellow"}
 
+T = TypeVar("T")
 Watch = Callable[[Glance], None]
 
 
@@ -198,6 +200,9 @@ class Setting:
     keep_going: bool
     hold: bool
     as_json: bool
+    tls: bool = False
+    tokens: bool = False
+    backups: int = 0
 
 
 def chaos(*, as_json: bool, **options: Any) -> int:
@@ -212,7 +217,8 @@ def chaos(*, as_json: bool, **options: Any) -> int:
         pair = _known(options["replay"], setting) if options["replay"] else _drawn(options, setting)
         out = options["out"] or Path(f"{out}-{pair[0].seed}")
         verdict = execute(pair, out, setting)
-        return _present(out, verdict, as_json)
+        flags = ("--replay", "--shrink") if verdict.validity is Validity.INVALID else ("--replay",)
+        return present(out, verdict, [shlex.join(["dkv-harness", "chaos", flag, str(out)]) for flag in flags], as_json)
     except NodeDied as death:  # only the nodes know their settings
         if options["settings"] and death.exit_code_of_node == NodeExit.REFUSED:
             raise UsageError(f"--setting names something that the nodes refuse: {death.log_lines[-1]}") from death
@@ -224,6 +230,10 @@ def chaos(*, as_json: bool, **options: Any) -> int:
 
 def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) -> Setting:
     """As ``former``, where nothing is asked for. Enters the kernel's network if it is wanted, or can be had."""
+    system = former.system if former else options["system"]
+    if system != "dkv" and (flags := [f"--{name}" for name in ("tls", "tokens", "backups") if options[name]]):
+        raise UsageError(f"{', '.join(flags)}: the testbed can do that with dkv only, not with {system}")
+    usual_backups = former.backups if former else backups_for(options["duration_s"]) if system == "dkv" else 0
     wanted = former.network if former and options["network"] == "auto" else options["network"]
     network = {"auto": "hook" if available() else "kernel"}.get(wanted, wanted)
     if network == "kernel" and not is_inside():
@@ -239,6 +249,9 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
         keep_going=options["keep_going"],
         hold=options["hold"],
         as_json=as_json,
+        tls=options["tls"] or bool(former and former.tls),
+        tokens=options["tokens"] or bool(former and former.tokens),
+        backups=usual_backups if options["backups"] is None else options["backups"],
     )
 
 
@@ -298,6 +311,9 @@ def execute(pair: Pair, out: Path, setting: Setting) -> Verdict:
         host={"system": platform.platform(), "processors": os.cpu_count()},
         began=datetime.now(UTC).isoformat(timespec="seconds"),
         node_command=setting.node_command,
+        tls=setting.tls,
+        tokens=setting.tokens,
+        backups=setting.backups,
     )
     files = RunFiles(out, manifest, plan, operations)
     rig = build(
@@ -307,6 +323,8 @@ def execute(pair: Pair, out: Path, setting: Setting) -> Verdict:
         kernel=setting.kernel,
         port_offset=setting.port_offset,
         node_command=setting.node_command,
+        tls=setting.tls,
+        tokens=setting.tokens,
         settings=plan.settings,
         workload=plan.workload,
     )
@@ -320,12 +338,26 @@ def _run(rig: Rig, pair: Pair, files: RunFiles, watch: Watch, setting: Setting) 
     async def body() -> Verdict:
         if setting.kernel is not None:
             await setting.kernel.heal()  # a run that was stopped at a violation leaves its cuts to the next one
-        run = Run(rig, *pair, files, ChildJudge(), watch, keep_going=setting.keep_going, hold=setting.hold)
+        run = Run(
+            rig,
+            *pair,
+            files,
+            ChildJudge(),
+            watch,
+            keep_going=setting.keep_going,
+            hold=setting.hold,
+            backups=setting.backups,
+        )
         return await run.run()
 
+    return run_to_end(body())
+
+
+def run_to_end(work: Coroutine[Any, Any, T]) -> T:
+    """Run it on a new event loop, and raise what went wrong without the task groups around it."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         try:
-            return runner.run(body())
+            return runner.run(work)
         except BaseExceptionGroup as group:
             raise _cause(group) from group
 
@@ -336,15 +368,12 @@ def _cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
     return _cause(inner) if isinstance(inner, BaseExceptionGroup) else inner
 
 
-def _present(out: Path, verdict: Verdict, as_json: bool) -> int:
-    """The exit code."""
+def present(out: Path, verdict: Verdict, commands: Sequence[str], as_json: bool) -> int:
+    """Write the reports, show the verdict and the ``commands`` to type next, and return the exit code."""
     report: Path | None = None
     results = Results()
     with results.writing("the report"):
         report = reports.write(out)
-    commands = [shlex.join(["dkv-harness", "chaos", "--replay", str(out)])]
-    if verdict.validity is Validity.INVALID:
-        commands.append(shlex.join(["dkv-harness", "chaos", "--shrink", str(out)]))
     with results.writing("the verdict"):
         if as_json:
             print(json.dumps(document(out, verdict, report)))

@@ -27,7 +27,7 @@ class Manifest:
     """Where a run comes from. ``network``: kernel or hook. ``versions``: of what took part.
 
     ``node_command``: what nodes were started by, if not by the usual. ``again``: what is typed to repeat it, if not
-    ``chaos --replay``.
+    ``chaos --replay``. ``tls``, ``tokens`` and ``backups`` stand here and not in the plan, which a seed alone decides.
     """
 
     versions: dict[str, str]
@@ -41,6 +41,9 @@ class Manifest:
     began: str
     node_command: str | None = None
     again: str = ""
+    tls: bool = False
+    tokens: bool = False
+    backups: int = 0
 
 
 class RunFiles:

@@ -14,8 +14,9 @@ from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.links import Links
 from dkv_harness.faults.world import Seams, World
-from dkv_harness.system import Client, Gossip, Members, Network, System
+from dkv_harness.system import Backups, Certificates, Client, Gossip, Members, Network, System
 from dkv_harness.systems.dkv import DkvClient, DkvSystem, MakeClient
+from dkv_harness.systems.dkv_backups import DkvBackups
 from dkv_harness.systems.dkv_lock import LockClient, Shelf
 from dkv_harness.systems.dkv_txn import TxnClient
 from dkv_harness.systems.etcd import EtcdClient, EtcdSystem
@@ -44,6 +45,8 @@ class Rig:
     gossip: Gossip | None = None
     exact_terms: bool = True
     watch: Watch | None = None
+    backups: Backups | None = None
+    certificates: Certificates | None = None
 
     def world(self, clock: Callable[[], float]) -> World:
         """What faults act upon."""
@@ -60,6 +63,8 @@ def build(
     node_command: str | None = None,
     settings: Mapping[str, int] | None = None,
     workload: str = "register",
+    tls: bool = False,
+    tokens: bool = False,
 ) -> Rig:
     """A real one under ``path``, not started. ``kernel``: the network to live in, if any. Raises HarnessError.
 
@@ -68,9 +73,11 @@ def build(
     run_dir = RunDir(path)
     if system == "dkv":
         command = _configured(path, shlex.join(NODE_COMMAND) if node_command is None else node_command, settings or {})
-        dkv = DkvSystem(run_dir, nodes, kernel=kernel, node_command=command, port_offset=port_offset)
+        dkv = DkvSystem(
+            run_dir, nodes, kernel=kernel, node_command=command, port_offset=port_offset, tls=tls, tokens=tokens
+        )
         dkv.make_client = _maker(workload)
-        return _dkv(dkv)
+        return dkv_rig(dkv)
     if workload in DKV_ONLY:
         raise UsageError(f"the workload {workload} is for dkv; {system} has the others")
     if system == "etcd":
@@ -95,11 +102,23 @@ def _configured(path: Path, command: str, settings: Mapping[str, int]) -> str:
     return shlex.join([*words_of(command), "--config", str(file)])
 
 
-def _dkv(system: DkvSystem) -> Rig:
-    def client_at(node: str, timeout_s: float) -> Client:
-        return system.make_client([_rest(system.run_dir, node)], timeout_s, lambda _: node)
+def dkv_rig(system: DkvSystem) -> Rig:
+    """The rig of a dkv cluster."""
 
-    return Rig(system, client_at, system.network, system.ports, system, system, watch=system.watch)
+    def client_at(node: str, timeout_s: float) -> Client:
+        return system.make_client([_rest(system.run_dir, node)], timeout_s, lambda _: node, system.user)
+
+    return Rig(
+        system,
+        client_at,
+        system.network,
+        system.ports,
+        system,
+        system,
+        watch=system.watch,
+        backups=DkvBackups(system),
+        certificates=system if system.tls else None,
+    )
 
 
 def _etcd(system: EtcdSystem) -> Rig:

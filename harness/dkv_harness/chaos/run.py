@@ -15,12 +15,14 @@ from functools import partial
 from typing import Any
 
 from dkv_harness.chaos import judge
+from dkv_harness.chaos.backups import BackupTaker
 from dkv_harness.chaos.files import RunFiles
 from dkv_harness.chaos.finale import Finale
 from dkv_harness.chaos.judge import presence
 from dkv_harness.chaos.live import Judge
 from dkv_harness.chaos.nemesis import Nemesis
 from dkv_harness.chaos.observer import Observer
+from dkv_harness.chaos.renewals import Renewals
 from dkv_harness.chaos.rig import Rig
 from dkv_harness.chaos.safety import Safety
 from dkv_harness.cluster.waking import WakingClock
@@ -73,6 +75,7 @@ class Run:
     """``watch`` is told twice a second. ``keep_going``: a violation does not end it.
 
     ``hold``: the frozen processes stay until the run is cancelled. ``now``: seconds, monotonic.
+    ``backups``: how many are taken during the faults.
     """
 
     def __init__(
@@ -86,6 +89,7 @@ class Run:
         *,
         keep_going: bool = False,
         hold: bool = False,
+        backups: int = 0,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self._rig, self._plan, self._operations = rig, plan, operations
@@ -127,6 +131,10 @@ class Run:
         if plan.workload == "watch":
             assert rig.watch is not None, "only a system that tells of changes is built for this workload"
             self._listeners = Listeners(rig.watch, self.clock)
+        self._renewals = Renewals(rig.certificates, plan, self.clock) if rig.certificates else None
+        self._backups: BackupTaker | None = None
+        if backups and rig.backups is not None:
+            self._backups = BackupTaker(rig.backups, self._world, plan, backups, files.path, self.clock)
 
     def clock(self) -> float:
         """Seconds since the clients began."""
@@ -225,6 +233,9 @@ class Run:
             group.create_task(
                 self._watchers.keep_reading(lambda: system.nodes, lambda: [*self._recent], end_s, self._news)
             )
+            for chore in (self._renewals, self._backups):
+                if chore is not None:
+                    group.create_task(chore.run())
             await self._clients.run(self._operations)
             self._phase = "last faults"
             await asyncio.wait((nemesis,), timeout=STRAGGLERS_S)
@@ -260,7 +271,15 @@ class Run:
             self._phase = "waiting until all watchers have heard everything"
             checks.append(await self._hear_all(self._listeners))
         self._phase = "waiting until all see each other"
-        return [*checks, await finale.see_each_other()]
+        checks.append(await finale.see_each_other())
+        if self._renewals is not None:
+            checks.append(await self._renewals.check())
+        if self._backups is not None:
+            self._phase = "restoring the backups"
+            self._glance()
+            self._held.append(self._backups.assumption())
+            checks += await self._backups.checks(self._events)
+        return checks
 
     async def _hear_all(self, listeners: Listeners) -> Check:
         client = self._rig.system.client(READ_S)

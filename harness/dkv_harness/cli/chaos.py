@@ -52,6 +52,16 @@ class Number(click.FloatRange):
     metavar="NAME=NUMBER",
     help="Of dkv's [raft_options], in place of what the seed draws.",
 )
+@click.option(
+    "--tls", is_flag=True, help="HTTPS only and mutual TLS between nodes; certificates are renewed meanwhile."
+)
+@click.option("--tokens", is_flag=True, help="Nodes demand tokens; the clients have one that only reads and writes.")
+@click.option(
+    "--backups",
+    type=click.IntRange(0, 100),
+    help="How many to take during faults; each is restored and judged at the end. "
+    "Default: one for every 20 seconds, and at most 10.",
+)
 @click.option("--network", type=click.Choice(["auto", "kernel", "hook"]), default="auto", show_default=True)
 @click.option("--node-command", help="What starts a node, before its flags (etcd: the program).")
 @click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As of `up`.")

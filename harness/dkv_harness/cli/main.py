@@ -20,8 +20,9 @@ from dkv_harness.cli.bench import bench, compare, loadtests
 from dkv_harness.cli.chaos import chaos, doctor
 from dkv_harness.cli.check import check
 from dkv_harness.cli.report import report
+from dkv_harness.cli.scenario import scenario
 from dkv_harness.cli.sweep import sweep
-from dkv_harness.cluster import foreground, growth, partitions, ports, rundir, startup
+from dkv_harness.cluster import foreground, growth, partitions, ports, rundir, security, startup
 from dkv_harness.cluster import view as view_module
 from dkv_harness.cluster.cluster import GRACE_S, Cluster
 from dkv_harness.cluster.rundir import RunDir
@@ -124,6 +125,12 @@ def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]
     is_flag=True,
     help="Make a key in the run directory (gossip.key) by which all nodes encrypt their gossip.",
 )
+@click.option(
+    "--tls", is_flag=True, help="Make certificates in the run directory: HTTPS only, mutual TLS between nodes."
+)
+@click.option(
+    "--tokens", is_flag=True, help="Make a root token in the run directory; nodes refuse callers without a token."
+)
 @click.option("--force", is_flag=True, help="Start more nodes than this machine can be expected to hold.")
 def up(
     view: View,
@@ -134,6 +141,8 @@ def up(
     port_offset: int,
     fault_ports: bool | None,
     encrypted: bool,
+    tls: bool,
+    tokens: bool,
     force: bool,
 ) -> None:
     """Start COUNT nodes (default 3), or the stopped cluster of the run directory from its data."""
@@ -147,6 +156,8 @@ def up(
         port_offset,
         fault_ports=fault_ports is not False,
         encrypted=encrypted,
+        tls=tls,
+        tokens=tokens,
     )
     not_done = startup.passed_over(plan, port_offset, fault_ports)
     foreground.interrupt_on_signals()
@@ -186,6 +197,8 @@ def _present(view: View, run_dir: RunDir, plan: Plan, serving: Serving, detach: 
     if plan.roster.offset:  # whoever types the usual addresses talks to another cluster, or to nobody
         told.append("the nodes are not at the usual addresses; for `dkv` and your programs:")
         told.append(f"export DKV_NODES={','.join(node.rest for node in plan.roster.nodes)}")
+    if exports := security.exports(run_dir, plan.roster):
+        told += ["the nodes want credentials; for `dkv` and your programs:", *exports]
     times: dict[str, Any] = {
         "first_write_s": serving.first_write_s,
         "all_voters_s": serving.all_voters_s,
@@ -198,9 +211,10 @@ def _present(view: View, run_dir: RunDir, plan: Plan, serving: Serving, detach: 
     other = next((member for member in survey.members if member != leader), leader)
     here = "" if run_dir.path == rundir.find(None).path else f" --dir {shlex.quote(str(run_dir.path))}"
     stop = f"dkv-harness down{here}" if detach else f"Ctrl-C, or dkv-harness down{here}"
+    curl = security.curl(plan.roster)
     view.say(f"""
-  write   curl -sS http://{leader.rest}/ -d '{{"cmd": "set", "key": "greeting", "val": "hello"}}'
-  read    curl -sS http://{other.rest}/ -d '{{"cmd": "get", "key": "greeting"}}'
+  write   {curl} {leader.url}/ -d '{{"cmd": "set", "key": "greeting", "val": "hello"}}'
+  read    {curl} {other.url}/ -d '{{"cmd": "get", "key": "greeting"}}'
   gossip  serf members -rpc-addr={leader.gossip_rpc}
   break   dkv-harness kill leader{here}
   stop    {stop}""")
@@ -407,4 +421,5 @@ verbs.add_command(compare)
 verbs.add_command(doctor)
 verbs.add_command(loadtests)
 verbs.add_command(report)
+verbs.add_command(scenario)
 verbs.add_command(sweep)

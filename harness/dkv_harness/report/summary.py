@@ -38,6 +38,8 @@ def facts(recording: Recording) -> tuple[tuple[str, str], ...]:
         ("nodes", (len(nodes) if isinstance(nodes, list | tuple) else nodes) or None),
         ("seed", manifest.get("seed", header.seed)),
         ("network", manifest.get("network")),
+        ("security", " and ".join(word for word in ("TLS", "tokens") if manifest.get(word.lower()))),
+        ("backups", manifest.get("backups") or None),
         ("time", f"{recording.duration_s:.1f} s"),
     ]
     return tuple((name, str(value)) for name, value in told if value not in (None, ""))

@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-import uvloop
 
 import dkv
 from dkv_harness.bench.recording import part
+from dkv_harness.chaos.commands import run_to_end
 from dkv_harness.chaos.files import Manifest, RunFiles
 from dkv_harness.chaos.live import ChildJudge
 from dkv_harness.chaos.rig import Rig, build
@@ -120,11 +120,7 @@ def _execute(
         run = Sweep(rig, plan, crashes, files, ChildJudge(), _elector(rig, files.cluster), tell)
         return await run.run(), run.findings
 
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        try:
-            return runner.run(body())
-        except BaseExceptionGroup as group:
-            raise _cause(group) from group
+    return run_to_end(body())
 
 
 def _elector(rig: Rig, path: Path) -> Callable[[str, str], Any]:
@@ -140,11 +136,6 @@ def _elector(rig: Rig, path: Path) -> Callable[[str, str], Any]:
         await asyncio.to_thread(ask, leader, target)
 
     return elect
-
-
-def _cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    inner = group.exceptions[0]
-    return _cause(inner) if isinstance(inner, BaseExceptionGroup) else inner
 
 
 def _guilty(verdict: Verdict, done: Sequence[Finding]) -> Finding | None:

@@ -13,11 +13,11 @@ from typing import Any, TypeVar
 
 from dkv.client import AsyncClient, CasMismatch, DkvError, Event, Outcome
 from dkv.client.watch_aio import AsyncWatch
-from dkv_harness.cluster import growth, observe, startup
+from dkv_harness.cluster import growth, observe, security, startup
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.exchange import Reply, Unanswered, exchange, exchange_all
+from dkv_harness.cluster.exchange import ANONYMOUS, Credentials, Reply, Unanswered, exchange, exchange_all
 from dkv_harness.cluster.links import documents
-from dkv_harness.cluster.roster import HERE, Place
+from dkv_harness.cluster.roster import HERE, Place, Roster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import statuses
 from dkv_harness.errors import Undecided
@@ -95,10 +95,18 @@ ASKED_S = 2.0
 class DkvClient:
     """See ``base.Client``: an operation is one series of attempts under one id, as any user's."""
 
-    def __init__(self, addresses: Sequence[str], timeout_s: float, name_of: Callable[[str], str]) -> None:
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        timeout_s: float,
+        name_of: Callable[[str], str],
+        credentials: Credentials = ANONYMOUS,
+    ) -> None:
         self.node: str | None = None
         self._name_of = name_of
-        self._client = AsyncClient(addresses, timeout=timeout_s, history=self._hear)
+        self._client = AsyncClient(
+            addresses, timeout=timeout_s, history=self._hear, token=credentials.token, ca=credentials.ca
+        )
 
     async def read(self, key: str) -> Version:
         row = await self._do(self._client.get_row(key))
@@ -127,7 +135,7 @@ class DkvClient:
         self.node = None if event.node is None else self._name_of(event.node)
 
 
-MakeClient = Callable[[Sequence[str], float, Callable[[str], str]], DkvClient]
+MakeClient = Callable[[Sequence[str], float, Callable[[str], str], Credentials], DkvClient]
 """Takes what ``DkvClient`` takes."""
 
 
@@ -177,12 +185,17 @@ class DkvSystem(Supervised):
         kernel: KernelNetwork | None = None,
         node_command: str | None = None,
         port_offset: int = 0,
+        tls: bool = False,
+        tokens: bool = False,
     ) -> None:
         super().__init__(run_dir, crashes.dkv_sign)
-        self._count, self._node_command, self._port_offset = count, node_command, port_offset
+        self._count, self._node_command, self.port_offset = count, node_command, port_offset
         self._kernel = kernel
+        self.tls, self.tokens = tls, tokens
+        self.user = ANONYMOUS
+        """The credentials of clients. Only the testbed's own looks and changes use the root token."""
         # Who asks for a change in the middle of an election asks again: what came late would hit a later moment.
-        self._cluster = Cluster(run_dir, random.Random(), lambda _: None, election_s=0.0)
+        self.cluster = Cluster(run_dir, random.Random(), lambda _: None, election_s=0.0)
         self.make_client: MakeClient = DkvClient
         self._addresses: dict[str, str] = {}
         self._adding = asyncio.Lock()  # two at once would both prepare the place of the next number
@@ -198,25 +211,70 @@ class DkvSystem(Supervised):
             self.run_dir,
             self._count,
             self._node_command,
-            self._port_offset,
+            self.port_offset,
             fault_ports=True,
+            tls=self.tls,
+            tokens=self.tokens,
             places=self._place,
         )
         self._launch(plan.roster, plan.held)
 
         def wait(supervisor: subprocess.Popen[bytes]) -> None:
-            if startup.wait_serving(self._cluster, supervisor, began).all_voters_s is None:
+            if startup.wait_serving(self.cluster, supervisor, began).all_voters_s is None:
                 raise Undecided(
                     "it serves, but not every node is a voter: the machine is too busy, or something is wrong"
                 )
+            self.user = security.client_credentials(self.run_dir, plan.roster)
 
         await self._serving(wait)
 
-    def client(self, timeout_s: float) -> DkvClient:
-        """One that talks to all nodes, in an order of its own."""
-        addresses = [node["rest"] for node in self._facts.values()]
-        self._addresses.update((node["rest"], name) for name, node in self._facts.items())
-        return self.make_client(addresses, timeout_s, lambda address: self._addresses.get(address, address))
+    @property
+    def roster(self) -> Roster:
+        """Its nodes and their addresses."""
+        roster = self.run_dir.load()
+        assert roster is not None, "the system was started"
+        return roster
+
+    def client(self, timeout_s: float, make: MakeClient | None = None) -> DkvClient:
+        """One that talks to all nodes, in an order of its own. ``make`` is for one that is not of the workload."""
+        names = {node.rest: node.name for node in self.roster.nodes}
+        self._addresses.update(names)
+        make = make or self.make_client
+        return make([*names], timeout_s, lambda address: self._addresses.get(address, address), self.user)
+
+    def session(self, names: Sequence[str], timeout_s: float = 5.0) -> AsyncClient:
+        """A user's own client of these nodes."""
+        addresses = [self._facts[name]["rest"] for name in names]
+        return AsyncClient(addresses, timeout_s, token=self.user.token, ca=self.user.ca)
+
+    async def contents(self, name: str) -> dict[str, str]:
+        """Every key and its value, read at this node. Raises Undecided."""
+        try:
+            async with self.session([name], CHANGE_S) as client:
+                found = {item.key: str(item.value) async for item in client.scan()}
+        except DkvError as error:
+            raise Undecided(f"{name} does not list its keys: {error}") from error
+        found.pop(startup.PROBE_KEY, None)
+        return found
+
+    async def statuses(self, names: Sequence[str]) -> dict[str, Mapping[str, Any]]:
+        """The ``/status`` of each of these nodes; it is empty for one that does not answer."""
+        requests = [(self.roster.node(name).rest, "GET", "/status", None) for name in names]
+        replies = await asyncio.to_thread(exchange_all, requests, observe.STATUS_S, self.cluster.credentials)
+        return {name: _body(reply, id=name) for name, reply in zip(names, replies, strict=True)}
+
+    async def install(self, command: Sequence[str]) -> None:
+        """Nodes that start from now on are started by this command."""
+        await self._ask("install", command=list(command))
+
+    # ---- base.Certificates
+
+    async def renew_certificates(self) -> None:
+        await asyncio.to_thread(security.renew, self.run_dir, self.roster)
+
+    async def with_old_certificates(self) -> Sequence[str]:
+        nodes = self.roster.nodes
+        return [node.name for node in nodes if not await asyncio.to_thread(security.serves_newest, self.run_dir, node)]
 
     @asynccontextmanager
     async def watch(self, prefix: str) -> AsyncIterator[AsyncIterator[Change]]:
@@ -230,8 +288,7 @@ class DkvSystem(Supervised):
                 raise Unknown(error.code) from error
 
         try:
-            addresses = [node["rest"] for node in self._facts.values()]
-            async with AsyncClient(addresses) as client, client.watch(prefix) as events:
+            async with self.session(self.nodes) as client, client.watch(prefix) as events:
                 yield told(events)
         except DkvError as error:
             raise NotApplied(error.code) from error
@@ -242,7 +299,7 @@ class DkvSystem(Supervised):
         asked = [name for name, (_, process) in processes.items() if process == "running"]
         paths = ("/status", "/hashkv") if digests else ("/status",)
         requests = [(processes[name][0]["rest"], "GET", path, None) for path in paths for name in asked]
-        replies = await asyncio.to_thread(exchange_all, requests, observe.STATUS_S)
+        replies = await asyncio.to_thread(exchange_all, requests, observe.STATUS_S, self.cluster.credentials)
         told = dict(zip(asked, replies, strict=False))
         hashes = dict(zip(asked, replies[len(asked) :], strict=False))
         return [
@@ -257,7 +314,7 @@ class DkvSystem(Supervised):
         processes = await self._processes()
         asked = [name for name, (_, process) in processes.items() if process == "running"]
         requests = [(processes[name][0]["rest"], "GET", "/nodes", None) for name in asked]
-        replies = await asyncio.to_thread(exchange_all, requests, observe.STATUS_S)
+        replies = await asyncio.to_thread(exchange_all, requests, observe.STATUS_S, self.cluster.credentials)
         told = {name: _body(reply, node=name) for name, reply in zip(asked, replies, strict=False)}
         return {name: statuses(body) for name, body in told.items() if body}
 
@@ -266,8 +323,7 @@ class DkvSystem(Supervised):
     async def add(self) -> str:
         """A new node, until it votes. Returns its name."""
         async with self._adding:
-            roster = self.run_dir.load()
-            assert roster is not None, "nodes are added to a cluster that was started"
+            roster = self.roster
             place = await asyncio.to_thread(self._place, roster.next_number)
             await self._change(growth.add, place)
             return f"n{roster.next_number}"
@@ -285,7 +341,7 @@ class DkvSystem(Supervised):
         headers = {} if within_s is None else {"X-DKV-Timeout": f"{within_s:.3f}"}
         ask = partial(exchange, self._facts[at]["rest"], "DELETE", f"/nodes/{name}", headers=headers, timeout_s=ASKED_S)
         with suppress(Unanswered):
-            await asyncio.to_thread(ask)
+            await asyncio.to_thread(ask, credentials=self.cluster.credentials)
 
     async def transfer(self, name: str | None) -> None:
         """The leadership, to this node or to the follower that is furthest."""
@@ -293,7 +349,7 @@ class DkvSystem(Supervised):
 
     async def _change(self, verb: Callable[..., list[str]], whom: Any) -> None:
         try:
-            await asyncio.to_thread(verb, self._cluster, whom, CHANGE_S)
+            await asyncio.to_thread(verb, self.cluster, whom, CHANGE_S)
         finally:
             await self._refresh()
 

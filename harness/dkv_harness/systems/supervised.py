@@ -43,6 +43,7 @@ class Supervised:
         self._supervisor: subprocess.Popen[bytes] | None = None
         self._facts: dict[str, dict[str, Any]] = {}
         self._armed: list[Armed] = []
+        self._written_off: set[str] = set()
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -81,6 +82,11 @@ class Supervised:
         """SIGCONT."""
         await self._signal(names, signal.SIGCONT)
 
+    async def write_off(self, names: Sequence[str]) -> None:
+        """These nodes are lost for good: they count as members no longer, even if they are started again."""
+        self._written_off.update(names)
+        await self._refresh()
+
     def arm(self, name: str, by: str) -> None:
         """From now on this life of the node may end by itself: a fault (``by``: points, disk) will have done it."""
         log = self.run_dir.log(name)
@@ -90,7 +96,7 @@ class Supervised:
         """A sentence for every node that ended by itself or wrote an assertion, panic or traceback into its log."""
         log = self.run_dir.supervisor_log
         over = crashes.lives(log.read_text(errors="replace")) if log.exists() else []
-        names = {*self.nodes, *(life.node for life in over)}
+        names = {*self.nodes, *self._written_off, *(life.node for life in over)}
         logs = {name: self._log(name) for name in names}
         return [
             sentence
@@ -127,7 +133,7 @@ class Supervised:
 
     async def _refresh(self) -> list[dict[str, Any]]:
         """What the supervisor knows of each node. Raises Refused if it is gone."""
-        facts: list[dict[str, Any]] = (await self._ask("state"))["nodes"]
+        facts = [node for node in (await self._ask("state"))["nodes"] if node["name"] not in self._written_off]
         self._facts = {node["name"]: node for node in facts}
         return facts
 

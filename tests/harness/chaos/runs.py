@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from pathlib import Path
 
 from dkv_harness.chaos.files import Manifest, RunFiles
+from dkv_harness.chaos.rig import Rig
 from dkv_harness.chaos.run import Glance, Run
 from dkv_harness.faults.catalog import chosen, possible
 from dkv_harness.history.records import Verdict
@@ -37,7 +38,14 @@ def planned(seed: int, faults: str, workload: str = "register", duration_s: floa
 
 
 def executed(
-    path: Path, pair: Pair, bugs: Collection[str] = (), *, keep_going: bool = False, glances: list[Glance] | None = None
+    path: Path,
+    pair: Pair,
+    bugs: Collection[str] = (),
+    *,
+    keep_going: bool = False,
+    glances: list[Glance] | None = None,
+    backups: int = 0,
+    rig: Callable[[FakeSystem], Rig] = FakeSystem.rig,
 ) -> Verdict:
     async def body() -> Verdict:
         system = FakeSystem(pair[0].nodes, pair[0].seed, bugs)
@@ -45,7 +53,9 @@ def executed(
         watch = (glances if glances is not None else []).append
         clock = asyncio.get_running_loop().time
         judge = LocalJudge(pair[0].workload)
-        verdict = await Run(system.rig(), *pair, files, judge, watch, keep_going=keep_going, now=clock).run()
+        verdict = await Run(
+            rig(system), *pair, files, judge, watch, keep_going=keep_going, backups=backups, now=clock
+        ).run()
         assert not system.running, "no process outlives a run"
         return verdict
 

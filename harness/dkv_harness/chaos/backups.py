@@ -1,0 +1,141 @@
+"""Takes backups while faults are on, and judges each at the end by what a cluster holds that was restored from it."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from dkv_harness.chaos import copies
+from dkv_harness.errors import HarnessError
+from dkv_harness.faults.world import World
+from dkv_harness.history.events import Event
+from dkv_harness.history.records import Assumption, Check, Validity
+from dkv_harness.plan.plan import Operation, Plan
+from dkv_harness.system import Backups, NotApplied, Unrestorable
+from dkv_harness.workloads.deeds import Known, perform
+from dkv_harness.workloads.recorder import Recorder
+
+NAME = FOLDER = "backups"
+EVERY_S, USUAL_MAX = 20.0, 10
+"""To restore one and read it takes about two seconds, so they make a run a tenth longer at most."""
+AGAIN_S = 0.2
+"""After a refusal, before the next node is asked."""
+PLAIN_WORKLOADS = ("register", "watch")
+"""Their histories say what each key of the store holds. Beside any other, marks are written to judge backups by."""
+MARKS, MARK_EVERY_S = 8, 0.02
+
+
+def backups_for(duration_s: float) -> int:
+    """How many backups a run takes unless it is told."""
+    return min(USUAL_MAX, int(duration_s / EVERY_S))
+
+
+def moments(plan: Plan, count: int) -> list[float]:
+    """One time in each of ``count`` parts of the run: in the second half of a fault, if that part has one.
+
+    They have random numbers of their own, so a seed's plan is the same with any number of backups.
+    """
+    rng, part_s = random.Random(f"backups {plan.seed}"), (plan.duration_s - plan.quiet_s) / count
+    in_faults = [fault.start_s + fault.duration_s * rng.uniform(0.5, 0.9) for fault in plan.faults]
+    return [
+        rng.choice([time_s for time_s in in_faults if time_s // part_s == part] or [(part + 0.5) * part_s])
+        for part in range(count)
+    ]
+
+
+@dataclass(frozen=True, slots=True)
+class Taken:
+    """A backup that came whole."""
+
+    file: Path
+    node: str
+    began_s: float
+    ended_s: float
+
+
+@dataclass
+class BackupTaker:
+    """``path`` is the run's directory, and ``clock`` the run's."""
+
+    backups: Backups
+    world: World
+    plan: Plan
+    count: int
+    path: Path
+    clock: Callable[[], float]
+    _taken: list[Taken] = field(default_factory=list)
+    _refusals: list[str] = field(default_factory=list)
+    _marks: list[Event] = field(default_factory=list)
+
+    async def run(self) -> None:
+        """Until all are taken, or the clients' time is over."""
+        (self.path / FOLDER).mkdir(exist_ok=True)
+        async with asyncio.TaskGroup() as group:
+            if self.plan.workload not in PLAIN_WORKLOADS:
+                group.create_task(self._mark())
+            for number, time_s in enumerate(moments(self.plan, self.count), 1):
+                await asyncio.sleep(time_s - self.clock())
+                await self._take(number)
+
+    def assumption(self) -> Assumption:
+        """A node may refuse a backup, but a run without any says nothing of them."""
+        sentence, held = f"{len(self._taken)} of {self.count} were taken", len(self._taken) == self.count
+        if self._refusals and not held:
+            sentence += f"; the last refusal: {self._refusals[-1]}"
+        return Assumption(name="backups taken", held=held, sentence=sentence)
+
+    async def checks(self, events: Sequence[Event]) -> list[Check]:
+        """Restore one after the other, up to the first that is wrong. There is no check if none was taken."""
+        writes = copies.writes_of(events if self.plan.workload in PLAIN_WORKLOADS else self._marks)
+        restored = []
+        for taken in self._taken:
+            check = await self._judge(taken, writes)
+            if check.validity is not Validity.VALID:
+                return [check]
+            restored.append({"node": taken.node, "began_s": round(taken.began_s, 3), **check.detail})
+        detail = {"restored": restored, "refused": len(self._refusals)}
+        return [Check(name=NAME, validity=Validity.VALID, detail=detail)] if restored else []
+
+    async def _judge(self, taken: Taken, writes: copies.Writes) -> Check:
+        title = f"{FOLDER}/{taken.file.name}, taken at {taken.node} at {taken.began_s:.3f} s,"
+        try:
+            values = await self.backups.restored(taken.file)
+        except (Unrestorable, HarnessError) as error:
+            validity = Validity.INVALID if isinstance(error, Unrestorable) else Validity.UNKNOWN
+            return Check(
+                name=NAME, validity=validity, sentence=f"{title} was not restored: {error}", time_s=taken.ended_s
+            )
+        return copies.check(NAME, copies.Copy(title, taken.began_s, taken.ended_s, values), writes)
+
+    async def _take(self, number: int) -> None:
+        """The node that is furthest behind is asked first, because it has the best chance to be wrong."""
+        file, samples = self.path / FOLDER / f"{number}.backup", self.world.view.samples
+        applied = {name: sample.applied for name, sample in samples.items() if sample.role}
+        nodes = sorted(self.world.system.nodes, key=lambda name: (name not in applied, applied.get(name, 0)))
+        for node in itertools.cycle(nodes):
+            if (began_s := self.clock()) >= self.plan.duration_s:
+                return
+            try:
+                await self.backups.take(node, file)
+            except NotApplied as refusal:
+                self._refusals.append(f"{node}: {refusal.code}")
+                await asyncio.sleep(AGAIN_S)
+            else:
+                self._taken.append(Taken(file, node, began_s, self.clock()))
+                return
+
+    async def _mark(self) -> None:
+        client, actor = self.backups.client(self.plan.timeout_s), Recorder(self.clock, [self._marks.append]).actor()
+        try:
+            for number in itertools.count():
+                if self.clock() >= self.plan.duration_s or len(self._taken) == self.count:
+                    return
+                operation = Operation(0.0, 0, "write", f"backup-mark/{number % MARKS}", f"m{number}")
+                await perform(operation, "register", client, actor, Known())
+                await asyncio.sleep(MARK_EVERY_S)
+        finally:
+            await client.close()

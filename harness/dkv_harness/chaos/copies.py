@@ -1,0 +1,87 @@
+"""Judges a copy of the store, such as a restored backup, by the writes of a history. Pure.
+
+A value can be a key's current one from the moment its write began until another write, which began after the first was
+acknowledged, is acknowledged itself. A copy is right only if one moment, while it was made, lies in that span for all
+keys. Only the clients' own times are used: nothing that the system says of its revisions is trusted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from math import inf
+
+from dkv_harness.history.events import Event, EventType
+from dkv_harness.history.operations import pair
+from dkv_harness.history.records import Check, Validity
+
+
+@dataclass(frozen=True, slots=True)
+class Write:
+    """A delete has the ``value`` None. A write of unknown outcome is never acknowledged."""
+
+    value: str | None
+    began_s: float
+    acknowledged_s: float = inf
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """What the store is said to have held at one moment between two times. ``title`` names it in a sentence."""
+
+    title: str
+    began_s: float
+    ended_s: float
+    values: Mapping[str, str]
+
+
+Writes = Mapping[str, Sequence[Write]]
+BEGINNING = Write(None, -inf, -inf)
+"""Every key is absent at first."""
+
+
+def writes_of(events: Iterable[Event]) -> dict[str, list[Write]]:
+    """The writes of a history of registers that took effect or may have, for every key that it names."""
+    found: dict[str, list[Write]] = {}
+    for operation in pair(events):
+        writes = found.setdefault(str(operation.key), [])
+        if operation.f == "read" or operation.type is EventType.FAIL:
+            continue
+        value = None if operation.f == "delete" else operation.value[1] if operation.f == "cas" else operation.value
+        ended_s = operation.return_s if operation.type is EventType.OK else None
+        writes.append(Write(value, operation.invoke_s, inf if ended_s is None else ended_s))
+    return found
+
+
+def check(name: str, copy: Copy, writes: Writes) -> Check:
+    """Whether the copy has all that was acknowledged before it began, and is one state of the keys of ``writes``."""
+
+    def wrong(key: str, what: str) -> Check:
+        sentence = f"{copy.title} {what}"
+        return Check(name=name, validity=Validity.INVALID, sentence=sentence, key=key, time_s=copy.ended_s)
+
+    def held(key: str) -> str:
+        return f"{key} = {copy.values[key]}" if key in copy.values else f"no {key}"
+
+    from_s, until_s = dict[str, float](), dict[str, float]()
+    for key, all_writes in writes.items():
+        begun = [BEGINNING, *(write for write in all_writes if write.began_s <= copy.ended_s)]
+        spans = [(write.began_s, _replaced_s(write, begun)) for write in begun if write.value == copy.values.get(key)]
+        if not spans:
+            return wrong(key, f"has {held(key)}, which nobody had written by then")
+        until_s[key] = max(end_s for _, end_s in spans)
+        if (age_s := copy.began_s - until_s[key]) > 0:
+            return wrong(key, f"has {held(key)}, although a later write was acknowledged {age_s:.3f} s before it began")
+        from_s[key] = min(start_s for start_s, end_s in spans if end_s >= copy.began_s)
+    if writes:
+        old, new = min(until_s, key=until_s.__getitem__), max(from_s, key=from_s.__getitem__)
+        if until_s[old] < from_s[new]:
+            past, future = f"which was over at {until_s[old]:.3f} s", f"which began at {from_s[new]:.3f} s"
+            return wrong(old, f"is not one state: it has {held(old)}, {past}, and {held(new)}, {future}")
+    owed = sum(write.acknowledged_s < copy.began_s for each in writes.values() for write in each)
+    return Check(name=name, validity=Validity.VALID, detail={"keys": len(copy.values), "writes_before": owed})
+
+
+def _replaced_s(write: Write, writes: Sequence[Write]) -> float:
+    """When the value of this write was certainly gone."""
+    return min((other.acknowledged_s for other in writes if other.began_s > write.acknowledged_s), default=inf)

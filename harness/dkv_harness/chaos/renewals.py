@@ -1,0 +1,45 @@
+"""Renews the nodes' certificates during a run, and checks that the nodes took the new ones up."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from dkv_harness.history.records import Check, Validity
+from dkv_harness.plan.plan import Plan
+from dkv_harness.system import Certificates
+
+NAME = "certificates renewed"
+EVERY_S = 10.0
+BOUND_S = 30.0
+"""For every node to notice its new files, at which it looks every few seconds."""
+POLL_S = 0.2
+
+
+@dataclass
+class Renewals:
+    """``clock`` is the run's."""
+
+    certificates: Certificates
+    plan: Plan
+    clock: Callable[[], float]
+    count: int = 0
+
+    async def run(self) -> None:
+        """The last renewal comes when the faults are over, so that no restart does a node's work for it."""
+        times = max(2, round(self.plan.duration_s / EVERY_S))
+        for number in range(1, times + 1):
+            await asyncio.sleep(self.plan.duration_s * number / times - self.clock())
+            await self.certificates.renew_certificates()
+            self.count += 1
+
+    async def check(self) -> Check:
+        """Wait until every node shows its newest certificate."""
+        give_up = self.clock() + BOUND_S
+        while behind := await self.certificates.with_old_certificates():
+            if self.clock() > give_up:
+                sentence = f"{', '.join(behind)} did not show the new certificate within {BOUND_S:g} s"
+                return Check(name=NAME, validity=Validity.INVALID, sentence=sentence)
+            await asyncio.sleep(POLL_S)
+        return Check(name=NAME, validity=Validity.VALID, detail={"renewals": self.count})

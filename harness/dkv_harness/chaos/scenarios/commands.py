@@ -1,0 +1,90 @@
+"""What ``dkv-harness scenario`` does: options in, a line for each step, a verdict and an exit code out."""
+
+from __future__ import annotations
+
+import platform
+import shlex
+import sys
+import tempfile
+import zipfile
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import dkv
+from dkv_harness.bench.recording import part
+from dkv_harness.bench.systems.dkv_nodes import Build, builds
+from dkv_harness.chaos.commands import present, run_to_end
+from dkv_harness.chaos.files import Manifest, RunFiles
+from dkv_harness.chaos.scenarios import disasters
+from dkv_harness.chaos.scenarios.stage import CLIENTS, WORKLOAD, Script, Stage
+from dkv_harness.chaos.scenarios.upgrade import upgrade
+from dkv_harness.cluster import foreground
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.errors import UsageError
+from dkv_harness.plan.drawing import draw
+from dkv_harness.systems.dkv import DkvSystem
+
+
+def scenario(*, as_json: bool, **options: Any) -> int:
+    """The exit code. Raises HarnessError for trouble that is not the system's."""
+    foreground.interrupt_on_signals()
+    if options["name"] != "upgrade":
+        script = disasters.restore if options["name"] == "restore" else disasters.recover
+        return _execute(script, None, options, as_json)
+    with tempfile.TemporaryDirectory(prefix="dkv-upgrade-") as scratch:
+        older = _build(options["older"], Path(scratch))
+        return _execute(partial(upgrade, node_command=options["node_command"]), older, options, as_json)
+
+
+def _build(given: Path, scratch: Path) -> Build:
+    """A wheel is unpacked into ``scratch``, and runs with the libraries of this Python."""
+    folder = given if given.is_dir() else scratch
+    try:
+        if folder is scratch:
+            with zipfile.ZipFile(given) as wheel:
+                wheel.extractall(scratch)
+        return builds([folder])[0]
+    except zipfile.BadZipFile as error:
+        raise UsageError(f"--from {given} is neither a folder nor a whole wheel: {error}") from error
+    except UsageError as error:  # Its sentence begins with the option of `bench`.
+        raise UsageError(f"--from {given}: {str(error).partition(f'{folder}: ')[2]}") from error
+
+
+def _execute(script: Script, older: Build | None, options: dict[str, Any], as_json: bool) -> int:
+    nodes, tls, tokens = options["nodes"], options["tls"], options["tokens"]
+    out = options["out"] or Path("runs") / f"{datetime.now(UTC):%Y%m%d-%H%M%S}-{options['name']}"
+    # The script decides what happens. The plan only tells the finale and the report what kind of run this is.
+    plan, _ = draw(seed=0, duration_s=1.0, nodes=nodes, kinds=(), workload=WORKLOAD, clients=CLIENTS, rate=1.0)
+    versions = {"dkv": dkv.__version__, "python": platform.python_version()}
+    manifest = Manifest(
+        versions=versions | ({"from": older.version} if older else {}),
+        seed=0,
+        system="dkv",
+        nodes=tuple(f"n{number}" for number in range(1, nodes + 1)),
+        network="hook",
+        node_command=options["node_command"],
+        again=_again(options),
+        tls=tls,
+        tokens=tokens,
+        **part(["dkv-harness"]),
+    )
+    files = RunFiles(out, manifest, plan, [])
+    command, offset = older.command if older else options["node_command"], options["port_offset"]
+    system = DkvSystem(RunDir(files.cluster), nodes, node_command=command, port_offset=offset, tls=tls, tokens=tokens)
+
+    def say(sentence: str) -> None:
+        if not as_json:
+            print(sentence, file=sys.stderr, flush=True)
+
+    say(f"starting {nodes} nodes{f' of {older.name}' if older else ''}; everything goes to {out}")
+    return present(out, run_to_end(Stage(system, plan, files, say).play(script)), [manifest.again], as_json)
+
+
+def _again(options: dict[str, Any]) -> str:
+    words = ["dkv-harness", "scenario", options["name"]]
+    for flag, name in (("--from", "older"), ("--nodes", "nodes"), ("--node-command", "node_command")):
+        if options[name] is not None:
+            words += [flag, str(options[name])]
+    return shlex.join([*words, *(f"--{name}" for name in ("tls", "tokens") if options[name])])

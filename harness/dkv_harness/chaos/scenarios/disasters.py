@@ -1,0 +1,195 @@
+"""Nodes are lost under load, a new cluster is made of a backup or of a survivor, and then the lost ones return.
+
+The founder of the new cluster has the name and the addresses of an old node. That is the hardest case: the nodes that
+return dial it, and clients know the addresses of both clusters.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, aclosing, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from dkv_harness.chaos import copies
+from dkv_harness.chaos.scenarios.stage import Stage, StepFailed
+from dkv_harness.cluster import growth, security
+from dkv_harness.cluster.dkv_command import run_dkv
+from dkv_harness.history.events import EventType
+from dkv_harness.system import Client, NotApplied, Unknown
+from dkv_harness.systems import dkv_backups
+
+WITNESS = "witness"
+"""The key of the clients that stand beside the history."""
+CLIENT_S = 1.0
+"""Short, because every operation of a client whose cluster is gone takes so long."""
+
+
+async def restore(stage: Stage) -> None:
+    """A backup is taken, more is written, and all nodes are lost."""
+    system, file = stage.system, stage.path / "cluster.backup"
+    founder, *lost = nodes = system.nodes
+    async with aclosing(Witness("a client from before the loss", system.client(CLIENT_S))) as veteran:
+        async with stage.load(CLIENT_S):
+            await veteran.settle(stage, nodes)
+            with stage.step("backup", (), "take a backup with `dkv backup`"):
+                began_s = stage.clock()
+                await asyncio.to_thread(run_dkv, "backup", file, *security.flags(system.run_dir, system.roster))
+                ended_s = stage.clock()
+            await stage.served()
+            with stage.step("loss", nodes, f"lose {', '.join(nodes)}"):
+                await system.kill(nodes)
+        with stage.step("restore", [founder], f"give {founder} an empty disk, and fill it with `dkv restore`"):
+            data = system.run_dir.data(founder)
+            data.rename(data.with_name("data-lost"))
+            await dkv_backups.restore(file, system.run_dir, founder)
+            values = await _found(stage, founder, lost)
+        await _go_on(stage, copies.Copy("the restored backup", began_s, ended_s, values), lost, veteran)
+
+
+async def recover(stage: Stage) -> None:
+    """All nodes but one follower are lost. It owes the new cluster all that it had when a read there succeeded."""
+    system = stage.system
+    async with aclosing(Witness("a client from before the loss", system.client(CLIENT_S))) as veteran:
+        async with stage.load(CLIENT_S):
+            await veteran.settle(stage, system.nodes)
+            await stage.served()
+            leader = await stage.leader()
+            survivor = next(name for name in system.nodes if name != leader)
+            lost = [name for name in system.nodes if name != survivor]
+            began_s = await _caught_up_s(stage, survivor)
+            with stage.step("loss", lost, f"lose {', '.join(lost)}, of which {leader} led"):
+                await system.kill(lost)
+        with stage.step("recover", [survivor], f"stop {survivor}, and make it a cluster with `dkv recover`"):
+            await system.terminate([survivor])
+            ended_s = stage.clock()
+            await asyncio.to_thread(run_dkv, "recover", "--data-dir", system.run_dir.data(survivor), "--yes")
+            values = await _found(stage, survivor, lost)
+        await _go_on(stage, copies.Copy(f"the recovery of {survivor}", began_s, ended_s, values), lost, veteran)
+
+
+@dataclass
+class Witness:
+    """A client beside the history, which may use either cluster. ``served_by`` has the ones that it did use."""
+
+    title: str
+    client: Client
+    served_by: set[str] = field(default_factory=set)
+
+    async def visit(self, old: Collection[str]) -> None:
+        """Read and write once. ``old`` names the nodes of the old cluster."""
+        for operation in (partial(self.client.read, WITNESS), partial(self.client.write, WITNESS, self.title)):
+            with suppress(NotApplied, Unknown):
+                await operation()
+                self.served_by.add("old" if self.client.node in old else "new")
+
+    async def settle(self, stage: Stage, old: Collection[str]) -> None:
+        """Visit until it was served, since a client that belongs to neither cluster is a witness of nothing."""
+        async for _ in stage.polls():
+            await self.visit(old)
+            if self.served_by:
+                return
+        raise StepFailed(f"{self.title} was never served")
+
+    async def aclose(self) -> None:
+        await self.client.close()
+
+
+async def _caught_up_s(stage: Stage, name: str) -> float:
+    """A moment by which the node had every acknowledged write: the start of a linearizable read that it answered."""
+    async for _ in stage.polls():
+        began_s = stage.clock()
+        if not await stage.reads.read(name, ["k0"]):
+            return began_s
+    raise StepFailed(f"{name} answers no read")
+
+
+async def _found(stage: Stage, founder: str, lost: Sequence[str]) -> Mapping[str, str]:
+    """Start the first node of the new cluster, and return what it holds."""
+    await stage.system.write_off(lost)
+    await stage.new_cluster()
+    await stage.start(founder)
+    values = await stage.system.contents(founder)
+    return {key: value for key, value in values.items() if key != WITNESS}
+
+
+async def _go_on(stage: Stage, copy: copies.Copy, lost: Sequence[str], veteran: Witness) -> None:
+    """Judge what was saved, grow to the old size under load, let the lost nodes return, and compare again."""
+    system = stage.system
+    stage.checks.append(copies.check("saved state", copy, copies.writes_of(stage.events)))
+    async with stage.load(CLIENT_S):
+        for _ in lost:
+            name = f"n{system.roster.next_number}"
+            with stage.step("join", [name], f"let {name} join with an empty disk"):
+                await asyncio.to_thread(growth.add, system.cluster)
+        await stage.served()
+        await _return(stage, lost, veteran)
+    with stage.step("compare", system.nodes, "compare the saved keys at every node"):
+        held = {name: await system.contents(name) for name in system.nodes}
+    wrong = [
+        f"{name} has {values.get(key, 'nothing')} for {key}, not {value}"
+        for name, values in held.items()
+        for key, value in copy.values.items()
+        if values.get(key) != value
+    ]
+    stage.expect("saved state at every node", wrong, keys=len(copy.values), nodes=[*held])
+
+
+async def _return(stage: Stage, lost: Sequence[str], veteran: Witness) -> None:
+    """Each cluster is the only one that answers for a while, so that every client is tempted by the other one."""
+    system, first_event = stage.system, len(stage.events)
+    await system.observe()
+    new = system.nodes
+    async with AsyncExitStack() as stack:
+
+        async def witness(title: str) -> Witness:
+            made = await stack.enter_async_context(aclosing(Witness(title, system.client(CLIENT_S))))
+            await made.settle(stage, lost)
+            return made
+
+        witnesses = [veteran, await witness("a client that began in the new cluster")]
+        with stage.step("return", lost, f"start the lost {', '.join(lost)} while the new cluster is down"):
+            await system.kill(new)
+            await system.launch(lost)
+            await asyncio.to_thread(system.cluster.wait_ready, lost)
+            witnesses.append(await witness("a client that began in the old cluster"))
+            await _visits(witnesses, lost)
+        with stage.step("meeting", new, f"start {', '.join(new)} again, beside the old cluster"):
+            await system.launch(new)
+            await asyncio.to_thread(system.cluster.wait_ready, new)
+            await stage.served()
+            await _visits(witnesses, lost)
+            statuses = await system.statuses([*new, *lost])
+        with stage.step("end", lost, f"kill {', '.join(lost)}, so that their clients look for others"):
+            await system.kill(lost)
+            await _visits(witnesses, lost)
+    wrong = [f"{each.title} was served by both clusters" for each in witnesses if len(each.served_by) > 1]
+    wrong += [
+        f"{event.node} answered a {event.f} of a client of the new cluster at {event.time_s:.3f} s"
+        for event in stage.events[first_event:]
+        if event.type is EventType.OK and event.node in lost
+    ]
+    wrong += strays(statuses, lost)
+    stage.expect("clusters never mix", wrong, served_by={each.title: sorted(each.served_by) for each in witnesses})
+
+
+def strays(statuses: Mapping[str, Mapping[str, Any]], lost: Collection[str]) -> list[str]:
+    """Where a lost node and the new cluster take each other for their own, by each node's ``/status``."""
+    found = []
+    for name, status in statuses.items():
+        if name in lost or "cluster" not in status:
+            continue
+        members = (*status["voters"], *status["learners"])
+        found += [f"{name} counts the lost {old} as a member" for old in lost if old in members]
+        found += [
+            f"the lost {old} is of {name}'s cluster"
+            for old in lost
+            if statuses[old].get("cluster") == status["cluster"]
+        ]
+    return found
+
+
+async def _visits(witnesses: Iterable[Witness], old: Collection[str]) -> None:
+    await asyncio.gather(*(witness.visit(old) for witness in witnesses))

@@ -1,0 +1,110 @@
+"""A rolling upgrade under load: one node after the other is restarted with the new version, followers first."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
+
+from dkv.client import DkvError, Set
+from dkv_harness.chaos.scenarios.stage import Stage
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.startup import NODE_COMMAND, words_of
+from dkv_harness.cluster.survey import FIRST_LEVEL
+from dkv_harness.errors import Undecided
+from dkv_harness.history.events import Event, EventType
+from dkv_harness.history.operations import MISMATCH, pair
+from dkv_harness.systems.dkv import DkvSystem
+
+CLIENT_S = 5.0
+"""The default of dkv's client: whoever changed nothing must see no error."""
+RAISED_S = 20.0
+"""For the leader to raise the feature level, which it does within a second of gossip's news."""
+
+
+class Release(NamedTuple):
+    """What a node runs."""
+
+    version: str
+    feature_level: int
+
+    @classmethod
+    def of(cls, status: Mapping[str, Any]) -> Release:
+        return cls(status.get("version", "nothing"), status.get("feature_level", FIRST_LEVEL))
+
+    def __str__(self) -> str:
+        return f"{self.version} at feature level {self.feature_level}"
+
+
+async def upgrade(stage: Stage, node_command: str | None) -> None:
+    """``node_command`` starts a node of the new version; None means this installation."""
+    system = stage.system
+    old, new = await _release(stage, system), await _new_release(stage, node_command)
+    await system.install(NODE_COMMAND if node_command is None else words_of(node_command))
+    waiting, early = list(system.nodes), []
+    async with stage.load(CLIENT_S):
+        while waiting:
+            early += [
+                f"{name} ran {release} before {waiting[0]} was upgraded"
+                for name, release in (await _releases(system)).items()
+                if release.feature_level > old.feature_level
+            ]
+            leader = await stage.leader()
+            name = next((name for name in waiting if name != leader), leader)
+            role = "the leader" if name == leader else "a follower"
+            with stage.step("upgrade", [name], f"upgrade {name}, {role}, from {old.version} to {new.version}"):
+                await system.terminate([name])
+                await stage.start(name)
+            waiting.remove(name)
+            await stage.served()
+        stage.expect("feature level", early or await _not_raised(stage, new), before=old._asdict(), after=new._asdict())
+        await stage.served()
+    longest_s = max(each.return_s - each.invoke_s for each in pair(stage.events) if each.return_s is not None)
+    stage.expect("no client saw an error", errors(stage.events), longest_operation_s=round(longest_s, 3))
+
+
+def errors(events: Iterable[Event]) -> list[str]:
+    """What clients had to handle despite their retries. A ``cas`` that lost a race got an answer, not an error."""
+    return [
+        f"a {event.f} of {event.key} ended with {event.error} at {event.time_s:.3f} s"
+        for event in events
+        if event.type in (EventType.FAIL, EventType.INFO) and event.error != MISMATCH
+    ]
+
+
+async def _releases(system: DkvSystem) -> dict[str, Release]:
+    return {name: Release.of(status) for name, status in (await system.statuses(system.nodes)).items()}
+
+
+async def _release(stage: Stage, system: DkvSystem) -> Release:
+    async for _ in stage.polls():
+        if status := (await system.statuses(["n1"]))["n1"]:
+            return Release.of(status)
+    raise Undecided(f"n1 in {system.run_dir.path} does not tell its version")
+
+
+async def _new_release(stage: Stage, node_command: str | None) -> Release:
+    """An upgraded cluster must arrive where a new one begins, so a new one is asked."""
+    run_dir = RunDir(stage.path / "reference")
+    reference = DkvSystem(run_dir, 1, node_command=node_command, port_offset=stage.system.port_offset)
+    try:
+        await reference.start()
+        return await _release(stage, reference)
+    finally:
+        await reference.stop()
+
+
+async def _not_raised(stage: Stage, new: Release) -> list[str]:
+    """Nothing, if all nodes come to the new level and the cluster takes a transaction, which the first level lacks."""
+    behind: dict[str, Release] = {}
+    async for _ in stage.polls(RAISED_S):
+        behind = {name: release for name, release in (await _releases(stage.system)).items() if release != new}
+        if not behind:
+            break
+    if behind:
+        return [f"after {RAISED_S:g} s {name} runs {release}, not {new}" for name, release in behind.items()]
+    try:
+        async with stage.system.session(stage.system.nodes, CLIENT_S) as client:
+            await client.txn().compare("upgraded", exists=False).then(Set("upgraded", new.version)).commit()
+    except DkvError as error:
+        return [f"the upgraded cluster refuses a transaction: {error}"]
+    return []

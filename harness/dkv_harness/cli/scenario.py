@@ -1,0 +1,51 @@
+"""The verb ``scenario``."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from dkv.errors import exit_codes
+from dkv_harness.cluster.ports import OFFSET_MAX
+from dkv_harness.exits import ended, wants_json
+
+
+@click.command("scenario", epilog=exit_codes("dkv-harness scenario"))
+@click.argument("name", type=click.Choice(["upgrade", "restore", "recover"]))
+@click.option(
+    "--from",
+    "older",
+    type=click.Path(exists=True, path_type=Path),
+    help="The version that an upgrade begins with: a wheel, a checkout or a virtual environment.",
+)
+@click.option("--nodes", type=click.IntRange(3, 9), default=3, show_default=True)
+@click.option("--tls", is_flag=True, help="As of `chaos`, without renewals.")
+@click.option("--tokens", is_flag=True, help="As of `chaos`.")
+@click.option("--node-command", help="What starts a node, before its flags; in an upgrade, one of the new version.")
+@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As of `up`.")
+@click.option("--out", type=click.Path(path_type=Path), help="Directory for the run (default: runs/TIME-NAME).")
+@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
+@click.pass_context
+def scenario(context: click.Context, /, output: str | None, **options: Any) -> None:
+    """Go through an operator's procedure on a cluster of its own, under load, and judge it.
+
+    \b
+    upgrade  restart one node after the other with this version, followers first
+    restore  take a backup, lose all nodes, make a new cluster of the backup
+    recover  lose a majority, make a new cluster of one survivor
+
+    After a restore or a recovery the lost nodes return, and no client may be served by both clusters.
+    """
+    if options["name"] == "upgrade" and options["older"] is None:
+        raise click.UsageError("An upgrade needs the version to begin with: --from WHEEL, or --from FOLDER.")
+    if options["name"] != "upgrade" and options["older"] is not None:
+        raise click.UsageError("--from is for the scenario upgrade.")
+
+    def work(as_json: bool) -> int:
+        from dkv_harness.chaos.scenarios import commands  # Other verbs start faster without these imports.
+
+        return commands.scenario(as_json=as_json, **options)
+
+    ended(work, wants_json(context, output))

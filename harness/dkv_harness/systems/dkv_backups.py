@@ -1,0 +1,73 @@
+"""dkv's backups: fetched from one node, and read by restoring them into a cluster of their own."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+
+import aiohttp
+
+from dkv_harness.cluster.dkv_command import run_dkv
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.errors import NodeDied, Refused
+from dkv_harness.system import NotApplied, Unrestorable
+from dkv_harness.systems.dkv import DkvClient, DkvSystem
+
+SILENCE_S = 3.0
+"""A run's state is saved within a fraction of a second. A node that is silent for longer is paused or cut off."""
+TAKE_S = 60.0
+
+
+class DkvBackups:
+    """See ``system.Backups``."""
+
+    def __init__(self, system: DkvSystem) -> None:
+        self._system = system
+
+    def client(self, timeout_s: float) -> DkvClient:
+        return self._system.client(timeout_s, DkvClient)
+
+    async def take(self, node: str, file: Path) -> None:
+        """By HTTP and not by ``dkv backup``: the time in which that starts would hide a backup that is a little old."""
+        roster, credentials = self._system.roster, self._system.cluster.credentials
+        if node not in roster.names:
+            raise NotApplied("it is no member any more", node)
+        url = f"{credentials.scheme}://{roster.node(node).rest}/v1/backup"
+        timeout = aiohttp.ClientTimeout(total=TAKE_S, connect=SILENCE_S, sock_read=SILENCE_S)
+        try:
+            async with (
+                aiohttp.ClientSession(timeout=timeout, headers=credentials.headers) as session,
+                session.get(url, ssl=credentials.context() or True, allow_redirects=False) as reply,
+            ):
+                if reply.status != 200:
+                    raise NotApplied(f"status {reply.status}", node)
+                body = await reply.read()
+        except (aiohttp.ClientError, OSError) as error:
+            raise NotApplied(str(error) or type(error).__name__, node) from error
+        await asyncio.to_thread(file.write_bytes, body)
+
+    async def restored(self, file: Path) -> Mapping[str, str]:
+        """The new cluster lies beside the file, and stays there if it does not serve."""
+        run_dir = RunDir(file.with_suffix(".restored"))
+        await restore(file, run_dir, "n1")
+        system = DkvSystem(run_dir, 1, port_offset=self._system.port_offset)
+        try:
+            await system.start()
+            values = await system.contents("n1")
+        except NodeDied as death:
+            raise Unrestorable(f"the restored node ended: {' '.join(death.log_lines[-1:])}") from death
+        finally:
+            await system.stop()
+        await asyncio.to_thread(shutil.rmtree, run_dir.path)
+        return values
+
+
+async def restore(file: Path, run_dir: RunDir, name: str) -> None:
+    """Make this node's data directory of a backup. Raises Unrestorable."""
+    run_dir.data(name).parent.mkdir(parents=True, exist_ok=True)
+    try:
+        await asyncio.to_thread(run_dkv, "restore", file, "--data-dir", run_dir.data(name), "--id", name)
+    except Refused as refusal:
+        raise Unrestorable(str(refusal)) from refusal

@@ -1,0 +1,77 @@
+"""Backups in whole runs of the fake system, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from dkv_harness.chaos.backups import backups_for, moments
+from dkv_harness.history.records import Validity, Verdict
+from dkv_harness.system import NotApplied, Unrestorable
+
+from tests.harness.chaos.runs import executed, planned
+from tests.harness.fake_system import FakeSystem
+
+
+class FakeBackups:
+    """Backups of the fake system's log, with one ``bug`` or none."""
+
+    def __init__(self, system: FakeSystem, bug: str) -> None:
+        self._system, self._bug, self.client = system, bug, system.client
+        self._files: dict[Path, dict[str, str]] = {}
+
+    async def take(self, node: str, file: Path) -> None:
+        if self._bug == "refuses":
+            raise NotApplied("not today")
+        log = self._system.log
+        state = {entry.key: entry.value for entry in (log[:-20] if self._bug == "stale" else log)}
+        if self._bug == "torn":
+            await asyncio.sleep(1.0)
+            state[log[-1].key] = log[-1].value
+        self._files[file] = {key: value for key, value in state.items() if value is not None}
+
+    async def restored(self, file: Path) -> Mapping[str, str]:
+        if self._bug == "damaged":
+            raise Unrestorable("its checksum is wrong")
+        return self._files[file]
+
+
+def judged(path: Path, bug: str, workload: str = "register", faults: str = "") -> Verdict:
+    pair = planned(1, faults, workload)
+    return executed(path, pair, backups=3, rig=lambda system: replace(system.rig(), backups=FakeBackups(system, bug)))
+
+
+@pytest.mark.parametrize("workload", ["register", "append"])
+def test_true_backups_are_valid(tmp_path: Path, workload: str) -> None:
+    verdict = judged(tmp_path, "", workload, "kill,partition")
+    assert verdict.validity is Validity.VALID, verdict.sentence
+    (check,) = (check for check in verdict.checks if check.name == "backups")
+    assert [each["writes_before"] > 0 for each in check.detail["restored"]] == [True] * 3
+
+
+@pytest.mark.parametrize("workload", ["register", "append"])
+@pytest.mark.parametrize(
+    ("bug", "words"), [("stale", "before it began"), ("torn", "is not one state"), ("damaged", "checksum is wrong")]
+)
+def test_wrong_backups_are_found(tmp_path: Path, workload: str, bug: str, words: str) -> None:
+    verdict = judged(tmp_path, bug, workload)
+    assert verdict.validity is Validity.INVALID
+    assert words in verdict.sentence
+
+
+def test_a_run_that_got_no_backup_says_so_and_claims_nothing(tmp_path: Path) -> None:
+    verdict = judged(tmp_path, "refuses")
+    assert "0 of 3 were taken" in verdict.sentence
+    assert "not today" in verdict.sentence
+    assert "backups" not in [check.name for check in verdict.checks]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_backups_begin_during_faults(seed: int) -> None:
+    plan, _ = planned(seed, "all", duration_s=60.0, rate=1.0)
+    times = moments(plan, backups_for(plan.duration_s))
+    assert times == sorted(times) == moments(plan, 3)
+    assert all(any(fault.start_s <= time_s <= fault.end_s for fault in plan.faults) for time_s in times)

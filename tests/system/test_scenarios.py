@@ -1,0 +1,46 @@
+"""The procedures of operators on real nodes, under load."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import dkv
+from tests.harness.command import Harness
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+RELEASED = Path(__file__).parents[3] / "shared" / "released" / "dkv-0.1.0-py3-none-any.whl"
+
+
+def valid(path: Path, *arguments: str) -> dict[str, Any]:
+    """Run a scenario that must be valid and leave no process. Returns the details of its checks by name."""
+    harness = Harness(path, timeout_s=280.0)
+    done = harness.run("scenario", *arguments, "--out", str(path), "-o", "json")
+    assert done.code == 0, done.out + done.err
+    assert harness.processes() == []
+    assert f"dkv-harness scenario {arguments[0]}" in (path / "report.txt").read_text()
+    return {check["name"]: check.get("detail") for check in done.last["checks"]}
+
+
+@pytest.mark.skipif(not RELEASED.exists(), reason="the released wheel is not in ../shared/released")
+def test_clients_do_not_notice_an_upgrade_from_the_released_version(tmp_path: Path) -> None:
+    checks = valid(tmp_path / "run", "upgrade", "--from", str(RELEASED))
+    assert {"linearizability", "no client saw an error", "progress", "equal digests"} <= checks.keys()
+    assert checks["feature level"]["before"] == {"version": "0.1.0", "feature_level": 1}
+    assert checks["feature level"]["after"]["version"] == dkv.__version__
+    assert checks["feature level"]["after"]["feature_level"] > 1
+    first, second, _ = checks["every step worked"]["steps"]
+    assert "a follower" in first
+    assert "a follower" in second
+
+
+@pytest.mark.parametrize("scenario", ["restore --tls --tokens", "recover"])
+def test_a_new_cluster_has_the_data_and_never_mixes_with_the_old_one(tmp_path: Path, scenario: str) -> None:
+    checks = valid(tmp_path / "run", *scenario.split())
+    assert checks["saved state"]["writes_before"] > 0
+    assert checks["saved state at every node"]["keys"] > 0
+    assert len(checks["saved state at every node"]["nodes"]) == 3
+    assert list(checks["clusters never mix"]["served_by"].values()) == [["old"], ["new"], ["old"]]

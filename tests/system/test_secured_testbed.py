@@ -1,0 +1,59 @@
+"""The verbs of the testbed on a cluster with TLS and tokens."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from dkv_harness.cluster import security
+from dkv_harness.cluster.exchange import Credentials, exchange
+from dkv_harness.cluster.rundir import RunDir
+
+import dkv
+from tests.harness.command import Harness
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def harness(tmp_path: Path) -> Iterator[Harness]:
+    made = Harness(tmp_path / "a run")
+    yield made
+    made.run("down")
+
+
+def test_verbs_work_where_strangers_are_refused(harness: Harness) -> None:
+    up = harness.run("up", "1", "-d", "--tls", "--tokens")
+    assert up.code == 0, up.err
+    assert f"version {dkv.__version__} " in up.out
+    exports = dict(shlex.split(line)[1].split("=", 1) for line in up.out.splitlines() if line.startswith("export "))
+    root = Credentials(Path(exports["DKV_TLS_CA"]), Path(exports["DKV_TOKEN_FILE"]).read_text().strip())
+    run_dir = RunDir(harness.directory)
+    roster = run_dir.load()
+    assert roster is not None
+    user = security.client_credentials(run_dir, roster)
+
+    def status(credentials: Credentials, path: str = "/v1/kv") -> int:
+        return exchange(roster.nodes[0].rest, "GET", path, timeout_s=30.0, credentials=credentials).status
+
+    assert status(root) == status(user) == 200
+    assert status(user, "/v1/backup") == 403
+    assert status(replace(root, token=None)) == 401
+    assert status(replace(root, ca=None)) >= 400
+
+    for verb in ("add", "transfer n2", "restart n1"):
+        done = harness.run(*verb.split())
+        assert done.code == 0, done.err
+    assert harness.node("n2")["url"].startswith("https://")
+    assert "follower" in harness.run("top", "--once").out
+    assert [harness.run(*verb.split()).code for verb in ("leave n1", "down", "clean")] == [0, 0, 0]
+    assert not harness.directory.exists()
+
+
+def test_the_exports_of_one_cluster_do_not_reach_the_nodes_of_another(harness: Harness) -> None:
+    harness.environ = {"DKV_TLS_CA": "another/ca.pem", "DKV_TOKEN_FILE": "another/root.token"}
+    up = harness.run("up", "1", "-d")
+    assert up.code == 0, up.err
