@@ -99,6 +99,7 @@ class Certificates:
             raise StartupError(f"--tls-cert {self.files[0]}: {wrong}.")
         authority_ends_s = max(map(_end_s, contexts.dialling.get_ca_certs()), default=float("inf"))
         self.contexts, self.expires_at_s = contexts, min(_end_s(own), authority_ends_s)
+        self.lifetime_s = _end_s(own) - ssl.cert_time_to_seconds(own["notBefore"])
 
     def _context(self, protocol: int, *, asks: bool = True) -> ssl.SSLContext:
         cert, key, ca = self.files

@@ -256,6 +256,8 @@ class Peers:
         self._me, self._cluster, self._secret = me, cluster, secret
         self.on_stranger: Callable[[NodeId], None] = lambda node: None
         """What answers at that node's address belongs to another cluster; called at each dial."""
+        self.on_caller: Callable[[NodeId], None] = lambda node: None
+        """Somebody has dialled this node and proven itself under that name, member or not."""
         self._on_up, self._on_down = on_up, on_down
         self._clock, self._rng = clock, rng
         self._bind_host, self._bind_port = bind_host, bind_port
@@ -389,6 +391,7 @@ class Peers:
                 return
 
     def _inbound_up(self, node: NodeId) -> None:
+        self.on_caller(node)
         sender = self._senders.get(node)
         if sender is not None:
             sender.dial_soon()
