@@ -17,6 +17,28 @@ class Address(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
+def _ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    try:
+        return ipaddress.ip_address(host)
+    except ValueError:
+        return None
+
+
+def is_name(host: str) -> bool:
+    """Whether ``host`` has to be looked up."""
+    return _ip(host) is None
+
+
+def is_wildcard(host: str) -> bool:
+    """Whether ``host`` stands for all addresses of a machine, as ``0.0.0.0`` and ``::`` do."""
+    return (ip := _ip(host)) is not None and ip.is_unspecified
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only this machine can reach ``host``, as far as one can tell without looking it up."""
+    return host.lower() == "localhost" if (ip := _ip(host)) is None else ip.is_loopback
+
+
 def loopback_source(host: str) -> tuple[str, int] | None:
     """The address to dial from for whoever listens on ``host``; None: whichever the kernel takes.
 

@@ -74,11 +74,17 @@ def program() -> None:
 @click.option("--rest", metavar="HOST:PORT", help="Where HTTP is served; port 0: any. [127.0.0.1:30000]")
 @click.option("--gossip", metavar="HOST:PORT", help="Where nodes find each other; port 0: any. [127.0.0.1:40000]")
 @click.option("--raft", metavar="HOST:PORT", help="Where the other nodes connect; port 0: any. [127.0.0.1:50000]")
-@click.option("--advertise-rest", metavar="HOST:PORT", help="Where others reach --rest, if that is elsewhere.")
-@click.option("--advertise-gossip", metavar="HOST:PORT", help="Where others reach --gossip, if that is elsewhere.")
-@click.option("--advertise-raft", metavar="HOST:PORT", help="Where others reach --raft, if that is elsewhere.")
+@click.option("--advertise", metavar="HOST", help="Where others reach this node; needed with 0.0.0.0 and [::].")
+@click.option("--advertise-rest", metavar="HOST[:PORT]", help="The same for --rest alone; redirects name it.")
+@click.option("--advertise-gossip", metavar="HOST[:PORT]", help="The same for --gossip alone.")
+@click.option("--advertise-raft", metavar="HOST[:PORT]", help="The same for --raft alone.")
 @click.option("--data-dir", metavar="DIR", help="Where everything is kept; made if absent.")
 @click.option("--join", metavar="HOST:PORT", multiple=True, help="Gossip address of any member; repeatable.")
+@click.option(
+    "--initial-members",
+    metavar="NAME,...",
+    help="Lets all nodes have --join: the first founds the cluster once all of these are there and empty.",
+)
 @click.option("--secret-file", metavar="FILE", help="The secret that the cluster's nodes share.")
 @click.option("--gossip-key", metavar="FILE", help="Keys in base64, one a line: all gossip is encrypted.")
 @click.option("--gossip-profile", metavar="local|lan|wan", help="How patient gossip is; the same for all. [lan]")
@@ -116,6 +122,13 @@ def serve(**flags: Any) -> None:
       dkv serve --id n1 --rest 127.0.0.1:30001 --gossip 127.0.0.1:40001 --raft 127.0.0.1:50001 --data-dir n1
       dkv serve --id n2 --rest 127.0.0.1:30002 --gossip 127.0.0.1:40002 --raft 127.0.0.1:50002 --data-dir n2 \\
           --join 127.0.0.1:40001
+
+    \b
+    On each of three hosts, with its own name:
+      dkv serve --id n1 --advertise n1.example --data-dir /var/lib/dkv \\
+          --rest 0.0.0.0:7400 --gossip 0.0.0.0:7401 --raft 0.0.0.0:7402 \\
+          --join n1.example:7401,n2.example:7401 --initial-members n1,n2,n3 \\
+          --token-file token --secret-file secret --gossip-key gossip.key
     """
     if sys.flags.optimize:
         sys.exit(_refuse("python -O removes the assertions that keep the data safe: start dkv without it."))

@@ -14,12 +14,13 @@ import math
 import os
 import re
 import tomllib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import combinations
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
-from dkv.addresses import Address, parse_address, parse_origin
+from dkv.addresses import Address, is_loopback, is_name, is_wildcard, parse_address, parse_origin
 from dkv.errors import StartupError
 from dkv.gossip.memberlist.profiles import PROFILES
 from dkv.gossip.wire.encryption import Keyring, KeyringError, key_from_text, keyring_from_json
@@ -30,7 +31,9 @@ from dkv.raft.options import PROPOSAL_BYTES_MAX, Options
 T = TypeVar("T")
 
 NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
-WILDCARDS = frozenset({"", "0.0.0.0", "::"})
+HOST_NAME = re.compile(r"[\w.-]*[^\W\d][\w.-]*")
+"""Digits and dots alone are a mistyped IP address."""
+
 SECRET_BYTES_MIN = 16
 """A shared secret shorter than this is a password, and passwords get guessed."""
 
@@ -77,6 +80,18 @@ class AutopilotOptions:
         assert self.remove_failed_after_s > 0, "remove_failed_after_s is more than 0"
 
 
+class Endpoint(NamedTuple):
+    """Where one of a node's three services listens, and what others are told. An advertised port of 0 stands for the
+    port that it listens on."""
+
+    listen: Address
+    advertise: Address
+
+    def told(self, bound_port: int) -> Address:
+        """Where others reach it, once it has a port."""
+        return Address(self.advertise.host, self.advertise.port or bound_port)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
     """One node's settings. ``join``: gossip addresses of members; a node whose data directory is empty joins their
@@ -88,11 +103,14 @@ class Config:
     rest: Address = REST_DEFAULT
     gossip: Address = GOSSIP_DEFAULT
     raft: Address = RAFT_DEFAULT
+    advertise: str | None = None
     advertise_rest: Address | None = None
     advertise_gossip: Address | None = None
     advertise_raft: Address | None = None
-    """Where others reach this node; None: where it listens."""
+    """Where others reach this node; None: at the host ``advertise``, or else where it listens."""
     join: tuple[Address, ...] = ()
+    initial_members: tuple[str, ...] = ()
+    """The first of these names founds the cluster, once all of them are there and none belongs to one."""
     gossip_key: Path | None = None
     gossip_keyring: Keyring | None = None
     gossip_profile: str = "lan"
@@ -133,12 +151,31 @@ class Config:
         told = self.autopilot.stabilization_s
         return STABILIZATION_S[self.gossip_profile] if told is None else told
 
+    @property
+    def endpoints(self) -> dict[str, Endpoint]:
+        """Those of ``rest``, ``gossip`` and ``raft``."""
+        given = {
+            "rest": (self.rest, self.advertise_rest),
+            "gossip": (self.gossip, self.advertise_gossip),
+            "raft": (self.raft, self.advertise_raft),
+        }
+        return {
+            service: Endpoint(listen, told or Address(self.advertise or listen.host, 0))
+            for service, (listen, told) in given.items()
+        }
+
     def validate(self) -> None:
         """What one setting asks of another. Raises ``StartupError``."""
-        used: dict[Address, str] = {}
-        for flag, address in self._listening():
-            if address.port and (other := used.setdefault(address, flag)) != flag:
-                raise StartupError(f"{other} and {flag} are both {address}: each needs a port of its own.")
+        self._validate_addresses()
+        if self.initial_members and not self.join:
+            raise StartupError("--initial-members takes --join as well, which says where to look for them.")
+        if self.token_file is None and self.probes == "token":
+            raise StartupError("--probes token takes --token-file: without it there are no tokens to ask for.")
+        if self.token_file is None and self.anonymous != "allow" and is_wildcard(self.rest.host):
+            raise StartupError(
+                f"--rest {self.rest} lets every network of this machine read and change all keys. Give --token-file "
+                "(`dkv token generate` prints a token), or --anonymous allow if that is what you want."
+            )
         if self.gossip_rpc_auth is not None and self.gossip_rpc is None:
             raise StartupError("--gossip-rpc-auth is for --gossip-rpc, which is not given.")
         tls = {"--tls-cert": self.tls_cert, "--tls-key": self.tls_key, "--tls-ca": self.tls_ca}
@@ -147,6 +184,21 @@ class Config:
             raise StartupError(f"{missing[0]} is needed as well: TLS takes {', '.join(tls)}; `dkv certs` makes them.")
         if missing and self.plain_http == "refuse":
             raise StartupError(f"--plain-http refuse takes a certificate: {', '.join(tls)}.")
+
+    def _validate_addresses(self) -> None:
+        _check_apart(self._listening())
+        for service, (listen, told) in self.endpoints.items():
+            if is_wildcard(told.host):
+                raise StartupError(
+                    f"--{service} {listen} listens everywhere, but what others dial must name one host: add "
+                    f"--advertise HOST, or --advertise-{service} HOST:PORT."
+                )
+            if listen.host == "0.0.0.0" and ":" in told.host:
+                raise StartupError(
+                    f"--{service} {listen} listens for IPv4 only, and others are told {told.host}: write "
+                    f"--{service} [::]:{listen.port}."
+                )
+        _check_apart([(f"--advertise-{name}", each.told(each.listen.port)) for name, each in self.endpoints.items()])
 
     def remarks(self) -> list[str]:
         """What is allowed and was hardly meant: these count as they are, for all nodes must have the same."""
@@ -163,7 +215,31 @@ class Config:
                 "--cors-origin * lets every web page that somebody opens who can reach this node read and change all "
                 "keys; name the pages to let in only those"
             )
-        return found
+        found += [
+            f"--{service} {listen} is reached from this machine only, and others are told {told.host}: unless a proxy "
+            f"stands there, write --{service} 0.0.0.0:{listen.port}"
+            for service, (listen, told) in self.endpoints.items()
+            if is_loopback(listen.host) and not is_loopback(told.host)
+        ]
+        return [*found, *self._exposures()]
+
+    def _exposures(self) -> Iterator[str]:
+        """What the network could do to this node. These are no refusals, because clusters that run so must go on."""
+        has_tokens, has_tls = self.token_file is not None, self.tls_cert is not None
+        if not is_loopback(self.rest.host):
+            if not has_tokens or self.anonymous == "allow":
+                remedy = (
+                    "leave --anonymous allow out once all clients have tokens" if has_tokens else "give --token-file"
+                )
+                yield f"whoever reaches --rest {self.rest} may read and change everything: {remedy}"
+            if has_tokens and not has_tls:
+                yield f"tokens travel to --rest {self.rest} in the clear: give --tls-cert, --tls-key and --tls-ca"
+        if has_tokens and not (has_tls or self.secret or is_loopback(self.raft.host)):
+            yield f"whoever reaches --raft {self.raft} can act as a node, without a token: give --secret-file or TLS"
+        if has_tokens and not (self.gossip_keyring or is_loopback(self.gossip.host)):
+            yield f"whoever reaches --gossip {self.gossip} can mislead the nodes, without a token: give --gossip-key"
+        if self.plain_peers == "allow":
+            yield "--plain-peers allow lets nodes in without a certificate: leave it out once all nodes have one"
 
     def _listening(self) -> list[tuple[str, Address]]:
         flags = [("--rest", self.rest), ("--gossip", self.gossip), ("--raft", self.raft)]
@@ -176,6 +252,11 @@ class Config:
             "rest": str(self.rest),
             "gossip": str(self.gossip),
             "raft": str(self.raft),
+            "advertise": self.advertise,
+            "advertise_rest": _shown(self.advertise_rest),
+            "advertise_gossip": _shown(self.advertise_gossip),
+            "advertise_raft": _shown(self.advertise_raft),
+            "initial_members": list(self.initial_members),
             "data_dir": str(self.data_dir),
             "join": [str(address) for address in self.join],
             "gossip_key": "***" if self.gossip_keyring else None,
@@ -202,8 +283,15 @@ class Config:
         }
 
 
-def _shown(path: Path | None) -> str | None:
-    return None if path is None else str(path)
+def _shown(setting: Path | Address | None) -> str | None:
+    return None if setting is None else str(setting)
+
+
+def _check_apart(flags: Sequence[tuple[str, Address]]) -> None:
+    for (flag, one), (other_flag, other) in combinations(flags, 2):
+        overlap = one.host == other.host or is_wildcard(one.host) or is_wildcard(other.host)
+        if overlap and one.port == other.port != 0:
+            raise StartupError(f"{flag} and {other_flag} are both {other}: each needs a port of its own.")
 
 
 def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
@@ -257,27 +345,58 @@ def _address(where: str, value: Any) -> Address:
         raise StartupError(f"{where} {error}") from None
 
 
-def _own_address(where: str, value: Any) -> Address:
+def _rpc_address(where: str, value: Any) -> Address:
     address = _address(where, value)
-    if address.host in WILDCARDS:
-        raise StartupError(f"{where} {address}: other nodes dial this address, so it must name one host.")
+    if is_wildcard(address.host):
+        raise StartupError(f"{where} {address}: whoever reaches it can send this node away, so it must name one host.")
     return address
 
 
-def _addresses(where: str, value: Any) -> tuple[Address, ...]:
+def _advertised(where: str, value: Any) -> Address:
+    """``HOST:PORT``, or a host alone. An IPv6 address alone needs no brackets: that is how Kubernetes hands it over."""
+    text = str(value).strip()
+    host = text[1:-1] if text.startswith("[") and text.endswith("]") else text
+    address = _address(where, text if ":" in host and is_name(host) else str(Address(host, 0)))
+    if is_wildcard(address.host):
+        raise StartupError(f"{where} {text}: other nodes dial this address, so it must name one host.")
+    if is_name(address.host) and not HOST_NAME.fullmatch(address.host):
+        raise StartupError(f"{where} {text!r}: that is neither a host name nor an IP address.")
+    return address
+
+
+def _advertised_host(where: str, value: Any) -> str:
+    address = _advertised(where, value)
+    if address.port:
+        raise StartupError(
+            f"{where} {address}: expected a host alone; --advertise-rest, --advertise-gossip and --advertise-raft take "
+            "a port."
+        )
+    return address.host
+
+
+def _listed(value: Any) -> list[str]:
+    """The parts of a repeated flag, of an array, or of a text with commas."""
     texts: Sequence[Any] = value if isinstance(value, list | tuple) else [value]
-    parts = [part.strip() for text in texts for part in str(text).split(",")]
-    addresses = tuple(_address(where, part) for part in parts if part)
+    return [part.strip() for text in texts for part in str(text).split(",") if part.strip()]
+
+
+def _initial_members(where: str, value: Any) -> tuple[str, ...]:
+    names = tuple(_name(where, part) for part in _listed(value))
+    if len(names) == 1 or len(set(names)) < len(names):
+        raise StartupError(f"{where}: expected the --id of two nodes or more, each once, as in n1,n2,n3.")
+    return names
+
+
+def _addresses(where: str, value: Any) -> tuple[Address, ...]:
+    addresses = tuple(_address(where, part) for part in _listed(value))
     if any(not address.port for address in addresses):
         raise StartupError(f"{where}: the gossip address of a member, HOST:PORT, with its real port.")
     return addresses
 
 
 def _origins(where: str, value: Any) -> tuple[str, ...]:
-    texts: Sequence[Any] = value if isinstance(value, list | tuple) else [value]
-    parts = [part.strip() for text in texts for part in str(text).split(",")]
     try:
-        return tuple(parse_origin(part) for part in parts if part)
+        return tuple(map(parse_origin, _listed(value)))
     except ValueError as error:
         raise StartupError(f"{where} {error}.") from None
 
@@ -479,17 +598,19 @@ def _read(path: Path) -> dict[str, tuple[str, Any]]:
 _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "id": _name,
     "data_dir": _directory,
-    "rest": _own_address,
-    "gossip": _own_address,
-    "raft": _own_address,
-    "advertise_rest": _own_address,
-    "advertise_gossip": _own_address,
-    "advertise_raft": _own_address,
+    "rest": _address,
+    "gossip": _address,
+    "raft": _address,
+    "advertise": _advertised_host,
+    "advertise_rest": _advertised,
+    "advertise_gossip": _advertised,
+    "advertise_raft": _advertised,
+    "initial_members": _initial_members,
     "join": _addresses,
     "gossip_key": _path,
     "gossip_profile": _one_of(*PROFILES),
     "gossip_label": _label,
-    "gossip_rpc": _own_address,
+    "gossip_rpc": _rpc_address,
     "gossip_rpc_auth": _path,
     "secret_file": _path,
     "on_follower": _one_of("redirect", "forward"),

@@ -19,6 +19,8 @@ from dkv.gossip.wire.internal_queries import Status
 ROLE: Final = "dkv"
 """The tag ``role``: tells nodes from plain agents."""
 
+IDENTITY_TAG: Final = "id"
+"""By this tag gossip recognizes a node that comes back at another address."""
 
 _NUMBER: Final = re.compile("[0-9]{1,18}")
 
@@ -54,7 +56,7 @@ def tags_of(
     member: MemberInfo, version: str, cluster: str = "", *, former: str = "", state_bytes_max: int = 0
 ) -> dict[str, str]:
     """What a node says of itself, as ``Sighting`` has it."""
-    tags = {"role": ROLE, "id": member.identity, "rest": member.rest, "raft": member.raft, "version": version}
+    tags = {"role": ROLE, IDENTITY_TAG: member.identity, "rest": member.rest, "raft": member.raft, "version": version}
     more = {"cluster": cluster, "former": former, "room": str(state_bytes_max or "")}
     return tags | {tag: text for tag, text in more.items() if text}
 
@@ -63,7 +65,7 @@ def sighting(view: MemberView) -> Sighting | None:
     """None: no node of dkv, or none that says who and where it is."""
     if view.tags.get("role") != ROLE:
         return None
-    identity, rest, raft = (view.tags.get(tag, "") for tag in ("id", "rest", "raft"))
+    identity, rest, raft = (view.tags.get(tag, "") for tag in (IDENTITY_TAG, "rest", "raft"))
     try:
         member = checked(MemberInfo(identity, view.name, rest, raft))
     except BadRequest:

@@ -179,6 +179,7 @@ class Membership:
         joiner = checked(MemberInfo(request.identity, request.name, request.rest, request.raft))
         async with self._one_change(deadline):
             check_version(joiner.name, request.version, self._replica.machine.feature_level)
+            self._refuse_copy(joiner)
             self._end_solitude()
             await self.write_me(deadline)  # the founder, before anybody can take the leadership from it
             for former in self._directory.named(joiner.name):
@@ -188,6 +189,15 @@ class Membership:
                 await self._write_row(joiner, deadline)
                 log.info("%s joins as %s", joiner.name, joiner.identity)
         return JoinAnswer(self._cluster, self._founder, self._replica.leader)
+
+    def _refuse_copy(self, joiner: MemberInfo) -> None:
+        """A member may move, but not while it still answers where it was: two copies would vote twice."""
+        known = self._directory.find(joiner.identity)
+        if known is not None and known.raft != joiner.raft and joiner.identity in self._live():
+            raise MembershipRefused(
+                f"{joiner.identity} still answers at {known.raft}. Nothing was changed; if its data directory was "
+                "copied, stop one of the two nodes."
+            )
 
     @property
     def is_alone(self) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING
 
 from dkv.gossip.memberlist.events import AckReceived, JoinFinished, Refuted, StreamRequest
@@ -26,8 +27,9 @@ from dkv.gossip.serf.events import (
 from dkv.gossip.serf.serf import Serf
 from dkv.gossip.serf.snapshot_file import Clocks
 from dkv.gossip.wire.encryption import Keyring
+from dkv.gossip.wire.limits import BadPacket
 from dkv.gossip.wire.packets import Envelope
-from dkv.gossip.wire.particulars import Address, encode_tags
+from dkv.gossip.wire.particulars import Address, decode_tags, encode_tags
 from dkv.gossip.wire.streams import StreamMessage
 
 if TYPE_CHECKING:
@@ -47,6 +49,13 @@ class _Join:
     refusals: dict[Address, str] = field(default_factory=dict)
 
 
+def _tag_in(tag: str, meta: bytes) -> str:
+    try:
+        return decode_tags(meta).get(tag, "") if tag else ""
+    except BadPacket:
+        return ""
+
+
 class Kernel:
     """One member. It is alive, and alone, from the start."""
 
@@ -64,9 +73,11 @@ class Kernel:
         keyring: Keyring | None = None,
         recovered: Clocks | None = None,
         ack_payload: Callable[[], bytes] = lambda: b"",
+        identity_tag: str = "",
     ) -> None:
         """``address``: where others reach us. ``new_nonce``: 12 fresh random bytes. ``recovered``: of the snapshot.
 
+        ``identity_tag``: the tag by which a member is recognized at another address.
         Raises ``limits.TooLarge`` for the tags.
         """
         self.serf = Serf(name, address, rng=rng, now=now, profile=profile, keyring=keyring, recovered=recovered)
@@ -82,6 +93,7 @@ class Kernel:
             get_broadcasts=self.serf.get_broadcasts,
             local_state=self.serf.local_state,
             ack_payload=ack_payload,
+            identity_in=partial(_tag_in, identity_tag),
         )
         self._events: deque[KernelEvent] = deque()
         self._joins: list[_Join] = []

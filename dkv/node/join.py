@@ -1,7 +1,7 @@
 """A node finds its place: it asks to be let in, or comes back.
 
-Gossip tells it whom to ask. Whoever is told to join never founds; who may found, and when, ``reunion`` knows. Asking
-again is always safe, so it goes on until the node is a voter.
+Gossip tells it whom to ask. Whoever is told to join never founds, except the first of ``--initial-members``; whether a
+node without ``--join`` may found, ``founding`` knows. Asking again is always safe, so it goes on until the node votes.
 """
 
 from __future__ import annotations
@@ -50,13 +50,26 @@ def search(views: Iterable[MemberView], me: str, targets: Collection[Address]) -
         names = ", ".join(node.member.name for node in nodes)
         return Found(
             problem=f"gossip knows {names}, but they belong to no cluster yet either: one node has to be started "
-            "without --join, and founds it."
+            "without --join, and founds it; or else all of --initial-members have to run."
         )
     named = {view.name for view in others if tuple(view.address) in {tuple(target) for target in targets}}
     cluster = _one_cluster([node for node in settled if node.member.name in named]) or _one_cluster(settled)
     if cluster is None:
         return Found(problem=f"there are several clusters in this gossip ({_clusters(settled)}): name one in --join.")
     return Found(rest=tuple(node.member.rest for node in settled if node.cluster == cluster))
+
+
+def awaited(views: Iterable[MemberView], initial_members: Sequence[str]) -> list[str] | None:
+    """For whom the first of the initial members still waits before it founds; None: there is a cluster already.
+
+    It waits for all of them and not for a majority, because any one that is missing may hold the only data left.
+    """
+    nodes = sightings(views)
+    if any(node.cluster and node.is_alive for node in nodes):
+        return None
+    empty = {node.member.name for node in nodes if node.is_alive}
+    holders = [node.member.name for node in nodes if node.cluster]
+    return sorted({*initial_members, *holders} - empty)
 
 
 def _one_cluster(nodes: Iterable[Sighting]) -> str | None:
@@ -103,6 +116,20 @@ REMOVED = "this node was removed from the cluster; to come back it needs an empt
 log = logging.getLogger(__name__)
 
 
+class _Complaints:
+    """Says in the log what a start waits for, ever more seldom."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock, self._pause_s = clock, COMPLAIN_S
+        self._due = clock.now() + COMPLAIN_S
+
+    def make(self, text: str) -> None:
+        if self._clock.now() >= self._due:
+            self._pause_s = min(2 * self._pause_s, COMPLAIN_S_MAX)
+            self._due = self._clock.now() + self._pause_s
+            log.warning("%s", text)
+
+
 class Joiner:
     """Before and after the components exist: the questions that a node asks the members."""
 
@@ -111,6 +138,18 @@ class Joiner:
         self._me, self._targets, self._gossip = me, targets, gossip
         self._call, self._clock = call, clock
 
+    async def is_to_found(self, initial_members: Sequence[str]) -> bool:
+        """For an empty data directory. The first of the initial members waits here until gossip has shown it."""
+        if not initial_members or initial_members[0] != self._me.name:
+            return False
+        complaints = _Complaints(self._clock)
+        while missing := awaited(self._gossip.members(), initial_members):
+            complaints.make(
+                f"no cluster is founded until all of --initial-members are there: waiting for {', '.join(missing)}"
+            )
+            await asyncio.sleep(RETRY_S)
+        return missing is not None
+
     async def join(self) -> Identity:
         """For an empty data directory: who we are."""
         answer = await self._ask_until_let_in()
@@ -118,8 +157,7 @@ class Joiner:
         return Identity(cluster=answer.cluster, name=self._me.name, identity=self._me.identity, founder=answer.founder)
 
     async def _ask_until_let_in(self) -> JoinAnswer:
-        refused, pause_s = 0, COMPLAIN_S
-        complain_at = self._clock.now() + pause_s
+        refused, complaints = 0, _Complaints(self._clock)
         while True:
             found = search(self._gossip.members(), self._me.name, self._targets)
             problem = found.problem
@@ -136,10 +174,7 @@ class Joiner:
                     if not error.retryable and error.outcome is Outcome.NOT_APPLIED:
                         raise StartupError(f"{target} does not let this node in: {error.message}") from None
                     problem = error.message
-            if self._clock.now() >= complain_at:
-                pause_s = min(2 * pause_s, COMPLAIN_S_MAX)
-                complain_at = self._clock.now() + pause_s
-                log.warning("not let in yet, trying on: %s", problem)
+            complaints.make(f"not let in yet, trying on: {problem}")
             await asyncio.sleep(RETRY_S)
 
     async def _ask(self, target: str) -> JoinAnswer:
@@ -167,7 +202,7 @@ class Joiner:
                 asked = self._clock.now()
             elif self._clock.now() - heard > LOST_S:
                 heard = self._clock.now()
-                if await self._is_forgotten(components):
+                if await self._is_listed(components) is False:
                     stop(REMOVED)
             if not settled.is_set() and components.replica.leader is not None:
                 try:
@@ -193,8 +228,18 @@ class Joiner:
             await self._ask(leader.rest)
 
     async def _ask_again(self, components: Components) -> None:
-        """Of a node that is no voter as far as it knows; a voter's peers will speak to it by themselves."""
-        if self._me.identity in components.replica.status().voters or await self._is_forgotten(components):
+        """Of a node that has no vote as far as it knows, or has moved. Other voters are dialled by their peers.
+
+        Gossip tells of a move sooner, but not where it is blocked, nor to a leader of version 0.1.
+        """
+        me = self._me
+        if me.identity in components.replica.status().voters:
+            moved = any(
+                each.identity == me.identity and each.raft != me.raft for each in components.directory.members()
+            )
+            if not moved or not await self._is_listed(components):
+                return
+        elif await self._is_listed(components) is False:
             return
         for member in components.directory.members():
             if member.identity == self._me.identity:
@@ -205,8 +250,10 @@ class Joiner:
             except DkvError as error:
                 log.info("%s does not let this node in yet: %s", member.name, error)
 
-    async def _is_forgotten(self, components: Components) -> bool:
-        """Whether a member that knows a leader does not know us: we were removed while nobody could tell us."""
+    async def _is_listed(self, components: Components) -> bool | None:
+        """Whether the members that know a leader know us; None if there are none. If one of them does not, we were
+        removed while nobody could tell us."""
+        listed = None
         for member in components.directory.members():
             if member.identity == self._me.identity:
                 continue
@@ -218,9 +265,11 @@ class Joiner:
                 continue
             has_leader = any(other.leader for other in known.members)
             same = known.cluster == components.cluster
-            if same and has_leader and all(other.identity != self._me.identity for other in known.members):
-                return True
-        return False
+            if same and has_leader:
+                if all(other.identity != self._me.identity for other in known.members):
+                    return False
+                listed = True
+        return listed
 
 
 class _Member(msgspec.Struct):

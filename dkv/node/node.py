@@ -22,7 +22,7 @@ from collections.abc import Coroutine, Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -44,11 +44,8 @@ from dkv.directory import Directory, MemberInfo, load_hints, name_in, recall_tar
 from dkv.errors import DkvError, FatalError, NodeExit, StartupError, die
 from dkv.faults.links import LinkFaults
 from dkv.faults.state import Faults, files_of
-from dkv.gossip.agent.sockets import Sockets
-from dkv.gossip.agent.sockets import bind as bind_gossip
-from dkv.gossip.wire.particulars import Address as GossipAddress
 from dkv.metrics import Metrics
-from dkv.net.door import LISTEN_BACKLOG, bind
+from dkv.net.door import LISTEN_BACKLOG
 from dkv.net.peers import Peers
 from dkv.net.strangers import callers, prove
 from dkv.node import set_aside
@@ -57,7 +54,7 @@ from dkv.node.credentials import Credentials
 from dkv.node.founding import Reunion
 from dkv.node.history_search import HistorySearch
 from dkv.node.join import REMOVED, RETRY_S, Joiner
-from dkv.node.ports import Ports, listen_again, load_ports, save_ports
+from dkv.node.listeners import Listeners, listen
 from dkv.node.set_aside import SetAside
 from dkv.node.status import Components, NodeOperations
 from dkv.node.wiring import DATA_GROUP, Wiring
@@ -93,22 +90,13 @@ counting; what recovery made is frozen. Collections only have to find the rare c
 log = logging.getLogger(__name__)
 
 
-class _Doors(NamedTuple):
-    """Where a node listens. REST's is open already."""
-
-    rest: Address
-    raft: Address
-    listener: socket.socket
-    gossip: Sockets
-
-
 class Node:
     """``run`` returns when the node was told to stop."""
 
     def __init__(self, config: Config, raft: socket.socket | None = None) -> None:
         """``raft``: its address, taken already; see ``dkv.node.process``."""
         self._config, self._early = config, raft
-        self._hints, self._ports = config.data_dir / "members.json", config.data_dir / "ports.json"
+        self._hints = config.data_dir / "members.json"
         self._rng = random.Random()
         self._faults: Faults | None = None
         if config.fault_port is not None:
@@ -203,14 +191,16 @@ class Node:
         identity = None if stored is None else identities.decode(stored, config.id, config.data_dir)
         if identity is None:
             config = self._config = dataclasses.replace(config, join=self._targets(map(str, config.join)))
-        hints, doors = load_hints(self._hints), await self._listen()
+        hints = load_hints(self._hints)
+        listeners = await listen(config, self._server.start, self._early, files_of(self._faults))
         me_identity = identity.identity if identity else identities.draw(config.id)
-        me = MemberInfo(me_identity, config.id, str(doors.rest), str(doors.raft))
-        gossip_agent = await self._gossip(me, identity, doors.gossip)
+        me = MemberInfo(me_identity, config.id, str(listeners.rest), str(listeners.raft))
+        gossip_agent = await self._gossip(me, identity, listeners, hints)
         reunion = Reunion(gossip_agent, self._calls.call, partial(self._prove, me), self._clock)
-        founded = identity is None and not config.join and await self._may_found(reunion, me, doors.listener)
+        founded = identity is None and not config.join and await self._may_found(reunion, me, listeners.raft_socket)
         joiner = Joiner(me, self._config.join, gossip_agent, self._calls.call, self._clock)
         if identity is None:
+            founded = founded or await joiner.is_to_found(config.initial_members)
             identity = self._found(me) if founded else await joiner.join()
             storage.write_identity(identities.encode(identity))
             gossip_agent.belong(identity.cluster)
@@ -221,7 +211,7 @@ class Node:
         gc.collect()
         gc.freeze()
         gc.set_threshold(GC_THRESHOLD, 20, 50)
-        await components.peers.start(doors.listener)
+        await components.peers.start(listeners.raft_socket)
         self._open(components, lineage.label(identity.cluster, identity.former))
         settled = asyncio.Event()
         self._spawn(joiner.reside(components, settled, self.stop_for_good))
@@ -260,30 +250,16 @@ class Node:
         source = loopback_source(self._config.raft.host)
         await prove(raft, cluster, self._config.secret, me.identity, identity, source, self._certificates)
 
-    async def _listen(self) -> _Doors:
-        config, before = self._config, load_ports(self._ports)
-        listener = self._early or listen_again(config.raft.port, before.raft, partial(bind, config.raft.host))
-        raft = Address(config.raft.host, listener.getsockname()[1])
-        rest = Address(config.rest.host, await self._serve(before.rest))
-        gossip = listen_again(
-            config.gossip.port, before.gossip, lambda port: bind_gossip(GossipAddress(config.gossip.host, port))
-        )
-        save_ports(self._ports, Ports(rest.port, raft.port, gossip.address.port), files_of(self._faults))
-        return _Doors(rest, raft, listener, gossip)
-
-    async def _serve(self, before: int) -> int:
-        host, port = self._config.rest
-        if not port and before:
-            with suppress(StartupError):
-                return await self._server.start(host, before)
-        return await self._server.start(host, port)
-
-    async def _gossip(self, me: MemberInfo, identity: Identity | None, sockets: Sockets) -> GossipAgent:
+    async def _gossip(
+        self, me: MemberInfo, identity: Identity | None, listeners: Listeners, known: list[MemberInfo]
+    ) -> GossipAgent:
         gossip_agent = self._gossip_agent = GossipAgent(
             self._config,
             me,
             identity.cluster if identity else "",
-            sockets.address,
+            listeners.gossip_sockets.address,
+            advertise=listeners.gossip,
+            known=known,
             clock=self._clock,
             rng=self._rng,
             spawn=self._spawn,
@@ -292,7 +268,7 @@ class Node:
             former=identity.former if identity else "",
             faults=self._faults,
         )
-        await gossip_agent.start(sockets)
+        await gossip_agent.start(listeners.gossip_sockets)
         self._operations.hear(gossip_agent)
         return gossip_agent
 

@@ -29,6 +29,45 @@ def test_flag_beats_environment_beats_file_beats_default(tmp_path: Path) -> None
     assert (config.on_follower, config.data_dir, config.log_level) == ("forward", Path("/e"), "info")
 
 
+@pytest.mark.parametrize(
+    ("settings", "told"),
+    [
+        ({}, "127.0.0.1:9"),
+        ({"advertise": "db1"}, "db1:9"),
+        ({"advertise": "fd00::1"}, "[fd00::1]:9"),
+        ({"advertise": "db1", "advertise_rest": "[fd00::1]"}, "[fd00::1]:9"),
+        ({"advertise": "db1", "advertise_rest": "front:443"}, "front:443"),
+        ({"advertise_rest": "[fd00::1]:443"}, "[fd00::1]:443"),
+        ({"advertise_raft": "db1"}, "127.0.0.1:9"),
+    ],
+)
+def test_what_others_are_told(settings: dict[str, str], told: str) -> None:
+    assert str(load({**LEAST, **settings}, {}).endpoints["rest"].told(9)) == told
+
+
+TLS = {"tls_cert": "/c", "tls_key": "/k", "tls_ca": "/a"}
+
+
+@pytest.mark.parametrize(
+    ("settings", "warning"),
+    [
+        ({"rest": "localhost:1", "raft": "[::1]:2", "token_file": "/t"}, None),
+        ({"rest": "db1:1", "raft": "db1:2", "token_file": "/t", **TLS}, None),
+        ({"rest": "db1:1"}, "may read and change everything: give --token-file"),
+        ({"rest": "[::]:1", "advertise_rest": "db1", "anonymous": "allow"}, "may read and change everything"),
+        ({"rest": "db1:1", "token_file": "/t", "anonymous": "allow", **TLS}, "leave --anonymous allow out"),
+        ({"rest": "db1:1", "token_file": "/t"}, "in the clear"),
+        ({"raft": "db1:1", "token_file": "/t"}, "can act as a node"),
+        ({"gossip": "db1:1", "token_file": "/t"}, "give --gossip-key"),
+        ({"plain_peers": "allow", **TLS}, "without a certificate"),
+        ({"advertise_raft": "db1"}, "write --raft 0.0.0.0:50000"),
+    ],
+)
+def test_what_the_network_could_do_is_told(settings: dict[str, str], warning: str | None) -> None:
+    remarks = load({**LEAST, **settings}, {}).remarks()
+    assert [str(warning) in remark for remark in remarks] == ([True] if warning else [])
+
+
 def test_raft_options_come_from_the_file(tmp_path: Path) -> None:
     file = tmp_path / "dkv.toml"
     file.write_text("[raft_options]\nheartbeat_s = 0.05\n")
@@ -113,6 +152,22 @@ def test_bad_addresses_are_refused(text: str) -> None:
         ({"gossip": "127.0.0.1:7", "raft": "127.0.0.1:7"}, "--gossip and --raft are both"),
         ({"gossip_rpc": "127.0.0.1:40000"}, "--gossip and --gossip-rpc are both"),
         ({"gossip": "0.0.0.0:1"}, "must name one host"),
+        ({"raft": "[0::0]:1"}, "add --advertise HOST, or --advertise-raft"),
+        ({"gossip_rpc": "0.0.0.0:1"}, "must name one host"),
+        ({"advertise": "::"}, "must name one host"),
+        ({"advertise": "db1:7400"}, "expected a host alone"),
+        ({"advertise": "$(POD_IP)"}, "neither a host name nor an IP address"),
+        ({"advertise_rest": "7400"}, "neither a host name nor an IP address"),
+        ({"advertise_rest": "http://db1:7400"}, "expected HOST:PORT"),
+        ({"advertise": "fd00::1", "raft": "0.0.0.0:1"}, "listens for IPv4 only"),
+        ({"advertise": "db1", "raft": "0.0.0.0:30000"}, "--rest and --raft are both"),
+        ({"advertise_rest": "db1:1", "advertise_raft": "db1:1"}, "--advertise-rest and --advertise-raft are both"),
+        ({"advertise": "db1", "rest": "0.0.0.0:1"}, "Give --token-file .* or --anonymous allow"),
+        ({"probes": "token"}, "--probes token takes --token-file"),
+        ({"initial_members": "n1,n2"}, "takes --join as well"),
+        ({"initial_members": "n1"}, "two nodes or more"),
+        ({"initial_members": "n1,n1"}, "each once"),
+        ({"initial_members": "db1:1,db2:1"}, "a node's name"),
         ({"gossip_profile": "moon"}, "--gossip-profile 'moon': expected one of"),
         ({"gossip_label": "x" * 256}, "at most 255"),
         ({"gossip_key": "/nowhere/key"}, "--gossip-key /nowhere/key: No such file"),
@@ -146,7 +201,7 @@ def test_refusals_say_what_to_write(settings: dict[str, object], sentence: str) 
     ("text", "sentence"),
     [
         ("id = ", "is not TOML"),
-        ('port = "1"', "unknown setting 'port'; known: advertise_gossip, advertise_raft"),
+        ('port = "1"', "unknown setting 'port'; known: advertise, advertise_gossip"),
         ("id = \u201cn1\u201d", r"Line 1 has U\+201C: only plain spaces and straight quotes"),
         ('id = "n1"\nrest\u00a0= "127.0.0.1:1"', r"Line 2 has U\+00A0"),
         ("join = 5", "dkv.toml: join '5': expected HOST:PORT"),

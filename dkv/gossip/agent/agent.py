@@ -193,7 +193,7 @@ class Agent:
     def call(self, address: Address) -> None:
         """Exchange states with whoever is at ``address``, now: it may not know of us."""
         if self._kernel is not None:
-            self._tasks.start(self._call(address))
+            self._calls.call(address)
 
     async def leave(self, timeout_s: float) -> None:
         """Go, so that everybody sees ``left`` and nobody ``failed``; returns when that is told, or out of time."""
@@ -226,7 +226,7 @@ class Agent:
     # --- start --------------------------------------------------------------------------------------------------------
 
     async def _begin(self, sockets: Sockets) -> None:
-        options, self._address = self._options, sockets.address
+        options, self._address = self._options, self._options.advertise or sockets.address
         snapshot, keyring = await self._memory.recall()
         self._kernel = self._new_kernel(keyring or options.keyring, snapshot.clocks)
         if keyring is not None and keyring != options.keyring:
@@ -235,16 +235,15 @@ class Agent:
         if self._links is not None:
             self._links.know(known)
         self._driver = driver = self._new_driver(self._kernel, sockets)
-        self._calls = Calls(self._name, options.join, self._kernel, self._clock, self._views, driver, self._journal)
+        self._calls = Calls(
+            self._name, options, self._kernel, self._clock, self._views, driver, self._journal, self._tasks.start
+        )
         if options.rpc is not None:
             self._rpc = self._new_rpc(self._kernel, self._driver)
             await self._rpc.open(options.rpc)
         await self._driver.open()
         self._tasks.start(self._memory.keep())
         self._tasks.start(self._calls.keep(Contacts(known, self._rng, self._clock.now())))
-
-    async def _call(self, address: Address) -> None:
-        await self._calls.call([address])
 
     def _new_kernel(self, keyring: Keyring | None, recovered: Clocks) -> Kernel:
         options = self._options
@@ -260,6 +259,7 @@ class Agent:
                 label=options.label,
                 keyring=keyring,
                 recovered=recovered,
+                identity_tag=options.identity_tag,
             )
         except TooLarge as error:
             raise StartupError(f"this node's tags do not fit into gossip: {error}") from None

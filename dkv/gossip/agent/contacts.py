@@ -9,21 +9,23 @@ that one in twenty members misses some, and would hear of it with the next regul
 from __future__ import annotations
 
 import asyncio
-import socket
-from collections.abc import Collection, Mapping
-from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Collection, Coroutine, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
 
+from dkv import addresses
 from dkv.clock import Clock
 from dkv.gossip.agent.driver import Driver
 from dkv.gossip.agent.journal import Journal
+from dkv.gossip.agent.names import NotFound, resolve
+from dkv.gossip.agent.options import Options
 from dkv.gossip.agent.views import Views
 from dkv.gossip.kernel import Kernel
 from dkv.gossip.serf.events import JoinSettled, Level
 from dkv.gossip.serf.roster import Stage
 from dkv.gossip.serf.serf import Leaving
 from dkv.gossip.wire.internal_queries import Status
-from dkv.gossip.wire.particulars import U16_MAX, Address
+from dkv.gossip.wire.particulars import Address
 
 if TYPE_CHECKING:
     import random
@@ -98,112 +100,98 @@ class Contacts:
         return f"no member of the cluster could be reached, trying on ({reasons})"
 
 
-# Where a place is that an operator named: ``HOST:PORT``, ``HOST``, or an address.
-
-
-class NotFound(Exception):
-    """The text is the reason, for people."""
-
-
-def read_place(place: str, default_port: int) -> Address:
-    """``10.0.0.1:7946``, ``db``, ``[::1]:7946``, ``::1`` → host and port. Raises ``NotFound``."""
-    host, port = place, str(default_port)
-    if place.startswith("["):
-        host, _, rest = place[1:].partition("]")
-        port = rest.removeprefix(":") or port
-    elif place.count(":") == 1:
-        host, _, port = place.partition(":")
-    if not host or not port.isascii() or not port.isdecimal() or not 0 < int(port) <= U16_MAX:
-        raise NotFound("not a HOST:PORT")
-    return Address(host, int(port))
-
-
-async def look_up(place: str, default_port: int) -> Address:
-    """With an IP address. Raises ``NotFound``."""
-    return await resolve(read_place(place, default_port))
-
-
-async def resolve(address: Address) -> Address:
-    """The host's first IP address, if it is a name. Raises ``NotFound``."""
-    try:
-        return Address(str(ip_address(address.host)), address.port)
-    except ValueError:
-        pass
-    try:
-        found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_DGRAM)
-    except (OSError, UnicodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else None
-        raise NotFound(f"no such host ({reason})" if reason else "no such host") from None
-    return Address(str(found[0][4][0]), address.port)
-
-
 # Calls the contacts, until we are not alone and for as long as one of them is not with us.
 
 
 class Calls:
-    """Of the member ``name``, whose operator named the ``seeds``."""
+    """Of the member ``name``, which starts its tasks with ``spawn``.
+
+    No call and no look-up waits for another: where a host has gone, they take many seconds to fail.
+    """
 
     def __init__(
         self,
         name: str,
-        seeds: tuple[Address, ...],
+        options: Options,
         kernel: Kernel,
         clock: Clock,
         views: Views,
         driver: Driver,
         journal: Journal,
+        spawn: Callable[[Coroutine[Any, Any, None]], object],
     ) -> None:
-        self._name, self._seeds = name, seeds
+        self._name, self._seeds, self._hosts, self._spawn = name, options.join, options.hosts, spawn
         self._kernel, self._clock, self._views = kernel, clock, views
         self._driver, self._journal = driver, journal
-        self._joins: dict[int, asyncio.Future[JoinSettled]] = {}
+        self._joins: dict[int, Address] = {}
+        self._looking_up: set[Address] = set()
+        self._refusals: dict[str, str] = {}
 
     def settled(self, event: JoinSettled) -> None:
         """A join is over, perhaps one of an operator's."""
-        waiting = self._joins.pop(event.join, None)
-        if waiting is not None and not waiting.done():
-            waiting.set_result(event)
+        place = self._joins.pop(event.join, None)
+        if place is not None and event.joined:
+            self._refusals.clear()
+            self._journal.write(Level.INFO, f"exchanged states with {_shown(place)}")
+        elif place is not None:
+            self._note(place, event.refusals[place])
 
     async def keep(self, contacts: Contacts) -> None:
         """Returns when there is nobody left to look for, or we leave."""
         while self._kernel.serf.stage is Stage.STAYING:
-            refusals = await self._round(contacts)
-            alone = not any(view.status is Status.ALIVE and view.name != self._name for view in self._views.all())
-            if alone and (complaint := contacts.complaint(refusals, self._clock.now())):
+            self._round(contacts)
+            alone = self._is_alone()
+            if alone and (complaint := contacts.complaint(self._refusals, self._clock.now())):
                 self._journal.write(Level.WARN, complaint)
             await asyncio.sleep(contacts.pause_s(alone=alone))
+            if alone and not self._is_alone():  # The exchanges out of turn count from now.
+                contacts.pause_s(alone=False)
             if contacts.is_early(len(self._views.all())):
                 self._kernel.exchange(self._clock.now())
                 self._driver.wake()
             elif not self._seeds and not contacts.known:
                 return
 
-    async def _round(self, contacts: Contacts) -> dict[str, str]:
-        """Place → why it could not be joined."""
-        refusals, seeds = dict[str, str](), list[Address]()
-        for place in self._seeds:
-            try:
-                seeds.append(await resolve(place))
-            except NotFound as error:
-                refusals[_shown(place)] = str(error)
+    def call(self, place: Address, but: Collection[Address] = ()) -> None:
+        """Exchange states with whoever is at ``place``; if it is a name, at each of its addresses ``but`` those."""
+        if place not in self._looking_up:
+            self._looking_up.add(place)
+            self._spawn(self._call(place, but))
+
+    def _is_alone(self) -> bool:
+        return not any(view.status is Status.ALIVE and view.name != self._name for view in self._views.all())
+
+    def _round(self, contacts: Contacts) -> None:
         views = self._views.all()
         alive = {view.address for view in views if view.status is Status.ALIVE}
-        called = contacts.choose(seeds, alive, {view.name for view in views}, self._clock.now())
-        return refusals | (await self.call(called) if called else {})
+        called = contacts.choose(self._seeds, alive, {view.name for view in views}, self._clock.now())
+        called += [Address(self._hosts[name], at.port) for name, at in contacts.known.items() if name in self._hosts]
+        for place in called:
+            self.call(place, alive)
 
-    async def call(self, places: list[Address]) -> dict[str, str]:
-        """Exchange states with each. Place → why that was not possible."""
+    async def _call(self, place: Address, but: Collection[Address]) -> None:
         try:
-            number = self._kernel.join(places, self._clock.now())
-        except Leaving:
-            return {}
-        settled = self._joins[number] = asyncio.get_running_loop().create_future()
+            found = await resolve(place)
+        except NotFound as error:
+            self._note(place, str(error))
+            return
+        finally:
+            self._looking_up.discard(place)
+        if place not in found:
+            self._refusals.pop(_shown(place), None)
+        with suppress(Leaving):
+            for address in found:
+                if address not in but and address not in self._joins.values():
+                    self._joins[self._kernel.join([address], self._clock.now())] = address
         self._driver.wake()
-        outcome = await settled
-        if outcome.joined:
-            self._journal.write(Level.INFO, f"exchanged states with {outcome.joined} of {len(places)} that we called")
-        return {_shown(place): why for place, why in outcome.refusals.items()}
+
+    def _note(self, place: Address, why: str) -> None:
+        """Keep the latest reasons for the next complaint."""
+        self._refusals.pop(_shown(place), None)
+        self._refusals[_shown(place)] = why
+        if len(self._refusals) > CALLED_MAX:
+            del self._refusals[next(iter(self._refusals))]
 
 
 def _shown(place: Address) -> str:
-    return f"{place.host}:{place.port}"
+    return str(addresses.Address(*place))

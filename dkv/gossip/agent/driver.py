@@ -13,6 +13,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final
 
+from dkv.addresses import is_wildcard
 from dkv.clock import Clock
 from dkv.gossip.agent.faulty_links import FaultyLinks
 from dkv.gossip.agent.reception import CHUNK_BYTES, Reception
@@ -38,6 +39,13 @@ TURN_PACKETS_MAX: Final = 64
 
 DRAINED_PACKETS_MAX: Final = 1024
 """Before a timer. A full receive buffer of the usual size holds a few hundred packets."""
+
+_MAPPED: Final = "::ffff:"
+"""A socket for both families writes this before an IPv4 address."""
+
+
+def _source(host: str, port: int) -> Address:
+    return Address(host.removeprefix(_MAPPED) if "." in host else host, port)
 
 
 class Datagrams:
@@ -70,10 +78,12 @@ class Datagrams:
                 return
             self._tally.packets_received += 1
             self._tally.bytes_received += len(data)
-            self._take(data, Address(source[0], source[1]))
+            self._take(data, _source(*source[:2]))
 
     def send(self, data: bytes, address: Address) -> None:
         """As far as the system will: what it does not take is lost, as packets are. Addresses are others' words."""
+        if ":" not in address.host and self._socket.family == socket.AF_INET6:
+            address = Address(_MAPPED + address.host, address.port)
         try:
             self._socket.sendto(data, address)
         except OSError:
@@ -99,7 +109,7 @@ class NoAnswer(Exception):
 
 
 class Dialling:
-    """``host``: ours, as the others know it. ``get_envelope``: keys rotate. ``new_nonce``: 12 fresh random bytes."""
+    """``host``: where we listen. ``get_envelope``: keys rotate. ``new_nonce``: 12 fresh random bytes."""
 
     def __init__(
         self,
@@ -110,7 +120,8 @@ class Dialling:
         new_nonce: Callable[[], bytes],
         links: FaultyLinks | None,
     ) -> None:
-        self._host, self._reception, self._tally = host, reception, tally
+        self._source = None if is_wildcard(host) else (host, 0)
+        self._reception, self._tally = reception, tally
         self._get_envelope, self._new_nonce, self._links = get_envelope, new_nonce, links
         self._room = asyncio.Semaphore(DIALS_MAX)
 
@@ -122,7 +133,7 @@ class Dialling:
         except TimeoutError:
             raise NoAnswer("no answer in time") from None
         except OSError as error:
-            raise NoAnswer(os.strerror(error.errno) if error.errno else str(error)) from None
+            raise NoAnswer(os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)) from None
         except BadPacket as bad:
             self._tally.refused[bad.kind] += 1
             raise NoAnswer(f"its answer was not understood: {bad}") from None
@@ -136,7 +147,7 @@ class Dialling:
         name = None if self._links is None else self._links.name_at(request.address)
         if self._links is not None:
             await self._links.pass_out(name, len(data))
-        reader, writer = await asyncio.open_connection(*request.address, local_addr=(self._host, 0), limit=CHUNK_BYTES)
+        reader, writer = await asyncio.open_connection(*request.address, local_addr=self._source, limit=CHUNK_BYTES)
         try:
             self._tally.streams_opened += 1
             self._tally.stream_bytes_sent += len(data)
@@ -205,7 +216,7 @@ class Listening:
         self._spawn(self._serve(reader, writer))
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        source = Address(*(writer.get_extra_info("peername") or ("?", 0))[:2])
+        source = _source(*(writer.get_extra_info("peername") or ("?", 0))[:2])
         writer.transport.set_write_buffer_limits(0)  # ``drain`` returns when all is out
         try:
             async with asyncio.timeout(self._timeout_s):

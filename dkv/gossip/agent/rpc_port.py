@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from dkv.clock import Clock
 from dkv.errors import StartupError
-from dkv.gossip.agent.contacts import NotFound, look_up
+from dkv.gossip.agent.names import NotFound, look_up
 from dkv.gossip.agent.views import Tally
 from dkv.gossip.kernel import Kernel, KernelEvent
 from dkv.gossip.rpc.session import JoinWish, RpcSession
@@ -127,7 +127,7 @@ class RpcPort:
         addresses, failures = list[Address](), dict[str, str]()
         for place in wish.places:
             try:
-                addresses.append(await look_up(place, DEFAULT_PORT))
+                addresses += await look_up(place, DEFAULT_PORT)
             except NotFound as error:
                 failures[place] = str(error)
         connection.session.looked_up(wish, addresses, failures, self._clock.now())

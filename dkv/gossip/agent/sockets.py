@@ -7,6 +7,7 @@ import socket
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from dkv import addresses
 from dkv.errors import StartupError
 from dkv.gossip.wire.particulars import Address
 
@@ -31,7 +32,7 @@ class Sockets(NamedTuple):
 
 def bind(address: Address) -> Sockets:
     """Take the port (0: any) on both. ``address.host`` may be a name. Raises ``StartupError``."""
-    where = f"{address.host}:{address.port}"
+    where = addresses.Address(*address)
     if not 0 <= address.port < 65536:
         raise StartupError(f"cannot use {where} for gossip: no such port")
     try:
@@ -54,6 +55,9 @@ def _bind_both(family: int, host: str, port: int) -> Sockets:
     tcp, udp = socket.socket(family, socket.SOCK_STREAM), socket.socket(family, socket.SOCK_DGRAM)
     try:
         tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if host == "::":  # It takes IPv4 as well, whatever the system's default is.
+            for each in (tcp, udp):
+                each.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         tcp.bind((host, port))
         real = int(tcp.getsockname()[1])
         udp.bind((host, real))

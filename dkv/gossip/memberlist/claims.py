@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from typing import NamedTuple
 
 import msgspec
 
@@ -78,6 +79,17 @@ class Suspicion:
         return max(self._min_s, math.floor(total * 1000) / 1000)
 
 
+class Moves(NamedTuple):
+    """What it takes to tell a member that has moved from a namesake, and from a copy of itself.
+
+    ``identity_in(meta)`` says who a member is, or nothing. ``ping(address, now, then)`` asks for our own name at that
+    address, and later calls ``then(answered, now)``.
+    """
+
+    identity_in: Callable[[bytes], str]
+    ping: Callable[[Address, float, Callable[[bool, float], None]], None]
+
+
 class Claims:
     """Applies claims to the table. ``ourselves``: the entry that we start with; it is announced at once."""
 
@@ -90,12 +102,14 @@ class Claims:
         timers: Timers,
         awareness: Awareness,
         emit: Callable[[Event], None],
+        moves: Moves,
         now: float,
     ) -> None:
         self._name = ourselves.node
         self._profile = profile
         self._members, self._broadcasts, self._timers, self._awareness = members, broadcasts, timers, awareness
-        self._emit = emit
+        self._emit, self._moves = emit, moves
+        self._inquiring = False
         self._suspicions: dict[str, Suspicion] = {}
         self.leaving = False
         self.suspicions = 0
@@ -128,6 +142,7 @@ class Claims:
             about_us=claim.node == self._name,
             leaving=self.leaving,
             reclaimable=known is not None and self._is_reclaimable(known, now),
+            same=known is not None and self._has_moved(known, claim),
         )
         if verdict is Verdict.IGNORE:
             return
@@ -145,8 +160,10 @@ class Claims:
         if verdict is Verdict.CONFLICT:
             assert known is not None, f"nobody to be in conflict with {claim.node}"
             self._emit(NameConflict(described(known), described(node)))
-            return
-        self._believe_alive(node, now)
+        elif verdict is Verdict.INQUIRE:
+            self._inquire(node, now)
+        else:
+            self._believe_alive(node, now)
 
     def suspect(self, claim: Suspect, now: float) -> None:
         """Somebody got no answer from a member."""
@@ -199,6 +216,25 @@ class Claims:
         """A port of 0 means ours."""
         return address if address.port else Address(address.host, self.ourselves.address.port)
 
+    def _has_moved(self, known: NodeState, claim: Alive) -> bool:
+        identity_in = self._moves.identity_in
+        return known.address != claim.address and identity_in(known.meta) == identity_in(claim.meta) != ""
+
+    def _inquire(self, former: NodeState, now: float) -> None:
+        """Take our name to our own address, unless it is in use at the other: two copies would outbid each other for
+        ever. One inquiry at a time is enough, because a claim that still stands comes again."""
+
+        def conclude(answered: bool, now: float) -> None:
+            self._inquiring = False
+            if answered:
+                self._emit(NameConflict(described(self.ourselves), described(former)))
+            elif not self.leaving:
+                self._rise_above(max(self.ourselves.incarnation, former.incarnation), self.ourselves.meta, now)
+
+        if not self._inquiring:
+            self._inquiring = True
+            self._moves.ping(former.address, now, conclude)
+
     def _refute(self, accused_incarnation: int, now: float) -> None:
         """It is gossiped as often as any news: it may come when we know nobody yet to tell it to."""
         self._awareness.change(+1)
@@ -221,7 +257,7 @@ class Claims:
         self._tell(node.node, announcement(node))
         if known is None or known.state in GONE:
             self._emit(MemberJoined(described(node)))
-        elif known.meta != node.meta:
+        elif (known.meta, known.address) != (node.meta, node.address):
             self._emit(MemberUpdated(described(node)))
 
     def _replace(self, known: NodeState, state: State, incarnation: int, now: float) -> NodeState:

@@ -40,16 +40,26 @@ class Verdict(Enum):
     """It is about a member that is suspected already."""
     CONFLICT = auto()
     """A name of one member, from the address of another."""
+    INQUIRE = auto()
+    """It is our very self at another address: where we were before, unless a copy of us answers there."""
 
 
-def judge_alive(known: NodeState | None, claim: Alive, *, about_us: bool, leaving: bool, reclaimable: bool) -> Verdict:
-    """``reclaimable``: the known member is dead for so long that its name may go to another address."""
+def judge_alive(
+    known: NodeState | None, claim: Alive, *, about_us: bool, leaving: bool, reclaimable: bool, same: bool = False
+) -> Verdict:
+    """``reclaimable``: the known member is dead for so long that its name may go to another address. ``same``: the
+    claim is that member's own and no namesake's, so its address changes as its meta does, by a higher incarnation."""
     if (about_us and leaving) or _impossible(claim.versions):
         return Verdict.IGNORE
     if known is None:  # as if known dead, under incarnation 0
         return Verdict.ACCEPT if claim.incarnation > 0 else Verdict.IGNORE
     if claim.address != known.address:
-        return Verdict.ACCEPT if known.state is State.LEFT or reclaimable else Verdict.CONFLICT
+        if known.state is State.LEFT or reclaimable:
+            return Verdict.ACCEPT
+        if not same:
+            return Verdict.CONFLICT
+        if about_us:
+            return Verdict.IGNORE if claim.incarnation < known.incarnation else Verdict.INQUIRE
     if not about_us:
         return Verdict.ACCEPT if claim.incarnation > known.incarnation else Verdict.IGNORE
     if claim.incarnation < known.incarnation:

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from dkv.gossip.memberlist.awareness import Awareness
-from dkv.gossip.memberlist.claims import Claims
+from dkv.gossip.memberlist.claims import Claims, Moves
 from dkv.gossip.memberlist.events import Event, Member, StreamRequest, UserMessage
 from dkv.gossip.memberlist.exchanges import Exchanges, Requests
 from dkv.gossip.memberlist.members import GONE, Members, described
@@ -66,19 +66,20 @@ class Swim:
         get_broadcasts: GetBroadcasts = lambda overhead_bytes, limit_bytes: [],
         local_state: Callable[[bool], bytes] = lambda join: b"",
         ack_payload: Callable[[], bytes] = lambda: b"",
+        identity_in: Callable[[bytes], str] = lambda meta: "",
     ) -> None:
         """``address``: where others reach us. ``new_nonce``: 12 fresh random bytes, needed with a keyring.
 
         Of the layer above: ``get_broadcasts(overhead_bytes, limit_bytes)`` gives payloads to gossip, each of which
         costs its size and the overhead; ``local_state(join)`` its part of a push/pull; ``ack_payload()`` what goes
-        with our acks (a coordinate).
+        with our acks (a coordinate); ``identity_in(meta)`` who a member is at any address, if it says so.
         """
         assert address.port, "members are told a port of 0 as their own"
         _check_meta(meta)
         self.counters = Counters()
         self.awareness = Awareness(profile.awareness_max_multiplier)
         self._profile, self._rng, self._name, self._address = profile, rng, name, address
-        self._ack_payload = ack_payload
+        self._ack_payload, self._identity_in = ack_payload, identity_in
         self._events: deque[Event] = deque()
         self._sequence = rng.getrandbits(31)
         self._timers, self._members, self._broadcasts = Timers(), Members(rng), Broadcasts()
@@ -128,6 +129,8 @@ class Swim:
             self.merge(request, source, now)
             return answer
         if isinstance(request, Ping):
+            if (request.source_node, request.source) == (self._name, self._address):
+                return None  # Our former address still leads here, and we are no copy of ourselves.
             return Ack(sequence=request.sequence) if request.node in ("", self._name) else None
         if isinstance(request, User):
             self._events.append(UserMessage(request.payload))
@@ -255,7 +258,8 @@ class Swim:
 
     def _compose(self, ourselves: NodeState, local_state: Callable[[bool], bytes], now: float) -> None:
         profile, members, timers, emit = self._profile, self._members, self._timers, self._events.append
-        self._claims = Claims(ourselves, profile, members, self._broadcasts, timers, self.awareness, emit, now)
+        moves = Moves(self._identity_in, self._ping_namesake)
+        self._claims = Claims(ourselves, profile, members, self._broadcasts, timers, self.awareness, emit, moves, now)
         self._exchanges = Exchanges(profile, members, self._claims, self._requests, timers, local_state, emit)
         self._relays = Relays(profile, timers, self._outbox, self._our_ping)
         self._prober = Prober(
@@ -337,6 +341,11 @@ class Swim:
     def _our_ping(self, target: str) -> Ping:
         self._sequence = (self._sequence + 1) & U32_MAX
         return Ping(sequence=self._sequence, node=target, source=self._address, source_node=self._name)
+
+    def _ping_namesake(self, address: Address, now: float, then: Callable[[bool, float], None]) -> None:
+        """Over TCP, which loses nothing and says at once if the port is closed."""
+        ping, deadline = self._our_ping(self._name), now + self._profile.probe_interval_s
+        self._requests.open(address, ping, deadline, lambda answer, _, now: then(isinstance(answer, Ack), now))
 
     def _transmits_max(self) -> int:
         return self._profile.retransmit_limit(len(self._members))

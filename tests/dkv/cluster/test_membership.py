@@ -37,6 +37,9 @@ async def test_joining_again_changes_addresses_only(cluster: Cluster) -> None:
     assert len(cluster.replica.payloads) == entries
     cluster.gossip.views.clear()
     cluster.membership.hear()
+    with pytest.raises(MembershipRefused, match=f"still answers at {N4.raft}"):
+        await cluster.join(N4, raft="127.0.0.1:6")
+    cluster.links.up.discard(N4.identity)
     await cluster.join(N4, raft="127.0.0.1:6")
     assert cluster.links.addresses[N4.identity] == "127.0.0.1:6"
     assert len(cluster.replica.payloads) == entries + 1

@@ -34,14 +34,16 @@ class Cluster:
         for name in names:
             self.add(name)
 
-    def add(self, name: str, address: Address | None = None) -> Kernel:
+    def add(self, name: str, address: Address | None = None, identity: str = "") -> Kernel:
+        """With an ``identity`` the member recognizes others by theirs, as a node of dkv does."""
         address = address or Address("10.0.0.1", 7001 + len(self._at))
         self.members[name] = Kernel(
             name,
             address,
             rng=random.Random(self.rng.random()),
             now=self.now,
-            tags={"role": "dkv", "id": name},
+            tags={"role": "dkv", "id": identity or name},
+            identity_tag="id" if identity else "",
             new_nonce=lambda: self.rng.randbytes(NONCE_BYTES),
             profile=self.profile,
             keyring=self.keyring,

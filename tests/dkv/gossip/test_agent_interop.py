@@ -77,7 +77,7 @@ async def test_serfs_command_line_serves_our_operators(tmp_path: Path) -> None:
         own = {"role": "dkv", "id": "n1.0123abcd", "cluster": "c"}
         one.agent.set_tags(own)
         await until_told(lambda: tags_of(first, "n1"), own | {"rack": "7"})
-        assert "no such" in await serf("join", "nowhere.invalid", rpc=one.rpc)
+        assert "no such" in await serf("join", "no..name", rpc=one.rpc)
         assert "Successfully joined" in await serf("join", f"127.0.0.1:{first.address.port}", rpc=one.rpc)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import logging
 import random
@@ -19,12 +18,10 @@ from dkv.gossip.agent.contacts import (
     KNOWN_FOR_S,
     PAUSE_S_MAX,
     Contacts,
-    NotFound,
-    look_up,
-    read_place,
 )
 from dkv.gossip.agent.journal import BURST_LINES, Journal
 from dkv.gossip.agent.memory import Memory
+from dkv.gossip.agent.names import NotFound, read_place
 from dkv.gossip.agent.views import Views
 from dkv.gossip.rpc.subscriptions import LogLine
 from dkv.gossip.serf.events import Level, MemberChange, MemberEvent
@@ -215,13 +212,6 @@ def test_places(place: str, address: tuple[str, int]) -> None:
 def test_no_places(place: str) -> None:
     with pytest.raises(NotFound):
         read_place(place, 7946)
-
-
-def test_names_are_looked_up() -> None:
-    assert asyncio.run(look_up("localhost:80", 1)).port == 80
-    for nowhere in ("nowhere.invalid", "a" * 300, "\udc80", "x..y"):
-        with pytest.raises(NotFound, match="no such host"):
-            asyncio.run(look_up(nowhere, 1))
 
 
 # --- what the node sees -----------------------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ from dkv.gossip.wire.push_pull import NodeState, State
 
 HERE, THERE = Address("10.0.0.1", 7946), Address("10.0.0.2", 7946)
 ALIVE, SUSPECT, DEAD, LEFT = State
-IGNORE, ACCEPT, REFUTE, CONFIRM, CONFLICT = Verdict
+IGNORE, ACCEPT, REFUTE, CONFIRM, CONFLICT, INQUIRE = Verdict
 
 
 def node(
@@ -148,3 +148,12 @@ def test_every_member_speaks_what_all_the_living_understand(theirs: list[NodeSta
     refusal = incompatibility([node()], theirs)
     assert word in refusal
     assert bool(refusal) == bool(word)
+
+
+@pytest.mark.parametrize(
+    ("incarnation", "other", "ours"), [(4, IGNORE, IGNORE), (5, IGNORE, INQUIRE), (6, ACCEPT, INQUIRE)]
+)
+def test_the_same_member_elsewhere(incarnation: int, other: Verdict, ours: Verdict) -> None:
+    claim = alive(incarnation, THERE)
+    for about_us, verdict in ((False, other), (True, ours)):
+        assert judge_alive(node(), claim, about_us=about_us, leaving=False, reclaimable=False, same=True) is verdict

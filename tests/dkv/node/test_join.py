@@ -6,6 +6,7 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 
 from dkv.addresses import Address
@@ -29,7 +30,7 @@ from dkv.gossip.wire.internal_queries import Status
 from dkv.gossip.wire.particulars import Address as GossipAddress
 from dkv.levels import Level
 from dkv.node import join as residence_module
-from dkv.node.join import Joiner
+from dkv.node.join import Joiner, awaited
 from dkv.store.gate import Gate
 
 ME = MemberInfo("n2.0000000b", "n2", "127.0.0.1:30002", "127.0.0.1:50002")
@@ -209,3 +210,54 @@ async def test_a_joiner_that_hears_of_no_leader_asks_again(voters: tuple[str, ..
     )
     await Joiner(ME, (), Seen(), call, MonotonicClock())._ask_again(components)
     assert asked == [f"{FOUNDER.rest} POST /join"] * joins
+
+
+@pytest.mark.parametrize(
+    ("has_leader", "listed", "asks"), [(True, True, True), (True, False, False), (False, True, False)]
+)
+@pytest.mark.asyncio
+async def test_a_voter_that_moved_tells_a_leader_that_still_lists_it(
+    has_leader: bool, listed: bool, asks: bool
+) -> None:
+    told: list[str] = []
+
+    async def call(rest: str, method: str, path: str, body: Any, deadline: float) -> Any:
+        if path == "/join":
+            told.append(body.raft)
+            return ANSWER
+        members = [{"identity": FOUNDER.identity, "leader": has_leader}, {"identity": ME.identity, "leader": False}]
+        return {"cluster": "c1", "members": members[: 1 + listed]}
+
+    components: Any = SimpleNamespace(
+        cluster="c1",
+        replica=SimpleNamespace(status=lambda: SimpleNamespace(voters=(FOUNDER.identity, ME.identity))),
+        directory=SimpleNamespace(members=lambda: [msgspec.structs.replace(ME, raft=A), FOUNDER]),
+    )
+    await Joiner(ME, (), Seen(), call, MonotonicClock())._ask_again(components)
+    assert told == [ME.raft] * asks
+
+
+EMPTY, MEMBER = ("", Status.ALIVE), ("c1", Status.ALIVE)
+
+
+@pytest.mark.parametrize(
+    ("seen", "missing"),
+    [
+        pytest.param({}, ["n1", "n2", "n3"], id="while gossip is silent"),
+        pytest.param({"n1": EMPTY, "n2": EMPTY, "n4": EMPTY}, ["n3"], id="a majority is not enough"),
+        pytest.param({"n1": EMPTY, "n2": EMPTY, "n3": ("", Status.FAILED)}, ["n3"], id="one has gone again"),
+        pytest.param({"n1": EMPTY, "n2": EMPTY, "n3": EMPTY}, [], id="all are empty"),
+        pytest.param({"n1": EMPTY, "n3": MEMBER}, None, id="one has data"),
+        pytest.param({"n1": EMPTY, "n2": EMPTY, "n3": EMPTY, "n4": MEMBER}, None, id="a later member has data"),
+        pytest.param({"n1": EMPTY, "n2": EMPTY, "n3": EMPTY, "n4": ("c1", Status.FAILED)}, ["n4"], id="and is down"),
+    ],
+)
+def test_initial_members_found_only_where_nobody_has_data(
+    seen: dict[str, tuple[str, Status]], missing: list[str] | None
+) -> None:
+    place = GossipAddress("127.0.0.1", 40009)
+    views = [
+        MemberView(name, place, tags_of(MemberInfo(f"{name}.0000000a", name, A, B), "0", cluster), status, 0.0)
+        for name, (cluster, status) in seen.items()
+    ]
+    assert awaited(views, ["n1", "n2", "n3"]) == missing

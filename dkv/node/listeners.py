@@ -1,0 +1,119 @@
+"""A node takes its three ports, and finds out which addresses to tell the others.
+
+Names are told as they are, so that everybody looks them up at each dial. Only gossip needs an IP address. A node's own
+name often appears some seconds after its container, or leads to the previous container at first, so a start waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, suppress
+from functools import partial
+from typing import Final, NamedTuple
+
+from dkv.addresses import Address, is_loopback, is_name
+from dkv.config import Config, Endpoint
+from dkv.errors import StartupError
+from dkv.files import Files
+from dkv.gossip.agent.names import NotFound, choose_own, ips_of, is_local
+from dkv.gossip.agent.sockets import Sockets
+from dkv.gossip.agent.sockets import bind as bind_gossip
+from dkv.gossip.wire.particulars import Address as GossipAddress
+from dkv.net.door import bind
+from dkv.node.ports import Ports, listen_again, load_ports, save_ports
+
+NAME_PATIENCE_S: Final = 60.0
+"""Twice as long as the name servers of Kubernetes remember an answer. After that the name is probably mistyped."""
+
+NAME_RETRY_S: Final = 0.5
+"""Between two look-ups: it adds little to a start and is no load for a name server."""
+
+Serve = Callable[[str, int], Awaitable[int]]
+"""Serves HTTP on a host and port, and returns the real port. Raises ``StartupError``."""
+
+log = logging.getLogger(__name__)
+
+
+class Listeners(NamedTuple):
+    """The addresses that others are told, and the sockets behind them. HTTP is served already."""
+
+    rest: Address
+    raft: Address
+    gossip: GossipAddress
+    raft_socket: socket.socket
+    gossip_sockets: Sockets
+
+
+async def listen(config: Config, serve: Serve, raft_socket: socket.socket | None, files: Files) -> Listeners:
+    """``raft_socket``: if that port was taken earlier. Raises ``StartupError``."""
+    path, endpoints = config.data_dir / "ports.json", config.endpoints
+    before = load_ports(path)
+    hosts = {
+        service: await _patiently(f"--{service} {each.listen}", partial(_bindable, each.listen.host))
+        for service, each in endpoints.items()
+    }
+    with ExitStack() as unless_done:
+        raft = raft_socket or listen_again(config.raft.port, before.raft, partial(bind, hosts["raft"]))
+        unless_done.callback(raft.close)
+        rest_port = await _serve_again(serve, hosts["rest"], config.rest.port, before.rest)
+        gossip = listen_again(
+            config.gossip.port, before.gossip, lambda port: bind_gossip(GossipAddress(hosts["gossip"], port))
+        )
+        unless_done.callback(gossip.close)
+        ports = Ports(rest_port, raft.getsockname()[1], gossip.address.port)
+        save_ports(path, ports, files)
+        told = await _gossip_address(endpoints["gossip"], gossip.address)
+        unless_done.pop_all()
+    return Listeners(endpoints["rest"].told(ports.rest), endpoints["raft"].told(ports.raft), told, raft, gossip)
+
+
+async def _serve_again(serve: Serve, host: str, wanted: int, before: int) -> int:
+    if not wanted and before:
+        with suppress(StartupError):
+            return await serve(host, before)
+    return await serve(host, wanted)
+
+
+async def _bindable(host: str) -> str:
+    """``host`` itself, or the one of its addresses that this machine has. Raises ``NotFound``."""
+    if not is_name(host):
+        return host
+    ips = await ips_of(host)
+    local = [ip for ip in ips if is_local(ip)]
+    if not local:
+        raise NotFound(f"it leads to {', '.join(ips)}, which is not this machine")
+    return host if local == ips else local[0]
+
+
+async def _gossip_address(endpoint: Endpoint, bound: GossipAddress) -> GossipAddress:
+    host, port = endpoint.told(bound.port)
+
+    async def own() -> str:
+        ips = await ips_of(host)
+        return choose_own(ips, bound.host) if is_name(host) else ips[0]
+
+    ip = bound.host if host == endpoint.listen.host else await _patiently(f"the advertised name {host}", own)
+    if is_loopback(ip) and not is_loopback(host):
+        log.warning("%s is %s here, which no other host can reach: give --advertise-gossip an IP address", host, ip)
+    return GossipAddress(ip, port)
+
+
+async def _patiently(what: str, look_up: Callable[[], Awaitable[str]]) -> str:
+    loop = asyncio.get_running_loop()
+    give_up, told = loop.time() + NAME_PATIENCE_S, False
+    while True:
+        try:
+            return await look_up()
+        except NotFound as error:
+            if loop.time() >= give_up:
+                raise StartupError(
+                    f"{what}: {error}, also after {NAME_PATIENCE_S:g} s. The data are untouched; correct the name, or "
+                    "give an IP address."
+                ) from None
+            if not told:
+                log.warning("%s: %s; waiting for it, up to %g s", what, error, NAME_PATIENCE_S)
+                told = True
+        await asyncio.sleep(NAME_RETRY_S)
