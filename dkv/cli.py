@@ -107,7 +107,11 @@ def program() -> None:
 @click.option("--token-file", metavar="FILE", help="The root token, the same at all nodes: requests need a token.")
 @click.option("--anonymous", metavar="allow|refuse", help="Requests without one, while they are given out. [refuse]")
 @click.option("--probes", metavar="open|token", help="Whether /livez, /readyz and /metrics ask for one. [open]")
-@click.option("--state-bytes-max", metavar="BYTES|SHARE%", help="How much the keys may take in memory. [33%]")
+@click.option(
+    "--state-bytes-max",
+    metavar="SIZE|SHARE%",
+    help="How much the keys may take in memory, as 2GiB or 33%; beyond it sets are refused. [33%]",
+)
 @click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error. [info]")
 @click.option("--fault-port", metavar="PORT", help="For tests only: who reaches it on 127.0.0.1 can break this node.")
 @click.option("--config", metavar="FILE", help="dkv.toml with the same settings; flags and DKV_* go before it.")

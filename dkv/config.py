@@ -25,7 +25,7 @@ from dkv.errors import StartupError
 from dkv.gossip.memberlist.profiles import PROFILES
 from dkv.gossip.wire.encryption import Keyring, KeyringError, key_from_text, keyring_from_json
 from dkv.kv.commands import VALUE_BYTES_MAX, VALUE_BYTES_MOST
-from dkv.memory import share_of_memory
+from dkv.memory import format_size, parse_size, share_of_memory
 from dkv.raft.options import PROPOSAL_BYTES_MAX, Options
 
 T = TypeVar("T")
@@ -419,16 +419,16 @@ def _value_bytes_max(where: str, value: Any) -> int:
 
 
 def _state_bytes_max(where: str, value: Any) -> int:
-    """A number of bytes, or a share of the memory: ``40%``."""
+    """A size, or a share of the memory: ``40%``."""
     text = str(value).strip()
     if share := re.fullmatch(r"([0-9]{1,3})\s*%", text):
         if 0 < int(share[1]) <= 100:
             return share_of_memory(int(share[1]) / 100)
-    elif re.fullmatch(r"[0-9]{1,18}", text) and int(text) >= STATE_BYTES_LEAST:
-        return int(text)
+    elif (size_bytes := parse_size(text)) is not None and size_bytes >= STATE_BYTES_LEAST:
+        return size_bytes
     raise StartupError(
-        f"{where} {text!r}: expected a share of this machine's memory, such as 33%, or a number of bytes from "
-        f"{STATE_BYTES_LEAST} on."
+        f"{where} {text!r}: expected a share of this machine's memory, such as 33%, or a size from "
+        f"{format_size(STATE_BYTES_LEAST)} on, such as 2GiB."
     )
 
 

@@ -28,15 +28,14 @@ _NUMBER: Final = re.compile("[0-9]{1,18}")
 @dataclass(frozen=True, slots=True)
 class Sighting:
     """A node as gossip has it. ``cluster``: its id, empty as long as the node belongs to none. ``since``: see
-    ``MemberView``. ``version``: of dkv, empty where it does not say. ``former``: the cluster whose place this one took
-    after a majority was lost, empty for most. ``state_bytes_max``: how much it can hold, 0 where it does not say."""
+    ``MemberView``. ``version``: of dkv, empty where it does not say.
+    ``state_bytes_max``: how much it can hold, 0 where it does not say."""
 
     member: MemberInfo
     cluster: str
     status: Status
     since: float
     version: str = ""
-    former: str = ""
     state_bytes_max: int = 0
 
     @property
@@ -52,12 +51,10 @@ class Gossip(Protocol):
     def call(self, name: str) -> None: ...
 
 
-def tags_of(
-    member: MemberInfo, version: str, cluster: str = "", *, former: str = "", state_bytes_max: int = 0
-) -> dict[str, str]:
+def tags_of(member: MemberInfo, version: str, cluster: str = "", *, state_bytes_max: int = 0) -> dict[str, str]:
     """What a node says of itself, as ``Sighting`` has it."""
     tags = {"role": ROLE, IDENTITY_TAG: member.identity, "rest": member.rest, "raft": member.raft, "version": version}
-    more = {"cluster": cluster, "former": former, "room": str(state_bytes_max or "")}
+    more = {"cluster": cluster, "room": str(state_bytes_max or "")}
     return tags | {tag: text for tag, text in more.items() if text}
 
 
@@ -77,7 +74,6 @@ def sighting(view: MemberView) -> Sighting | None:
         view.status,
         view.since,
         view.tags.get("version", ""),
-        view.tags.get("former", ""),
         int(room) if _NUMBER.fullmatch(room) else 0,
     )
 

@@ -67,12 +67,11 @@ class GossipAgent:
         on_departed: Callable[[], None],
         advertise: GossipAddress | None = None,
         known: Iterable[MemberInfo] = (),
-        former: str = "",
         faults: Faults | None = None,
     ) -> None:
-        """``cluster``: where we belong, empty for a newcomer; ``former``: whose place it took. ``address``: as bound.
+        """``cluster``: where we belong, empty for a newcomer. ``address``: as bound.
         ``advertise``: as others are told. ``known``: the members of the last run. The call-backs are ``Agent``'s."""
-        self._me, self._cluster, self._former = me, cluster, former
+        self._me, self._cluster = me, cluster
         self._state_bytes_max = config.state_bytes_max
         self._options = replace(_options(config, address), advertise=advertise, hosts=_hosts(known))
         listen, told = config.endpoints["gossip"]
@@ -140,9 +139,7 @@ class GossipAgent:
         await self._agent.stop()
 
     def _tags(self) -> Mapping[str, str]:
-        return tags_of(
-            self._me, dkv.__version__, self._cluster, former=self._former, state_bytes_max=self._state_bytes_max
-        )
+        return tags_of(self._me, dkv.__version__, self._cluster, state_bytes_max=self._state_bytes_max)
 
     def _wall_s(self) -> float:
         return time.time() if self._faults is None else self._faults.clock.wall_ms() / 1000

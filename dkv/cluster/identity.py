@@ -52,11 +52,6 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
         """The mark of the cluster with whose data this one began. It is empty for one that began without data."""
         return next(iter(_marks(self.cluster, _RESTORED) + _marks(self.cluster, _RECOVERED)), "")
 
-    @property
-    def former(self) -> str:
-        """The same as ``origin``."""
-        return self.origin
-
 
 def draw(name: str) -> str:
     """A new incarnation of ``name``: ``n1.3f9a2c1b``."""

@@ -97,8 +97,6 @@ class Membership:
         self._grow = grow
         self._value_bytes_max = value_bytes_max
         self._gives_way = False
-        self.on_replaced: Callable[[str], None] = lambda successor: None
-        """Told of the cluster that took the place of ours."""
         self._reminders = Reminders()
 
     # ---- following what was decided
@@ -117,9 +115,6 @@ class Membership:
         if self._directory.hear(ours):
             self.refresh()
         self._notice([each for each in self._sightings if each.cluster not in ("", self._cluster)])
-        successor = next((each.cluster for each in self._sightings if each.former == self._cluster), None)
-        if successor is not None:
-            self.on_replaced(successor)
 
     def _notice(self, strangers: list[Sighting]) -> None:
         """A node that was wiped and started without --join is a cluster of its own now: somebody should know."""

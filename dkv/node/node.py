@@ -55,6 +55,7 @@ from dkv.node.founding import Reunion
 from dkv.node.history_search import HistorySearch
 from dkv.node.join import REMOVED, RETRY_S, Joiner
 from dkv.node.listeners import Listeners, listen
+from dkv.node.replacement import Herald, Lookout
 from dkv.node.set_aside import SetAside
 from dkv.node.status import Components, NodeOperations
 from dkv.node.wiring import DATA_GROUP, Wiring
@@ -207,12 +208,18 @@ class Node:
         if DATA_GROUP not in storage.groups:
             storage.found_group(DATA_GROUP, (identity.founder,))
         components = await self._wiring(gossip_agent).assemble(storage, identity, Directory(me, hints))
-        components.membership.on_replaced = partial(self._give_up, storage, identity)
+        lookout = Lookout(components, gossip_agent, self._calls.call, self._prove, self._clock)
+        components.peers.on_caller = lookout.called_by
         gc.collect()
         gc.freeze()
         gc.set_threshold(GC_THRESHOLD, 20, 50)
         await components.peers.start(listeners.raft_socket)
-        self._open(components, lineage.label(identity.cluster, identity.former))
+        self._take_part(components)
+        self._spawn(self._give_up(storage, identity, lookout))
+        self._spawn(Herald(components, self._prove, self._clock).run())
+        if stored and not await lookout.may_serve():
+            return
+        self._open(components, lineage.label(identity.cluster, identity.origin))
         settled = asyncio.Event()
         self._spawn(joiner.reside(components, settled, self.stop_for_good))
         self._spawn(components.pilot.run())
@@ -265,7 +272,6 @@ class Node:
             spawn=self._spawn,
             on_change=self._hear,
             on_departed=lambda: self._spawn(self._depart()),
-            former=identity.former if identity else "",
             faults=self._faults,
         )
         await gossip_agent.start(listeners.gossip_sockets)
@@ -285,16 +291,20 @@ class Node:
             certificates=self._certificates,
         )
 
-    def _open(self, components: Components, label: str) -> None:
+    def _take_part(self, components: Components) -> None:
+        """Raft runs from here on. Clients are refused until ``_open``."""
         self._components = components
         components.membership.refresh()
         components.membership.follow()
         components.membership.hear()
-        components.host.after_turn += [components.membership.follow, self._operations.follow, self._follow_role]
+        components.host.after_turn += [components.membership.follow, self._follow_role]
+        components.host.add(components.replica, components.router)
+
+    def _open(self, components: Components, label: str) -> None:
+        components.host.after_turn.append(self._operations.follow)
         self._operations.open(components)
         self._operations.histories = HistorySearch(components.directory, self._calls.call, self._clock)
         self._operations.backups = Backups(components, self._config.data_dir, self._clock)
-        components.host.add(components.replica, components.router)
         self._gate.open(components.router, components.scans, components.locks, label)
         self._gate.open_feed(Feed(components.host, components.replica, components.router, components.cluster))
 
@@ -366,11 +376,13 @@ class Node:
             f"cluster {components.cluster} gives way to the older {elder.cluster}, of which this node is a member"
         )
 
-    def _give_up(self, storage: Storage, identity: Identity, successor: str) -> None:
-        """Another cluster took the place of ours, which had lost its majority: no client may meet both, also after
-        this node is started again."""
-        storage.write_identity(identities.encode(msgspec.structs.replace(identity, replaced_by=successor)))
-        self.stop(f"cluster {identity.cluster} was given up after it had lost its majority: {successor} took its place")
+    async def _give_up(self, storage: Storage, identity: Identity, lookout: Lookout) -> None:
+        """Stop for good once another cluster has taken the place of ours: no client may meet both."""
+        replaced = msgspec.structs.replace(identity, replaced_by=await lookout.successor())
+        log.error("%s", identities.why_replaced(replaced, self._config.data_dir))
+        self.stop("its cluster was replaced")
+        with suppress(DiskFull):  # Then the next start has to find it out again.
+            storage.write_identity(identities.encode(replaced))
 
     async def _depart(self) -> None:
         """An operator let us leave gossip: we leave the cluster as well."""

@@ -41,7 +41,7 @@ def test_what_a_node_says_is_what_others_read() -> None:
 def test_the_longest_names_have_room() -> None:
     name = "n" * 64
     info = MemberInfo(f"{name}.0000000a", name, f"{'h' * 60}:30001", f"{'h' * 60}:50001")
-    assert encode_tags(tags_of(info, "100.100.100", "c" * 20, former="f" * 20, state_bytes_max=10**15))
+    assert encode_tags(tags_of(info, "100.100.100", "c" * 62, state_bytes_max=10**15))
 
 
 @pytest.mark.parametrize(
