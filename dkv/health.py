@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from dkv.memory import format_size
 from dkv.raft.data_directory import REFUSALS, Room
 from dkv.raft.status import Role
 
@@ -19,6 +20,30 @@ SLOW_COMMIT_S: Final = 1.0
 FILES_SHARE: Final = 0.95
 """Of the file descriptors that the process may have."""
 
+MEMORY_SHARE: Final = 0.8
+"""Of the limit on the state. The rest is the operator's time to delete keys or to add memory."""
+
+RENEWAL_S: Final = 14 * 86_400
+RENEWAL_SHARE: Final = 0.2
+"""A certificate expires soon when less than both this time and this share of its lifetime is left. Tools that renew
+by themselves do so earlier, also where certificates last only a day."""
+
+CODES: Final = (
+    "disk_full",
+    "disk_nearly_full",
+    "no_leader",
+    "no_vote",
+    "memory_full",
+    "memory_nearly_full",
+    "certificate_expired",
+    "certificate_expiring",
+    "certificate_unusable",
+    "snapshot",
+    "disk_slow",
+    "few_files",
+    "log_blocked",
+)
+"""Each is a series of the metrics even while all is well, so that a query tells "no trouble" from "no data"."""
 
 NO_VOTE: Final = {Role.LEARNER: "has no vote yet", Role.REMOVED: "was removed from the cluster"}
 
@@ -29,6 +54,23 @@ class Trouble(NamedTuple):
     code: str
     message: str
     check: str | None = None
+
+
+class Memory(NamedTuple):
+    """What the state takes, and the smallest limit of the members, which is that of the node ``limited_by``."""
+
+    used_bytes: int
+    limit_bytes: int
+    limited_by: str
+    full: bool
+
+
+class Certificate(NamedTuple):
+    """The one in use. ``problem`` says why the files that replaced it are not used."""
+
+    left_s: float
+    lifetime_s: float
+    problem: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,6 +86,8 @@ class Condition:
     files: int = 0
     files_max: int = 0
     loses_log_lines: bool = False
+    memory: Memory | None = None
+    certificate: Certificate | None = None
 
 
 def troubles(node: Condition) -> list[Trouble]:
@@ -60,6 +104,10 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         yield Trouble("no_leader", f"{node.name} {text}", "leader")
     if node.role in NO_VOTE:
         yield Trouble("no_vote", f"{node.name} {NO_VOTE[node.role]}", "member")
+    if node.memory is not None:
+        yield from _memory_troubles(node.name, node.memory)
+    if node.certificate is not None:
+        yield from _certificate_troubles(node.name, node.certificate)
     if node.is_receiving:
         yield Trouble("snapshot", f"{node.name} is far behind and takes in a snapshot")
     if node.slow_commit_s >= SLOW_COMMIT_S:
@@ -69,3 +117,30 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         yield Trouble("few_files", f"{node.name} {text}")
     if node.loses_log_lines:
         yield Trouble("log_blocked", f"{node.name} loses lines of its log: nobody reads them, or its disk is full")
+
+
+def _memory_troubles(name: str, memory: Memory) -> Iterator[Trouble]:
+    """They fail no check: all nodes are full together, and a load balancer must still let the deletes through."""
+    use = f"{format_size(memory.used_bytes)} of the {format_size(memory.limit_bytes)} that {memory.limited_by} allows"
+    if memory.full:
+        yield Trouble("memory_full", f"{name}'s store is full, with {use}: sets are refused, deletes go on")
+    elif memory.used_bytes >= memory.limit_bytes * MEMORY_SHARE:
+        yield Trouble("memory_nearly_full", f"{name}'s store is nearly full, with {use}")
+
+
+def _certificate_troubles(name: str, certificate: Certificate) -> Iterator[Trouble]:
+    left_s, whose = certificate.left_s, f"{name}'s certificate, or its authority's,"
+    if left_s <= 0:
+        yield Trouble("certificate_expired", f"{whose} expired {_span(-left_s)} ago: new connections fail")
+    elif left_s < min(RENEWAL_S, certificate.lifetime_s * RENEWAL_SHARE):
+        yield Trouble("certificate_expiring", f"{whose} expires in {_span(left_s)}")
+    if certificate.problem:
+        text = f"keeps its old certificate, because the new files are unusable: {certificate.problem.rstrip('.')}"
+        yield Trouble("certificate_unusable", f"{name} {text}")
+
+
+def _span(duration_s: float) -> str:
+    for unit, unit_s in (("days", 86_400), ("hours", 3600), ("minutes", 60)):
+        if duration_s >= 2 * unit_s:
+            return f"{duration_s // unit_s:.0f} {unit}"
+    return f"{duration_s:.0f} s"

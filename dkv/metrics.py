@@ -99,6 +99,18 @@ class Figures:
     """Peer's name → index; a leader's only."""
     gossip: GossipFigures | None = None
     """None: the node does not gossip yet."""
+    voters: int | None = None
+    """This and the following are None where the node does not know them, because a 0 would raise an alarm."""
+    voters_reachable: int | None = None
+    disk_free_bytes: int | None = None
+    disk_reserve_bytes: int | None = None
+    log_bytes: int | None = None
+    memory_bytes: int | None = None
+    memory_limit_bytes: int | None = None
+    certificate_expires_at_s: float | None = None
+    failed_handshakes: int | None = None
+    troubles: Mapping[str, bool] = field(default_factory=dict)
+    """Code → whether the node has it."""
 
 
 _Row = tuple[str, str, str]
@@ -113,6 +125,18 @@ _GAUGES: Final = (
     ("dkv_raft_applied_index", "Highest log index applied to the state machine.", "applied_index"),
     ("dkv_raft_log_entries", "Entries in the log, from the first that is kept.", "log_entries"),
     ("dkv_kv_keys", "Keys in this node's state machine.", "keys"),
+    ("dkv_kv_memory_bytes", "Estimated memory of keys, values and locks.", "memory_bytes"),
+    ("dkv_kv_memory_limit_bytes", "The smallest --state-bytes-max of the members.", "memory_limit_bytes"),
+    ("dkv_raft_log_bytes", "Size of the entries in the log.", "log_bytes"),
+    ("dkv_raft_voters", "Members that have a vote.", "voters"),
+    ("dkv_raft_voters_reachable", "Voters to which this node has a link, itself included.", "voters_reachable"),
+    ("dkv_disk_free_bytes", "Free room on the disk of the data directory.", "disk_free_bytes"),
+    ("dkv_disk_reserve_bytes", "The free room below which sets are refused.", "disk_reserve_bytes"),
+    (
+        "dkv_tls_certificate_expiry_timestamp_seconds",
+        "When the certificate in use or its authority expires, in Unix time.",
+        "certificate_expires_at_s",
+    ),
 )
 
 _COUNTERS: Final = (
@@ -120,6 +144,7 @@ _COUNTERS: Final = (
     ("dkv_server_proposals_committed", "Writes proposed at this node that were committed.", "proposals_committed"),
     ("dkv_server_proposals_applied", "Commands applied at this node, whoever proposed them.", "proposals_applied"),
     ("dkv_server_proposals_failed", "Writes proposed at this node that failed.", "proposals_failed"),
+    ("dkv_tls_handshakes_failed", "TLS handshakes that failed, with clients and nodes.", "failed_handshakes"),
 )
 
 _OPEN_DOOR_COUNTERS: Final = (
@@ -238,6 +263,10 @@ class Metrics:
         for peer, index in figures.peer_match_index.items():
             matches.add_metric([peer], index)
         yield matches
+        troubles = GaugeMetricFamily("dkv_server_trouble", "1 while /status tells of this trouble.", labels=["code"])
+        for code, is_present in figures.troubles.items():
+            troubles.add_metric([code], is_present)
+        yield troubles
 
     def _http_families(self) -> Iterator[Metric]:
         requests = CounterMetricFamily(
@@ -277,10 +306,10 @@ class _Scrape(Collector):
 
 
 def _of(figures: object, gauges: Iterable[_Row], counters: Iterable[_Row]) -> Iterator[Metric]:
-    for name, text, attribute in gauges:
-        yield GaugeMetricFamily(name, text, value=getattr(figures, attribute))
-    for name, text, attribute in counters:
-        yield CounterMetricFamily(name, text, value=getattr(figures, attribute))
+    for family, rows in ((GaugeMetricFamily, gauges), (CounterMetricFamily, counters)):
+        for name, text, attribute in rows:
+            if (value := getattr(figures, attribute)) is not None:
+                yield family(name, text, value=value)
 
 
 def _gossip_families(figures: GossipFigures) -> Iterator[Metric]:

@@ -7,9 +7,10 @@ from typing import Any
 
 import click
 
-from dkv.client.commands import Options, client_command, exit_code, rows_of
+from dkv.client.commands import Options, client_command, exit_code, print_line, rows_of
 from dkv.client.core import Retry
 from dkv.errors import DkvError
+from dkv.memory import format_size
 
 STATUS_COLUMNS = frozenset(
     {
@@ -21,6 +22,8 @@ STATUS_COLUMNS = frozenset(
         "commit_index",
         "applied_index",
         "keys",
+        "memory",
+        "version",
         "phase",
         "uptime_s",
         "pid",
@@ -37,14 +40,47 @@ def cluster_commands() -> list[click.Command]:
 
 def member_rows(nodes: Any) -> list[dict[str, Any]]:
     """``/nodes``: each member with gossip's word for it, then whom gossip alone knows."""
-    members = [_with_gossip(row, lambda gossip: gossip.get("status")) for row in rows_of(nodes)]
+    members = [_with_gossip(row, lambda gossip: gossip.get("status")) | _told(row) for row in rows_of(nodes)]
     others = nodes.get("others", []) if isinstance(nodes, dict) else []
     return members + [{"id": other.get("name"), "gossip": other.get("status")} for other in others]
 
 
 def status_rows(answers: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """``/status`` of several nodes: gossip as "4 alive, 1 failed"."""
-    return [_with_gossip(row, lambda gossip: _counted(gossip.get("members", {}))) for row in answers]
+    return [_with_gossip(row, lambda gossip: _counted(gossip.get("members", {}))) | _memory(row) for row in answers]
+
+
+def remarks(answers: Iterable[Mapping[str, Any]]) -> list[str]:
+    """What stands below the table of ``/status``: each trouble, and the members' versions if they differ."""
+    lines: list[str] = []
+    heard: dict[str, str] = {}
+    own: dict[str, str] = {}
+    for answer in answers:
+        lines += [f"{trouble['code']}: {trouble['message']}" for trouble in answer.get("troubles", ())]
+        heard |= {name: version for name, version in answer.get("versions", {}).items() if version}
+        if "version" in answer:
+            own[answer["id"]] = answer["version"]
+    runners: dict[str, list[str]] = {}
+    for name, version in sorted((heard | own).items()):
+        runners.setdefault(version, []).append(name)
+    if len(runners) > 1:
+        lines.append("versions differ: " + "; ".join(f"{each} at {', '.join(at)}" for each, at in runners.items()))
+    return lines
+
+
+def _told(member: Mapping[str, Any]) -> dict[str, str]:
+    """What a member says of itself in gossip. Older versions say less."""
+    gossip = member.get("gossip") or {}
+    told = {"version": gossip["version"]} if gossip.get("version") else {}
+    if limit_bytes := gossip.get("state_bytes_max"):
+        told["memory_max"] = format_size(limit_bytes)
+    return told
+
+
+def _memory(answer: Mapping[str, Any]) -> dict[str, str]:
+    if (memory := answer.get("memory")) is None:
+        return {}
+    return {"memory": f"{100 * memory['used_bytes'] // memory['limit_bytes']}% of {format_size(memory['limit_bytes'])}"}
 
 
 def _with_gossip(row: Mapping[str, Any], shown: Callable[[Any], Any]) -> dict[str, Any]:
@@ -58,7 +94,7 @@ def _counted(members: Mapping[str, int]) -> str:
 
 @client_command("status")
 def _status(options: Options) -> None:
-    """Show each of --nodes as it sees itself: role, term, indices.
+    """Show each of --nodes as it sees itself: role, indices, memory, version, and below them its troubles.
 
     \b
     Example:
@@ -74,13 +110,16 @@ def _status(options: Options) -> None:
                 errors.append(error)
                 rows.append({"node": node, "error": error.message})
     options.show(rows, rows=status_rows, only=STATUS_COLUMNS)
+    if not options.json:
+        for line in remarks(rows):
+            print_line(line)
     if len(errors) == len(rows):
         raise click.exceptions.Exit(max(exit_code(error) for error in errors))
 
 
 @client_command("nodes")
 def _nodes(options: Options) -> None:
-    """List the members and voters of the cluster, as one node sees them, and gossip's word for each.
+    """List the members and voters of the cluster, as one node sees them, with versions and limits on memory.
 
     \b
     Example:

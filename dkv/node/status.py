@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import socket
+import time
 from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any
@@ -18,13 +19,13 @@ from dkv import logs
 from dkv.addresses import Address
 from dkv.api.connection import descriptors_for_clients
 from dkv.clock import Clock
-from dkv.cluster.discovery import sighting
+from dkv.cluster.discovery import sighting, sightings
 from dkv.cluster.membership import Membership
 from dkv.config import Config
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, name_in
 from dkv.errors import DkvError, LeaderHint, MembershipRefused, NoLeader, NotReady, Timeout
 from dkv.gossip.agent.views import MemberView
-from dkv.health import Condition, Trouble, troubles
+from dkv.health import CODES, Certificate, Condition, Memory, Trouble, troubles
 from dkv.kv.state_machine import KeyValue
 from dkv.levels import Level
 from dkv.metrics import Figures
@@ -37,11 +38,13 @@ from dkv.store.router import Router
 from dkv.store.scans import Scans
 
 if TYPE_CHECKING:
+    from dkv.certificates import Certificates
     from dkv.cluster.gossip_agent import GossipAgent
     from dkv.cluster.membership import AutopilotRunner
     from dkv.net.peers import Peers
     from dkv.node.backups import Backups
     from dkv.node.history_search import HistorySearch
+    from dkv.raft.data_directory import Disk
     from dkv.raft.replica import Replica
 
 
@@ -64,6 +67,8 @@ class Components:
     pilot: AutopilotRunner
     peers: Peers
     wall_ms: Callable[[], int]
+    disk: Disk
+    certificates: Certificates | None = None
 
 
 class NodeOperations:
@@ -158,6 +163,8 @@ class NodeOperations:
             "log_bytes": status.log_bytes,
             "keys": components.replica.machine.count,
             "state_bytes": components.replica.machine.size_bytes,
+            **_resources(components),
+            "versions": self._versions(components),
             "history": {"oldest": history.oldest, "changes": len(history)},
             "value_bytes_max": components.replica.machine.value_bytes_max,
             "feature_level": components.replica.machine.feature_level,
@@ -170,6 +177,13 @@ class NodeOperations:
             "refused_frames": components.host.refused_frames,
             "refused_connections": components.peers.refused_connections,
         }
+
+    def _versions(self, components: Components) -> dict[str, str | None]:
+        """Each member's, as gossip last heard it; None where it never did."""
+        views = [] if self._gossip_agent is None else self._gossip_agent.members()
+        told = {seen.member.identity: seen.version for seen in sightings(views)}
+        versions = {member.name: told.get(member.identity) or None for member in components.directory.members()}
+        return versions | {self._config.id: self._version}
 
     def _troubles(self, components: Components, status: ReplicaStatus) -> list[Trouble]:
         files, files_max = open_files()
@@ -184,6 +198,8 @@ class NodeOperations:
                 files=files,
                 files_max=files_max,
                 loses_log_lines=logs.is_blocked(),
+                memory=_memory(components),
+                certificate=_certificate(components.certificates),
             )
         )
 
@@ -234,6 +250,7 @@ class NodeOperations:
         self, components: Components, status: ReplicaStatus, member: MemberInfo, view: MemberView | None
     ) -> dict[str, Any]:
         me = member.identity == status.me
+        seen = None if view is None else sighting(view)
         return {
             "id": member.name,
             "identity": member.identity,
@@ -249,6 +266,7 @@ class NodeOperations:
                 "since_s": round(self._clock.now() - view.since, 3),
                 "address": str(Address(*view.address)),
                 "version": view.tags.get("version"),
+                "state_bytes_max": None if seen is None else seen.state_bytes_max or None,
             },
         }
 
@@ -277,6 +295,8 @@ class NodeOperations:
         if self._components is None:
             return Figures(gossip=gossip)
         components, status = self._components, self._components.replica.status()
+        found = {trouble.code for trouble in self._troubles(components, status)}
+        memory, certificates = _memory(components), components.certificates
         return Figures(
             has_leader=status.leader is not None,
             is_leader=status.leader == status.me,
@@ -290,6 +310,16 @@ class NodeOperations:
             applied_index=status.applied_index,
             log_entries=status.last_index - status.first_index + 1,
             keys=components.replica.machine.count,
+            voters=len(status.voters),
+            voters_reachable=sum(voter == status.me or components.peers.is_up(voter) for voter in status.voters),
+            disk_free_bytes=components.disk.free_bytes(),
+            disk_reserve_bytes=components.disk.reserve_bytes,
+            log_bytes=status.log_bytes,
+            memory_bytes=memory.used_bytes,
+            memory_limit_bytes=memory.limit_bytes,
+            certificate_expires_at_s=None if certificates is None else certificates.expires_at_s,
+            failed_handshakes=None if certificates is None else certificates.refusals,
+            troubles={code: code in found for code in CODES},
             peer_match_index={name_in(node): peer.match_index for node, peer in status.peers.items()},
             gossip=gossip,
         )
@@ -328,6 +358,26 @@ class NodeOperations:
         """When the cluster has let this node go, it stops."""
         await self._inside().membership.leave(deadline)
         self._stop("left the cluster")
+
+
+def _resources(components: Components) -> dict[str, Any]:
+    """The part of ``/status`` about what can run out."""
+    disk, tls = components.disk, components.certificates
+    return {
+        "memory": _memory(components)._asdict(),
+        "disk": {"free_bytes": disk.free_bytes(), "reserve_bytes": disk.reserve_bytes},
+        "tls": None if tls is None else {"expires_at_s": tls.expires_at_s, "failed_handshakes": tls.refusals},
+    }
+
+
+def _memory(components: Components) -> Memory:
+    quota = components.router.quota
+    return Memory(quota.used_bytes, quota.limit.size_bytes, quota.limit.node, quota.is_full)
+
+
+def _certificate(tls: Certificates | None) -> Certificate | None:
+    # OpenSSL judges by the system's clock, so this does too, and not by the one that tests can set.
+    return None if tls is None else Certificate(tls.expires_at_s - time.time(), tls.lifetime_s, tls.problem)
 
 
 def open_files() -> tuple[int, int]:

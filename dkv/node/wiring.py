@@ -29,6 +29,7 @@ from dkv.kv.state_machine import KeyValue
 from dkv.metrics import Metrics
 from dkv.net.peers import Peers
 from dkv.node.large_pages import LargePages, move_heap
+from dkv.node.memory_watch import MemoryWatch
 from dkv.node.status import Components
 from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import CheckpointCorrupt, DiskFull, GroupId
@@ -72,14 +73,7 @@ class Wiring:
         replica = await asyncio.to_thread(self._recover, storage, identity, host)
         host.after_turn.append(LargePages(lambda: replica.machine.size_bytes, host.background, move_heap).follow)
         host.after_turn.append(FileFormat(lambda: replica.machine, storage.raise_format, host.background).follow)
-        router = Router(
-            host,
-            replica,
-            directory,
-            clock=self.clock,
-            commit_duration=self.metrics.commit_duration,
-            wall_ms=self._wall_ms,
-        )
+        router = self._router(host, replica, directory)
         scans = Scans(
             router,
             self.clock,
@@ -111,9 +105,22 @@ class Wiring:
         pilot = AutopilotRunner(
             membership, succession, replica, self._new_autopilot, clock=self.clock, wall_ms=self._wall_ms
         )
-        return Components(
-            identity.cluster, host, replica, router, scans, locks, directory, membership, pilot, peers, self._wall_ms
+        parts = (host, replica, router, scans, locks, directory, membership, pilot, peers)
+        return Components(identity.cluster, *parts, self._wall_ms, storage, self.certificates)
+
+    def _router(self, host: Host, replica: Replica[KeyValue], directory: Directory) -> Router:
+        router = Router(
+            host,
+            replica,
+            directory,
+            clock=self.clock,
+            commit_duration=self.metrics.commit_duration,
+            wall_ms=self._wall_ms,
         )
+        limit_bytes = self.config.state_bytes_max
+        watch = MemoryWatch(router.quota, lambda: replica.machine, directory, self.gossip, self.clock, limit_bytes)
+        host.after_turn.append(watch.follow)
+        return router
 
     @property
     def _wall_ms(self) -> Callable[[], int]:

@@ -26,6 +26,7 @@ from dkv.raft.data_directory import Room
 from dkv.raft.host import Host, Phase
 from dkv.raft.waiters import Waiter
 from dkv.store.contract import Look, Looked, ReadReply, View
+from dkv.store.quota import KEY_OVERHEAD_BYTES, Quota, grows
 
 if TYPE_CHECKING:
     from dkv.metrics import Distribution
@@ -75,6 +76,28 @@ class PostponedWrite:
             self.complete(None)
         else:
             self._ticket.fail(error)
+
+
+class DoubtedWrite:
+    """A write with an idempotency id that met a full store. An earlier attempt may still be on its way, here or in the
+    log of the last leader, and then "not applied" would be false. So it is judged behind an entry that changes nothing.
+    """
+
+    __slots__ = ("_commands", "_refusal", "_retry", "_router", "_ticket")
+
+    def __init__(self, router: Router, commands: Sequence[Command], deadline: float, ticket: Ticket) -> None:
+        self._router, self._commands, self._ticket = router, commands, ticket
+        self._refusal = router.quota.refusal()
+        self._retry = PostponedWrite(router, commands, deadline, ticket)
+
+    def complete(self, value: Any) -> None:
+        if any(grows(command, self._router.machine) for command in self._commands):
+            self._ticket.fail(self._refusal)
+        else:
+            self._retry.complete(None)
+
+    def fail(self, error: DkvError) -> None:
+        self._ticket.fail(error)
 
 
 class Read:
@@ -261,10 +284,12 @@ class Router:
         self._leaderless: list[Waiter] = []
         self._seen = View(directory.me.name, None, 0, 0)
         self._seen_turn = -1
+        self.quota = Quota()
         self.committed_count = 0
         self.failed_count = 0
         self._writing = 0
         self._writing_bytes = 0
+        self._writing_commands = 0
         self._entries_under_way = 0
         self._gathering_until = float("-inf")
         self._clock_asked = False
@@ -372,8 +397,11 @@ class Router:
         if self._writing >= REQUESTS_MAX or self._writing_bytes + size_bytes > WRITE_BYTES_MAX:
             text = f"{self._writing} writes wait at this node already. Nothing was changed; try again shortly."
             raise Busy(text, retry_after_s=RETRY_AFTER_S)
+        if self._writing_bytes + KEY_OVERHEAD_BYTES * self._writing_commands >= self.quota.room_bytes:
+            commands, ticket = self._within_quota(commands, ticket, deadline)
         write = Write(commands, size_bytes, deadline, ticket)
         self._writing += 1
+        self._writing_commands += len(commands)
         self._writing_bytes += size_bytes
         self._writes.append(write)
         self._host.waiters.add(write)
@@ -382,6 +410,19 @@ class Router:
         else:
             self._host.wake()
         return write
+
+    def _within_quota(
+        self, commands: Sequence[Command], ticket: Ticket, deadline: float
+    ) -> tuple[Sequence[Command], Ticket]:
+        """What goes into the log for a request when memory is short, and who hears of it. Raises what is refused."""
+        if not any(grows(command, self.machine) for command in commands):
+            return commands, ticket
+        if not self.quota.is_full:
+            text = "The writes that wait at this node may fill the store. Nothing was changed; try again shortly."
+            raise Busy(text, retry_after_s=RETRY_AFTER_S)
+        if not any(command.id or command.op is Op.LOCK for command in commands):  # A claim has an id of its own.
+            raise self.quota.refusal()
+        return [Command(Op.CLOCK)], DoubtedWrite(self, commands, deadline, ticket)
 
     def _require_features(self, commands: Sequence[Command]) -> None:
         if max(map(features.needed_by, commands), default=features.FIRST) > self._replica.machine.feature_level:
@@ -539,7 +580,9 @@ class Router:
 
     def _ended(self, writes: Sequence[Write]) -> None:
         self._writing -= len(writes)
-        self._writing_bytes -= sum([write.size_bytes for write in writes])
+        for write in writes:
+            self._writing_bytes -= write.size_bytes
+            self._writing_commands -= len(write.commands)
 
     def next_timer(self, replica: Replica[KeyValue]) -> float:
         """When a turn is due though nothing arrives: for writes that gathered, or keys that expire. Clock seconds."""

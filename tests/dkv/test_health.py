@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from dkv.health import Condition, troubles
+from dkv.health import CODES, Certificate, Condition, Memory, troubles
 from dkv.node.status import Components, NodeOperations, open_files
 from dkv.raft import data_directory
 from dkv.raft.data_directory import Room
@@ -20,6 +20,7 @@ from dkv.raft.status import Role
 from tests.dkv.membership_stage import N2
 
 Inside = Any
+DAY_S = 86_400
 
 
 @pytest.mark.parametrize(
@@ -35,12 +36,24 @@ Inside = Any
         ({"slow_commit_s": 1.24}, "disk_slow", None, "n1's disk is slow: a commit took 1.2 s"),
         ({"files": 250, "files_max": 256}, "few_files", None, "n1 has 250 of 256 file descriptors open"),
         ({"loses_log_lines": True}, "log_blocked", None, "n1 loses lines of its log"),
+        ({"memory": Memory(800, 1000, "n2", False)}, "memory_nearly_full", None, "n1's store is nearly full, with 800"),
+        ({"memory": Memory(960, 1000, "n2", True)}, "memory_full", None, "n1's store is full, with 960 B of the 1000"),
+        ({"certificate": Certificate(13 * DAY_S, 365 * DAY_S)}, "certificate_expiring", None, "n1's certificate"),
+        ({"certificate": Certificate(3600, DAY_S)}, "certificate_expiring", None, "n1's certificate"),
+        ({"certificate": Certificate(-1, DAY_S)}, "certificate_expired", None, "n1's certificate"),
+        ({"certificate": Certificate(DAY_S, DAY_S, "no key.")}, "certificate_unusable", None, "n1 keeps its old"),
     ],
 )
 def test_each_trouble(condition: dict[str, Any], code: str, check: str | None, says: str) -> None:
     (trouble,) = troubles(Condition(name="n1", **condition))
     assert (trouble.code, trouble.check) == (code, check)
     assert trouble.message.startswith(says)
+    assert code in CODES, "it would be missing from the metrics"
+
+
+@pytest.mark.parametrize("certificate", [Certificate(15 * DAY_S, 365 * DAY_S), Certificate(DAY_S / 3, DAY_S)])
+def test_nobody_is_warned_too_early(certificate: Certificate) -> None:
+    assert troubles(Condition(name="n1", memory=Memory(799, 1000, "n1", False), certificate=certificate)) == []
 
 
 @pytest.mark.parametrize("role", [Role.LEADER, Role.FOLLOWER, Role.CANDIDATE])
@@ -65,6 +78,7 @@ def operations(inside: Inside) -> NodeOperations:
             nobody,
             nobody,
             lambda: 0,
+            inside.storage,
         )
     )
     return found

@@ -141,3 +141,12 @@ def test_openmetrics_on_request() -> None:
     body, content_type = Metrics("1").expose("application/openmetrics-text; version=1.0.0")
     assert content_type.startswith("application/openmetrics-text")
     assert body.endswith(b"# EOF\n")
+
+
+def test_what_a_node_does_not_know_is_left_out_and_a_zero_is_told() -> None:
+    metrics = Metrics("0")
+    metrics.watch(lambda: Figures(disk_free_bytes=0, troubles={"disk_full": True, "no_vote": False}))
+    lines = lines_of(metrics)
+    assert "dkv_disk_free_bytes 0.0" in lines
+    assert {'dkv_server_trouble{code="disk_full"} 1.0', 'dkv_server_trouble{code="no_vote"} 0.0'} <= set(lines)
+    assert not [line for line in lines if "dkv_tls" in line]

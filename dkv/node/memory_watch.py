@@ -1,0 +1,58 @@
+"""Keeps a node's quota up to date with its state and with the limits that the members tell in gossip."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from dkv.clock import Clock
+from dkv.cluster.discovery import Gossip, sightings
+from dkv.directory import Directory
+from dkv.kv.state_machine import KeyValue
+from dkv.memory import format_size
+from dkv.store.quota import Limit, Quota, estimate_bytes
+
+log = logging.getLogger(__name__)
+
+LIMITS_PERIOD_S: Final = 1.0
+"""Limits change only when a node starts or goes, so gossip's tags are not read in each turn."""
+
+
+class MemoryWatch:
+    """``own_bytes`` is this node's limit. ``follow`` runs after each turn."""
+
+    def __init__(
+        self,
+        quota: Quota,
+        machine: Callable[[], KeyValue],
+        directory: Directory,
+        gossip: Gossip,
+        clock: Clock,
+        own_bytes: int,
+    ) -> None:
+        self._quota, self._machine, self._clock = quota, machine, clock
+        self._directory, self._gossip = directory, gossip
+        self._own = self._limit = Limit(own_bytes, directory.me.name)
+        self._due = float("-inf")
+        quota.follow(0, self._own)
+
+    def follow(self) -> None:
+        if (now := self._clock.now()) >= self._due:
+            self._limit, self._due = self._smallest_limit(), now + LIMITS_PERIOD_S
+        quota, was_full = self._quota, self._quota.is_full
+        quota.follow(estimate_bytes(self._machine()), self._limit)
+        if quota.is_full != was_full:
+            news = "is full, so sets are refused" if quota.is_full else "has room again"
+            sizes = map(format_size, (quota.used_bytes, quota.limit.size_bytes))
+            log.warning("the store %s: it takes %s of the %s that %s allows", news, *sizes, quota.limit.node)
+
+    def _smallest_limit(self) -> Limit:
+        """A member that is down counts too, because it has to hold the state when it comes back."""
+        members = {member.identity for member in self._directory.members()}
+        told = [
+            Limit(seen.state_bytes_max, seen.member.name)
+            for seen in sightings(self._gossip.members())
+            if seen.state_bytes_max and seen.member.identity in members
+        ]
+        return min([self._own, *told])

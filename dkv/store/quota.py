@@ -1,0 +1,85 @@
+"""The limit on the state's memory: whether it is reached, and which commands would need more.
+
+Every node holds every key, so the smallest limit of all members counts. Each node works this out for its status, but
+only the leader refuses, and before it appends: in the state machine, different limits would make different states.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from dkv.errors import NoSpace
+from dkv.kv.commands import SYSTEM_PREFIX, Command, Op
+from dkv.kv.locks import claimant
+from dkv.kv.state_machine import KeyValue
+from dkv.kv.transactions import commands_in
+from dkv.memory import format_size
+
+KEY_OVERHEAD_BYTES: Final = 155
+"""What Python takes for a key beside its encoded row. ``python -m tests.benchmarks.memory`` checks it."""
+
+CLAIM_BYTES: Final = 500
+"""For each who holds a lock or waits for one."""
+
+RESUME_SHARE: Final = 0.95
+"""A full store takes sets again below this share of the limit, so that it does not flicker at the edge."""
+
+OVERSHOOT_BYTES: Final = 4 * 1024 * 1024
+"""Writes under way may pass the limit by this much. Without it, a store just below its limit would take one write at a
+time, even of those that only replace values."""
+
+
+class Limit(NamedTuple):
+    """The ``--state-bytes-max`` of the member named ``node``."""
+
+    size_bytes: int
+    node: str
+
+
+NO_LIMIT: Final = Limit(2**63, "")
+
+
+def estimate_bytes(machine: KeyValue) -> int:
+    """The memory of keys, values and locks. The log, the history for watchers and the answered ids are left out: they
+    have bounds of their own, and deleting keys does not shrink them."""
+    return machine.size_bytes + KEY_OVERHEAD_BYTES * machine.count + CLAIM_BYTES * machine.locks.count
+
+
+def grows(command: Command, machine: KeyValue) -> bool:
+    """Whether a full store refuses it. Any set counts, because what it replaces may be gone when it is applied."""
+    if command.key.startswith(SYSTEM_PREFIX) or (command.id and machine.has_answered(command.id)):
+        return False
+    if command.op is Op.TXN:
+        return any(grows(each, machine) for each in commands_in(command))
+    if command.op is Op.LOCK:  # Holders and waiters ask again to keep what they have.
+        lock = machine.locks.get(command.key, machine.clock_ms)
+        return lock is None or claimant(command) not in [claim.id for claim in (lock.holder, *lock.waiting)]
+    return command.op is Op.SET
+
+
+class Quota:
+    """How full the store was after the last turn. ``room_bytes`` is what writes under way may still add."""
+
+    __slots__ = ("is_full", "limit", "room_bytes", "used_bytes")
+
+    def __init__(self) -> None:
+        self.limit = NO_LIMIT
+        self.is_full = False
+        self.follow(0, NO_LIMIT)
+
+    def follow(self, used_bytes: int, limit: Limit) -> None:
+        """A limit that was raised above the use ends the refusals at once, however little above it is."""
+        share = RESUME_SHARE if self.is_full and limit.size_bytes <= self.limit.size_bytes else 1
+        self.used_bytes, self.limit = used_bytes, limit
+        self.is_full = used_bytes >= limit.size_bytes * share
+        self.room_bytes = 0 if self.is_full else limit.size_bytes - used_bytes + OVERSHOOT_BYTES
+
+    def refusal(self) -> NoSpace:
+        """It is not retryable: room comes when somebody makes it, and a client should hear so at once."""
+        limit_bytes, node = self.limit
+        return NoSpace(
+            f"The store is full: it takes {format_size(self.used_bytes)} of memory, and {node} allows "
+            f"{format_size(limit_bytes)}. Nothing was changed. Delete keys until it is below "
+            f"{format_size(int(limit_bytes * RESUME_SHARE))}, or raise --state-bytes-max.",
+            retryable=False,
+        )

@@ -1,0 +1,100 @@
+"""What a full store refuses, and what it must not."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from dkv.errors import Busy, NoSpace, Outcome
+from dkv.kv import features, locks
+from dkv.kv.commands import Batch, Command, Op, encode_batch
+from dkv.kv.state_machine import KeyValue
+from dkv.kv.transactions import Transaction, command_of
+from dkv.store.quota import Limit, Quota, estimate_bytes, grows
+
+Inside = Any
+LIMIT = Limit(1000, "n2")
+SET, ONCE, DELETE = Command(Op.SET, "k", "v"), Command(Op.SET, "k", "v", id="once"), Command(Op.DELETE, "k")
+HOLD, WAIT = locks.lock("l", "holder", 9000), locks.lock("l", "waiter", 9000, wait_ms=9000)
+
+
+async def write(inside: Inside, *commands: Command) -> Any:
+    return await inside.router.write(commands, deadline=inside.soon(60))
+
+
+@pytest.mark.parametrize(
+    ("command", "is_refused"),
+    [
+        (SET, True),
+        (Command(Op.SET, "k", "v", id="new"), True),
+        (command_of(Transaction([], [SET])), True),
+        (command_of(Transaction([], [DELETE], [SET])), True),
+        (locks.lock("other", "holder", 9000), True),
+        (locks.lock("l", "newcomer", 9000, wait_ms=9000), True),
+        (ONCE, False),
+        (HOLD, False),
+        (WAIT, False),
+        (command_of(Transaction([], [DELETE], [Command(Op.GET, "k")])), False),
+        (Command(Op.SET, "\0member/n4", "v"), False),
+        *((Command(op, "k"), False) for op in Op if op not in (Op.SET, Op.TXN, Op.LOCK)),
+    ],
+)
+def test_what_grows(command: Command, is_refused: bool) -> None:
+    machine = KeyValue()
+    machine.apply(1, encode_batch(Batch(1, [ONCE, HOLD, WAIT])))
+    assert grows(command, machine) is is_refused
+
+
+@pytest.mark.parametrize(("take", "give"), [(ONCE, DELETE), (HOLD, locks.unlock("l", "holder"))])
+def test_all_that_counts_can_be_given_back(take: Command, give: Command) -> None:
+    machine = KeyValue()
+    machine.apply(1, encode_batch(Batch(1, [take])))
+    assert estimate_bytes(machine) > 0
+    machine.apply(2, encode_batch(Batch(1, [give])))
+    assert estimate_bytes(machine) == 0
+
+
+def test_it_resumes_a_little_below_the_limit_or_when_that_is_raised() -> None:
+    quota = Quota()
+    steps = [(999, 1000, False), (1000, 1000, True), (950, 1000, True), (949, 1000, False), (999, 1000, False)]
+    for used, limit, is_full in [*steps, (999, 900, True), (999, 1000, False)]:
+        quota.follow(used, Limit(limit, "n1"))
+        assert quota.is_full is is_full, (used, limit)
+
+
+@pytest.mark.parametrize("growing", [SET, ONCE])
+@pytest.mark.asyncio
+async def test_a_batch_is_refused_whole(inside: Inside, growing: Command) -> None:
+    await write(inside, Command(Op.SET, "old", "v"))
+    inside.router.quota.follow(1000, LIMIT)
+    with pytest.raises(NoSpace, match="n2 allows 1000 B") as caught:
+        await write(inside, Command(Op.DELETE, "old"), growing)
+    assert (caught.value.outcome, caught.value.retryable) == (Outcome.NOT_APPLIED, False)
+    assert inside.replica.machine.get("k") is None
+    assert (await write(inside, Command(Op.DELETE, "old")))[0].found
+    assert inside.router.pending == 0
+
+
+@pytest.mark.parametrize("command", [ONCE, HOLD])
+@pytest.mark.asyncio
+async def test_a_repetition_gets_the_first_answer_even_before_that_is_known(inside: Inside, command: Command) -> None:
+    await write(inside, Command(Op.SET, features.KEY, str(features.LATEST)))
+    inside.replica.hold = True
+    first = asyncio.ensure_future(write(inside, command))
+    await inside.turn()
+    inside.router.quota.follow(1000, LIMIT)
+    early = asyncio.ensure_future(write(inside, command))
+    await inside.turn()
+    inside.replica.hold = False
+    await inside.turn()
+    assert await first == await early == await write(inside, command)
+
+
+@pytest.mark.asyncio
+async def test_a_burst_cannot_run_far_beyond_the_limit(inside: Inside) -> None:
+    inside.router.quota.follow(999, LIMIT)
+    burst = [write(inside, Command(Op.SET, f"k{number}", "v" * 2**20)) for number in range(8)]
+    outcomes = await asyncio.gather(*burst, write(inside, DELETE), return_exceptions=True)
+    assert [type(outcome) for outcome in outcomes] == [list] * 4 + [Busy] * 4 + [list]

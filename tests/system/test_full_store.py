@@ -1,0 +1,61 @@
+"""Real nodes with different limits on memory: the store fills up, says so, and goes on by itself."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+
+import pytest
+
+import dkv
+from dkv.client import Client
+from dkv.errors import NoSpace
+from tests.system.processes import PATIENCE_S, Process, Start, eventually
+
+LIMIT_BYTES = 2**20
+TENTH = "v" * (LIMIT_BYTES // 10)
+
+
+def codes(node: Process) -> list[str]:
+    return [each["code"] for each in node.ask("GET", "/status").json["troubles"] if "memory" in each["code"]]
+
+
+def printed(node: Process, command: str) -> str:
+    words = [sys.executable, "-m", "dkv", command, "-n", node.ready["rest"], "--timeout", str(PATIENCE_S)]
+    return subprocess.run(words, capture_output=True, text=True, check=True).stdout
+
+
+def test_the_smallest_member_limits_the_store_as_long_as_it_is_one(start: Start) -> None:
+    n1 = start("n1")
+    n2 = start("n2", "--join", n1.ready["gossip"], wait=False)
+    n3 = start("n3", "--join", n1.ready["gossip"], "--state-bytes-max", str(LIMIT_BYTES))
+    for node in (n1, n2.wait_ready()):
+        eventually(node.voters, ["n1", "n2", "n3"])
+        eventually(lambda node=node: node.ask("GET", "/status").json["memory"]["limited_by"], "n3")
+    assert n1.ask("GET", "/status").json["versions"] == dict.fromkeys(("n1", "n2", "n3"), dkv.__version__)
+    assert printed(n1, "nodes").split()[-3:] == [dkv.__version__, "1.0", "MiB"]
+
+    with Client([n1.ready["rest"], n2.ready["rest"]], PATIENCE_S) as client:
+        for number in range(9):
+            client.set(f"k{number}", TENTH)
+        eventually(lambda: codes(n1), ["memory_nearly_full"])
+        client.set("k9", TENTH)
+        with pytest.raises(NoSpace, match="n3 allows"):
+            client.set("more", "v")
+        refused = n2.settled("PUT", "/v1/kv/more?forward=1", "v")
+        assert (refused.status, refused.json["retryable"], refused.json["outcome"]) == (507, False, "not_applied")
+        assert n1.settled("GET", "/readyz").status == 200
+        status = printed(n1, "status")
+        assert "100% of 1.0 MiB" in status
+        assert "memory_full: n1's store is full" in status
+
+        assert client.delete("k9")
+        client.set("k9", TENTH)
+        n3.end(signal.SIGKILL)
+        eventually(lambda: n1.gossip()["n3"], "failed")
+        with pytest.raises(NoSpace):
+            client.set("more", "v")
+        client.remove("n3")
+        eventually(lambda: codes(n1) + codes(n2), [])
+        client.set("more", "v")
