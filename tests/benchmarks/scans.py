@@ -1,8 +1,7 @@
-"""``python -m tests.benchmarks.scans``: what pages cost, what the order of keys costs a set, and how a prefix goes.
+"""``python -m tests.benchmarks.scans``: what pages cost, and what the order of keys costs a set.
 
 With ``--keys`` keys of 100 bytes at one node: the first page of 100, and one from the middle, beside linearizable gets,
-in turn over connections that stay open; then all keys are deleted by their prefix, while another process asks for
-``/livez`` every 5 ms.
+in turn over connections that stay open.
 
 The order is a hundredth of a set, which a whole cluster drowns. So it is measured where it stands: entries of 64 new
 keys applied to a state of as many keys, with the order and without, in turn, while pages are read from anywhere; by
@@ -24,12 +23,11 @@ from unittest import mock
 
 import psutil
 
-from dkv.client import AsyncClient, Client
+from dkv.client import AsyncClient
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.key_order import KeyOrder
 from dkv.kv.state_machine import KeyValue
-from tests.benchmarks.pulse import HEAD, Pulse, summary
-from tests.benchmarks.recovery import cluster, fill, status, wait
+from tests.benchmarks.recovery import cluster, fill
 from tests.system.testbed import Testbed
 
 NEVER = 1 << 40
@@ -65,22 +63,6 @@ def pages(address: str, keys: int) -> None:
         p90 = sorted(times)[len(times) * 9 // 10]
         print(f"{case:28s} {statistics.median(times):7.2f} {p90:7.2f} {statistics.median(times) / get:6.1f}")
         connections[case].close()
-
-
-def deletion(address: str) -> None:
-    """All keys at once, and the pulse until their rows are gone."""
-    print(HEAD)
-    with Pulse(address) as pulse, Client([address], timeout=60) as client:
-        time.sleep(10.0)  # its process takes a while to begin
-        began_s = time.monotonic()
-        count = client.delete_prefix("key")
-        answered_s = time.monotonic()
-        before = status(address)["state_bytes"]
-        wait("all rows to be gone", lambda: status(address)["state_bytes"] < min(before, 10_000))
-        end_s = time.monotonic()
-    print(summary("before", pulse.between(began_s - 2.0, began_s)))
-    print(summary(f"{count} keys deleted in {answered_s - began_s:.3f} s", pulse.between(began_s, answered_s)))
-    print(summary(f"their rows cleared in {end_s - answered_s:.1f} s", pulse.between(answered_s, end_s)))
 
 
 def apply_us(keys: int) -> tuple[float, float]:
@@ -158,7 +140,6 @@ def main() -> None:
             address = testbed.healthy().rest
             print(f"{options.keys} keys filled in {fill(address, options.keys):.0f} s", flush=True)
             pages(address, options.keys)
-            deletion(address)
     if options.only != "pages":
         bare, more = apply_us(options.keys)
         with cluster(3, checkpoint_entries=NEVER, checkpoint_bytes=NEVER) as testbed:

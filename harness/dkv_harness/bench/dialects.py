@@ -26,10 +26,13 @@ class Request:
     body: bytes
     operations: int = 1
     method: str = "POST"
+    token: str = ""
 
     def encoded(self, host: str) -> bytes:
         """As HTTP/1.1 on a connection that stays open."""
         head = f"{self.method} {self.path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n"
+        if self.token:
+            head += f"Authorization: Bearer {self.token}\r\n"
         return f"{head}Content-Length: {len(self.body)}\r\n\r\n".encode() + self.body
 
 

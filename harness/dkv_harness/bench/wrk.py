@@ -61,7 +61,9 @@ def version() -> str:
     return "wrk " + next((word for word in words[1:] if any(letter.isdigit() for letter in word)), "")
 
 
-async def load(addresses: Sequence[str], connections: int, traffic: Traffic, duration_s: float) -> Counted:
+async def load(
+    addresses: Sequence[str], connections: int, traffic: Traffic, duration_s: float, scheme: str = "http"
+) -> Counted:
     """Load each of ``addresses`` (``host:port``) for so long, by its share of the connections. Raises HarnessError."""
     shares = divided(connections, len(addresses))
     with tempfile.TemporaryDirectory(prefix="dkv-bench-") as directory:
@@ -71,7 +73,8 @@ async def load(addresses: Sequence[str], connections: int, traffic: Traffic, dur
                 if share:
                     room = Path(directory) / str(number)
                     room.mkdir()
-                    running.append(await _start(room, address, share, traffic.part(number, len(addresses)), duration_s))
+                    part = traffic.part(number, len(addresses))
+                    running.append(await _start(room, scheme, address, share, part, duration_s))
             async with asyncio.timeout(duration_s + SLACK_S):
                 reports = await asyncio.gather(*(_finish(process, room) for process, room in running))
         except TimeoutError:
@@ -143,7 +146,7 @@ def uncorrected(counts: Mapping[int, int], interval_us: int, requests: int) -> M
 
 
 async def _start(
-    room: Path, address: str, connections: int, traffic: Traffic, duration_s: float
+    room: Path, scheme: str, address: str, connections: int, traffic: Traffic, duration_s: float
 ) -> tuple[asyncio.subprocess.Process, Path]:
     (room / "traffic").write_bytes(encode(traffic, address))
     duration = f"{max(1, round(duration_s))}s"  # it knows whole seconds only
@@ -151,7 +154,7 @@ async def _start(
     process = await asyncio.create_subprocess_exec(
         find(),
         *options,
-        f"http://{address}",
+        f"{scheme}://{address}",
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
