@@ -7,7 +7,7 @@ import random
 from pathlib import Path
 
 import pytest
-from dkv_harness.bench.load.targets import NoCluster, find_nodes
+from dkv_harness.bench.load.targets import NoCluster, find_access, find_nodes
 from dkv_harness.cluster import roster
 from dkv_harness.cluster.rundir import RunDir
 
@@ -39,3 +39,19 @@ def test_a_stopped_cluster_is_no_target(tmp_path: Path) -> None:
 def test_a_host_that_is_none(host: str) -> None:
     with pytest.raises(NoCluster):
         find_nodes(host, None, random.Random(0))
+
+
+@pytest.mark.parametrize("variable", ["DKV_TOKEN_FILE", "DKV_TLS_CA"])
+@pytest.mark.parametrize("name", ["empty", "missing"])
+def test_a_useless_file_is_told_by_its_variable(variable: str, name: str, tmp_path: Path) -> None:
+    (tmp_path / "empty").touch()
+    with pytest.raises(NoCluster, match=variable):
+        find_access("127.0.0.1:1", None, {variable: str(tmp_path / name)})
+
+
+def test_the_token_of_the_testbed_goes_to_no_other_host(tmp_path: Path) -> None:
+    file = RunDir(tmp_path).root_token
+    file.parent.mkdir()
+    file.write_text("secret\n")
+    assert find_access(None, str(tmp_path), {}).token == "secret"
+    assert find_access("127.0.0.1:1", str(tmp_path), {}).token is None

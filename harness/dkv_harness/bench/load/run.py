@@ -3,25 +3,33 @@
 from __future__ import annotations
 
 import logging
+import os
 import random
 import sys
 import time
-from functools import cache
+from functools import cache, partial
+from pathlib import Path
 from typing import Any
 
 import psutil
-from gevent import GreenletExit, get_hub
+from gevent import GreenletExit, get_hub, sleep, spawn
 from locust import events as locust_events
 from locust.runners import WorkerRunner
 
+from dkv_harness.bench.load import choices, conditions
+from dkv_harness.bench.load.chart import with_timeline
 from dkv_harness.bench.load.latency import Latencies
-from dkv_harness.bench.load.targets import NoCluster, find_nodes
+from dkv_harness.bench.load.targets import OPEN, NoCluster, find_access, find_nodes
+from dkv_harness.bench.load.timeline import Timeline
 from dkv_harness.bench.load.zipf import Zipf
+from dkv_harness.cluster.rundir import find
 
 events: Any = locust_events
 """Its hooks have no types."""
 GENERATOR_SHARE_MAX = 0.8
 """Of a core: above it a request waits for the generator, and the generator's own queue is in the figures."""
+LOOK_S = 0.25
+"""Between two looks at the cluster for the HTML report: elections take longer."""
 SEED = 1
 LIMITS: dict[str, tuple[float, float]] = {
     "dkv_keys": (1, 100_000_000),
@@ -36,10 +44,17 @@ LIMITS: dict[str, tuple[float, float]] = {
 class Run:
     """Shared by all users of this process. Raises NoCluster, ValueError."""
 
-    def __init__(self, environment: Any) -> None:
+    def __init__(self, environment: Any, *, waits: bool = False) -> None:
+        """``waits``: it need not find a cluster now, since a master will name one when the test starts."""
         self.environment, self.options = environment, environment.parsed_options
         self._host = ""
-        self._aim()
+        self.access = OPEN
+        self._looking: Any = None
+        try:
+            self._aim()
+        except NoCluster:
+            if not waits:
+                raise
         self._clear()
 
     def begin(self, **_: Any) -> None:
@@ -50,14 +65,25 @@ class Run:
         except (NoCluster, ValueError) as error:
             self._refuse(error)
 
+    @property
+    def has_nodes(self) -> bool:
+        """False at a worker that cannot reach the cluster which its master named."""
+        return bool(self._host) and self._host == self.environment.host
+
     def _aim(self) -> None:
         for name, (least, most) in LIMITS.items():
             if not least <= (value := getattr(self.options, name)) <= most:
                 raise ValueError(f"--{name.replace('_', '-')} {value}: expected a number from {least:g} to {most:.15g}")
         zipf = Zipf(self.options.dkv_keys, self.options.dkv_zipf)
         if not self._host or self.environment.host != self._host:
-            self.nodes = find_nodes(self.environment.host, self.options.dkv_run_dir, random.Random())
-            self.environment.host = self._host = f"http://{self.nodes.known[0]}"
+            host, run_dir = self.environment.host, self.options.dkv_run_dir
+            access = find_access(host, run_dir, os.environ)
+            self.nodes, self.access = find_nodes(host, run_dir, random.Random(), access), access
+            self.environment.host = self._host = f"{access.scheme}://{self.nodes.known[0]}"
+            if host:
+                self._look = partial(conditions.of_nodes, self.nodes.known, access)
+            else:
+                self._look = partial(conditions.of_testbed, find(run_dir or None))
         self.zipf, self.value = zipf, "v" * self.options.dkv_value_size
 
     def _refuse(self, error: Exception) -> None:
@@ -71,11 +97,30 @@ class Run:
 
     def _clear(self) -> None:
         self.latencies = Latencies()
+        self.timeline = Timeline()
         self._began, self._cpu_s = time.monotonic(), _cpu_s()
         self._seconds, self._share, self._worker_share = 0.0, 0.0, 0.0
 
+    def observe(self, **_: Any) -> None:
+        """Look at the cluster again and again until the test ends."""
+
+        def look_on() -> None:
+            while True:
+                self.timeline.looked(time.time(), self._look(), self.environment.runner.user_count)
+                sleep(LOOK_S)
+
+        self._looking = self._looking or spawn(look_on)
+
+    def draw(self, **_: Any) -> None:
+        """Add the timeline to the report that Locust has just written. After SIGTERM it has written none."""
+        path = Path(self.options.html_file)
+        if path.is_file() and path.stat().st_mtime >= min(self.timeline.users, default=0):
+            path.write_text(with_timeline(path.read_text("utf-8"), self.timeline), "utf-8")
+
     def end(self, **_: Any) -> None:
         """A test stops; in the web interface this is the end of it."""
+        if self._looking:
+            self._looking.kill(block=False)
         self._measure()
         if self.environment.web_ui is not None:
             self.report()
@@ -86,6 +131,7 @@ class Run:
 
     def record(self, name: str, response_time: float, exception: BaseException | None, **_: Any) -> None:
         """Locust's ``request`` event; ``response_time`` in milliseconds."""
+        self.timeline.request(time.time(), response_time, failed=exception is not None)
         if exception is None:
             self.latencies.succeeded(name, response_time / 1e3)
         else:
@@ -94,13 +140,14 @@ class Run:
     def send(self, data: dict[str, Any], **_: Any) -> None:
         """A worker's figures since the last time, to the master."""
         self._measure()
-        data["dkv"] = {**self.latencies.encode(), "share": self._share}
+        data["dkv"] = {**self.latencies.encode(), "share": self._share, "seconds": self.timeline.take()}
         self.latencies = Latencies()
 
     def receive(self, data: dict[str, Any], **_: Any) -> None:
         """At the master. A worker reports as soon as it is connected, which may be before it has this class."""
         if measured := data.get("dkv"):
             self.latencies.add(measured)
+            self.timeline.add(measured.get("seconds", ()))
             self._worker_share = max(self._worker_share, measured["share"])
 
     def report(self, **_: Any) -> None:
@@ -133,6 +180,12 @@ def _cpu_s() -> float:
 def _add_flags(parser: Any) -> None:
     group = parser.add_argument_group("dkv")
     group.add_argument("--dkv-run-dir", default="", help="of dkv-harness (default: $DKV_RUN_DIR, else .dkv)")
+    group.add_argument(
+        "--dkv-ramp",
+        default="",
+        metavar="TIME:USERS,…",
+        help="in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none",
+    )
 
     def add(flag: str, default: Any, told: str, choices: tuple[str, ...] | None = None) -> None:
         action = group.add_argument(flag, type=type(default), default=default, help=told, choices=choices)
@@ -149,11 +202,15 @@ def _add_flags(parser: Any) -> None:
 def _init(environment: Any, **_: Any) -> None:
     # gevent's clock stood still while everything was imported: Locust's --run-time would be over by so much too early.
     get_hub().loop.update_now()
-    if isinstance(environment.runner, WorkerRunner):
+    is_worker = isinstance(environment.runner, WorkerRunner)
+    if is_worker:
         environment.parsed_options.json = False  # of --processes each would print its own beside the master's
         environment.parsed_options.json_file = None
     try:
-        run = Run(environment)
+        if not is_worker:
+            choices.follow_ramp(environment)
+            choices.drop_idle_users(environment)
+        run = Run(environment, waits=is_worker and not environment.host)
     except (NoCluster, ValueError) as error:
         sys.exit(f"dkv: {error}")
     environment.dkv = run
@@ -162,6 +219,9 @@ def _init(environment: Any, **_: Any) -> None:
     events.request.add_listener(run.record)
     events.report_to_master.add_listener(run.send)
     events.worker_report.add_listener(run.receive)
+    if environment.parsed_options.html_file and not is_worker:
+        events.test_start.add_listener(run.observe)
+        events.quit.add_listener(run.draw)
     if environment.web_ui is None:
         events.quit.add_listener(run.report)
 

@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 import http.client
-import json
 import random
+import ssl
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
 
+from dkv.client.arguments import credentials
+from dkv.client.dialling import tls_for
 from dkv.client.nodes import Nodes, parse_address
+from dkv_harness.bench.load.replies import document
 from dkv_harness.cluster.rundir import find
 from dkv_harness.errors import HarnessError
 
@@ -17,11 +24,61 @@ class NoCluster(Exception):
     """Nothing to load; says what to do."""
 
 
-def find_nodes(host: str | None, run_dir: str | None, rng: random.Random) -> Nodes:
+@dataclass(frozen=True, slots=True)
+class Access:
+    """The token that the nodes are shown and the authorities that vouch for them, if the cluster has either."""
+
+    token: str | None = field(default=None, repr=False)
+    tls: ssl.SSLContext | None = None
+
+    @property
+    def scheme(self) -> str:
+        """Of the nodes' URLs."""
+        return "http" if self.tls is None else "https"
+
+    def get(self, address: str, path: str, timeout_s: float) -> dict[str, Any]:
+        """The JSON object of the reply, {} if it has none. Raises OSError or HTTPException."""
+        if self.tls is None:
+            connection = http.client.HTTPConnection(address, timeout=timeout_s)
+        else:
+            connection = http.client.HTTPSConnection(address, timeout=timeout_s, context=self.tls)
+        try:
+            connection.request("GET", path, headers=credentials(self.token))
+            return document(connection.getresponse().read())
+        finally:
+            connection.close()
+
+
+OPEN = Access()
+
+
+def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Access:
+    """By the variables that dkv's commands read. They are no flags, since a master sends those to its workers and shows
+    them in its web interface. Without ``host`` the testbed's own files are the default. Raises NoCluster."""
+    token_file, ca = environ.get("DKV_TOKEN_FILE") or None, environ.get("DKV_TLS_CA") or None
+    if not host:
+        directory = find(run_dir or None)
+        token_file, ca = token_file or _if_there(directory.root_token), ca or _if_there(directory.authority)
+    try:
+        token = None if token_file is None else Path(token_file).read_text("utf-8").strip()
+        credentials(token)
+    except (OSError, ValueError) as error:
+        raise NoCluster(f"DKV_TOKEN_FILE: no token can be read from {token_file}: {error}") from error
+    try:
+        return Access(token, tls_for([host or ""], ca))
+    except ValueError as error:
+        raise NoCluster(f"DKV_TLS_CA: {error}") from error
+
+
+def _if_there(path: Path) -> str | None:
+    return str(path) if path.exists() else None
+
+
+def find_nodes(host: str | None, run_dir: str | None, rng: random.Random, access: Access = OPEN) -> Nodes:
     """``host``: one address, whose node is asked for the others, or several with commas. Raises NoCluster."""
     addresses = _given(host) if host else _started(run_dir)
     if len(addresses) == 1:
-        addresses = _members(addresses[0])
+        addresses = _members(addresses[0], access)
     return Nodes(addresses, rng)
 
 
@@ -45,15 +102,15 @@ def _started(run_dir: str | None) -> list[str]:
     return [node.rest for node in roster.nodes]
 
 
-def _members(address: str) -> list[str]:
-    connection = http.client.HTTPConnection(address, timeout=ASK_S)
+def _members(address: str, access: Access) -> list[str]:
     try:
-        connection.request("GET", "/nodes")
-        reply = json.loads(connection.getresponse().read())
+        reply = access.get(address, "/nodes", ASK_S)
+        if reply.get("code") == "UNAUTHORIZED":
+            raise NoCluster(f"the node at {address} wants a token that it knows: name its file in DKV_TOKEN_FILE")
         return list(dict.fromkeys([address, *(member["rest"] for member in reply["members"] if member["rest"])]))
+    except ssl.SSLError as error:
+        raise NoCluster(f"no TLS with the node at {address}: {error}; DKV_TLS_CA names its authority") from error
     except (OSError, http.client.HTTPException) as error:
         raise NoCluster(f"the node at {address} does not answer: {error}") from error
     except (ValueError, KeyError, TypeError):
         return [address]  # it answers, but not in a way that names others: load this one
-    finally:
-        connection.close()

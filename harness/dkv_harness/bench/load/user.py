@@ -11,8 +11,10 @@ import time
 from itertools import count
 from typing import Any
 
-from locust import FastHttpUser
+from locust import FastHttpUser, tag
+from locust.exception import StopUser
 
+from dkv.client.arguments import credentials
 from dkv.errors import LeaderHint
 from dkv_harness.bench.load.replies import document, failure
 from dkv_harness.bench.load.run import SEED
@@ -21,7 +23,6 @@ PAGE = 100
 """Keys of a page."""
 
 _numbers = count()
-_HEADERS = {"Content-Type": "application/json"}
 
 
 class KvUser(FastHttpUser):
@@ -35,31 +36,46 @@ class KvUser(FastHttpUser):
         self.network_timeout = self.connection_timeout = self.run_of.options.dkv_timeout
         worker = getattr(environment.runner, "worker_index", 0)
         self.rng = random.Random(f"{SEED} {worker} {next(_numbers)}")  # each process counts its users from 0
+        access = self.run_of.access
+        self._headers = {"Content-Type": "application/json", **credentials(access.token)}
+        if access.tls is not None:
+            self.insecure = False  # Locust would believe any certificate.
+            self.ssl_context_factory = lambda **_: access.tls
         super().__init__(environment)
+
+    def on_start(self) -> None:
+        """Without nodes there is nothing to do; the run has reported why."""
+        if not self.run_of.has_nodes:
+            raise StopUser
 
     def wait_time(self) -> float:
         """Seconds between two requests."""
         return float(self.run_of.options.dkv_think_time)
 
+    @tag("get", "read")
     def get(self) -> None:
         """Read a key, at any node unless the level needs the leader."""
         level = self.run_of.options.dkv_level
         self._do({"cmd": "get", "key": self._key(), "level": level}, at_leader=level in ("weak", "strong"))
 
+    @tag("set", "write")
     def set(self) -> None:
         """Write a key."""
         self._do({"cmd": "set", "key": self._key(), "val": self.run_of.value}, at_leader=True)
 
+    @tag("delete", "write")
     def delete(self) -> None:
         """Delete a key."""
         self._do({"cmd": "delete", "key": self._key()}, at_leader=True)
 
+    @tag("scan", "read")
     def scan(self) -> None:
         """Read a page of keys, at any node unless the level needs the leader."""
         level = self.run_of.options.dkv_level
-        path = f"/v1/kv?after={self._key()}&limit={PAGE}&level={level}"
+        path = f"/v1/kv?prefix=load:&after={self._key()}&limit={PAGE}&level={level}"
         self._ask("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False)
 
+    @tag("txn", "write")
     def txn(self) -> None:
         """Write two keys if the first of them is there, else the first alone."""
         first, second = self._key(), self._key()
@@ -71,11 +87,11 @@ class KvUser(FastHttpUser):
     def _key(self) -> str:
         return f"load:{self.run_of.zipf.draw(self.rng):08d}"
 
-    def _do(self, command: dict[str, str], *, at_leader: bool) -> None:
-        self._ask(command["cmd"], "POST", "/", command, at_leader=at_leader, mutates=command["cmd"] != "get")
+    def _do(self, command: dict[str, Any], *, at_leader: bool) -> bool:
+        return self._ask(command["cmd"], "POST", "/", command, at_leader=at_leader, mutates=command["cmd"] != "get")
 
-    def _ask(self, name: str, method: str, path: str, document: Any, *, at_leader: bool, mutates: bool) -> None:
-        """``name``: as Locust counts it, behind ``kv:``."""
+    def _ask(self, name: str, method: str, path: str, document: Any, *, at_leader: bool, mutates: bool) -> bool:
+        """Whether it succeeded. ``name``: as Locust counts it, behind ``kv:``."""
         nodes = self.run_of.nodes
         node = nodes.choose(time.monotonic(), at_leader=at_leader)
         response = self._send(node, name, method, path, document)
@@ -91,15 +107,16 @@ class KvUser(FastHttpUser):
                 response.success()
             else:
                 response.failure(code)
+        return code is None
 
     def _send(self, node: str, name: str, method: str, path: str, document: Any) -> Any:
         """Reported to Locust only when it is entered as a context."""
         return self.client.request(
             method,
-            f"http://{node}{path}",
+            f"{self.run_of.access.scheme}://{node}{path}",
             name=f"kv:{name}",
             data=None if document is None else json.dumps(document),
-            headers=_HEADERS,
+            headers=self._headers,
             catch_response=True,
         )
 

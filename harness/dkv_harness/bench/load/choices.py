@@ -1,0 +1,58 @@
+"""Which users run, and how many of them: what ``--tags`` and ``--dkv-ramp`` change in Locust's environment."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from locust import LoadTestShape
+
+from dkv_harness.bench.load.stages import Stage, parse_stages, users_at
+
+
+class Ramp(LoadTestShape):
+    """It is in no file of users, because Locust would then follow it always and ignore ``--users``."""
+
+    def __init__(self, stages: Sequence[Stage], limit_s: float | None) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
+        self._stages, self._limit_s = stages, limit_s
+
+    def tick(self) -> tuple[int, float] | None:
+        """Users, and a spawn rate that reaches any stage before Locust asks again in a second."""
+        time_s = self.get_run_time()  # type: ignore[no-untyped-call]
+        users = users_at(self._stages, time_s)
+        if users is None or (self._limit_s and time_s >= self._limit_s):
+            return None
+        return users, max(stage.users for stage in self._stages)
+
+
+def follow_ramp(environment: Any) -> None:
+    """Give the run the shape of ``--dkv-ramp``, if that is given. Raises ValueError."""
+    options = environment.parsed_options
+    if not options.dkv_ramp:
+        return
+    if environment.shape_class is not None:
+        raise ValueError("--dkv-ramp: the locustfile has a load shape already; leave out one of the two")
+    environment.shape_class = Ramp(parse_stages(options.dkv_ramp), options.run_time)
+    environment.shape_class.runner = environment.runner
+
+
+def drop_idle_users(environment: Any) -> None:
+    """Leave out users to whom the tags leave no task: Locust would start them, and they would fail. Raises ValueError
+    if nobody is left."""
+    options = environment.parsed_options
+    wanted, unwanted = set(options.tags or ()), set(options.exclude_tags or ())
+    if not wanted and not unwanted:
+        return
+
+    def stays(task: Any) -> bool:
+        tags: set[str] = getattr(task, "locust_tag_set", set())
+        return hasattr(task, "tasks") or (bool(tags & wanted or not wanted) and not tags & unwanted)
+
+    busy = [user for user in environment.user_classes if any(map(stays, user.tasks))]
+    if not busy:
+        raise ValueError(
+            "the tags leave no task. There are read, write, get, set and delete; scan and txn if WideUser is named; "
+            "watch if WatchUser is named"
+        )
+    environment.user_classes[:] = busy
