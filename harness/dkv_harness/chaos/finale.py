@@ -86,7 +86,7 @@ LEAST_S = 2.0
 """For each of these steps, though those before it took all the time."""
 POLL_S = 0.1
 HEALED_KEY = "healed"
-MUTATIONS = {"register": "write", "append": "append", "set": "add", "counter": "increment"}
+MUTATIONS = {"register": "write", "store": "write", "append": "append", "set": "add", "counter": "increment"}
 
 
 @dataclass

@@ -24,7 +24,7 @@ from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.workloads.listeners import Watch
 
 SYSTEMS = ("dkv", "etcd")
-DKV_ONLY = ("txn", "lock", "watch")
+DKV_ONLY = ("txn", "store", "lock", "watch")
 """Workloads that need more than a register of the system."""
 CONFIGURATION = "dkv.toml"
 
@@ -88,7 +88,7 @@ def build(
 def _maker(workload: str) -> MakeClient:
     if workload == "lock":
         return partial(LockClient, Shelf())
-    return TxnClient if workload == "txn" else DkvClient
+    return TxnClient if workload in ("txn", "store") else DkvClient
 
 
 def _configured(path: Path, command: str, settings: Mapping[str, int]) -> str:

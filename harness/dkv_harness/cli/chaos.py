@@ -35,10 +35,11 @@ class Number(click.FloatRange):
 @click.option("--faults", default="all", show_default=True, help="Families and kinds, with commas; see `doctor`.")
 @click.option(
     "--workload",
-    type=click.Choice(["register", "txn", "watch", "lock", "append", "set", "counter"]),
+    type=click.Choice(["register", "txn", "store", "watch", "lock", "append", "set", "counter"]),
     default="register",
     show_default=True,
-    help="txn: each read and write as a transaction; watch: with watchers beside the clients.",
+    help="txn: each read and write as a transaction; store: transactions with compare, else and delete, pages and "
+    "prefix deletions; watch: with watchers beside the clients.",
 )
 @click.option("--rate", type=Number(1.0, RATE_MAX), default=300.0, show_default=True, help="Operations a second.")
 @click.option(

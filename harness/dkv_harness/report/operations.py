@@ -8,6 +8,7 @@ from typing import Any
 
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import MISMATCH, HistoryError, Operation, Pairing
+from dkv_harness.history.requests import phrase
 from dkv_harness.terminal import bare
 
 READS = frozenset({"read", "get"})
@@ -58,6 +59,8 @@ def lanes(operations: Sequence[Operation]) -> Mapping[int, int]:
 def describe(operation: Operation) -> str:
     """As one says it: ``write v21``, ``read → v17``, ``cas v1 → v2``."""
     asked = operation.value
+    if wide := phrase(operation, shown):
+        return wide
     if operation.f in READS:
         answer = shown(operation.result) if operation.type is EventType.OK else "?"
         return f"{operation.f} → {answer}"
