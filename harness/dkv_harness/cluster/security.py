@@ -19,7 +19,6 @@ from dkv_harness.cluster.rundir import RunDir
 
 TOKEN_BYTES = 32
 HANDSHAKE_S = 2.0
-CLIENT_TOKEN = "testbed-clients"
 
 
 def prepare(run_dir: RunDir, roster: Roster) -> None:
@@ -50,8 +49,9 @@ def client_credentials(run_dir: RunDir, roster: Roster) -> Credentials:
     root = credentials(run_dir)
     if not roster.tokens:
         return root
+    name = f"testbed-{secrets.token_hex(4)}"  # A restored cluster has the token of its origin already.
     grants = ("--read", "", "--write", "")
-    return replace(root, token=run_dkv("token", "create", CLIENT_TOKEN, *grants, *flags(run_dir, roster)).strip())
+    return replace(root, token=run_dkv("token", "create", name, *grants, *flags(run_dir, roster)).strip())
 
 
 def flags(run_dir: RunDir, roster: Roster) -> list[str]:

@@ -52,7 +52,7 @@ class DkvBackups:
         """The new cluster lies beside the file, and stays there if it does not serve."""
         run_dir = RunDir(file.with_suffix(".restored"))
         await restore(file, run_dir, "n1")
-        system = DkvSystem(run_dir, 1, port_offset=self._system.port_offset)
+        system = DkvSystem(run_dir, 1, port_offset=self._system.port_offset, tokens=self._system.tokens)
         try:
             await system.start()
             values = await system.contents("n1")
