@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Final
@@ -229,7 +230,11 @@ class ApiServer:
             return lanes.lane() if self._https is None else self._https.wrap(lanes.lane())
 
         try:
-            self._listener = await loop.create_server(accept, host, port, backlog=BACKLOG)
+            if host == "::" and socket.has_dualstack_ipv6():  # The event loop would shut IPv4 out.
+                both = socket.create_server((host, port), family=socket.AF_INET6, dualstack_ipv6=True)
+                self._listener = await loop.create_server(accept, sock=both, backlog=BACKLOG)
+            else:
+                self._listener = await loop.create_server(accept, host, port, backlog=BACKLOG)
         except OSError as error:
             raise StartupError(f"Cannot listen for HTTP on {host}:{port}: {error.strerror or error}.") from None
         bound: int = self._listener.sockets[0].getsockname()[1]

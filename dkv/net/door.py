@@ -48,6 +48,8 @@ def bind(host: str, port: int) -> socket.socket:
         raise StartupError(f"cannot use {host}:{port} for the peers' connections: {error}") from error
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if address[0] == "::":  # It takes IPv4 as well, whatever the system's default is.
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         sock.bind(address)
     except OSError as error:
         sock.close()

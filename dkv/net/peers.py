@@ -21,6 +21,7 @@ from dkv.addresses import loopback_source
 from dkv.certificates import Certificates
 from dkv.clock import Clock
 from dkv.faults.links import LinkFaults, name_in
+from dkv.net.dialling import dial
 from dkv.net.door import Door, bind
 from dkv.net.frames import Frame
 from dkv.net.handshake import NONCE_BYTES, Acceptor, Dialler, Refusal
@@ -141,9 +142,7 @@ class Sender:
             async with asyncio.timeout(self._options.connect_deadline_s):
                 if self._faults is not None:
                     await self._faults.passage(name_in(self.node))
-                await asyncio.get_running_loop().create_connection(
-                    lambda: between_nodes(self._new_link(), tls, dials=True), host, port, local_addr=self._source
-                )
+                await dial(lambda: between_nodes(self._new_link(), tls, dials=True), host, port, self._source)
         except BaseException:  # whatever ended the dial, cancellation above all
             if self.link is not None:
                 self.link.forsake("given up by this node")
