@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
+from unittest import mock
 
 from dkv.errors import DkvError
+from dkv.kv import transactions
 from dkv.kv.answered import AnsweredIds
-from dkv.kv.commands import Op, Row
+from dkv.kv.commands import Command, Op, Result, Row
 from dkv.kv.locks import Locks
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import Ticket
@@ -18,6 +20,7 @@ from dkv.store.router import Read, Router, Write
 from tests.zoo.mutant import Mutant, edit, wrap
 
 GoOn = Callable[[Router, Read], None]
+Transact = Callable[[KeyValue, Command], Result]
 TakeServed = Callable[[Readers, int], list[tuple[Ticket, int]]]
 
 JOINED_INDEX = 30
@@ -73,6 +76,21 @@ def _at_once(take_served: TakeServed) -> TakeServed:
         return take_served(self, sys.maxsize if applied_index > JOINED_INDEX else applied_index)
 
     return hasty
+
+
+def _comparing_late(transact: Transact) -> Transact:
+    first_failure, former = transactions.first_failure, dict[str, Row | None]()
+
+    def late(self: KeyValue, command: Command) -> Result:
+        stale = dict(former)
+        former.clear()
+        former.update((key, self.get(key)) for key in transactions.keys_written(command))
+        with mock.patch.object(
+            transactions, "first_failure", lambda these, get: first_failure(these, lambda key: stale.get(key, get(key)))
+        ):
+            return transact(self, command)
+
+    return late
 
 
 READS = (
@@ -175,6 +193,34 @@ DATA = (
         "A transaction leaves its last command out: money is taken from one account and given to nobody.",
         (edit(KeyValue, "_transact", ("for each in branch]", "for each in (*branch[:-1], *branch[:1])]")),),
         workload="txn",
+    ),
+    Mutant(
+        "txn-wrong-branch",
+        "A transaction takes its then branch as soon as the first comparison holds: a second guard protects nothing.",
+        (edit(KeyValue, "_transact", ("(transaction.compares, self.get)", "(transaction.compares[:1], self.get)")),),
+        workload="store",
+    ),
+    Mutant(
+        "txn-compares-stale-state",
+        "A transaction compares with what the keys held before the transaction ahead of it: two users take one seat.",
+        (wrap(KeyValue, "_transact", _comparing_late),),
+        workload="store",
+    ),
+    Mutant(
+        "txn-else-without-delete",
+        "The else branch of a transaction answers its deletes and leaves them out: what was cleaned up is still there.",
+        (
+            edit(
+                KeyValue,
+                "_transact",
+                (
+                    "self._execute(each)",
+                    "Result(_OK, 0, self.get(each.key) is not None) "
+                    "if failed is not None and each.op is Op.DELETE else self._execute(each)",
+                ),
+            ),
+        ),
+        workload="store",
     ),
     Mutant(
         "lock-for-everybody",
