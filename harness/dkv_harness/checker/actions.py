@@ -60,7 +60,7 @@ class Model:
     steps leads back to a state that was left.
 
     A model with a ``machine`` has no actions: the machine judges the operations. ``initials`` has the first values of
-    the keys that do not begin with ``initial``.
+    the keys that do not begin with ``initial``. ``is_whole`` tells whether all keys of a history are one object.
     """
 
     name: str
@@ -69,6 +69,7 @@ class Model:
     step: Step | None = None
     precedes: Callable[[Any, Any], bool] | None = None
     machine: Callable[[Model, Sequence[Operation]], Machine] | None = None
+    is_whole: Callable[[Sequence[Operation]], bool] | None = None
     initials: Mapping[str, Any] = field(default_factory=dict)
 
     def initial_of(self, key: Any) -> Any:

@@ -20,7 +20,6 @@ from dkv_harness.checker.orders import Orders
 from dkv_harness.checker.problem import Problem, Start
 from dkv_harness.checker.search import Search
 from dkv_harness.checker.serial import Serial
-from dkv_harness.checker.store import STORE, stores
 from dkv_harness.checker.transactions import is_transactional
 from dkv_harness.checker.verdicts import ADVICE, Explanation, Judgement, KeyVerdict, Outcome, overlap
 from dkv_harness.history.events import Event, EventType
@@ -144,17 +143,17 @@ class _Key:
 
 
 class Checker:
-    """``model``: one of ``MODELS``' names; None: inferred at each verdict, and everything judged again. ``initial``:
+    """``model``: a model or its name; None: inferred at each verdict, and everything judged again. ``initial``:
     what a register had in it before anybody wrote."""
 
     def __init__(
         self,
-        model: str | None = None,
+        model: str | Model | None = None,
         steps_max: int = STEPS_MAX,
         cut_after: int = CUT_AFTER,
         initial: Any = None,
     ) -> None:
-        self._model = starting_with(MODELS[model], initial) if model is not None else None
+        self._model = starting_with(MODELS[model], initial) if isinstance(model, str) else model
         self._initial = initial
         self._steps_max, self._cut_after = steps_max, cut_after
         self._pairing = Pairing()
@@ -192,8 +191,8 @@ class Checker:
         a key that was not decided is judged again next time). Raises HistoryError for operations that the model does
         not have."""
         model = self.model
-        if model.name == STORE.name and (whole := stores(self.operations).get(None)):
-            self._keys = {None: _Key(None, NEVER, whole, list(whole))}
+        if model.is_whole is not None and model.is_whole(self.operations):
+            self._keys = {None: _Key(None, NEVER, list(self.operations), list(self.operations))}
         touched = [key for key in self._keys.values() if key.touched or self._model is None]
         judges = {}
         for key in touched:
@@ -234,7 +233,9 @@ def check(events: Iterable[Event], model: str | None = None, steps_max: int = ST
     return fed(events, model, steps_max).verdict()
 
 
-def fed(events: Iterable[Event], model: str | None = None, steps_max: int = STEPS_MAX, initial: Any = None) -> Checker:
+def fed(
+    events: Iterable[Event], model: str | Model | None = None, steps_max: int = STEPS_MAX, initial: Any = None
+) -> Checker:
     """A checker of a whole history: nothing comes later, so no cut is worth its search. Raises HistoryError."""
     checker = Checker(model, steps_max, cut_after=NEVER, initial=initial)
     for event in events:

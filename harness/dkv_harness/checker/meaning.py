@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import msgspec
 
+from dkv_harness.checker.actions import Model
+from dkv_harness.checker.bank import BANK, BANK_WITH_OVERDRAFTS
 from dkv_harness.checker.checker import Checker, fed
-from dkv_harness.checker.models import MODELS
+from dkv_harness.checker.models import MODELS, infer, starting_with
+from dkv_harness.checker.transactions import TRANSACTIONS, are_lists
 from dkv_harness.checker.verdicts import Judgement
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.history.operations import HistoryError
+from dkv_harness.history.operations import HistoryError, pair
 from dkv_harness.history.records import Validity
 
 READS = ("read", "get")
@@ -25,11 +28,16 @@ INITIAL_NOTE = "{0} was there at the beginning (--initial {0})"
 @dataclass(frozen=True, slots=True)
 class Meaning:
     """What a history does not say itself. ``model``: a name of ``MODELS``; None: the header's, or inferred.
-    ``nil_unknown``: a read of nothing is one whose answer was not recorded. ``initial``: what a register had in it."""
+    ``nil_unknown``: a read of nothing is one whose answer was not recorded. ``initial``: what a register had in it,
+    unless ``initial_values`` names it. ``overdrafts``: a bank's balances may be negative. ``promise``: what the store
+    promises, if that was said."""
 
-    model: str | None = None
+    model: str | Model | None = None
     nil_unknown: bool = False
     initial: Any = None
+    initial_values: Mapping[str, Any] = field(default_factory=dict)
+    overdrafts: bool = False
+    promise: str | None = None
 
 
 AS_TOLD = Meaning()
@@ -37,11 +45,29 @@ AS_TOLD = Meaning()
 
 def judge(events: Iterable[Event], meaning: Meaning, steps_max: int) -> tuple[Checker, Judgement]:
     """A whole history. Raises HistoryError."""
-    if meaning.model is not None and meaning.model not in MODELS:
-        raise HistoryError(f"there is no model {meaning.model!r}, only {', '.join(sorted(MODELS))}")
-    taken = _nil_unknown(events) if meaning.nil_unknown else events
-    checker = fed(taken, meaning.model, steps_max, meaning.initial)
+    taken = _nil_unknown(events) if meaning.nil_unknown else list(events)
+    checker = fed(taken, _model(taken, meaning), steps_max)
     return checker, checker.verdict()
+
+
+def _model(events: Sequence[Event], meaning: Meaning) -> Model:
+    model = meaning.model or infer(pair(events))
+    if isinstance(model, str):
+        if model not in MODELS:
+            raise HistoryError(f"there is no model {model!r}, only {', '.join(sorted(MODELS))}")
+        model = MODELS[model]
+    if meaning.overdrafts:
+        if model is not BANK:
+            raise HistoryError(f"--allow-negative-balances is for --model bank, and this is the {model.name} model")
+        model = BANK_WITH_OVERDRAFTS
+    by_key = meaning.initial_values
+    if model is TRANSACTIONS and (by_key or meaning.promise):
+        actions = model.actions(pair(events))
+        if by_key and are_lists(actions):
+            raise HistoryError("--initial-values is for registers, and these transactions append to lists")
+        # Otherwise a key begins with whatever is read first, even with the value of a transaction that failed.
+        by_key = {str(micro.key): meaning.initial for action in actions for micro in action.gives} | dict(by_key)
+    return starting_with(model, meaning.initial, by_key)
 
 
 def as_numbers(events: Sequence[Event]) -> Sequence[Event]:

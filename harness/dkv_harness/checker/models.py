@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from dkv_harness.checker.actions import Action, Kind, Model, Translate, value_of
+from dkv_harness.checker.bank import BANK
+from dkv_harness.checker.fencing import LOCK
+from dkv_harness.checker.queues import QUEUE
 from dkv_harness.checker.store import STORE
 from dkv_harness.checker.transactions import TRANSACTIONS
+from dkv_harness.checker.watched import WATCH
 from dkv_harness.history.edn import freeze
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import HistoryError, Operation
@@ -145,18 +149,27 @@ COUNTER = Model(
 RISING = replace(COUNTER, precedes=lambda state, later: state <= later)
 """A counter that nobody decrements."""
 MUTEX = Model("mutex", 0, {"acquire": _between(0, 1), "release": _between(1, 0)})
-MODELS = {model.name: model for model in (REGISTER, KV, APPEND, SET, COUNTER, MUTEX, TRANSACTIONS, STORE)}
+MODELS = {
+    model.name: model
+    for model in (REGISTER, KV, APPEND, SET, COUNTER, MUTEX, TRANSACTIONS, STORE, BANK, QUEUE, LOCK, WATCH)
+}
 
 
-def starting_with(model: Model, initial: Any) -> Model:
-    """The same registers with something in it at the beginning. Raises HistoryError for a model that has none."""
-    if initial is None:
+def starting_with(model: Model, initial: Any, by_key: Mapping[str, Any] | None = None) -> Model:
+    """The same registers with something in them at the beginning. Raises HistoryError for a model that has none."""
+    if initial is None and not by_key:
         return model
-    if model is not REGISTER and model is not TRANSACTIONS:
+    if model.name == BANK.name and initial is not None:
+        raise HistoryError("a bank begins with a balance for each account: use --initial-values")
+    if model is STORE and initial is not None:
+        raise HistoryError("a store must know which keys it begins with: use --initial-values")
+    if model in (KV, APPEND, SET, COUNTER, MUTEX, QUEUE, LOCK):
         raise HistoryError(
-            f"only a register can have something in it at the beginning, and this is the {model.name} model"
+            f"only a register or an account can have something in it at the beginning, "
+            f"and this is the {model.name} model"
         )
-    return replace(model, initial=value_of(initial))
+    initials = {key: value_of(value) for key, value in (by_key or {}).items()}
+    return replace(model, initial=model.initial if initial is None else value_of(initial), initials=initials)
 
 
 def _is_elles(operation: Operation) -> bool:
@@ -172,6 +185,11 @@ def infer(operations: Sequence[Operation]) -> Model:
     names = {operation.f for operation in operations}
     if names & set(WIDE):
         return TRANSACTIONS if all(map(_is_elles, operations)) else STORE
+    for sign, found in (("transfer", BANK), ("enqueue", QUEUE), ("dequeue", QUEUE), ("watch", WATCH)):
+        if sign in names:
+            return found
+    if "acquire" in names and names & {"renew", "write"}:
+        return LOCK
     reads = [operation.result for operation in operations if operation.f in ("read", "get") and operation.known]
     lists = any(isinstance(result, list | tuple | set | frozenset) for result in reads)
     written = [operation.value for operation in operations]
@@ -186,8 +204,8 @@ def infer(operations: Sequence[Operation]) -> Model:
     model = MUTEX if names & MUTEX.translate.keys() else REGISTER
     strange = sorted(names - model.translate.keys())
     if strange:
-        if "transfer" in strange:
-            raise HistoryError("this is a bank, with transfers between accounts, and a bank cannot be judged here yet")
-        known = "; ".join(f"{name} ({', '.join(model.translate)})" for name, model in MODELS.items())
+        known = "; ".join(f"{name} ({', '.join(model.translate)})" for name, model in MODELS.items() if model.translate)
+        known += "".join(f"; {name}" for name, model in MODELS.items() if model.machine)
+        known += "; or a class of your own, with --model package.module:Class"
         raise HistoryError(f"{', '.join(strange)}: that is no operation which can be judged here. There is {known}")
     return model

@@ -12,7 +12,7 @@ from itertools import pairwise, takewhile
 from typing import Any, NamedTuple
 
 from dkv_harness.checker.actions import value_of
-from dkv_harness.checker.words import shown
+from dkv_harness.checker.words import reading, shown
 from dkv_harness.history.operations import HistoryError, Operation
 from dkv_harness.history.requests import LOST, UNTOLD, Command, Request, comparison, request_of
 from dkv_harness.terminal import counted
@@ -97,7 +97,7 @@ def _steps(command: Command, keys: Sequence[str]) -> Iterator[Look | Put]:
     elif value == LOST:
         yield _sees(key, "!=", None, f"found a value at key {shown(key)}")
     else:
-        yield _sees(key, "=", value_of(value), f"read {shown(value)} for key {shown(key)}")
+        yield _sees(key, "=", value_of(value), reading(key, value))
 
 
 def _sees(key: Any, relation: str, operand: Any, words: str) -> Look:

@@ -36,17 +36,15 @@ State = tuple[Any, ...]
 Programs = Mapping[Operation, Sequence[Program]]
 
 
-def stores(operations: Iterable[Operation]) -> dict[str | None, list[Operation]]:
+def _is_whole(operations: Iterable[Operation]) -> bool:
     """The ``key`` of an operation on several keys names a store of its own. Raises HistoryError."""
-    found: dict[str | None, list[Operation]] = {}
-    for operation in operations:
-        found.setdefault(operation.key if operation.f in WIDE else None, []).append(operation)
+    found = {operation.key if operation.f in WIDE else None for operation in operations}
     if None in found and len(found) > 1:
         raise HistoryError(
             "some transactions or scans have a key, which names a store of their own, and other operations name no "
             "store: leave that key out, and put keys and prefixes into the value"
         )
-    return found
+    return None in found
 
 
 class Store(Machine):
@@ -236,4 +234,4 @@ def _search(model: Model, kept: Programs, excused: Programs) -> Orders:
     return Orders(initial, moves, finite=True, awaited=awaited, weight=1 + len(initial) // KEYS_A_STEP)
 
 
-STORE = Model("store", None, {}, machine=Store)
+STORE = Model("store", None, {}, machine=Store, is_whole=_is_whole)

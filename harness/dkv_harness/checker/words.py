@@ -10,7 +10,7 @@ from dkv_harness.history.operations import Operation
 from dkv_harness.history.requests import phrase
 from dkv_harness.terminal import bare
 
-CHARS_MAX = 60
+CHARS_MAX, ENTRIES_MAX = 60, 16
 
 
 def shown(value: Any) -> str:
@@ -19,6 +19,9 @@ def shown(value: Any) -> str:
         return "nothing"
     if isinstance(value, tuple) and len(value) == 2 and value[0] == "bool":
         value = value[1]
+    if isinstance(value, dict):
+        entries = [f"{shown(key)}: {shown(item)}" for key, item in value.items()]
+        return "{" + ", ".join(entries[:ENTRIES_MAX] + ["…"] * (len(entries) > ENTRIES_MAX)) + "}"
     if isinstance(value, frozenset):
         value = sorted(value, key=repr)
     if isinstance(value, Keyword):
@@ -68,3 +71,8 @@ def interval(earlier: Operation, later: Operation) -> str:
     if gap_ms >= 1000:
         return f"{gap_ms / 1000:.1f} s "
     return f"{gap_ms:.0f} ms " if gap_ms >= 10 else f"{gap_ms:.2g} ms " if gap_ms < 1 else f"{gap_ms:.1f} ms "
+
+
+def reading(key: Any, value: Any) -> str:
+    """``read 1 for key x``. A history of one register has no keys."""
+    return f"read {shown(value)}" + ("" if key is None else f" for key {shown(key)}")

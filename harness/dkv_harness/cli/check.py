@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import pkgutil
+import sys
 import traceback
 from collections.abc import Sequence
 from pathlib import Path
@@ -14,15 +16,77 @@ from dkv.errors import exit_codes
 from dkv_harness.exits import Results, ended, wants_json
 
 if TYPE_CHECKING:
+    from dkv_harness.checker.actions import Model
     from dkv_harness.checker.meaning import Meaning
 
-MODELS = ("register", "kv", "append", "set", "counter", "mutex", "transactions", "store")
+MODELS = (
+    "register",
+    "kv",
+    "append",
+    "set",
+    "counter",
+    "mutex",
+    "transactions",
+    "store",
+    "bank",
+    "queue",
+    "lock",
+    "watch",
+)
+PROMISES = (
+    "linearizable",
+    "sequential",
+    "serializable",
+    "snapshot-isolation",
+    "causal",
+    "read-your-writes",
+    "monotonic-reads",
+    "read-committed",
+)
+
+
+def _model(context: click.Context, parameter: click.Parameter, name: str | None) -> str | Model | None:
+    """Code is imported only when the command line names it, never for the header of a file."""
+    if name is None or name in MODELS:
+        return name
+    if ":" not in name:
+        raise click.BadParameter(f"{name!r} is not one of {', '.join(MODELS)}, nor package.module:Class")
+    from dkv_harness.checker.custom import model_of
+
+    sys.path.append(str(Path.cwd()))
+    try:
+        return model_of(pkgutil.resolve_name(name)())
+    except Exception as error:
+        raise click.BadParameter(f"{name} cannot be used: {type(error).__name__}: {error}") from error
+
+
+def _by_key(context: click.Context, parameter: click.Parameter, told: str | None) -> dict[str, Any]:
+    if told is None:
+        return {}
+    wanted = 'give a JSON object such as {"x": 1}, or a file with one'
+    try:
+        values = json.loads(told if told.lstrip().startswith("{") else Path(told).read_bytes())
+    except (OSError, ValueError) as error:
+        raise click.BadParameter(f"{wanted} ({error})") from error
+    if not isinstance(values, dict):
+        raise click.BadParameter(wanted)
+    return values
 
 
 @click.command("check", epilog=exit_codes("dkv-harness check"))
 @click.argument("files", nargs=-1, required=True, metavar="FILE...", type=click.Path(path_type=Path))
 @click.option(
-    "--model", type=click.Choice(MODELS), help="What the operations mean (default: the file's header, or a guess)."
+    "--model",
+    metavar="NAME",
+    callback=_model,
+    help=f"What the operations mean: {', '.join(MODELS)}, or your own class as package.module:Class "
+    "(default: the file's header, or a guess).",
+)
+@click.option(
+    "--promise",
+    type=click.Choice(PROMISES),
+    metavar="NAME",
+    help=f"Judge by this promise, and if it is violated tell which others hold: {', '.join(PROMISES)}.",
 )
 @click.option("--steps", type=click.IntRange(1), help="Effort for each key before giving up (default: 3,000,000).")
 @click.option(
@@ -34,6 +98,15 @@ MODELS = ("register", "kv", "append", "set", "counter", "mutex", "transactions",
 )
 @click.option("--initial", help="What a register had in it at the beginning, as JSON or a word (default: nothing).")
 @click.option(
+    "--initial-values", metavar="JSON|FILE", callback=_by_key, help='The same by key or account: {"x": 1, "y": 2}.'
+)
+@click.option("--allow-negative-balances", is_flag=True, help="The accounts of a bank may be overdrawn.")
+@click.option(
+    "--picture",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Draw the cycle that violates --promise there, as SVG.",
+)
+@click.option(
     "--page", type=click.Path(dir_okay=False, path_type=Path), help="Draw the one FILE there, as a page of HTML."
 )
 @click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
@@ -41,34 +114,50 @@ MODELS = ("register", "kv", "append", "set", "counter", "mutex", "transactions",
 def check(
     context: click.Context,
     files: tuple[Path, ...],
-    model: str | None,
+    model: str | Model | None,
+    promise: str | None,
     steps: int | None,
     nil: str,
     initial: str | None,
+    initial_values: dict[str, Any],
+    allow_negative_balances: bool,
+    picture: Path | None,
     page: Path | None,
     output: str | None,
 ) -> None:
     """Judge histories: linearizable or not, key by key, and if not, why.
 
     FILE: JSON lines of a chaos run (or the run's directory), EDN of Jepsen, Knossos or Elle, Jepsen's history.txt or
-    log (or the directory of its store), each also packed by gzip; - is the standard input.
+    log (or the directory of its store), Porcupine's records as JSON, or CSV, each also packed by gzip; - is the
+    standard input.
 
-    Valid means linearizable. The verdict is unknown if it was not decided, or if a file cannot be understood.
+    Valid means linearizable, or what --promise names. The verdict is unknown if it was not decided, or if a file cannot
+    be understood.
+
+    \b
+    Examples:
+      dkv-harness check history.edn --promise snapshot-isolation --picture cycle.svg
+      dkv-harness check calls.csv --model models:Stack
     """
     if page is not None and len(files) > 1:
         raise click.UsageError("--page draws one history: name one FILE")
+    if picture is not None and (promise is None or len(files) > 1 or picture.suffix.lower() != ".svg"):
+        raise click.UsageError("--picture needs a name that ends in .svg, one FILE, and --promise")
 
     def work(as_json: bool) -> int:
         from dkv_harness.checker.checker import STEPS_MAX  # other verbs start nodes, which need the processor more
         from dkv_harness.checker.meaning import Meaning
 
-        meaning = Meaning(model, nil == "unknown", None if initial is None else _value(initial))
-        return _judge(files, meaning, steps or STEPS_MAX, page, as_json)
+        first = None if initial is None else _value(initial)
+        meaning = Meaning(model, nil == "unknown", first, initial_values, allow_negative_balances, promise)
+        return _judge(files, meaning, steps or STEPS_MAX, page, picture, as_json)
 
     ended(work, wants_json(context, output))
 
 
-def _judge(files: Sequence[Path], meaning: Meaning, steps: int, page: Path | None, as_json: bool) -> int:
+def _judge(
+    files: Sequence[Path], meaning: Meaning, steps: int, page: Path | None, picture: Path | None, as_json: bool
+) -> int:
     """The exit code."""
     from dkv_harness.cli import checking
 
@@ -88,9 +177,15 @@ def _judge(files: Sequence[Path], meaning: Meaning, steps: int, page: Path | Non
         if page is not None and verdict.judgement is not None:
             with results.writing("the page"):
                 page.write_text(checking.page(verdict), "utf-8")
+        if picture is not None:
+            with results.writing("the picture"):
+                if drawn := checking.picture(verdict):
+                    picture.write_text(drawn, "utf-8")
+                else:
+                    print(f"There is no cycle to draw, so {picture} was not written.", file=sys.stderr)
     if len(verdicts) > 1 and not as_json:
         with results.writing("the sum"):
-            print("\n" + checking.summary(verdicts))
+            print("\n" + checking.summary(verdicts, meaning.promise))
     return results.code(checking.exit_code(verdicts))
 
 

@@ -9,8 +9,14 @@ from typing import Any
 
 from dkv.errors import VerdictExit
 from dkv_harness.checker import checker as checker_module
+from dkv_harness.checker.bank import BANK
 from dkv_harness.checker.checker import STEPS_MAX
+from dkv_harness.checker.explanation import explanation_of
 from dkv_harness.checker.meaning import AS_TOLD, Meaning, as_numbers, judge, other_meaning
+from dkv_harness.checker.promises import drawing
+from dkv_harness.checker.promises.assessment import Assessment, assess
+from dkv_harness.checker.promises.ladder import Promise
+from dkv_harness.checker.store import STORE
 from dkv_harness.checker.transactions import TRANSACTIONS
 from dkv_harness.checker.verdicts import Explanation, Judgement, KeyVerdict
 from dkv_harness.checker.words import described
@@ -94,13 +100,20 @@ TIES = (
     "operation and begin the next at the same moment as others do, and whether that can be explained depends on who "
     "was first. Record finer times, or write the rows in the order in which they happen"
 )
+NO_BEGINNINGS = (
+    "only ends of operations are in it. Nothing is wrong if each began as soon as its process was free, but nobody "
+    "knows whether it did. Record when operations begin, or judge without real time, as with --promise sequential"
+)
+NO_SESSIONS = "its clients are not named, or do several things at once, so each operation has a process of its own"
+KEPT = {Validity.VALID: "holds", Validity.INVALID: "VIOLATED", Validity.UNKNOWN: "unknown"}
 IN_DIRECTORIES = ("history.jsonl", "history.edn", "history.txt")
 
 
 @dataclass(frozen=True, slots=True)
 class FileVerdict:
     """``judgement`` is None if the file could not be understood: ``trouble`` says why, and the verdict is unknown.
-    ``doubt``: why it is unknown although every key was decided."""
+    ``doubt``: why it is unknown although every key was decided. ``assessment`` is there if a promise was named, and
+    is the verdict then."""
 
     path: str
     format: str = ""
@@ -110,10 +123,13 @@ class FileVerdict:
     note: str = ""
     operations: Sequence[Operation] = ()
     doubt: str = ""
+    assessment: Assessment | None = None
 
     @property
     def validity(self) -> Validity:
         """Of the whole file."""
+        if self.assessment is not None:
+            return self.assessment.standing.validity
         return self.judgement.validity if self.judgement is not None and not self.doubt else Validity.UNKNOWN
 
 
@@ -150,16 +166,33 @@ def _judged(path: str, history: files.History, meaning: Meaning, steps_max: int)
             for operation in checker.operations:
                 operation.process = history.processes[operation.process]
         else:
-            return FileVerdict(path, history.format, judgement, operations=checker.operations, doubt=TIES)
+            doubt = TIES
     if not checker.operations:
         note = "there is no operation in it, so nothing was judged"
     elif not any(operation.known or operation.error == MISMATCH for operation in checker.operations):
         doubt = NOTHING_ACKNOWLEDGED
-    elif judgement.refuted and history.header is None:  # ours says what it means
+    elif judgement.validity is Validity.VALID and not history.beginnings:
+        doubt = NO_BEGINNINGS
+    elif judgement.refuted and not doubt and history.header is None:  # ours says what it means
         note = other_meaning(events, meaning, steps_max)
-    explained = checker_module.explanations(checker, judgement)
+    if not history.sessions:
+        note = f"{note}; {NO_SESSIONS}" if note else NO_SESSIONS
+    assessment = None
+    if meaning.promise is not None and doubt != NOTHING_ACKNOWLEDGED:
+        assessment = assess(Promise(meaning.promise), checker, judgement, steps_max, doubt, sessions=history.sessions)
+        anomaly = assessment.standing.anomaly
+        explained = [explanation_of(None, anomaly.sentence, anomaly.operations)] if anomaly else []
+    else:
+        explained = [] if doubt else checker_module.explanations(checker, judgement)
     return FileVerdict(
-        path, history.format, judgement, explained, note=note, operations=checker.operations, doubt=doubt
+        path,
+        history.format,
+        judgement,
+        explained,
+        note=note,
+        operations=checker.operations,
+        doubt=doubt,
+        assessment=assessment,
     )
 
 
@@ -214,8 +247,20 @@ def page(verdict: FileVerdict) -> str:
     return reports.rendered(recording)[reports.PAGE]
 
 
+def picture(verdict: FileVerdict) -> str | None:
+    """The cycle that violates the promise, as SVG. None if there is no such cycle."""
+    anomaly = verdict.assessment.standing.anomaly if verdict.assessment else None
+    return drawing.svg(anomaly) if anomaly and anomaly.cycle else None
+
+
 def _checks(verdict: FileVerdict, explained: Sequence[Explanation]) -> tuple[Check, ...]:
     assert verdict.judgement is not None, "only what was judged has checks"
+    if verdict.assessment is not None:
+        name, standing = str(verdict.assessment.asked), verdict.assessment.standing
+        sentence = f"{name} holds" if standing.validity is Validity.VALID else standing.doubt
+        operations = tuple(operation.as_dict() for told in explained for operation in told.operations)
+        sentence, time_s = (explained[0].sentence, explained[0].time_s) if explained else (sentence, None)
+        return (Check(name=name, validity=standing.validity, sentence=sentence, time_s=time_s, operations=operations),)
     if verdict.doubt:
         return (Check(name=checker_module.NAME, validity=Validity.UNKNOWN, sentence=verdict.doubt),)
     return checker_module.checks(verdict.judgement, list(explained))
@@ -244,6 +289,8 @@ def _plainly(operation: Operation) -> Operation:
 
 def _plain(value: Any) -> Any:
     """As JSON has it."""
+    if isinstance(value, dict):
+        return {str(key): _plain(item) for key, item in value.items()}
     if isinstance(value, frozenset):
         return sorted(map(_plain, value), key=repr)
     if isinstance(value, list | tuple):
@@ -267,13 +314,38 @@ def _lines(verdict: FileVerdict) -> Iterator[str]:
     keys = list(judgement.keys.values())
     total = sum(key.operations for key in keys)
     size = f"{count(total, 'operation')} on {count(len(keys), 'key')}"
-    if judgement.model == TRANSACTIONS.name:  # of any number of keys
+    if judgement.model in (TRANSACTIONS.name, STORE.name, BANK.name):  # of any number of keys
         size = count(total, "operation")
-    yield f"{verdict.path}: {WORDS[verdict.validity]}"
+    promised = verdict.assessment
+    word = f"{promised.asked} {KEPT[verdict.validity]}" if promised else WORDS[verdict.validity]
+    yield f"{verdict.path}: {word}"
     yield f"  {verdict.format}, {judgement.model}, {size}"
-    if verdict.doubt:
+    if promised:
+        yield from _of_promises(promised, verdict.explanations)
+    elif verdict.doubt:
         yield from ("", f"  {verdict.doubt}")
+    else:
+        yield from _of_linearizability(verdict, keys)
+    if verdict.note:
+        yield from ("", f"  Note: {verdict.note}.")
+
+
+def _of_promises(assessment: Assessment, explained: Sequence[Explanation]) -> Iterator[str]:
+    standing = assessment.standing
+    if standing.validity is Validity.VALID:
         return
+    yield from ("", f"  {explained[0].sentence if explained else standing.doubt}", "")
+    if standing.anomaly is not None:
+        lines = drawing.text(standing.anomaly) if standing.anomaly.cycle else of_operations(explained[0].operations)
+        yield from (*(f"    {line}" for line in lines), "")
+    rows = [
+        (str(promise), KEPT[each.validity], each.anomaly.name if each.anomaly else "")
+        for promise, each in assessment.standings.items()
+    ]
+    yield from (f"  {line}" for line in table([("promise", "verdict", "anomaly"), *rows]))
+
+
+def _of_linearizability(verdict: FileVerdict, keys: Sequence[KeyVerdict]) -> Iterator[str]:
     yield from of_keys(keys)
     for explanation in verdict.explanations:
         yield from ("", f"  {explanation.sentence}", "")
@@ -281,8 +353,6 @@ def _lines(verdict: FileVerdict) -> Iterator[str]:
     for key in keys:
         if key.validity is Validity.UNKNOWN:
             yield from ("", f"  {checker_module.doubt(key)}")
-    if verdict.note:
-        yield from ("", f"  Note: {verdict.note}.")
 
 
 def document(verdict: FileVerdict) -> dict[str, Any]:
@@ -308,10 +378,12 @@ def document(verdict: FileVerdict) -> dict[str, Any]:
         ],
         "doubts": [check.sentence for check in told if check.validity is Validity.UNKNOWN],
         "note": verdict.note,
+        **(verdict.assessment.as_dict() if verdict.assessment else {}),
     }
 
 
-def summary(verdicts: Sequence[FileVerdict]) -> str:
+def summary(verdicts: Sequence[FileVerdict], promise: str | None = None) -> str:
     """Of several files, in a line."""
-    counts = {word: sum(verdict.validity is validity for verdict in verdicts) for validity, word in WORDS.items()}
+    words = {**WORDS, Validity.VALID: f"kept {promise}", Validity.INVALID: f"VIOLATED {promise}"} if promise else WORDS
+    counts = {word: sum(verdict.validity is validity for verdict in verdicts) for validity, word in words.items()}
     return f"{count(len(verdicts), 'file')}: " + ", ".join(f"{count} {word}" for word, count in counts.items() if count)

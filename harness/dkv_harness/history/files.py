@@ -10,13 +10,13 @@ import json
 import re
 import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, BinaryIO
 
 import msgspec
 
-from dkv_harness.history import edn, jepsen, times
+from dkv_harness.history import edn, intervals, jepsen, porcupine, tables, times
 from dkv_harness.history.events import FORMAT, VERSION, Event, Header
 from dkv_harness.history.operations import HistoryError
 from dkv_harness.history.text import NoText, decoded
@@ -32,7 +32,8 @@ COMMENT = re.compile(r"^[ \t]*//.*$", re.MULTILINE)
 GZIP = b"\x1f\x8b"
 UNKNOWN = (
     "this is no history that can be read: neither JSON lines, nor EDN (Jepsen, Knossos, Elle), nor Jepsen's log or "
-    'history.txt. The simplest to write is a line for each event, as {"process":0,"type":"invoke","f":"write",'
+    "history.txt, nor CSV with columns named process, f and value. "
+    'The simplest to write is a line for each event, as {"process":0,"type":"invoke","f":"write",'
     '"key":"k","value":1}, and when it ends the same with "type":"ok"'
 )
 EDN_START = re.compile(r"[\s,]*(;[^\n]*\n[\s,]*)*(\^|#_|#[:A-Za-z\[{]|\[|\(|\{)")
@@ -42,13 +43,16 @@ EDN_START = re.compile(r"[\s,]*(;[^\n]*\n[\s,]*)*(\^|#_|#[:A-Za-z\[{]|\[|\(|\{)"
 class History:
     """``header`` is None for a format that has none; ``format``: its name, for people, and what was done to the rows.
 
-    ``loose`` and ``processes``: see ``times.Ordered``."""
+    ``loose`` and ``processes``: see ``times.Ordered``. ``beginnings`` and ``sessions``: see ``intervals.Unfolded``.
+    """
 
     format: str
     header: Header | None
     events: Sequence[Event]
     loose: Sequence[Event] = ()
     processes: Mapping[int, int] = field(default_factory=dict)
+    beginnings: bool = True
+    sessions: bool = True
 
 
 class Writer:
@@ -115,7 +119,8 @@ def _recognised(text: str) -> History | None:
         if not history.events:  # maybe it tells them in a way that is not known here
             raise HistoryError("no line of this log tells of an operation, so there is nothing to judge")
         return history
-    return None
+    table = tables.rows(text)
+    return None if table is None else _foreign("CSV", table, _as_json)
 
 
 def _as_json(value: Any) -> str:
@@ -123,12 +128,14 @@ def _as_json(value: Any) -> str:
 
 
 def _foreign(name: str, found: Sequence[jepsen.Row], written: Callable[[Any], str] = edn.written) -> History:
-    told = jepsen.events(found, written)
+    if records := porcupine.rows(found):
+        name, found = "Porcupine's records", records
+    rows = intervals.unfolded(found)
+    told = jepsen.events(rows.rows, written, closed=rows.closed)
     events = jepsen.without_versions(told.events)
     versions = "" if events is told.events else " without its versions"
-    return _history(
-        name, None, Ordered(events, told.sorted, jepsen.without_versions(told.loose), told.processes), versions
-    )
+    ordered = Ordered(events, told.sorted and not rows.closed, jepsen.without_versions(told.loose), told.processes)
+    return replace(_history(name, None, ordered, versions), beginnings=rows.beginnings, sessions=rows.sessions)
 
 
 def _history(name: str, header: Header | None, told: Ordered, done: str = "") -> History:

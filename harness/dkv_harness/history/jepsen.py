@@ -138,17 +138,17 @@ def of_json(text: str) -> list[Row]:
             if rows and "\n" not in text[start:]:
                 break  # it was being written
             raise HistoryError(f"line {line} is no JSON: {error}") from error
-        rows += _rows(_edn(value, line))
+        rows += _rows(as_edn(value, line))
         line += text.count("\n", start, position)
     return rows
 
 
-def _edn(value: Any, line: int) -> Any:
+def as_edn(value: Any, line: int) -> Any:
     """JSON's value as EDN's reader gives it."""
     if isinstance(value, list):
-        return tuple(_edn(item, line) for item in value)
+        return tuple(as_edn(item, line) for item in value)
     if isinstance(value, dict):
-        row = Map((key, _edn(item, line)) for key, item in value.items())
+        row = Map((key, as_edn(item, line)) for key, item in value.items())
         row.line = line
         return row
     return value
@@ -164,8 +164,6 @@ def _rows(value: Any) -> Iterator[Row]:
         elif isinstance(item, tuple):
             pending.extend(reversed(item))
         elif isinstance(item, Map):
-            if "type" not in item:
-                raise HistoryError(f"line {item.line}: a row without type{NEEDED}: {dict(item)!r:.120}")
             yield item
         else:
             raise HistoryError(f"a history is made of maps, and this is none: {item!r:.80}")
@@ -175,9 +173,12 @@ NEMESIS = "nemesis"
 MICRO_OPERATIONS = frozenset({"r", "w", "read", "write", "append"})
 
 
-def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written) -> Ordered:
-    """Of the clients' rows, in the order in which they happened. ``written``: a value as the file has it. Raises
-    HistoryError."""
+def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written, *, closed: bool = False) -> Ordered:
+    """Of the clients' rows, in the order in which they happened. ``written``: a value as the file has it. For
+    ``closed`` see ``times.ordered``. Raises HistoryError."""
+    for row in rows:
+        if "type" not in row:
+            raise HistoryError(f"line {row.line}: a row without type{NEEDED}: {dict(row)!r:.120}")
     nameless = [row for row in rows if "process" not in row]
     if nameless and len(nameless) < len(rows):
         raise HistoryError(f"line {nameless[0].line}: a row without process{NEEDED}: {dict(nameless[0])!r:.120}")
@@ -190,8 +191,6 @@ def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written) -> 
     callers = {process for process, row in zip(who, rows, strict=True) if row["type"] == EventType.INVOKE}
     mine = [_is_client(process, callers) for process in who]
     clients, who = list(compress(rows, mine)), list(compress(who, mine))
-    if not callers and any(row["type"] == EventType.OK for row in clients):
-        raise HistoryError("only ends of operations are in it; without their beginnings nobody knows what overlapped")
     form, numbers, names = _form(clients), _Numbers(who), _Names(written)
     when, seconds = times.moments(clients)
     found = [
@@ -200,7 +199,7 @@ def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written) -> 
     ]
     indices = [_number(row.get("index")) for row in clients]
     if not all(isinstance(index, int) for index in indices):
-        told = times.ordered(found, when)
+        told = times.ordered(found, when, closed=closed)
     elif all(earlier <= later for earlier, later in pairwise(indices)):
         told = Ordered(found)
     else:  # whoever numbered them knew their order

@@ -150,9 +150,10 @@ def _phrase(request: Request, shown: Show) -> str:
 def comparison(told: Sequence[Any], shown: Show) -> str:
     """``a = 1``, ``a exists``."""
     key, relation, operand = told
+    name = "the value" if key is None else shown(key)
     if operand is None:
-        return f"{shown(key)} {'is absent' if relation == '=' else 'exists'}"
-    return f"{shown(key)} {relation} {shown(operand)}"
+        return f"{name} {'is absent' if relation == '=' else 'exists'}"
+    return f"{name} {relation} {shown(operand)}"
 
 
 def _told(command: Command, shown: Show) -> str:

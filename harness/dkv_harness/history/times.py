@@ -119,10 +119,13 @@ def _since_1970(start: Moment, most: Moment, unit: float) -> bool:
 # ---- the order
 
 
-def ordered(events: Sequence[Event], when: Sequence[Moment | None]) -> Ordered:
-    """In the order of ``when``, the moment of each. Raises HistoryError if that cannot be told."""
+def ordered(events: Sequence[Event], when: Sequence[Moment | None], *, closed: bool = False) -> Ordered:
+    """In the order of ``when``, the moment of each. Raises HistoryError if that cannot be told.
+
+    With ``closed`` the order of the rows says nothing of different clients, even where their times are equal.
+    """
     known = [moment for moment in when if moment is not None]
-    if all(earlier <= later for earlier, later in pairwise(known)):
+    if not closed and all(earlier <= later for earlier, later in pairwise(known)):
         return Ordered(events)
     if len(known) < len(when):
         raise HistoryError(

@@ -1,0 +1,62 @@
+"""A user's own model: a class with ``initial`` and ``step(state, operation)``, which returns ``(possible, state)``."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Any
+
+from dkv_harness.checker.actions import Model
+from dkv_harness.checker.machine import Machine
+from dkv_harness.checker.orders import Move, Orders
+from dkv_harness.checker.words import described
+from dkv_harness.history.operations import HistoryError, Operation
+
+
+def model_of(rules: Any) -> Model:
+    """Each key is an object of its own unless ``rules.by_key`` is false. Raises HistoryError."""
+    name = type(rules).__name__
+    if not callable(getattr(rules, "step", None)):
+        raise HistoryError(f"{name} has no method step(self, state, operation)")
+    initial, by_key = getattr(rules, "initial", None), getattr(rules, "by_key", True)
+    initial = _hashable(name, initial() if callable(initial) else initial)
+    whole = None if by_key else lambda _: True
+    return Model(f"{type(rules).__module__}:{name}", initial, {}, machine=partial(_Custom, rules), is_whole=whole)
+
+
+class _Custom(Machine):
+    def __init__(self, rules: Any, model: Model, operations: Sequence[Operation]) -> None:
+        super().__init__(model, operations)
+        self._rules = rules
+
+    def search(self) -> Orders:
+        return Orders(self.model.initial, [Move.of(each, partial(self._step, each)) for each in self.operations])
+
+    def told(self, state: Any) -> str:
+        return f"the state {state!r:.80}"
+
+    def _step(self, operation: Operation, state: Any) -> Iterator[Any]:
+        name = self.model.name
+        try:
+            answer = self._rules.step(state, operation)
+        except Exception as error:
+            place = traceback.extract_tb(error.__traceback__)[-1]
+            raise HistoryError(
+                f"{name}.step raised {error!r} ({place.filename}, line {place.lineno}) for ‘{described(operation)}’ "
+                f"in {self.told(state)}"
+            ) from error
+        if not isinstance(answer, tuple) or len(answer) != 2 or not isinstance(answer[0], bool):
+            raise HistoryError(f"{name}.step must return (True or False, the next state), not {answer!r:.60}")
+        if answer[0]:
+            yield _hashable(name, answer[1])
+
+
+def _hashable(name: str, state: Any) -> Any:
+    try:
+        hash(state)
+    except TypeError:
+        raise HistoryError(
+            f"the states of {name} must be hashable, unlike {state!r:.60}: use tuples, frozensets or frozen dataclasses"
+        ) from None
+    return state

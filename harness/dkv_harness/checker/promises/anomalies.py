@@ -1,0 +1,193 @@
+"""Why a promise is violated: the shortest cycle of dependencies among a few transactions, under Adya's names.
+
+Transactions are left out for as long as the rest is refuted by itself. Every order of their writes then has a forbidden
+cycle. One that needs no assumption about that order is preferred. Failing that, the order of time is assumed.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import combinations, permutations
+from typing import Any, NamedTuple
+
+from dkv_harness.checker.promises.ladder import BY_KEY, OF_SESSIONS, Promise
+from dkv_harness.checker.promises.ledger import Ledger, Transaction
+from dkv_harness.checker.promises.solver import Solver
+from dkv_harness.checker.shrinking import fewest
+from dkv_harness.checker.words import shown
+from dkv_harness.history.operations import Operation
+from dkv_harness.history.records import Validity
+
+WW, WR, RW, PROCESS, REALTIME = "ww", "wr", "rw", "process", "realtime"
+CORE_MAX = 40
+"""All pairs of so many transactions are searched for the shortest cycle within a second or two."""
+CORES_MAX = 20
+"""So many violations are compared for the shortest cycle. Each costs about as much as the verdict did."""
+ASSUMED = "the history does not tell the order of all writes, but every other order has a cycle too"
+
+
+class Dependency(NamedTuple):
+    """``words`` tell of the read behind it. It is ``assumed`` if it rests on an order of writes that nobody saw."""
+
+    before: Transaction
+    after: Transaction
+    kind: str
+    key: Any = None
+    words: str = ""
+    assumed: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Anomaly:
+    """``name`` is empty if the literature has none for it. The n-th dependency of the ``cycle`` leaves Tn."""
+
+    name: str
+    sentence: str
+    operations: Sequence[Operation]
+    cycle: Sequence[Dependency] = ()
+
+
+def anomaly_of(ledger: Ledger, promise: Promise, steps_max: int) -> Anomaly:
+    """Of a ledger that violates the promise."""
+    left, ambiguous = steps_max, False
+
+    def refuted(transactions: Sequence[Transaction]) -> bool:
+        nonlocal left
+        if left <= 0:
+            return False
+        solver = Solver(replace(ledger, transactions=transactions), promise, ambiguous=ambiguous)
+        validity = solver.solve(steps_max // 5)
+        left -= solver.graph.steps
+        return validity is Validity.INVALID
+
+    ambiguous = not refuted(ledger.transactions)
+    found, rest = list[Anomaly](), ledger.transactions
+    for _ in range(CORES_MAX):
+        core = fewest(rest, refuted)
+        found.append(_anomaly(replace(ledger, transactions=core), promise, ambiguous))
+        rest = [each for each in rest if each is not core[-1]]
+        if len(found[-1].cycle) <= 2 or not refuted(rest):
+            break
+    return min(found, key=lambda anomaly: len(anomaly.cycle) or CORE_MAX)
+
+
+def _anomaly(core: Ledger, promise: Promise, ambiguous: bool) -> Anomaly:
+    cycle = None if ambiguous or len(core.transactions) > CORE_MAX else _cycle(core, promise)
+    operations = [each.operation for each in core.transactions]
+    if cycle is None:
+        sentence = f"no order of these {len(operations)} operations keeps {promise}, whichever writes their reads saw"
+        return Anomaly("", sentence, operations)
+    first = cycle.index(min(cycle, key=lambda each: each.before.operation.invoked))
+    cycle = cycle[first:] + cycle[:first]
+    name = _name(cycle)
+    sentence = f"{name}: {'; '.join(clauses(cycle))}; so T1 would have to come before itself"
+    return Anomaly(name, sentence + f" ({ASSUMED})" * any(each.assumed for each in cycle), operations, cycle)
+
+
+def clauses(cycle: Sequence[Dependency]) -> Iterator[str]:
+    """Each dependency in words."""
+    for number, each in enumerate(cycle, 1):
+        before, after = f"T{number}", f"T{number % len(cycle) + 1}"
+        yield {
+            WW: f"{after} wrote {'the register' if each.key is None else f'key {shown(each.key)}'} after {before}",
+            WR: f"{after} {each.words} and so saw the write of {before}",
+            RW: f"{before} {each.words} and so missed the write of {after}",
+            PROCESS: f"process {each.before.operation.process} did {before} before {after}",
+            REALTIME: f"{before} ended before {after} began",
+        }[each.kind]
+
+
+def _cycle(core: Ledger, promise: Promise) -> list[Dependency] | None:
+    seen, solver = list(_seen(core, promise)), Solver(core, promise, ambiguous=False)
+    if not solver.graph.acyclic:
+        return _shortest(seen, seen, adjacent=True)
+    edges = [*seen, *_inferred(core, solver.order(), seen)]
+    if promise.reads_one_state:
+        for missed in (each for each in edges if each.kind == RW and not each.assumed):
+            for overwrote in edges:
+                if overwrote[:4] == (missed.after, missed.before, WW, missed.key):
+                    return [overwrote, missed]
+    for usable in ([each for each in edges if not each.assumed], edges):
+        if not promise.reads_one_state:  # One read misses a write that is in its past.
+            past = [each for each in usable if each.kind in (WR, PROCESS)]
+            found = _shortest([each for each in usable if each.kind == RW], past, adjacent=True)
+        elif promise is Promise.SNAPSHOT_ISOLATION:  # It permits cycles with two rw in a row.
+            found = _shortest([each for each in usable if each.kind != RW], usable, adjacent=False)
+        else:
+            found = _shortest(usable, usable, adjacent=True)
+        if found:
+            return found
+    return None
+
+
+def _seen(core: Ledger, promise: Promise) -> Iterator[Dependency]:
+    """The dependencies that the history shows by itself."""
+    yield from (Dependency(first, second, WW, key) for first, second, key in core.versions())
+    for reader, reads in core.reads(ambiguous=False).items():
+        for read in reads:
+            writers = [each for each in core.transactions if each in read.sources or each in read.earlier]
+            yield from (Dependency(writer, reader, WR, read.key, read.words) for writer in writers)
+    for first, second in combinations(core.transactions, 2):
+        earlier, later = first.operation, second.operation
+        if promise is Promise.LINEARIZABLE and earlier.returned < later.invoked:
+            yield Dependency(first, second, REALTIME)
+        elif promise in OF_SESSIONS and earlier.answered and earlier.process == later.process:
+            mine, theirs = ({*each.writes, *(read.key for read in each.reads)} for each in (first, second))
+            if promise not in BY_KEY or mine & theirs:
+                yield Dependency(first, second, PROCESS)
+
+
+def _inferred(core: Ledger, order: Sequence[Transaction], seen: Sequence[Dependency]) -> Iterator[Dependency]:
+    """The dependencies that follow if the writes took effect in this order."""
+    later: dict[Transaction | None, set[Transaction]] = {None: set(order)}
+    for each in reversed(order):
+        nexts = {edge.after for edge in seen if edge.before is each}
+        later[each] = nexts.union(*(later.get(other, ()) for other in nexts))
+    for first, second in combinations(order, 2):
+        for key in (key for key in first.writes if key in second.writes):
+            yield Dependency(first, second, WW, key, assumed=second not in later[first])
+    reads = core.reads(ambiguous=False)
+    for reader, writer in permutations(order, 2):
+        for read in reads[reader]:
+            source = read.sources[0]
+            if read.key in writer.writes and (source is None or order.index(source) < order.index(writer)):
+                yield Dependency(reader, writer, RW, read.key, read.words, assumed=writer not in later[source])
+
+
+def _shortest(firsts: Sequence[Dependency], rest: Sequence[Dependency], *, adjacent: bool) -> list[Dependency] | None:
+    """It begins with one of the ``firsts``. With ``adjacent`` an rw may follow an rw."""
+    leaving: dict[Transaction, list[Dependency]] = {}
+    for edge in rest:
+        leaving.setdefault(edge.before, []).append(edge)
+    waiting, visited = deque([first] for first in firsts), set()
+    while waiting:
+        path = waiting.popleft()
+        if path[-1].after is path[0].before:
+            return path
+        if (state := (path[0].before, path[-1].after, path[-1].kind == RW)) not in visited:
+            visited.add(state)
+            edges = leaving.get(path[-1].after, ())
+            waiting += ([*path, edge] for edge in edges if adjacent or not edge.kind == path[-1].kind == RW)
+    return None
+
+
+def _name(cycle: Sequence[Dependency]) -> str:
+    kinds, keys = [each.kind for each in cycle], {each.key for each in cycle}
+    if RW not in kinds:
+        name = "G1c" if WR in kinds else "G0"
+    elif kinds.count(RW) == 1:
+        name = "G-single"
+    else:
+        name = "G2-item" if any(kind == kinds[place - 1] == RW for place, kind in enumerate(kinds)) else "G-nonadjacent"
+    name += "-realtime" if REALTIME in kinds else "-process" if PROCESS in kinds else ""
+    shapes: dict[tuple[str, ...], str] = {
+        (RW, WW): "lost update" if len(keys) == 1 else "",
+        (RW, WR): "non-repeatable read" if len(keys) == 1 else "read skew",
+        (RW, RW): "write skew",
+        (REALTIME, RW): "stale read",
+        (RW, RW, WR, WR): "long fork" if name == "G-nonadjacent" else "",
+    }
+    known_as = shapes.get(tuple(sorted(kinds))) or {"G0": "dirty write", "G1c": "circular information flow"}.get(name)
+    return f"{name} ({known_as})" if known_as else name

@@ -1,0 +1,149 @@
+"""Which promises a history keeps. One holds only if an order was found for it, or for a promise that includes it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from dkv_harness.checker.bank import BANK, Bank
+from dkv_harness.checker.checker import Checker, doubt, explanations
+from dkv_harness.checker.promises.anomalies import Anomaly, anomaly_of, clauses
+from dkv_harness.checker.promises.ladder import OF_SESSIONS, Promise
+from dkv_harness.checker.promises.ledger import BadRead, Ledger, ledger_of
+from dkv_harness.checker.promises.solver import Solver
+from dkv_harness.checker.verdicts import Judgement
+from dkv_harness.history.operations import HistoryError
+from dkv_harness.history.records import Validity
+
+UNASKED = "it was not judged, because the promise that was asked for holds"
+UNDECIDED = "neither an order nor a contradiction was found: write each value once, record less, or give more --steps"
+INEXACT = (
+    "no violation was found, but counts of deleted keys, several comparisons that fail together and the branches of "
+    "transactions of unknown outcome are judged in full for linearizability only"
+)
+NO_SESSIONS = "the history does not tell which operations are of one client"
+
+
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """A promise that is violated has an ``anomaly``, and one that is unknown has a ``doubt``."""
+
+    validity: Validity
+    anomaly: Anomaly | None = None
+    doubt: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Assessment:
+    """The ``standings`` of all promises, the strongest first."""
+
+    asked: Promise
+    standings: dict[Promise, Standing]
+
+    @property
+    def standing(self) -> Standing:
+        """Of the promise that was asked for."""
+        return self.standings[self.asked]
+
+    def is_open(self, promise: Promise) -> bool:
+        """Whether it is still unknown."""
+        return self.standings[promise].validity is Validity.UNKNOWN
+
+    def note(self, promise: Promise, found: Standing) -> None:
+        """Take down what was found, and what follows from it for weaker or stronger promises."""
+        for other in Promise:
+            follows = {Validity.VALID: promise.includes(other), Validity.INVALID: other.includes(promise)}
+            if follows.get(found.validity, other is promise):
+                both = {found.validity, self.standings[other].validity}
+                assert both != {Validity.VALID, Validity.INVALID}, f"the verdicts on {promise} and {other} contradict"
+                if self.is_open(other):
+                    self.standings[other] = found
+
+    def as_dict(self) -> dict[str, Any]:
+        """For programs."""
+        cycle = self.standing.anomaly.cycle if self.standing.anomaly else ()
+        return {
+            "promise": str(self.asked),
+            "promises": {
+                str(promise): {
+                    "validity": str(each.validity),
+                    "anomaly": each.anomaly.name if each.anomaly else "",
+                    "sentence": each.anomaly.sentence if each.anomaly else each.doubt,
+                }
+                for promise, each in self.standings.items()
+            },
+            "cycle": [
+                {"operation": each.before.operation.as_dict(), "edge": each.kind, "key": each.key, "sentence": clause}
+                | {"assumed": each.assumed}
+                for each, clause in zip(cycle, clauses(cycle), strict=True)
+            ],
+        }
+
+
+def assess(
+    asked: Promise,
+    checker: Checker,
+    judgement: Judgement,
+    steps_max: int,
+    time_doubt: str = "",
+    *,
+    sessions: bool = True,
+) -> Assessment:
+    """``judgement`` is the checker's on linearizability. It does not count if there is a ``time_doubt``."""
+    found = Assessment(asked, dict.fromkeys(Promise, Standing(Validity.UNKNOWN, doubt=UNASKED)))
+    ledger = None
+    if judgement.validity is Validity.VALID:  # Its order keeps that of each process, even if times are in doubt.
+        found.note(Promise.SEQUENTIAL if time_doubt else Promise.LINEARIZABLE, Standing(Validity.VALID))
+    else:
+        ledger = _judge_weaker(found, checker, steps_max, sessions)
+    if not found.is_open(Promise.LINEARIZABLE):
+        return found
+    if time_doubt or not judgement.refuted:
+        why = time_doubt or next(doubt(key) for key in judgement.keys.values() if key.validity is Validity.UNKNOWN)
+        found.note(Promise.LINEARIZABLE, Standing(Validity.UNKNOWN, doubt=why))
+        return found
+    wanted = found.standing.validity is not Validity.VALID
+    anomaly = anomaly_of(ledger, Promise.LINEARIZABLE, steps_max) if ledger and wanted else None
+    if anomaly is None or not anomaly.cycle:
+        told = explanations(checker, judgement)[0]
+        anomaly = Anomaly("", told.sentence, told.operations)
+    found.note(Promise.LINEARIZABLE, Standing(Validity.INVALID, anomaly))
+    return found
+
+
+def _judge_weaker(found: Assessment, checker: Checker, steps_max: int, sessions: bool) -> Ledger | None:
+    """The weakest promise comes first, so that each is refuted by the gravest anomaly."""
+    weaker = [promise for promise in reversed(Promise) if promise is not Promise.LINEARIZABLE]
+    if checker.model.name == BANK.name:
+        for key in dict.fromkeys(each.key for each in checker.operations):
+            if wrong := Bank(checker.model, checker.history(key)).wrong_total():
+                found.note(Promise.SNAPSHOT_ISOLATION, Standing(Validity.INVALID, Anomaly("wrong total", *wrong)))
+    try:
+        ledger = ledger_of(checker.model, checker.operations)
+    except BadRead as bad:
+        anomaly = Anomaly(bad.name, f"{bad.name}: {bad}", bad.operations)
+        found.note(Promise.READ_COMMITTED, Standing(Validity.INVALID, anomaly))
+        return None
+    except HistoryError as error:
+        for promise in weaker:
+            found.note(promise, Standing(Validity.UNKNOWN, doubt=str(error)))
+        return None
+    for promise in sorted(weaker, key=lambda promise: not found.asked.includes(promise)):
+        if found.is_open(promise) and found.standing.validity is not Validity.VALID:
+            if promise in OF_SESSIONS and not sessions:
+                found.note(promise, Standing(Validity.UNKNOWN, doubt=NO_SESSIONS))
+            else:
+                found.note(promise, _standing(ledger, promise, steps_max))
+    return ledger
+
+
+def _standing(ledger: Ledger, promise: Promise, steps_max: int) -> Standing:
+    validity = Solver(ledger, promise, ambiguous=False).solve(steps_max)
+    ambiguous = any(len(read.sources) != 1 for each in ledger.transactions for read in each.reads)
+    if validity is not Validity.INVALID and ambiguous:
+        validity = Solver(ledger, promise).solve(steps_max)
+    if validity is Validity.INVALID:
+        return Standing(validity, anomaly_of(ledger, promise, steps_max))
+    if validity is Validity.VALID and ledger.exact:
+        return Standing(validity)
+    return Standing(Validity.UNKNOWN, doubt=INEXACT if validity is Validity.VALID else UNDECIDED)

@@ -1,0 +1,43 @@
+"""The promises, and which of them includes which."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+
+class Promise(StrEnum):
+    """Each stands before all that it includes."""
+
+    LINEARIZABLE = "linearizable"
+    SEQUENTIAL = "sequential"
+    SERIALIZABLE = "serializable"
+    SNAPSHOT_ISOLATION = "snapshot-isolation"
+    CAUSAL = "causal"
+    READ_YOUR_WRITES = "read-your-writes"
+    MONOTONIC_READS = "monotonic-reads"
+    READ_COMMITTED = "read-committed"
+
+    def includes(self, other: Promise) -> bool:
+        """Whether every history that keeps this promise keeps the other."""
+        return self is other or any(weaker.includes(other) for weaker in NEXT_WEAKER[self])
+
+    @property
+    def reads_one_state(self) -> bool:
+        """Whether a transaction sees everything that was committed before it in the order."""
+        return self in ONE_STATE
+
+
+NEXT_WEAKER = {
+    Promise.LINEARIZABLE: (Promise.SEQUENTIAL,),
+    Promise.SEQUENTIAL: (Promise.SERIALIZABLE, Promise.CAUSAL),
+    Promise.SERIALIZABLE: (Promise.SNAPSHOT_ISOLATION,),
+    Promise.SNAPSHOT_ISOLATION: (Promise.READ_COMMITTED,),
+    Promise.CAUSAL: (Promise.READ_YOUR_WRITES, Promise.MONOTONIC_READS),
+    Promise.READ_YOUR_WRITES: (Promise.READ_COMMITTED,),
+    Promise.MONOTONIC_READS: (Promise.READ_COMMITTED,),
+    Promise.READ_COMMITTED: (),
+}
+ONE_STATE = frozenset(promise for promise in Promise if promise.includes(Promise.SNAPSHOT_ISOLATION))
+BY_KEY = (Promise.READ_YOUR_WRITES, Promise.MONOTONIC_READS)
+"""These keep the order of a process only among its operations on the same key."""
+OF_SESSIONS = (Promise.SEQUENTIAL, Promise.CAUSAL, *BY_KEY)

@@ -1,0 +1,281 @@
+"""Whether some order of commits keeps a promise.
+
+Every promise asks for an order in which a transaction follows those that it read from, and in which no write that the
+reader had to see lies between a read and its source. They differ in what a reader has to see. Under snapshot isolation
+a transaction has two places in the order, its snapshot and its commit, and writers of one key must not overlap.
+
+The solver begins with the order of time and looks for what is wrong with it. Each fault is a demand that one of a few
+edges meets. One of them is chosen. If all would close a cycle, the search takes back the latest choice that has a
+part in these cycles. So valid means that an order was found and checked, and invalid that all choices were exhausted.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import takewhile
+from typing import Any, NamedTuple
+
+from dkv_harness.checker.promises.graph import Edge, Graph
+from dkv_harness.checker.promises.ladder import BY_KEY, OF_SESSIONS, Promise
+from dkv_harness.checker.promises.ledger import Ledger, Read, Transaction
+from dkv_harness.history.records import Validity
+
+CAUSAL_TRANSACTIONS_MAX = 50_000
+"""The causal pasts of so many take some 300 MB."""
+CHOICES_MAX = 50_000
+"""A reason has a bit for every choice that was made, so their memory grows with the square of this."""
+RIVALS_MAX = 8
+"""So many writes between a read and its source are dealt with in one round. Moving them often moves the rest."""
+
+
+class _Way(NamedTuple):
+    edge: Edge | None
+    source: Transaction | None = None
+
+
+@dataclass(slots=True)
+class _Demand:
+    """One of the ``ways`` must be taken, as long as the choices in ``reason`` stand. With a ``read``, they choose its
+    source. ``added`` is the edge to take back with the choice, and ``bit`` stands for it in reasons."""
+
+    ways: list[_Way]
+    reason: int
+    read: Read | None = None
+    added: Edge | None = None
+    bit: int = 0
+
+
+class Solver:
+    """Without ``ambiguous``, reads with several possible sources are left out. ``order`` is the last one tried."""
+
+    def __init__(self, ledger: Ledger, promise: Promise, *, ambiguous: bool = True) -> None:
+        self._promise, self._transactions, self._reads = promise, ledger.transactions, ledger.reads(ambiguous=ambiguous)
+        self._nodes = 2 if promise is Promise.SNAPSHOT_ISOLATION else 1
+        self._start = {each: number * self._nodes for number, each in enumerate(self._transactions)}
+        self._commit = {each: start + self._nodes - 1 for each, start in self._start.items()}
+        self._sources: dict[Read, tuple[Transaction | None, int]] = {}
+        self._choices: list[_Demand] = []
+        self._undone = self._made = 0
+        self._previous: dict[Transaction, Transaction] = {}
+        pairs = [(first, second) for first, second, _ in ledger.versions()]
+        pairs += _real_time(self._transactions) if promise is Promise.LINEARIZABLE else self._sessions()
+        for each, reads in self._reads.items():
+            for read in reads:
+                if each.certain and len(read.sources) == 1:
+                    self._sources[read] = read.sources[0], 0
+                    pairs += [(source, each) for source in read.sources if source]
+        edges = [(self._commit[first], self._start[second]) for first, second in pairs]
+        edges += [(self._start[each], self._commit[each]) for each in self._transactions if self._nodes == 2]
+        times = [time for each in self._transactions for time in (each.operation.invoked, _end(each))[-self._nodes :]]
+        self.graph = Graph(times, edges)
+
+    def _sessions(self) -> Iterator[tuple[Transaction, Transaction]]:
+        """Nothing follows an operation of unknown outcome, which may take effect at any later time."""
+        last: dict[tuple[int, Any], Transaction] = {}
+        for each in self._transactions if self._promise in OF_SESSIONS else ():
+            keys = dict.fromkeys([*each.writes, *(read.key for read in each.reads)] if self._promise in BY_KEY else [0])
+            for session in ((each.operation.process, key) for key in keys):
+                if session in last:
+                    self._previous[each] = last[session]
+                    yield last[session], each
+                if each.operation.answered:
+                    last[session] = each
+
+    def order(self) -> list[Transaction]:
+        """By their commits."""
+        return sorted(self._transactions, key=lambda each: self.graph.place[self._commit[each]])
+
+    def solve(self, steps_max: int) -> Validity:
+        """Unknown if so many steps do not decide it."""
+        if not self.graph.acyclic:
+            return Validity.INVALID
+        if self._promise is Promise.CAUSAL and len(self._transactions) > CAUSAL_TRANSACTIONS_MAX:
+            return Validity.UNKNOWN
+        while self.graph.steps < steps_max and self._made < CHOICES_MAX:
+            demands = list(self._demands(steps_max))
+            if not demands and self.graph.steps < steps_max:
+                return Validity.VALID
+            for demand in sorted(demands, key=lambda demand: len(demand.ways)):
+                if self.graph.steps >= steps_max or demand.reason & self._undone:
+                    continue
+                met = demand.read is None and any(way.edge and self.graph.follows(way.edge) for way in demand.ways)
+                if not met and not self._meet(demand):
+                    return Validity.INVALID
+        return Validity.UNKNOWN
+
+    # ---- choosing
+
+    def _meet(self, demand: _Demand) -> bool:
+        """False if no change of earlier choices makes room for it."""
+        while not self._choose(demand):
+            if not demand.reason:
+                return False
+            reason, latest = demand.reason, 1 << demand.reason.bit_length() - 1
+            demand = self._take_back(latest)
+            demand.reason |= reason ^ latest
+        return True
+
+    def _take_back(self, bit: int) -> _Demand:
+        """Undo a choice and all that rest on it. The others stay, because in a long history they are far away."""
+        first = next(place for place in reversed(range(len(self._choices))) if self._choices[place].bit == bit)
+        later, gone = self._choices[first:], bit
+        del self._choices[first:]
+        self.graph.steps += len(later) // 8
+        for demand in later:
+            if demand is not later[0] and not demand.reason & gone:
+                self._choices.append(demand)
+                continue
+            gone |= demand.bit
+            if demand.added:
+                self.graph.remove(demand.added)
+            if demand.read:
+                del self._sources[demand.read]
+        self._undone |= gone
+        return later[0]
+
+    def _choose(self, demand: _Demand) -> bool:
+        place = 0
+        while place < min(2, len(demand.ways)):  # Where no second way is open, the first is no choice.
+            edge = demand.ways[place].edge
+            obstacle = self.graph.obstacle(edge) if edge else None
+            if obstacle is None:
+                place += 1
+            else:
+                demand.reason |= obstacle
+                del demand.ways[place]
+        if not demand.ways:
+            return False
+        edge, source = demand.ways.pop(0)
+        present = self.graph.reason(edge) if edge else 0
+        demand.added = edge if present is None else None
+        demand.reason |= present or 0
+        demand.bit = bool(demand.ways) << self._made
+        self._made += bool(demand.ways)
+        reason = demand.bit or demand.reason
+        if demand.added:
+            self.graph.add(demand.added, reason)
+        if demand.read:
+            self._sources[demand.read] = source, reason
+        if reason:
+            self._choices.append(demand)
+        return True
+
+    # ---- what is wrong with the present order
+
+    def _demands(self, steps_max: int) -> Iterator[_Demand]:
+        committed = {each: 0 for each in self._transactions if each.certain}
+        for source, reason in self._sources.values():
+            if source is not None:
+                committed.setdefault(source, reason)
+        writers: dict[Any, list[Transaction]] = defaultdict(list)
+        sight = _Sight(self._promise, self._start)
+        for node in self.graph.order():
+            each = self._transactions[node // self._nodes]
+            self.graph.steps += 1 + len(self._reads[each])
+            if each not in committed or self.graph.steps >= steps_max:
+                continue
+            if node == self._start[each]:
+                chosen = [(read, *self._sources[read]) for read in self._reads[each] if read in self._sources]
+                sight.learn(each, self._previous.get(each), chosen)
+                for read in self._reads[each]:
+                    yield from self._of_read(each, read, writers[read.key], committed, sight)
+            for key in each.writes if node == self._commit[each] else ():
+                for rival in writers[key][-1:]:
+                    if not self.graph.follows(behind := (self._commit[rival], self._start[each])):
+                        ahead = (self._commit[each], self._start[rival])
+                        yield _Demand([_Way(behind), _Way(ahead)], committed[each] | committed[rival])
+                writers[key].append(each)
+
+    def _of_read(
+        self,
+        reader: Transaction,
+        read: Read,
+        writers: Sequence[Transaction],
+        committed: dict[Transaction, int],
+        sight: _Sight,
+    ) -> Iterator[_Demand]:
+        if read not in self._sources:
+            if not self._promise.reads_one_state or (writers[-1] if writers else None) not in read.sources:
+                yield _Demand(self._possible_sources(reader, read), committed[reader], read)
+            return
+        if self._promise is Promise.READ_COMMITTED:
+            return
+        source, reason = self._sources[read]
+        between = list(takewhile(lambda writer: writer is not source, reversed(writers)))
+        self.graph.steps += len(between)
+        rivals = [(each, why) for each in between if (why := sight.reason(reader, each, read.key)) is not None]
+        for rival, why in rivals[::-1][:RIVALS_MAX]:
+            ways = [_Way((self._commit[rival], self._commit[source]))] if source else []
+            if self._promise.reads_one_state:
+                older = source and rival.operation.invoked < source.operation.returned
+                first = not older or _end(rival) > reader.operation.invoked
+                ways.insert(0 if first else 1, _Way((self._start[reader], self._commit[rival])))
+            yield _Demand(ways, reason | why | committed[reader] | committed[rival])
+
+    def _possible_sources(self, reader: Transaction, read: Read) -> list[_Way]:
+        """The likeliest is the latest write that began before the read ended."""
+
+        def distance(source: Transaction | None) -> tuple[bool, int]:
+            if source is None:
+                return False, _end(reader)
+            return source.operation.invoked > _end(reader), abs(reader.operation.invoked - _end(source))
+
+        self.graph.steps += len(read.sources)
+        return [
+            _Way((self._commit[source], self._start[reader]) if source else None, source)
+            for source in sorted(read.sources, key=distance)
+        ]
+
+
+class _Sight:
+    """Which earlier writes a transaction has to see. It learns of the transactions in the order of their commits."""
+
+    def __init__(self, promise: Promise, numbers: dict[Transaction, int]) -> None:
+        self._promise, self._numbers = promise, numbers
+        self._pasts: dict[Transaction, tuple[int, int]] = {}
+        self._first_seen: dict[tuple[int, Any, Transaction | None], tuple[int, int]] = {}
+
+    def learn(
+        self, each: Transaction, previous: Transaction | None, reads: Sequence[tuple[Read, Transaction | None, int]]
+    ) -> None:
+        operation = each.operation
+        if self._promise is Promise.MONOTONIC_READS and operation.answered:
+            for read, source, reason in reads:
+                self._first_seen.setdefault((operation.process, read.key, source), (operation.invoked, reason))
+        elif self._promise is Promise.CAUSAL:
+            past, reasons = self._pasts[previous] if previous else (0, 0)
+            for read, source, reason in reads:
+                for cause in (source, *reversed(read.earlier)):
+                    if cause is not None and cause in self._pasts and not past >> self._numbers[cause] & 1:
+                        past, reasons = past | self._pasts[cause][0], reasons | reason | self._pasts[cause][1]
+            self._pasts[each] = past | 1 << self._numbers[each], reasons
+
+    def reason(self, reader: Transaction, writer: Transaction, key: Any) -> int | None:
+        """The choices by which the reader has to see the writer. None if it need not."""
+        reading, writing = reader.operation, writer.operation
+        if self._promise is Promise.READ_YOUR_WRITES:
+            own = writing.process == reading.process and writing.answered and writing.invoked < reading.invoked
+            return 0 if own else None
+        if self._promise is Promise.MONOTONIC_READS:
+            since, reason = self._first_seen.get((reading.process, key, writer), (reading.invoked, 0))
+            return reason if since < reading.invoked else None
+        if self._promise is Promise.CAUSAL:
+            past, reason = self._pasts[reader]
+            return reason if past >> self._numbers[writer] & 1 else None
+        return 0
+
+
+def _end(each: Transaction) -> int:
+    return each.operation.returned if each.operation.answered else each.operation.invoked
+
+
+def _real_time(transactions: Sequence[Transaction]) -> Iterator[tuple[Transaction, Transaction]]:
+    """Who ended before who began, without the pairs that follow from others."""
+    coming, latest = sorted(transactions, key=lambda each: -each.operation.returned), list[Transaction]()
+    for each in transactions:
+        while coming[-1].operation.returned < each.operation.invoked:
+            ended = coming.pop()
+            latest = [*(other for other in latest if other.operation.returned > ended.operation.invoked), ended]
+        yield from ((other, each) for other in latest)

@@ -1,0 +1,152 @@
+"""Histories with one row for each operation, turned into Jepsen's two.
+
+A row may tell when its operation began and ended. If it tells the end alone, the operation began at some moment after
+the previous one of its process had ended. Taking the earliest such moment never invents a violation.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from dkv_harness.history import times
+from dkv_harness.history.edn import Map
+from dkv_harness.history.operations import HistoryError
+
+SYNONYMS = {
+    "process": ("client", "clientid", "client_id", "process_id", "thread", "session"),
+    "f": ("op", "operation", "function"),
+    "type": ("status", "outcome"),
+    "value": ("val", "input"),
+    "result": ("output",),
+    "start": ("call", "invoke", "begin", "began", "start_time", "call_time"),
+    "end": ("return", "complete", "finish", "ended", "end_time", "return_time"),
+}
+NAMES = {synonym: name for name, synonyms in SYNONYMS.items() for synonym in synonyms}
+UNITS = ("", "_s", "_ms", "_us", "_ns")
+OUTCOMES = {"ok": "ok", "success": "ok", "fail": "fail", "info": "info", "unknown": "info", "timeout": "info"}
+QUESTIONS = ("read", "get", "dequeue", "watch", "acquire", "delete")
+"""The value in the only row of such an operation is its answer."""
+ENDLESS = 2**63 - 1
+"""Go's largest time, which is given to operations that never returned."""
+
+
+@dataclass(frozen=True, slots=True)
+class Unfolded:
+    """With ``closed``, only times tell the order, and operations that touch overlap. ``beginnings`` and ``sessions``
+    say whether the file tells when operations began, and which of them are of one client."""
+
+    rows: Sequence[Map]
+    closed: bool = False
+    beginnings: bool = True
+    sessions: bool = True
+
+
+def canonical(name: Any) -> str:
+    """The name of a column or field as it is called here: ``Call (ms)`` is ``start_ms``."""
+    plain = re.sub(r"[\W_]+", "_", str(name).lower()).strip("_")
+    unit = next((unit for unit in UNITS[1:] if plain.endswith(unit)), "")
+    return NAMES.get(plain.removesuffix(unit), plain.removesuffix(unit)) + unit
+
+
+def row_at(line: int, fields: dict[str, Any]) -> Map:
+    """A row that stands for one in that line of the file."""
+    row = Map(fields)
+    row.line = line
+    return row
+
+
+def unfolded(rows: Sequence[Map]) -> Unfolded:
+    """The same rows if they are events already. Raises HistoryError."""
+    if any(row.get("type") == "invoke" for row in rows):
+        return Unfolded(rows)
+    named = [row_at(row.line, {canonical(name): value for name, value in row.items()} | row) for row in rows]
+    named = [row for row in named if row.get("process") not in ("nemesis", ":nemesis")]
+    if not named or not all("f" in row or "type" in row for row in named):
+        return Unfolded(rows)
+    for unit in UNITS:
+        if any(f"start{unit}" in row for row in named):
+            return _of_intervals(named, unit)
+    if all(row.get("type") == "info" for row in named):
+        return Unfolded(rows)
+    return _of_completions(named)
+
+
+def _halves(row: Map, *, ended: bool = True) -> tuple[Map, Map]:
+    told = row.get("type", "ok") if ended else row.get("type") or "info"
+    if str(told) not in OUTCOMES:
+        raise HistoryError(f"line {row.line}: {told!r} is no type of event: invoke, ok, fail, info")
+    if "type" not in row and row.get("error") and ended:
+        raise HistoryError(f"line {row.line} has an error and no type: say fail if it did not happen, else info")
+    if not ended and OUTCOMES[told] == "ok":
+        raise HistoryError(f"line {row.line}: an operation that is ok needs the time of its end")
+    same = {name: row[name] for name in ("process", "f", "key", "node") if name in row}
+    value, result, question = row.get("value"), row.get("result"), row.get("f") in QUESTIONS
+    if "result" not in row or (result is None and row.get("f") in ("read", "get")):
+        result = value
+        value = None if question and not _has_keys(row) else value
+    answer = {"value": result} if row.keys() & {"value", "result"} else {}
+    return (
+        row_at(row.line, {**same, "type": "invoke", "value": value}),
+        row_at(row.line, {**same, "type": OUTCOMES[told], "error": row.get("error"), **answer}),
+    )
+
+
+def _has_keys(row: Map) -> bool:
+    """Whether the value may be Jepsen's [key value] or [[r key value] …], which an invocation has as well."""
+    return row.get("f") in ("read", "get") and "key" not in row and isinstance(row.get("value"), tuple)
+
+
+def _of_intervals(rows: Sequence[Map], unit: str) -> Unfolded:
+    if not any(f"end{unit}" in row for row in rows):
+        raise HistoryError(f"the rows have start{unit} and no end{unit}: both are needed, in the same unit")
+    halves: list[Map] = []
+    for row in rows:
+        start, end = row.get(f"start{unit}"), row.get(f"end{unit}")
+        if start is None:
+            raise HistoryError(f"line {row.line} does not tell when its operation began, as others do")
+        first, second = _halves(row, ended=end not in (None, ENDLESS, str(ENDLESS)))
+        first[f"time{unit}"], second[f"time{unit}"] = start, start if second["type"] == "info" or end is None else end
+        halves += [first, second]
+    when: list[Any] = times.moments(halves)[0]
+    order = sorted(range(0, len(halves), 2), key=lambda place: when[place : place + 2])
+    busy_until, sessions = dict[Any, Any](), True
+    for place in order:
+        process, (start, end) = halves[place].get("process"), when[place : place + 2]
+        if end < start:
+            raise HistoryError(f"line {halves[place].line}: the operation ends before it begins")
+        sessions = sessions and process is not None and busy_until.get(process, start) <= start
+        busy_until[process] = end
+    if not sessions:
+        for place, half in enumerate(halves):
+            half["process"] = place // 2
+    return Unfolded([half for place in order for half in halves[place : place + 2]], closed=True, sessions=sessions)
+
+
+def _of_completions(rows: Sequence[Map]) -> Unfolded:
+    for row in rows:
+        if row.get("process") is None:
+            raise HistoryError(
+                f"line {row.line}: a row without process, in a history that has only ends of operations: nobody knows "
+                "what overlapped"
+            )
+        row.update({f"time{unit}": row[f"end{unit}"] for unit in UNITS if f"end{unit}" in row})
+    when: list[Any] = times.moments(rows)[0]
+    timed = None not in when
+    if not timed and all(str(row.get("index")).isdecimal() for row in rows):
+        when = [int(row["index"]) for row in rows]
+    if None not in when:
+        rows = [rows[place] for place in sorted(range(len(rows)), key=when.__getitem__)]
+    slots: list[list[Map]] = [[]]
+    previous: dict[Any, int] = {}
+    for row in rows:
+        slot = previous.get(row["process"], 0)
+        first, second = _halves(row)
+        for half, moment in ((first, rows[max(slot - 1, 0)]), (second, row)) if timed else ():
+            half.update({name: moment[name] for name in times.SCALES if name in moment})
+        slots[slot].append(first)
+        previous[row["process"]] = len(slots)
+        slots.append([second])
+    return Unfolded([half for slot in slots for half in slot], closed=timed, beginnings=len(previous) == 1)

@@ -1,0 +1,81 @@
+"""Histories as CSV: a header that names the columns, then a row for each event or operation."""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+import re
+from typing import Any
+
+from dkv_harness.history import intervals
+from dkv_harness.history.edn import Map
+from dkv_harness.history.jepsen import as_edn
+from dkv_harness.history.operations import HistoryError
+
+DELIMITERS = ",;\t|"
+TITLE_LINES_MAX = 10
+"""A title and remarks may stand above the header."""
+WORDS = {"": None, "nil": None, "null": None, "none": None, "true": True, "false": False}
+MARKERS = ("na", "n/a", "#n/a", "nan", "-", "\\n")
+"""Programs write these for a missing value, but they may be values as well."""
+
+
+def rows(text: str) -> list[Map] | None:
+    """None if the text has no header of a history. Raises HistoryError."""
+    lines = text.split("\n", TITLE_LINES_MAX)
+    for skipped, line in enumerate(lines[:TITLE_LINES_MAX]):
+        for delimiter in DELIMITERS:
+            names = [intervals.canonical(cell.strip().strip('"')) for cell in line.split(delimiter)]
+            if "f" in names and {"process", "type", "start"} & set(names):
+                return _rows("\n".join(lines[skipped + 1 :]), delimiter, names, skipped + 1)
+    return None
+
+
+def _rows(text: str, delimiter: str, names: list[str], above: int) -> list[Map]:
+    if twice := [name for name in names if name and names.count(name) > 1]:
+        raise HistoryError(f"line {above}: two columns mean {twice[0]}; rename or remove one")
+    if not {"value", "result"} & set(names):
+        raise HistoryError(f"line {above}: no column is called value or result")
+    found, reader = [], csv.reader(io.StringIO(text), delimiter=delimiter, skipinitialspace=True, strict=True)
+    try:
+        for cells in reader:
+            cells, line = [cell.strip() for cell in cells], above + reader.line_num
+            if not any(cells) or list(map(intervals.canonical, cells)) == names:
+                continue
+            if any(cells[len(names) :]):
+                raise HistoryError(
+                    f"line {line} has more cells than the header: quote values with {delimiter!r} in them"
+                )
+            cells += [""] * (len(names) - len(cells))
+            row = Map((name, _cell(name, cell, line)) for name, cell in zip(names, cells, strict=False) if name)
+            row.line = line
+            if row["f"] is None:
+                raise HistoryError(f"line {line} names no operation: remove it if it is a remark or a sum")
+            found.append(row)
+    except csv.Error as error:
+        raise HistoryError(f"line {above + reader.line_num} is no CSV: {error}") from error
+    if any(row.get("type") == "invoke" for row in found):  # An event has one value, in whichever column it stands.
+        for row in found:
+            row["value"] = row.get("value") if row.get("result") is None else row["result"]
+    return found
+
+
+def _cell(name: str, cell: str, line: int) -> Any:
+    if name in ("f", "type"):
+        return cell.lower().removeprefix(":") or None
+    if name == "key":
+        return cell or None
+    if cell.lower() in WORDS:
+        return WORDS[cell.lower()]
+    if name in ("process", "index", "value", "result") and re.fullmatch(r"-?\d+\.0+", cell):
+        # A column with empty cells becomes one of floats in pandas.
+        return int(cell.partition(".")[0])
+    if name not in ("value", "result"):
+        return cell
+    if cell.lower() in MARKERS:
+        raise HistoryError(f"line {line}: is {cell} a value or none? Leave the cell empty, or write a JSON string")
+    try:
+        return as_edn(json.loads(cell), line)
+    except ValueError:
+        return cell
