@@ -6,7 +6,7 @@ Linearizable here means the whole store is one object, so what Elle calls strict
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -62,9 +62,17 @@ def is_transactional(model: Model) -> bool:
     return model.name == TRANSACTIONS.name
 
 
-def are_lists(actions: Iterable[Action]) -> bool:
+def appends_only(operations: Iterable[Operation]) -> bool:
+    """Whether the keys are lists, by all that was asked, even in transactions that failed. Raises HistoryError."""
+    return {_micro(micro, False).f for each in operations for micro in each.value or ()} - {"r"} == {"append"}
+
+
+def are_lists(actions: Sequence[Action]) -> bool:
     """Whether these transactions append. Raises HistoryError if some write as well: no way to a verdict knows both."""
     found = {micro.f for action in actions for micro in action.gives}
     if {"w", "append"} <= found:
         raise HistoryError("transactions that append and others that write cannot be judged together")
+    if found == {"r"}:  # Every append may have failed. Then only an empty list tells what the keys are.
+        read = {micro.value for action in actions for micro in action.gives} - {None, UNREAD}
+        return read == {()}
     return "append" in found

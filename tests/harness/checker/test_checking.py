@@ -19,7 +19,7 @@ STRANGE = {
     "a type that is none": INVOKE + "{:process 0, :type :done, :f :write, :value 1}",
     "no type": INVOKE + "{:process 0, :f :write, :value 1}",
     "two at once": INVOKE + INVOKE,
-    "an end without a beginning": "{:process 0, :type :ok, :f :write, :value 1}",
+    "an end without a beginning": "{:process 7 :type :invoke :f :read} {:process 0, :type :ok, :f :write, :value 1}",
     "an operation that nobody knows": "{:process 0, :type :invoke, :f :swap, :value 1}",
     "a cas of one value": "{:process 0, :type :invoke, :f :cas, :value 1}\n{:process 0, :type :ok, :f :cas, :value 1}",
     "transactions that append and write": "{:process 0, :type :invoke, :f :txn, :value [[:append 5 1] [:w 6 1]]}",

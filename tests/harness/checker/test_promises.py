@@ -103,6 +103,7 @@ def transactions(text):
     [
         ("0 ax1 ay1; 1 ax2 ay2; 2 lx12 ly21", "read-committed", "G0 (dirty write)", 2, None),
         ("0! wx1; 1 rx1", "read-committed", "G1a (aborted read)", 0, None),
+        ("0! ax1; 1 lx1", "read-committed", "G1a (aborted read)", 0, None),
         ("0 wx1 wx2; 1 rx1", "read-committed", "G1b (intermediate read)", 0, None),
         ("0 wx1 ry1; 1 wy1 rx1", "read-committed", "G1c (circular information flow)", 2, None),
         ("0 ax1; 1 ax2; 2 lx12; 3 lx21", "read-committed", "incompatible order", 0, None),
@@ -124,6 +125,10 @@ def test_anomalies_have_their_names(text, promise, name, length, still):
     assert (anomaly.name, len(anomaly.cycle)) == (name, length)
     assert still is None or found.standings[still].validity is Validity.VALID
     assert len(ElementTree.fromstring(drawing.svg(anomaly)).findall("{*}rect[@rx]")) == length
+
+
+def test_lists_stay_empty_if_every_append_fails():
+    assert assessed(transactions("0! ax1; 1 lx ry-")).standing.validity is Validity.VALID
 
 
 def test_the_shorter_of_two_cycles_is_shown():

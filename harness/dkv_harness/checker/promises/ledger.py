@@ -13,7 +13,7 @@ from typing import Any
 
 from dkv_harness.checker.actions import Model, value_of
 from dkv_harness.checker.programs import Look, Program, Put, programs_of
-from dkv_harness.checker.transactions import READS, are_lists, is_transactional
+from dkv_harness.checker.transactions import READS, appends_only, is_transactional
 from dkv_harness.checker.words import answerer, reading, shown
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import HistoryError, Operation
@@ -93,7 +93,7 @@ class BadRead(Exception):
 
 def ledger_of(model: Model, operations: Sequence[Operation]) -> Ledger:
     """Raises BadRead, and HistoryError if the history does not tell who read from whom."""
-    if model.name == "append" or (is_transactional(model) and are_lists(model.actions(operations))):
+    if model.name == "append" or (is_transactional(model) and appends_only(operations)):
         return _Lists(operations).ledger()
     if model.name == "kv":
         if any(each.f == "append" or (each.f != "put" and each.known and each.result is None) for each in operations):
@@ -187,6 +187,8 @@ def _micros(operation: Operation) -> Iterator[tuple[bool, Any, Any]]:
         if f not in READS:
             yield True, value_of(key), value_of(value)
         elif operation.known:
+            if not isinstance(value, list | tuple | None):
+                raise HistoryError(f"a list is read as a list, not as {shown(value)}")
             yield False, value_of(key), tuple(map(value_of, value or ()))
 
 
