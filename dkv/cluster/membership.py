@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from dkv.clock import Clock
 from dkv.cluster.autopilot import Autopilot, Decision, Kind, Picture, Tenure, refusal_to_remove
 from dkv.cluster.discovery import Gossip, Sighting, sightings
+from dkv.cluster.identity import replaces
 from dkv.cluster.upgrade import check_version, lagging
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, checked, encode, key_of, members_in, name_in
 from dkv.errors import DkvError, MembershipRefused, NotReady, RouteNotFound, Timeout, UnknownOutcome
@@ -119,6 +120,8 @@ class Membership:
     def _notice(self, strangers: list[Sighting]) -> None:
         """A node that was wiped and started without --join is a cluster of its own now: somebody should know."""
         for each in strangers:
+            if replaces(each.cluster, self._cluster) or replaces(self._cluster, each.cluster):
+                continue  # The replaced node stops, and says why: see ``dkv.node.replacement``.
             if not self._reminders.is_due(each.member.identity, self._clock.now()):
                 continue
             advice = "If they are to have nothing in common, give each its own --gossip-label."
