@@ -356,10 +356,18 @@ def _run(rig: Rig, pair: Pair, files: RunFiles, watch: Watch, setting: Setting) 
 def run_to_end(work: Coroutine[Any, Any, T]) -> T:
     """Run it on a new event loop, and raise what went wrong without the task groups around it."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.get_loop().set_exception_handler(_unhandled)
         try:
             return runner.run(work)
         except BaseExceptionGroup as group:
             raise _cause(group) from group
+
+
+def _unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """uvloop prints a traceback when a node dies at the end of a TLS handshake. The client gets its error anyway."""
+    is_tls = context.get("message") == "Fatal error on SSL protocol"
+    if not (is_tls and "the handler is closed" in str(context.get("exception"))):
+        loop.default_exception_handler(context)
 
 
 def _cause(group: BaseExceptionGroup[BaseException]) -> BaseException:

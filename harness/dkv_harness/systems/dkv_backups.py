@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import http.client
 import shutil
 from collections.abc import Mapping
+from contextlib import closing
 from pathlib import Path
 
-import aiohttp
-
 from dkv_harness.cluster.dkv_command import run_dkv
+from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Refused
 from dkv_harness.system import NotApplied, Unrestorable
@@ -17,7 +18,8 @@ from dkv_harness.systems.dkv import DkvClient, DkvSystem
 
 SILENCE_S = 3.0
 """A run's state is saved within a fraction of a second. A node that is silent for longer is paused or cut off."""
-TAKE_S = 60.0
+BACKUP_BYTES_MAX = 512 << 20
+"""A backup is held in memory until it is whole. That of the longest run has some tens of megabytes."""
 
 
 class DkvBackups:
@@ -34,18 +36,7 @@ class DkvBackups:
         roster, credentials = self._system.roster, self._system.cluster.credentials
         if node not in roster.names:
             raise NotApplied("it is no member any more", node)
-        url = f"{credentials.scheme}://{roster.node(node).rest}/v1/backup"
-        timeout = aiohttp.ClientTimeout(total=TAKE_S, connect=SILENCE_S, sock_read=SILENCE_S)
-        try:
-            async with (
-                aiohttp.ClientSession(timeout=timeout, headers=credentials.headers) as session,
-                session.get(url, ssl=credentials.context() or True, allow_redirects=False) as reply,
-            ):
-                if reply.status != 200:
-                    raise NotApplied(f"status {reply.status}", node)
-                body = await reply.read()
-        except (aiohttp.ClientError, OSError) as error:
-            raise NotApplied(str(error) or type(error).__name__, node) from error
+        body = await asyncio.to_thread(_fetch, roster.node(node).rest, credentials)
         await asyncio.to_thread(file.write_bytes, body)
 
     async def restored(self, file: Path) -> Mapping[str, str]:
@@ -62,6 +53,20 @@ class DkvBackups:
             await system.stop()
         await asyncio.to_thread(shutil.rmtree, run_dir.path)
         return values
+
+
+def _fetch(address: str, credentials: Credentials) -> bytes:
+    try:
+        with closing(credentials.connection(address, SILENCE_S)) as connection:
+            connection.request("GET", "/v1/backup", headers=credentials.headers)
+            with connection.getresponse() as reply:
+                if reply.status != 200:
+                    raise NotApplied(f"status {reply.status}")
+                if reply.length is None or reply.length > BACKUP_BYTES_MAX:
+                    raise NotApplied(f"its length is not told, or is more than {BACKUP_BYTES_MAX} bytes")
+                return reply.read()  # This raises IncompleteRead if the node dies meanwhile.
+    except (http.client.HTTPException, OSError) as error:
+        raise NotApplied(str(error) or type(error).__name__) from error
 
 
 async def restore(file: Path, run_dir: RunDir, name: str) -> None:
