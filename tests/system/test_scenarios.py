@@ -44,3 +44,4 @@ def test_a_new_cluster_has_the_data_and_never_mixes_with_the_old_one(tmp_path: P
     assert checks["saved state at every node"]["keys"] > 0
     assert len(checks["saved state at every node"]["nodes"]) == 3
     assert list(checks["clusters never mix"]["served_by"].values()) == [["old"], ["new"], ["old"]]
+    assert ("replaced nodes stop" in checks) == (scenario == "recover")

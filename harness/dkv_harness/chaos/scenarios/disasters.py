@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from dkv_harness.chaos import copies
-from dkv_harness.chaos.scenarios.stage import Stage, StepFailed
+from dkv_harness.chaos.scenarios.stage import WAIT_S, Stage, StepFailed
 from dkv_harness.cluster import growth, security
 from dkv_harness.cluster.dkv_command import run_dkv
 from dkv_harness.history.events import EventType
@@ -46,7 +46,7 @@ async def restore(stage: Stage) -> None:
             data.rename(data.with_name("data-lost"))
             await dkv_backups.restore(file, system.run_dir, founder)
             values = await _found(stage, founder, lost)
-        await _go_on(stage, copies.Copy("the restored backup", began_s, ended_s, values), lost, veteran)
+        await _go_on(stage, copies.Copy("the restored backup", began_s, ended_s, values), lost, veteran, replaces=False)
 
 
 async def recover(stage: Stage) -> None:
@@ -67,7 +67,9 @@ async def recover(stage: Stage) -> None:
             ended_s = stage.clock()
             await asyncio.to_thread(run_dkv, "recover", "--data-dir", system.run_dir.data(survivor), "--yes")
             values = await _found(stage, survivor, lost)
-        await _go_on(stage, copies.Copy(f"the recovery of {survivor}", began_s, ended_s, values), lost, veteran)
+        await _go_on(
+            stage, copies.Copy(f"the recovery of {survivor}", began_s, ended_s, values), lost, veteran, replaces=True
+        )
 
 
 @dataclass
@@ -115,7 +117,7 @@ async def _found(stage: Stage, founder: str, lost: Sequence[str]) -> Mapping[str
     return {key: value for key, value in values.items() if key != WITNESS}
 
 
-async def _go_on(stage: Stage, copy: copies.Copy, lost: Sequence[str], veteran: Witness) -> None:
+async def _go_on(stage: Stage, copy: copies.Copy, lost: Sequence[str], veteran: Witness, *, replaces: bool) -> None:
     """Judge what was saved, grow to the old size under load, let the lost nodes return, and compare again."""
     system = stage.system
     stage.checks.append(copies.check("saved state", copy, copies.writes_of(stage.events)))
@@ -125,7 +127,7 @@ async def _go_on(stage: Stage, copy: copies.Copy, lost: Sequence[str], veteran: 
             with stage.step("join", [name], f"let {name} join with an empty disk"):
                 await asyncio.to_thread(growth.add, system.cluster)
         await stage.served()
-        await _return(stage, lost, veteran)
+        await _return(stage, lost, veteran, replaces=replaces)
     with stage.step("compare", system.nodes, "compare the saved keys at every node"):
         held = {name: await system.contents(name) for name in system.nodes}
     wrong = [
@@ -137,8 +139,11 @@ async def _go_on(stage: Stage, copy: copies.Copy, lost: Sequence[str], veteran: 
     stage.expect("saved state at every node", wrong, keys=len(copy.values), nodes=[*held])
 
 
-async def _return(stage: Stage, lost: Sequence[str], veteran: Witness) -> None:
-    """Each cluster is the only one that answers for a while, so that every client is tempted by the other one."""
+async def _return(stage: Stage, lost: Sequence[str], veteran: Witness, *, replaces: bool) -> None:
+    """Each cluster is the only one that answers for a while, so that every client is tempted by the other one.
+
+    A recovered cluster ``replaces`` the old one, whose nodes must stop. A restored one may run beside it.
+    """
     system, first_event = stage.system, len(stage.events)
     await system.observe()
     new = system.nodes
@@ -162,7 +167,9 @@ async def _return(stage: Stage, lost: Sequence[str], veteran: Witness) -> None:
             await stage.served()
             await _visits(witnesses, lost)
             statuses = await system.statuses([*new, *lost])
-        with stage.step("end", lost, f"kill {', '.join(lost)}, so that their clients look for others"):
+        if replaces:
+            stage.expect("replaced nodes stop", await _not_stopping(stage, lost))
+        with stage.step("end", lost, "kill what is left of the old cluster, so that its clients look for others"):
             await system.kill(lost)
             await _visits(witnesses, lost)
     wrong = [f"{each.title} was served by both clusters" for each in witnesses if len(each.served_by) > 1]
@@ -193,3 +200,12 @@ def strays(statuses: Mapping[str, Mapping[str, Any]], lost: Collection[str]) -> 
 
 async def _visits(witnesses: Iterable[Witness], old: Collection[str]) -> None:
     await asyncio.gather(*(witness.visit(old) for witness in witnesses))
+
+
+async def _not_stopping(stage: Stage, lost: Sequence[str]) -> list[str]:
+    running = list(lost)
+    async for _ in stage.polls():
+        survey = await asyncio.to_thread(stage.system.cluster.survey)
+        if not (running := [name for name in lost if survey.member(name).pid is not None]):
+            break
+    return [f"{name} still runs after {WAIT_S:g} s beside the cluster that replaced its own" for name in running]
