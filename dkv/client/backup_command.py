@@ -29,6 +29,10 @@ def backup_commands() -> list[click.Command]:
     return [_backup]
 
 
+def keys_text(count: int) -> str:
+    return "1 key" if count == 1 else f"{count:,} keys"
+
+
 class StatusLine:
     """One line on standard error that says how far the work is. It is shown only on a terminal."""
 
@@ -76,8 +80,8 @@ def _backup(options: Options, file: Path, check: bool, direct: bool) -> None:
     checked = _check(file) if check else _save(options, file, direct)
     manifest = checked.manifest
     options.say(
-        f"ok, {file} holds {manifest.keys:,} keys at revision {manifest.revision} ({checked.size_bytes:,} bytes), "
-        f"from {manifest.node} of cluster {manifest.cluster} at {manifest.created}",
+        f"ok, {file} holds {keys_text(manifest.keys)} at revision {manifest.revision} "
+        f"({checked.size_bytes:,} bytes), from {manifest.node} of cluster {manifest.cluster} at {manifest.created}",
         {"file": click.format_filename(file), **checked.document()},
     )
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from dkv.backup_format import BadBackup
-from dkv.client.backup_command import working
+from dkv.client.backup_command import keys_text, working
 from dkv.client.commands import Unwritten, complain, print_json, print_line, print_rows
 from dkv.errors import ClientExit, FatalError, StartupError, exit_codes
 
@@ -143,16 +143,16 @@ def _describe(node: Stopped, signs: Mapping[str, str]) -> dict[str, Any]:
 def _warn(found: Mapping[str, Any]) -> None:
     node = found["survivor"]
     last, committed = node["last_index"], node["commit_index"]
-    print_line(f"survivor      {node['node']} of cluster {node['cluster']}, with {node['keys']:,} keys")
+    print_line(f"survivor      {node['node']} of cluster {node['cluster']}, with {keys_text(node['keys'])}")
     print_line(f"last entry    term {node['last_term']}, index {last}")
     print_line(f"last written  {node['last_written']}")
     print_line("")
     if node["others"]:
         print_rows(node["others"], color=False)
         print_line("")
-    print_line(f"Writes that only the others had are lost, acknowledged or not: any after index {last}.")
+    print_line(f"Writes after index {committed} that only the others had are lost, acknowledged or not.")
     if committed < last:
-        print_line(f"The entries after index {committed} are kept, though they may never have been committed.")
+        print_line("This node's own entries after it are kept, though they may never have been committed.")
     if not node["voter"]:
         print_line("This node had no vote, so it may be far behind. Prefer another survivor, or a backup.")
     print_line(f"The other members stop for good. The old data are kept in {found['kept']}.")
@@ -172,7 +172,7 @@ def _tell(founded: Founded, data_dir: Path, output: str, more: Mapping[str, Any]
     if output == "json":
         print_json({**founded._asdict(), "data_dir": str(data_dir), **more})
         return
-    print_line(f"ok, cluster {founded.cluster} begins with {founded.keys:,} keys at revision {founded.revision}")
+    print_line(f"ok, cluster {founded.cluster} begins with {keys_text(founded.keys)} at revision {founded.revision}")
     print_line("Start its first node with your usual flags, then let the others --join with empty directories:")
     print_line(f"  dkv serve --id {founded.node} --data-dir {shlex.quote(str(data_dir))}")
 

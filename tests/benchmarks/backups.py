@@ -1,0 +1,75 @@
+"""``python -m tests.benchmarks.backups``: time and peak memory of backup, check, restore and recover.
+
+One node holds ``--keys`` keys of 100 bytes. Each command is a process of its own, so its time includes its start, which
+``dkv backup --help`` shows. ``cp`` and ``sync`` of the same file show what the disk takes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import closing, suppress
+from pathlib import Path
+
+import psutil
+
+from tests.benchmarks.recovery import fill
+from tests.system.processes import Process
+
+DKV = (sys.executable, "-m", "dkv")
+SAMPLE_S = 0.005
+COMMAND_S_MAX = 600.0
+
+
+def resident_mb(pid: int) -> float:
+    with suppress(psutil.NoSuchProcess):
+        return float(psutil.Process(pid).memory_info().rss) / 1e6
+    return 0.0
+
+
+def measure(name: str, *command: object, node: Process | None = None) -> None:
+    """Prints a line of the table. Memory is sampled, because a child's ``ru_maxrss`` begins at its parent's."""
+    peak_mb = 0.0
+    before_mb = node_mb = resident_mb(node.child.pid) if node else 0.0
+    began = time.monotonic()
+    with subprocess.Popen([str(word) for word in command], stdout=subprocess.DEVNULL) as child:
+        while child.poll() is None and time.monotonic() - began < COMMAND_S_MAX:
+            time.sleep(SAMPLE_S)
+            peak_mb = max(peak_mb, resident_mb(child.pid))
+            node_mb = max(node_mb, resident_mb(node.child.pid) if node else 0.0)
+        child.kill()
+    assert child.returncode == 0, f"{name} ended with {child.returncode}"
+    growth = f"{node_mb - before_mb:15.0f}" if node else ""
+    print(f"{name:38s}{time.monotonic() - began:8.2f}{peak_mb:9.0f}{growth}", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--keys", type=int, default=1_000_000)
+    keys = parser.parse_args().keys
+    with tempfile.TemporaryDirectory() as folder:
+        home, file = Path(folder), Path(folder, "backup")
+        with closing(Process(home, "n1")) as node:
+            rest = node.wait_ready().ready["rest"]
+            fill(rest, keys)
+            print(f"{'':38s}{'seconds':>8s}{'peak MB':>9s}{'node grows MB':>15s}")
+            measure("dkv backup --help", *DKV, "backup", "--help")
+            measure("dkv backup", *DKV, "backup", file, "-n", rest, node=node)
+            measure("dkv backup, nothing written since", *DKV, "backup", file, "-n", rest, node=node)
+        measure("cp and sync", "sh", "-c", 'cp "$0" "$1" && sync "$1"', file, home / "copy")
+        measure("dkv backup --check", *DKV, "backup", "--check", file)
+        measure("dkv restore", *DKV, "restore", file, "--data-dir", home / "n2", "--id", "n2")
+        measure("dkv recover", *DKV, "recover", "--data-dir", home / "n1", "--yes")
+        for name, kind in (("n2", "restored"), ("n1", "recovered")):
+            began = time.monotonic()
+            with closing(Process(home, name)) as node:
+                assert node.wait_ready().ask("GET", "/status").json["keys"] == keys
+                print(f"{f'the {kind} node gets ready':38s}{time.monotonic() - began:8.2f}")
+        print(f"{keys:,} keys, a backup of {file.stat().st_size / 1e6:.0f} MB, load {psutil.getloadavg()[0]:.1f}")
+
+
+if __name__ == "__main__":
+    main()

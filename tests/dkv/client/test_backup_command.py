@@ -1,0 +1,90 @@
+"""``dkv backup`` against servers that fail in each way."""
+
+import errno
+import json
+import os
+import threading
+from contextlib import ExitStack
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from dkv.client import backup_download
+from dkv.client.backup_download import candidates
+from tests.system.commands import dkv
+from tests.system.kept_backup import NEWEST
+
+BACKUP = NEWEST.read_bytes()
+
+
+def refusal(status, code):
+    return status, json.dumps({"error": "No.", "code": code}).encode()
+
+
+@pytest.fixture
+def serve(monkeypatch):
+    """``serve(status, body)`` is the address of a server that always answers so. With status 0 it never answers."""
+    monkeypatch.setattr(backup_download, "PAUSE_S", 0.001)
+    ended = threading.Event()
+
+    def begin(status, body=b""):
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self):
+                if status:
+                    self.wfile.write(b"HTTP/1.0 %d -\r\n\r\n%s" % (status, body))
+                else:
+                    ended.wait(60)
+
+        server = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        stack.callback(server.shutdown)
+        return f"127.0.0.1:{server.server_port}"
+
+    with ExitStack() as stack:
+        yield begin
+        ended.set()
+
+
+@pytest.mark.parametrize(
+    ("reply", "code", "said"),
+    [
+        ((200, BACKUP[:-1]), 4, "cut short"),
+        ((200, BACKUP[:999] + b"rot" + BACKUP[1002:]), 4, "checksum"),
+        ((200, b"<html>"), 4, "does not begin"),
+        (refusal(404, "ROUTE_NOT_FOUND"), 1, "makes no backups"),
+        (refusal(507, "NO_SPACE"), 1, "NO_SPACE"),
+    ],
+)
+def test_a_failure_keeps_the_earlier_file_and_another_node_steps_in(serve, tmp_path, reply, code, said):
+    file, bad = tmp_path / "file", serve(*reply)
+    file.write_text("earlier")
+    assert said in dkv("backup", file, "--direct", "-n", bad, code=code).stderr
+    assert (os.listdir(tmp_path), file.read_text()) == (["file"], "earlier")
+    dkv("backup", file, "--direct", "-n", f"{bad},{serve(200, BACKUP)}")
+    assert (os.listdir(tmp_path), file.read_bytes()) == (["file"], BACKUP)
+
+
+def test_a_node_that_stands_still_is_given_up(serve, tmp_path, monkeypatch):
+    file, still = tmp_path / "file", serve(0)
+    assert "--timeout" in dkv("backup", file, "--direct", "-n", still, "--timeout", 0.1, code=4).stderr
+    monkeypatch.setattr(backup_download, "TIMEOUT_S", 0.1)
+    dkv("backup", file, "--direct", "-n", f"{still},{serve(200, BACKUP)}")
+    assert file.read_bytes() == BACKUP
+
+
+def test_places_that_take_no_backup(serve, tmp_path, monkeypatch):
+    def full(fd, data):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    reach = ("--direct", "-n", serve(200, BACKUP))
+    os.mkfifo(tmp_path / "pipe")
+    for place, code in ((tmp_path, 2), (tmp_path / "pipe", 2), ("-", 2), (tmp_path / "absent" / "file", 5)):
+        dkv("backup", place, *reach, code=code)
+    monkeypatch.setattr("dkv.files.write_all", full)
+    assert "No space" in dkv("backup", tmp_path / "file", *reach, code=5).stderr
+    assert os.listdir(tmp_path) == ["pipe"]
+
+
+def test_followers_come_first_and_of_them_those_that_were_given():
+    members = [{"rest": name, "leader": name == "a", "reachable": name != "d"} for name in "abcd"]
+    assert candidates(["proxy", "a", "c"], {"members": members}) == ["c", "b", "a", "proxy"]

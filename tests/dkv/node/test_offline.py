@@ -1,0 +1,202 @@
+"""``dkv restore`` and ``dkv recover`` on files: bad input, full disks, and a kill at any moment."""
+
+import errno
+import os
+import sys
+from contextlib import closing
+
+import pytest
+
+from dkv.cluster import identity as identities
+from dkv.errors import StartupError
+from dkv.kv import copies, features, locks
+from dkv.kv.commands import Batch, Command, Op, encode_batch
+from dkv.kv.state_machine import KeyValue
+from dkv.node.recovering import Sign, objection
+from dkv.node.restoring import FIRST_REVISION_MAX, REVISION_GAP, first_revision
+from dkv.node.stopped import stopped_node
+from dkv.raft.contracts import Entry
+from dkv.raft.storage import Storage
+from tests.system.commands import answer, dkv
+from tests.system.kept_backup import NEWEST
+
+
+def contents(directory):
+    return {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+def look(directory):
+    """The cluster, how many keys it has, and the key that only the log's uncommitted end holds."""
+    with stopped_node(directory, lambda *told: None) as node:
+        assert node.machine.digest() == node.machine.recompute_digest()
+        return node.identity.cluster, node.machine.count, node.machine.get("last")
+
+
+@pytest.fixture
+def survivor(tmp_path):
+    revision = answer("restore", NEWEST, "--data-dir", tmp_path / "n1")["revision"]
+    with closing(Storage(tmp_path / "n1" / "log.db")) as storage:
+        log = storage.group(1)
+        log.append(Entry(b"\0" + encode_batch(Batch(0, [Command(Op.SET, "last", "1")])), revision + 1, log.state.term))
+        storage.commit()
+    return tmp_path / "n1"
+
+
+def after_kills(directory, *command):
+    """Runs the command, and yields a copy of each state that the directory had between two of its lines."""
+    states = []
+
+    def trace(frame, event, argument):
+        if not frame.f_code.co_filename.endswith(("recovering.py", "restoring.py", "storage.py", "dkv/files.py")):
+            return None
+        if (state := contents(directory)) not in states:
+            states.append(state)
+        return trace
+
+    before = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        dkv(*command, "--data-dir", directory)
+    finally:
+        sys.settrace(before)
+    assert len(states) > 10
+    for number, state in enumerate(states):
+        copy = directory.with_name(f"killed-{number}")
+        for name, data in state.items():
+            (copy / name).parent.mkdir(parents=True, exist_ok=True)
+            (copy / name).write_bytes(data)
+        yield copy
+
+
+def test_a_killed_recovery_leaves_one_cluster_whole_and_can_be_repeated(survivor):
+    old, clusters = look(survivor), set()
+    assert old[2].value == "1"
+    for copy in after_kills(survivor, "recover", "--yes"):
+        found = look(copy)
+        clusters.add(found[0])
+        dkv("recover", "--data-dir", copy, "--yes")
+        again = look(copy)
+        assert found[1:] == again[1:] == old[1:]
+        assert identities.replaces(again[0], old[0])
+        assert look(copy / f"before-recovery-{identities.own_part(old[0])}") == old
+    assert clusters == {old[0], look(survivor)[0]}
+
+
+def test_a_killed_restore_never_leaves_a_part_of_the_data(tmp_path):
+    outcomes = set()
+    for copy in after_kills(tmp_path / "n1", "restore", NEWEST):
+        try:
+            outcomes.add(look(copy))
+        except StartupError as error:
+            outcomes.add("refuses" if "missing or damaged" in str(error) else tuple(copy.glob("checkpoint-*")))
+    assert outcomes == {(), "refuses", look(tmp_path / "n1")}
+
+
+def test_recover_says_first_what_may_be_lost_and_does_nothing_unasked(survivor):
+    before = contents(survivor)
+    told = dkv("recover", "--data-dir", survivor, "--dry-run").stdout
+    assert "are lost" in told
+    assert "never have been committed" in told
+    refused = dkv("recover", "--data-dir", survivor, code=1)
+    assert (refused.stdout, "--yes" in refused.stderr) == (told, True)
+    assert contents(survivor) == before
+
+
+def test_what_is_no_whole_data_directory_is_refused(survivor, tmp_path):
+    assert "no data directory" in dkv("recover", "--data-dir", tmp_path / "absent", "--yes", code=1).stderr
+    assert not (tmp_path / "absent").exists()
+    for path in (*survivor.glob("checkpoint-*"), survivor / "log.db"):
+        data = path.read_bytes()
+        path.write_bytes(data[:1000] + bytes(len(data) - 1100) + data[-100:])
+        before = contents(survivor)
+        assert "was not recovered" in dkv("recover", "--data-dir", survivor, "--yes", code=1).stderr
+        assert contents(survivor) == before
+
+
+@pytest.mark.parametrize("place", [0, 9, 30, 500, -100, -1])
+def test_a_cut_or_changed_backup_leaves_nothing(place, tmp_path):
+    data = bytearray(NEWEST.read_bytes())
+    data[place] ^= 1
+    for bad in (data, data[:place]):
+        (tmp_path / "bad").write_bytes(bad)
+        dkv("backup", "--check", tmp_path / "bad", code=1)
+        assert "Nothing was written" in dkv("restore", tmp_path / "bad", "--data-dir", tmp_path / "a/b", code=1).stderr
+        assert os.listdir(tmp_path) == ["bad"]
+
+
+def test_a_full_disk_leaves_nothing(survivor, tmp_path, monkeypatch):
+    def full(fd, data):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    before = contents(tmp_path)
+    monkeypatch.setattr("dkv.files.write_all", full)
+    assert "no room" in dkv("restore", NEWEST, "--data-dir", tmp_path / "a/b", code=1).stderr
+    assert "No space" in dkv("recover", "--data-dir", survivor, "--yes", code=1).stderr
+    assert (os.listdir(tmp_path), contents(tmp_path)) == (["n1"], before)
+
+
+def test_restore_takes_a_fresh_volume_and_no_directory_with_data(survivor, tmp_path, monkeypatch):
+    before = contents(survivor)
+    assert "not empty" in dkv("restore", NEWEST, "--data-dir", survivor, code=1).stderr
+    assert contents(survivor) == before
+    (tmp_path / "volume" / "lost+found").mkdir(parents=True)
+    told = answer("restore", NEWEST, "--data-dir", tmp_path / "volume", "--revision-above", 10**11)
+    assert told["revision"] == 10**11
+    dkv("restore", NEWEST, "--data-dir", tmp_path / "a", "--id", "n.1", code=2)
+    monkeypatch.setattr(features, "LATEST", 1)
+    assert "newer dkv" in dkv("restore", NEWEST, "--data-dir", tmp_path / "a", code=1).stderr
+
+
+def test_revisions_rise_whatever_the_clock_says():
+    revisions = [first_revision(7, age_ms, 0) for age_ms in (-86_400_000, 1000, 10**15)]
+    assert 7 + REVISION_GAP == revisions[0] < revisions[1] < revisions[2]
+    with pytest.raises(StartupError, match="no room"):
+        first_revision(FIRST_REVISION_MAX, 0, 0)
+
+
+def test_a_copy_goes_on_with_deletions_times_to_live_and_tokens():
+    machine = KeyValue()
+    batches = (
+        [Command(Op.SET, features.KEY, "2"), Command(Op.SET, "\0member/n1", "x")],
+        [Command(Op.SET, "mortal", "x", ttl_ms=500), *(locks.lock(f"l{number}", "me", 500) for number in range(50))],
+        [Command(Op.SET, f"gone/{number}", "x") for number in range(2000)],
+        [Command(Op.DELETE_PREFIX, "gone/")],
+    )
+    for index, commands in enumerate(batches, 2):
+        machine.apply(index, encode_batch(Batch(1000, commands)))
+    assert copies.survey(machine.freeze()) == (1, 52, 2)
+    copy = KeyValue.load(copies.copy(machine.freeze(), 100, ("\0member/",)))
+    assert (list(copy.system), copy.count, copy.get("gone/1999")) == ([features.KEY], 1, None)
+    assert copy.get("mortal").expires_ms - copy.clock_ms == 500
+    for index in range(101, 110):
+        copy.apply(index, encode_batch(Batch(2000, [Command(Op.SET, "gone/1999", "again")])))
+    assert (copy.count, copy.locks.count, copy.next_expiry_ms()) == (1, 0, None)
+    assert copy.digest() == copy.recompute_digest()
+
+
+@pytest.mark.parametrize("first", ["0123456789abcdef", "01a2aa4dd14338ebbea7"])
+def test_only_a_recovery_replaces_and_only_its_own_forebears(first):
+    line = [first]
+    for _ in range(identities.REPLACED_MAX):
+        line.append(identities.recovering("n1", line[-1], 1).cluster)
+    twin, copy = identities.recovering("n2", first, 1).cluster, identities.restoring("n1", line[1], 1).cluster
+    of_copy = identities.recovering("n1", copy, 1).cluster
+    everyone = [*line, twin, copy, of_copy, f"\x1b-after-{first[-8:]}"]
+    wanted = {(new, old) for place, new in enumerate(line) for old in line[:place]} | {(twin, first), (of_copy, copy)}
+    assert {(new, old) for new in everyone for old in everyone if identities.replaces(new, old)} == wanted
+
+
+@pytest.mark.parametrize(
+    ("voters", "signs", "said"),
+    [
+        ("abc", {"b": Sign.SILENT}, ""),
+        ("a", {}, ""),
+        ("abcde", {"b": Sign.RUNS}, ""),
+        ("abc", {"d": Sign.RUNS}, ""),
+        ("abc", {"b": Sign.RUNS}, "the majority"),
+        ("bcd", {"b": Sign.RUNS, "c": Sign.RUNS}, "the majority"),
+        ("abc", {"b": Sign.OTHER_CLUSTER}, "another cluster"),
+    ],
+)
+def test_a_recovery_that_looks_like_a_mistake(voters, signs, said):
+    assert objection("a", tuple(voters), signs).split()[:2] == said.split()
