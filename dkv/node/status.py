@@ -6,6 +6,7 @@ let into a cluster) everything but ``status`` is refused.
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import time
@@ -47,6 +48,8 @@ if TYPE_CHECKING:
     from dkv.raft.data_directory import Disk
     from dkv.raft.replica import Replica
 
+
+log = logging.getLogger(__name__)
 
 READ_S = 0.7
 """For the read of ``/readyz``: probes that ask it wait for a second, and one that hears nothing learns nothing."""
@@ -99,6 +102,7 @@ class NodeOperations:
         if leader is not None and leader != self._leader:
             self._leader_changes += 1
             self._leader = leader
+            log.info("%s leads in term %d", name_in(leader), self._inside().replica.term)
 
     def _inside(self) -> Components:
         if self._components is None:
