@@ -1,0 +1,46 @@
+"""The short part of ``python -m tests.alerts``."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from dkv.health import CODES
+from tests.alerts.faults import FAULTS
+from tests.alerts.prometheus import ALERTS, MONITORING, RULES, dashboard_queries, scaled
+from tests.alerts.trial import staged, suffer
+from tests.system.processes import eventually
+
+
+def test_each_alert_has_a_fault() -> None:
+    assert {alert for fault in FAULTS.values() for alert in fault.alerts} == ALERTS
+
+
+def test_rules_name_troubles_that_exist() -> None:
+    assert set("|".join(re.findall(r'trouble\{code=~?"(.*?)"', RULES)).split("|")) <= set(CODES)
+
+
+def test_only_durations_are_scaled() -> None:
+    assert scaled("rate(x[2m] offset 15s) > 0.25 for: 1h") == "rate(x[4000ms] offset 500ms) > 0.25 for: 120000ms"
+
+
+@pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")
+def test_prometheus_takes_the_files_as_they_are() -> None:
+    done = subprocess.run(
+        ["promtool", "check", "config", MONITORING / "prometheus.yml"], capture_output=True, text=True
+    )
+    assert done.returncode == 0, done.stderr
+    assert f"{len(ALERTS)} rules found" in done.stdout
+
+
+@pytest.mark.skipif(shutil.which("prometheus") is None, reason="prometheus is not installed")
+@pytest.mark.timeout(400)
+def test_an_alert_fires_and_ends_and_every_query_has_data(tmp_path: Path) -> None:
+    with staged(tmp_path) as stage:
+        assert "DkvMemoryFull" not in suffer(stage, FAULTS["nearly-full"])
+        queries = [*dashboard_queries(), *set(re.findall(r"\bdkv_\w+", RULES)), "dkv_no_such_metric"]
+        eventually(lambda: stage.prometheus.without_data(queries), ["dkv_no_such_metric"])
