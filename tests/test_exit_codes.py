@@ -14,8 +14,8 @@ from dkv.errors import EXIT_CODES, exit_codes
 ROOT = Path(__file__).parent.parent
 
 PAGES = {
-    "dkv serve": ("dkv/docs/operations.md", "| `dkv serve` |"),
-    "dkv": ("dkv/docs/operations.md", "| other commands of `dkv` |"),
+    "dkv serve": ("dkv/docs/commands.md", "| `dkv serve` |"),
+    "dkv": ("dkv/docs/commands.md", "| other commands of `dkv` |"),
     "dkv-harness": ("harness/docs/testbed.md", "| code | `up` … `clean` |"),
     "dkv-harness chaos": ("harness/docs/chaos.md", "| code | `chaos`, `sweep` |"),
     "dkv-harness scenario": ("harness/docs/chaos.md", "| code | `chaos`, `sweep` |"),

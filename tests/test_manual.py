@@ -1,0 +1,70 @@
+"""The manual's links lead somewhere, and its lists are whole."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import click
+import pytest
+
+from dkv.cli import program
+from dkv.health import CODES
+from tests.alerts.prometheus import ALERTS, RULES
+
+ROOT = Path(__file__).parent.parent
+DOCS = ROOT / "dkv" / "docs"
+PAGES = [ROOT / "README.md", *sorted(ROOT.glob("*/docs/**/*.md")), *sorted(ROOT.glob("results/**/*.md"))]
+
+
+def prose(page: Path) -> str:
+    return re.sub(r"^ *```.*?^ *```", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
+
+
+def anchors(page: Path) -> set[str]:
+    """As GitHub makes them of headings."""
+    headings = re.findall(r"^#+ (.*)", prose(page), flags=re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def resolves(page: Path, link: str) -> bool:
+    path, _, anchor = link.partition("#")
+    target = page.parent / path if path else page
+    return target.exists() and (not anchor or anchor in anchors(target))
+
+
+def broken_links(page: Path) -> list[str]:
+    links = re.findall(r'(?:\]\(|src=")([^)"\s]+)', re.sub(r"`[^`\n]*`", "", prose(page)))
+    return [link for link in links if "://" not in link and not resolves(page, link)]
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_links_resolve(page: Path) -> None:
+    assert broken_links(page) == []
+
+
+def test_broken_links_are_found(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text("# A `b`: c\n```\n# comment\n```\n[1](page.md#a-b-c) [2](#comment) [3](gone.md)\n")
+    assert broken_links(page) == ["#comment", "gone.md"]
+
+
+@pytest.mark.parametrize("alert", sorted(ALERTS))
+def test_rule_and_page_link_to_the_same_runbook(alert: str) -> None:
+    rule = RULES.partition(f"- alert: {alert}\n")[2].partition("- alert:")[0]
+    (link,) = re.findall(r"runbook_url: dkv/docs/(\S+)", rule)
+    assert f"[{alert}]({link})" in prose(DOCS / "monitoring.md")
+
+
+def test_each_trouble_is_explained() -> None:
+    table = prose(DOCS / "operations.md").partition("# Troubles")[2]
+    assert [code for code in CODES if f"`{code}`" not in table] == []
+
+
+def test_each_command_and_setting_is_listed() -> None:
+    context, commands, settings = click.Context(program), prose(DOCS / "commands.md"), prose(DOCS / "settings.md")
+    assert [name for name in program.list_commands(context) if f"`dkv {name}" not in commands] == []
+    serve = program.get_command(context, "serve")
+    assert serve is not None
+    names = [option.opts[0].removeprefix("--").replace("-", "_") for option in serve.params]
+    assert [name for name in names if f"`{name}`" not in settings] == []
