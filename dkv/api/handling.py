@@ -14,6 +14,7 @@ from enum import StrEnum
 from itertools import count
 from typing import Final
 
+from dkv.access import ANYBODY
 from dkv.api.cors import Cors
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import FORWARDED_BY, Exchange
@@ -126,7 +127,8 @@ class Handling:
             return exchange.flag("forward")
         if exchange.loses_token:
             return True
-        return exchange.forwardable and (self._on_follower is OnFollower.FORWARD or self._cors.admits(exchange))
+        forwardable = exchange.forwardable or exchange.grant is not ANYBODY
+        return forwardable and (self._on_follower is OnFollower.FORWARD or self._cors.admits(exchange))
 
     def explain(self, exchange: Exchange, error: Exception) -> Response:
         """The border where whatever was raised becomes a reply."""

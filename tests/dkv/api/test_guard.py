@@ -6,6 +6,7 @@ import pytest
 
 from dkv.access import hash_of
 from dkv.api.guard import Policy
+from dkv.api.handling import OnFollower
 from dkv.api.openapi_operations import OPERATIONS
 from dkv.client import AsyncClient, WrongCluster
 from dkv.client.core import Retry
@@ -190,6 +191,14 @@ async def test_followers_forward_for_whoever_would_lose_the_token(start_edge):
             assert leader.store.deadlines[-1] - follower.store.deadlines[-1] > 49
             leader.store.fail = NotLeader("No more.", leader=LeaderHint("n2", follower.rest))
             assert (await follower.ask("PUT", "/v1/kv/a", "v", **ROOT)).body["code"] == "NO_LEADER"
+
+
+async def test_a_node_that_is_told_to_forward_does_so_on_every_route(start_edge):
+    async with start_edge(policy=policy()) as leader:
+        store = FakeStore("n2", fail=NotLeader("No.", leader=LeaderHint("n1", leader.rest)))
+        async with start_edge(store, policy=policy(), on_follower=OnFollower.FORWARD) as follower:
+            for request in (*requests_for("a")[1], ("PUT", "/v1/tokens/a", {})):
+                assert (await follower.ask(*request, **ROOT, X_DKV_Keeps_Token="1")).status == 200, request
 
 
 @pytest.mark.parametrize(("change", "code"), [("DELETE", b"UNAUTHORIZED"), ("PATCH", b"FORBIDDEN")])

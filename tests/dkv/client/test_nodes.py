@@ -7,7 +7,7 @@ import random
 import pytest
 
 from dkv.client.nodes import NODES_MAX, SHUN_S, Nodes, parse_address, parse_addresses
-from dkv.errors import LeaderHint
+from dkv.errors import LeaderHint, WrongCluster
 
 A, B, C = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
 
@@ -117,3 +117,14 @@ def test_hints_teach_new_nodes_up_to_a_limit() -> None:
     for port in range(2, 200):
         nodes.learn(LeaderHint("n", f"127.0.0.1:{port}"))
     assert len(nodes) == NODES_MAX
+
+
+def test_an_old_version_cannot_draw_a_client_out_of_a_recovered_cluster() -> None:
+    old, recovered = {"x-dkv-term": "3"}, {"x-dkv-term": "4", "x-dkv-cluster": "c2; origin=c1"}
+    for first, second in ((old, recovered), (recovered, old)):
+        nodes = Nodes(["n1:1"], random.Random(0))
+        nodes.hold_on({"x-dkv-term": "0"})  # A node that is starting belongs to no cluster yet.
+        nodes.hold_on(first)
+        with pytest.raises(WrongCluster):
+            nodes.hold_on(second)
+        nodes.hold_on(first)
