@@ -249,7 +249,7 @@ class Timeout(DkvError):
 
 
 class NoSpace(DkvError):
-    """The node's disk is (nearly) full: reads go on, writes are refused until there is room."""
+    """The node's disk or the store's memory is full: reads go on, writes are refused until there is room."""
 
     code, status, retryable = "NO_SPACE", 507, True
 

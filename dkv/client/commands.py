@@ -44,7 +44,7 @@ from dkv.errors import ClientExit, DkvError, Timeout, UnknownOutcome, Unreachabl
 FIRST_COLUMNS = ("node", "name", "id", "identity", "role", "status", "term", "leader", "rest", "raft")
 """What a person looks for comes first; the rest follows in the order of the answer."""
 
-SPARE_COLUMNS = ("pid", "uptime_s", "phase", "keys", "identity", "raft")
+SPARE_COLUMNS = ("pid", "uptime_s", "phase", "keys", "commit_index", "identity", "raft")
 """Left out first, in this order, where the screen is too narrow for all."""
 
 KEPT_COLUMNS = frozenset({"node", "name", "id", "role", "rest", "error"})

@@ -114,6 +114,11 @@ class Watch:
                 self._closed.wait(step.seconds)
             else:
                 self._ask(step)
+            # A watch has begun only once it has a place. Without one it would come back "from now on", behind a gap.
+            while self._response is not None and not self.token and not self._told:
+                self._read(self._response)
+        if self._told and self._told[0][1] is None:
+            self._watching.token = self._told.popleft()[0]
 
     def _ask(self, connect: Connect) -> None:
         host, _, port = connect.node.rpartition(":")

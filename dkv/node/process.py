@@ -88,4 +88,8 @@ def _unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None
     error = context.get("exception")
     if isinstance(error, FatalError | AssertionError):
         die(error)
+    if isinstance(error, ConnectionError) or context.get("message") == "Fatal error on SSL protocol":
+        # A peer died under one of our HTTPS requests, which ends with an error of its own.
+        logging.getLogger(__name__).info("a connection broke: %s", error)
+        return
     logging.getLogger(__name__).error("unhandled: %s", context.get("message", error), exc_info=error)

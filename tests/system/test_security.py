@@ -65,6 +65,7 @@ def test_an_open_cluster_is_closed_node_by_node(start, tmp_path):
         restart_all("--plain-peers", "allow", "--anonymous", "allow")
     token = dkv("token", "create", "shop", "--write", "shop/", "--timeout", "60", **admin)
     with Client(addresses, token=token, ca=pki.ca, **PATIENT) as shop, shop.watch("shop/news") as events:
+        assert events.token
         with counting(shop, "shop/secure"):
             restart_all("--plain-http", "refuse")
             renew(nodes, pki)

@@ -37,6 +37,7 @@ async def test_values_of_all_sizes_and_their_events(start_edge, inside, pki, ver
         AsyncClient(edge.rest, 60, ca=context) as client,
         client.watch() as events,
     ):
+        assert events.token, "a watch has its place before its first event"
         for size in (0, 8000, 8192, 40_000, 500_000):
             value = os.urandom(size).hex()
             await client.set("a", value)
