@@ -21,7 +21,9 @@ OPTION = re.compile(r"(?<![\w-])--[a-z][a-z-]*")
 COMMAND = re.compile(r"`(?:dkv-harness )?([a-z]+)((?: [^`]*)?)`")
 VERBS = {
     "bench": ("bench", "compare"),
+    "bench/load/choices.py": ("loadtests",),
     "bench/load/run.py": ("loadtests",),
+    "bench/load/stages.py": ("loadtests",),
     "bench/load/targets.py": ("loadtests",),
     "cli/bench.py": ("bench", "compare", "loadtests"),
     "chaos": ("chaos",),
