@@ -77,7 +77,8 @@ def test_kubernetes_moves_one_pod_then_all_and_loses_the_first_volume(deploy: De
     site.publish()
     before = site.wait_whole()
     site.network.outside.know([(site.nodes["dkv-2"].host.ips[0], "dkv.dkv.svc")])
-    site.run_outside("dkv", "set", "colour", "green", "--nodes", "dkv.dkv.svc:7400", *PATIENTLY)
+    service = ("--nodes", "dkv.dkv.svc:7400", *PATIENTLY)
+    site.run_outside("dkv", "lock", "painter", *service, "--", "dkv", "set", "colour", "green", *service)
 
     site.lose("dkv-1")
     site.start("dkv-1")

@@ -1,12 +1,13 @@
 # From the root of the checkout: docker build -f dkv/docs/deploy/Dockerfile -t dkv:local .
-FROM python:3.13-slim AS build
+# The first stage has a C compiler, which the image itself does not need.
+FROM python:3.11 AS build
 WORKDIR /source
 COPY pyproject.toml README.md ./
 COPY dkv dkv
 COPY harness harness
 RUN python -m venv /opt/dkv && /opt/dkv/bin/pip install --no-cache-dir .
 
-FROM python:3.13-slim
+FROM python:3.11-slim
 COPY --from=build /opt/dkv /opt/dkv
 RUN install -d -o 7400 -g 7400 /var/lib/dkv
 USER 7400:7400
