@@ -5,11 +5,12 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 from dkv_harness.cluster import security
-from dkv_harness.cluster.exchange import Credentials, exchange
+from dkv_harness.cluster.exchange import Credentials, KeptConnections, exchange
 from dkv_harness.cluster.rundir import RunDir
 
 import dkv
@@ -44,9 +45,16 @@ def test_verbs_work_where_strangers_are_refused(harness: Harness) -> None:
     assert status(replace(root, token=None)) == 401
     assert status(replace(root, ca=None)) >= 400
 
+    kept = KeptConnections()
+    ask = partial(exchange, roster.nodes[0].rest, "GET", "/status", timeout_s=30.0, credentials=root, kept=kept)
+    pid = ask().body["pid"]
+    assert ask(credentials=replace(root, ca=None)).body["pid"] == pid, "only the kept connection has TLS"
+
     for verb in ("add", "transfer n2", "restart n1"):
         done = harness.run(*verb.split())
         assert done.code == 0, done.err
+    assert ask().body["pid"] != pid, "a connection to the former process is not used again"
+    kept.close()
     assert harness.node("n2")["url"].startswith("https://")
     assert "follower" in harness.run("top", "--once").out
     assert [harness.run(*verb.split()).code for verb in ("leave n1", "down", "clean")] == [0, 0, 0]

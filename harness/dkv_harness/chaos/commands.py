@@ -364,9 +364,11 @@ def run_to_end(work: Coroutine[Any, Any, T]) -> T:
 
 
 def _unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """uvloop prints a traceback when a node dies at the end of a TLS handshake. The client gets its error anyway."""
-    is_tls = context.get("message") == "Fatal error on SSL protocol"
-    if not (is_tls and "the handler is closed" in str(context.get("exception"))):
+    """A node that dies under a TLS connection has the loop print tracebacks. The client gets its error anyway."""
+    message, error = context.get("message"), context.get("exception")
+    is_closed = message == "Fatal error on SSL protocol" and "the handler is closed" in str(error)
+    is_reset = message == "Future exception was never retrieved" and isinstance(error, ConnectionError)
+    if not (is_closed or is_reset):
         loop.default_exception_handler(context)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import select
 import ssl
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -76,6 +77,32 @@ def _trusting(authority: str) -> ssl.SSLContext:
     return ssl.create_default_context(cadata=authority)
 
 
+class KeptConnections:
+    """One idle connection for each URL, for any number of threads. A TLS handshake costs each side milliseconds."""
+
+    def __init__(self) -> None:
+        self._idle: dict[str, http.client.HTTPConnection] = {}
+
+    def take(self, url: str) -> http.client.HTTPConnection | None:
+        """None if there is none, or if the node has closed it meanwhile."""
+        if (connection := self._idle.pop(url, None)) is None:
+            return None
+        poll = select.poll()
+        poll.register(connection.sock, select.POLLIN)
+        if poll.poll(0):
+            connection.close()
+            return None
+        return connection
+
+    def keep(self, url: str, connection: http.client.HTTPConnection) -> bool:
+        """Whether it is kept; if not, the caller closes it."""
+        return connection.sock is not None and self._idle.setdefault(url, connection) is connection
+
+    def close(self) -> None:
+        while self._idle:
+            self._idle.popitem()[1].close()
+
+
 def exchange(
     address: str,
     method: str,
@@ -84,12 +111,15 @@ def exchange(
     timeout_s: float = 1.0,
     headers: Mapping[str, str] | None = None,
     credentials: Credentials = ANONYMOUS,
+    kept: KeptConnections | None = None,
 ) -> Reply:
     """Ask the node at ``host:port``. ``timeout_s`` holds for each wait on the socket. Raises Unanswered."""
-    connection = credentials.connection(address, timeout_s)
-    sent = False
+    connection = (kept.take(address + path) if kept else None) or credentials.connection(address, timeout_s)
+    sent = is_kept = False
     try:
-        connection.connect()
+        if connection.sock is None:
+            connection.connect()
+        connection.sock.settimeout(timeout_s)
         sent = True
         payload = None if body is None else json.dumps(body)
         kind = {"Content-Type": "application/json"} if payload else {}
@@ -98,11 +128,13 @@ def exchange(
             raise TimeoutError(f"no answer within {timeout_s:g} s")
         response = connection.getresponse()
         text = response.read(BODY_BYTES_MAX)
+        is_kept = kept is not None and response.isclosed() and kept.keep(address + path, connection)
         return Reply(response.status, _json(text), {name.lower(): value for name, value in response.getheaders()})
     except (OSError, http.client.HTTPException) as error:
         raise Unanswered(f"{address}: {error or type(error).__name__}", sent=sent) from error
     finally:
-        connection.close()
+        if not is_kept:
+            connection.close()
 
 
 def get_all(
@@ -113,13 +145,16 @@ def get_all(
 
 
 def exchange_all(
-    requests: Iterable[tuple[str, str, str, Any]], timeout_s: float, credentials: Credentials = ANONYMOUS
+    requests: Iterable[tuple[str, str, str, Any]],
+    timeout_s: float,
+    credentials: Credentials = ANONYMOUS,
+    kept: KeptConnections | None = None,
 ) -> list[Reply | None]:
     """Each (address, method, path, body) at the same time, as ``get_all``."""
 
     def ask(request: tuple[str, str, str, Any]) -> Reply | None:
         try:
-            return exchange(*request, timeout_s=timeout_s, credentials=credentials)
+            return exchange(*request, timeout_s=timeout_s, credentials=credentials, kept=kept)
         except Unanswered:
             return None
 

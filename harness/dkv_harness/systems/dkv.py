@@ -15,7 +15,15 @@ from dkv.client import AsyncClient, CasMismatch, DkvError, Event, Outcome
 from dkv.client.watch_aio import AsyncWatch
 from dkv_harness.cluster import growth, observe, security, startup
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.exchange import ANONYMOUS, Credentials, Reply, Unanswered, exchange, exchange_all
+from dkv_harness.cluster.exchange import (
+    ANONYMOUS,
+    Credentials,
+    KeptConnections,
+    Reply,
+    Unanswered,
+    exchange,
+    exchange_all,
+)
 from dkv_harness.cluster.links import documents
 from dkv_harness.cluster.roster import HERE, Place, Roster
 from dkv_harness.cluster.rundir import RunDir
@@ -192,6 +200,7 @@ class DkvSystem(Supervised):
         self._count, self._node_command, self.port_offset = count, node_command, port_offset
         self._kernel = kernel
         self.tls, self.tokens = tls, tokens
+        self._kept = KeptConnections() if tls else None
         self.user = ANONYMOUS
         """The credentials of clients. Only the testbed's own looks and changes use the root token."""
         # Who asks for a change in the middle of an election asks again: what came late would hit a later moment.
@@ -228,6 +237,12 @@ class DkvSystem(Supervised):
 
         await self._serving(wait)
 
+    async def stop(self) -> None:
+        """See ``Supervised``."""
+        await super().stop()
+        if self._kept is not None:
+            self._kept.close()
+
     @property
     def roster(self) -> Roster:
         """Its nodes and their addresses."""
@@ -260,7 +275,9 @@ class DkvSystem(Supervised):
     async def statuses(self, names: Sequence[str]) -> dict[str, Mapping[str, Any]]:
         """The ``/status`` of each of these nodes; it is empty for one that does not answer."""
         requests = [(self.roster.node(name).rest, "GET", "/status", None) for name in names]
-        replies = await asyncio.to_thread(exchange_all, requests, observe.STATUS_S, self.cluster.credentials)
+        replies = await asyncio.to_thread(
+            exchange_all, requests, observe.STATUS_S, self.cluster.credentials, self._kept
+        )
         return {name: _body(reply, id=name) for name, reply in zip(names, replies, strict=True)}
 
     async def install(self, command: Sequence[str]) -> None:
@@ -299,7 +316,9 @@ class DkvSystem(Supervised):
         asked = [name for name, (_, process) in processes.items() if process == "running"]
         paths = ("/status", "/hashkv") if digests else ("/status",)
         requests = [(processes[name][0]["rest"], "GET", path, None) for path in paths for name in asked]
-        replies = await asyncio.to_thread(exchange_all, requests, observe.STATUS_S, self.cluster.credentials)
+        replies = await asyncio.to_thread(
+            exchange_all, requests, observe.STATUS_S, self.cluster.credentials, self._kept
+        )
         told = dict(zip(asked, replies, strict=False))
         hashes = dict(zip(asked, replies[len(asked) :], strict=False))
         return [
@@ -314,7 +333,9 @@ class DkvSystem(Supervised):
         processes = await self._processes()
         asked = [name for name, (_, process) in processes.items() if process == "running"]
         requests = [(processes[name][0]["rest"], "GET", "/nodes", None) for name in asked]
-        replies = await asyncio.to_thread(exchange_all, requests, observe.STATUS_S, self.cluster.credentials)
+        replies = await asyncio.to_thread(
+            exchange_all, requests, observe.STATUS_S, self.cluster.credentials, self._kept
+        )
         told = {name: _body(reply, node=name) for name, reply in zip(asked, replies, strict=False)}
         return {name: statuses(body) for name, body in told.items() if body}
 
