@@ -38,6 +38,13 @@ class Rights(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     admin: bool = False
 
 
+class TokenRow(msgspec.Struct, frozen=True):
+    """The value of a token's system row, in JSON: nodes of every version keep text."""
+
+    sha256: str
+    rights: Rights
+
+
 class Grant:
     """What the bearer of one token may do."""
 

@@ -64,7 +64,7 @@ def _client_commands() -> dict[str, click.Command]:
 
 
 @click.group(cls=_Program)
-@click.version_option(dkv.__version__, prog_name="dkv")
+@click.version_option(dkv.BUILD, prog_name="dkv")
 def program() -> None:
     """A replicated key-value store: run a node, or talk to one."""
 

@@ -38,8 +38,8 @@ class DkvError(Exception):
     ``retry_after_s`` is a hint for ``Retry-After``; ``leader`` goes into the body where it is known.
     """
 
-    code: ClassVar[str] = "INTERNAL"
-    status: ClassVar[int] = 500
+    code: str = "INTERNAL"
+    status: int = 500
     retryable: bool = False
     default_outcome: ClassVar[Outcome] = Outcome.NOT_APPLIED
 

@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, settings
 
+import dkv
+
 PROCESSES = (
     "tests/system/",
     "tests/loadtests/",
@@ -38,6 +40,12 @@ def pytest_configure() -> None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Those that run one after the other first: together they take longest, and the rest finds room beside them."""
     items.sort(key=lambda item: not item.nodeid.startswith(PROCESSES))
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """The fixture ``inside`` has a double for its replica."""
+    if dkv.FORM == "compiled" and (item.get_closest_marker("plain") or "inside" in getattr(item, "fixturenames", ())):
+        pytest.skip("needs the plain form")
 
 
 @pytest.hookimpl(optionalhook=True)

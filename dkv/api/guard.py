@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 
 from dkv import lineage
-from dkv.access import ANYBODY, ROOT, Grant, Rights, bearer, hash_of
+from dkv.access import ANYBODY, ROOT, Grant, TokenRow, bearer, hash_of
 from dkv.api.exchange import AUTHORIZATION, CLUSTER, Exchange
 from dkv.api.routes import Need
 from dkv.errors import Forbidden, TlsRequired, Unauthorized
@@ -40,13 +40,6 @@ class Policy:
     allows_anonymous: bool = False
     allows_plain_http: bool = True
     guards_probes: bool = False
-
-
-class TokenRow(msgspec.Struct, frozen=True):
-    """The value of a token's system row, in JSON: nodes of every version keep text."""
-
-    sha256: str
-    rights: Rights
 
 
 class UnknownToken(Unauthorized):

@@ -154,7 +154,7 @@ class _Listener:
         self.plain = True
         self.complete = False
         self.keep_alive = False
-        self.parser = httptools.HttpRequestParser(self)
+        self.parser: httptools.HttpRequestParser | None = None
 
     def on_url(self, url: bytes) -> None:
         self.target += url
@@ -182,19 +182,20 @@ class _Listener:
             self.plain = False
 
     def on_headers_complete(self) -> None:
+        assert self.parser is not None, "only the parser calls this"
         self.complete = True
         self.keep_alive = self.parser.should_keep_alive()  # at the message's end it has forgotten
 
 
 def _parse(raw: bytes) -> Head | None:
     listener = _Listener()
-    parser = listener.parser
+    parser = listener.parser = httptools.HttpRequestParser(listener)
     try:
         parser.feed_data(raw)
     except (httptools.HttpParserError, httptools.HttpParserUpgrade):
         return None
     finally:
-        del listener.parser  # each holds the other, and nobody should need the collector for a head
+        listener.parser = None  # each holds the other, and nobody should need the collector for a head
     minor_version = _VERSIONS.get(parser.get_http_version())
     if not (listener.plain and listener.complete) or minor_version is None:
         return None

@@ -10,9 +10,9 @@ import msgspec
 from dkv.access import Rights
 from dkv.api import locks, scans, tokens, txn
 from dkv.api.admin import TransferRequest
+from dkv.api.bodies import CommandBody, DeleteBody, DetailedReply, PutBody
 from dkv.api.openapi import Operation
-from dkv.api.plans import BY_KEY, COMMAND, WATCH, CommandBody, DeleteBody, PutBody
-from dkv.api.replies import DetailedReply
+from dkv.api.plans import BY_KEY, COMMAND, WATCH
 from dkv.api.response import BYTES, EVENTS, HTML, JSON, TEXT
 from dkv.directory import JoinAnswer, JoinRequest
 from dkv.errors import (

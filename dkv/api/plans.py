@@ -16,6 +16,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from dkv.api import conditions
+from dkv.api.bodies import CommandBody, DeleteBody, PutBody
 from dkv.api.conditions import ReadCondition
 from dkv.api.exchange import IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, LAST_EVENT_ID, Exchange
 from dkv.api.limits import BATCH_COMMANDS_MAX
@@ -31,40 +32,6 @@ from dkv.levels import Level, strongest
 # Whatever passes here can be proposed: the state machine never meets an empty key, a value beyond its limit or a
 # number that its log cannot hold. Whatever does not is a ``BadRequest`` or ``TooLarge`` with a sentence that names
 # the field.
-
-
-class CommandBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """One command of ``POST /``. ``None`` and absent are the same. ``ttl``: seconds. ``encoding``: of ``val``, in both
-    directions. ``meta``: a get is to tell ``created`` and ``ttl``.
-
-    ``val`` is ignored by get and delete, ``level`` by set and delete: some clients always send all fields.
-    """
-
-    cmd: str
-    key: str
-    val: str | None = None
-    level: str | None = None
-    cas: int | None = None
-    ttl: float | None = None
-    id: str | None = None
-    encoding: str | None = None
-    meta: bool = False
-
-
-class PutBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """``PUT /v1/kv/{key}`` as an object; a bare JSON string is the value alone."""
-
-    val: str
-    cas: int | None = None
-    ttl: float | None = None
-    id: str | None = None
-    encoding: str | None = None
-
-
-class DeleteBody(msgspec.Struct, gc=False):
-    """``DELETE /v1/kv/{key}`` needs no body, and whatever else is in one means nothing."""
-
-    cas: int | None = None
 
 
 # Each look at a member through its class costs as much as a field of the command that is being made.

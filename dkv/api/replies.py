@@ -25,6 +25,7 @@ from typing import Final
 
 import msgspec
 
+from dkv.api.bodies import DetailedReply, FailedReply, Reply
 from dkv.api.limits import REPLY_VALUE_BYTES_MAX
 from dkv.errors import BadRequest, CasMismatch, DkvError, IdReused, KeyNotFound, Outcome, PreconditionFailed, TooLarge
 from dkv.kv.commands import Code, Command, Op, Result, Row, Value
@@ -42,35 +43,6 @@ class Form(msgspec.Struct, frozen=True, gc=False):
 
 PLAIN: Final = Form()
 MARKED: Final = Form("bytes")
-
-
-class Reply(msgspec.Struct, gc=False):
-    """One command that succeeded."""
-
-    val: str | None
-    revision: int
-    found: bool
-
-
-class DetailedReply(Reply, gc=False, omit_defaults=True):
-    """With what a ``Form`` asked for: ``encoding`` and ``type`` ("text" or "bytes"); ``created`` (revision) and ``ttl``
-    (seconds that are left, null for ever). ``lost``: a transaction read the value, but its first reply did not arrive,
-    and the key has changed since."""
-
-    encoding: str | msgspec.UnsetType = msgspec.UNSET
-    type: str | msgspec.UnsetType = msgspec.UNSET
-    created: int | msgspec.UnsetType = msgspec.UNSET
-    ttl: float | msgspec.UnsetType | None = msgspec.UNSET
-    lost: bool | msgspec.UnsetType = msgspec.UNSET
-
-
-class FailedReply(msgspec.Struct, gc=False):
-    """One command of a batch that did not."""
-
-    error: str
-    code: str
-    outcome: Outcome
-    revision: int
 
 
 encode: Final = msgspec.json.Encoder().encode
@@ -180,7 +152,7 @@ class BatchFailure(DkvError):
             f"Of the rest, {others}; see replies.",
             outcome=Outcome.UNKNOWN if applied else Outcome.NOT_APPLIED,
         )
-        self.code, self.status, self.retryable = first.code, first.status, first.retryable  # type: ignore[misc]
+        self.code, self.status, self.retryable = first.code, first.status, first.retryable
         self.details.update(first.details)
         self.details.update(failed=failed, replies=replies)
 

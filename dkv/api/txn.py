@@ -12,12 +12,13 @@ from typing import Any, Final
 
 import msgspec
 
+from dkv.api.bodies import CommandBody, DetailedReply, Reply
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import check_commands
 from dkv.api.limits import Limits
-from dkv.api.plans import CommandBody, one_id, parse_form, parse_value, to_command, why_no_json
-from dkv.api.replies import MARKED, DetailedReply, Reply, check_reply_size, encode, id_reused, present, reply_of, shown
+from dkv.api.plans import one_id, parse_form, parse_value, to_command, why_no_json
+from dkv.api.replies import MARKED, check_reply_size, encode, id_reused, present, reply_of, shown
 from dkv.api.response import Response
 from dkv.api.routes import Need, Resource
 from dkv.errors import BadRequest, DkvError, TxnFailed

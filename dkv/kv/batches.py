@@ -84,7 +84,7 @@ def form_payloads(requests: Iterable[tuple[Sequence[Command], int]]) -> list[Pay
         payload.commands.extend(request)
         payload.lengths.append(len(request))
         mutated.update(keys)
-        payload_bytes = BATCH_BYTES_MAX if keys is _ALONE else payload_bytes + request_bytes
+        payload_bytes = BATCH_BYTES_MAX if keys == _ALONE else payload_bytes + request_bytes
     return payloads
 
 

@@ -8,7 +8,7 @@ missing does not load.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate, chain, islice
 from operator import add
 
@@ -144,3 +144,18 @@ def locks_blocks(locks: Locks) -> Iterator[bytes]:
     if not token:
         return iter(())
     return (encode(LocksBlock(token, part)) for part in chain(parts(items, BLOCK_ITEMS), () if items else ([],)))
+
+
+def followed_by(blocks: Iterator[bytes], end: Callable[[], None]) -> Iterator[bytes]:
+    """``blocks``, with a call of ``end`` when the iterator is exhausted, closed or dropped."""
+
+    def guarded() -> Iterator[bytes]:
+        try:
+            yield b""
+            yield from blocks
+        finally:
+            end()
+
+    begun = guarded()
+    next(begun)  # A generator that never began would not run its "finally".
+    return begun

@@ -134,6 +134,15 @@ class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.created or self.revision
 
 
+class Dates(msgspec.Struct, array_like=True, gc=False):
+    """A ``Row`` without a look at its value, which may be long."""
+
+    value: msgspec.Raw
+    revision: int
+    expires_ms: int = 0
+    created: int = 0
+
+
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Batch] = msgspec.msgpack.Decoder(Batch)
 

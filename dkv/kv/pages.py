@@ -13,11 +13,11 @@ from itertools import chain
 
 import msgspec
 
-from dkv.kv.commands import Row
+from dkv.kv.commands import Dates, Row
 from dkv.kv.digest import DIGEST_BYTES
 from dkv.kv.holds import Hold
 from dkv.kv.key_order import end_of
-from dkv.kv.rows import Dates, Rows
+from dkv.kv.rows import Rows
 
 PAGE_KEYS_MAX = 1000
 """Some 2 ms with their answer, as long as a turn's largest entry."""

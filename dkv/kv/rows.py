@@ -23,7 +23,7 @@ from types import MappingProxyType
 import msgspec
 
 from dkv.kv import deletions
-from dkv.kv.commands import Row, Value, utf8_bytes
+from dkv.kv.commands import Dates, Row, Value, utf8_bytes
 from dkv.kv.deletions import EXPIRED_KEYS_MAX, Deletion
 from dkv.kv.digest import DIGEST_BYTES, hash_row_bytes, number
 from dkv.kv.expiries import Expiries
@@ -41,15 +41,6 @@ collide)."""
 MERGE_STEP = 256
 """Changes merged with an entry, beside one for each of its commands: some 0.2 ms. A checkpoint comes after many
 thousand entries, or as many bytes of commands, so nearly always everything is merged before the next one begins."""
-
-
-class Dates(msgspec.Struct, array_like=True, gc=False):
-    """A ``Row`` without a look at its value, which may be long."""
-
-    value: msgspec.Raw
-    revision: int
-    expires_ms: int = 0
-    created: int = 0
 
 
 _encode = msgspec.msgpack.Encoder().encode

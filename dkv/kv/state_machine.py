@@ -12,6 +12,10 @@ following entry, up to ``SWEEP_ROWS_MAX`` of them each, in an order that the sta
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from itertools import chain
+from typing import ClassVar
+
+from mypy_extensions import mypyc_attr
 
 from dkv.errors import FatalError
 from dkv.kv import blocks, deletions, features, settings, transactions
@@ -52,6 +56,7 @@ _SET, _GET, _CLOCK, _BUSY = Op.SET, Op.GET, Op.CLOCK, Code.BUSY
 _OK, _NOT_FOUND, _CAS_MISMATCH, _ID_REUSED = Code.OK, Code.NOT_FOUND, Code.CAS_MISMATCH, Code.ID_REUSED
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)  # Fault points and the simulator wrap ``apply``.
 class KeyValue:
     """Not for threads: ``apply``, reads and the steps of a snapshot belong to one loop."""
 
@@ -68,7 +73,7 @@ class KeyValue:
         "value_bytes_max",
     )
 
-    cleared_rows_max = CLEARED_ROWS_MAX
+    cleared_rows_max: ClassVar[int] = CLEARED_ROWS_MAX
     """Of deleted prefixes, with an entry. Every node of a cluster has the same."""
 
     def __init__(self) -> None:
@@ -330,11 +335,6 @@ class KeyValue:
         One at a time: it ends when it is exhausted, closed or dropped. A block has at most ~128 KiB, or one row.
         """
         assert not self._freezing, "the state is being frozen already: exhaust or close that iterator first"
-        frozen = self._frozen()
-        next(frozen)  # up to the empty block: from here on its "finally" is certain to run
-        return frozen
-
-    def _frozen(self) -> Iterator[bytes]:
         rows = self._rows
         meta = blocks.Meta(blocks.format_at(self.feature_level), self.applied_index, self.clock_ms)
         end = blocks.End(rows.count, len(rows.system), len(self._answered), self.digest())
@@ -343,19 +343,20 @@ class KeyValue:
         locks = blocks.locks_blocks(self.locks)
         changes = rows.history.saved(rows.size_bytes, rows.current) if meta.format == blocks.FORMAT else iter(())
         self._freezing = True
-        try:
-            yield b""
-            yield blocks.encode(meta)
-            if waiting:
-                yield blocks.encode(blocks.DeletionsBlock(waiting))
-            yield from blocks.rows_blocks(records)
-            yield from blocks.ids_blocks(groups)
-            yield from locks
-            yield from map(blocks.encode, changes)
-            yield blocks.encode(end)
-        finally:
-            rows.unshare()
-            self._freezing = False
+        content = chain(
+            [blocks.encode(meta)],
+            [blocks.encode(blocks.DeletionsBlock(waiting))] if waiting else [],
+            blocks.rows_blocks(records),
+            blocks.ids_blocks(groups),
+            locks,
+            map(blocks.encode, changes),
+            [blocks.encode(end)],
+        )
+        return blocks.followed_by(content, self._thaw)
+
+    def _thaw(self) -> None:
+        self._rows.unshare()
+        self._freezing = False
 
     @classmethod
     def load(cls, data: Iterator[bytes]) -> KeyValue:

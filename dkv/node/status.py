@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import to_builtins
 
-from dkv import logs
+from dkv import FORM, logs
 from dkv.addresses import Address
 from dkv.api.connection import descriptors_for_clients
 from dkv.clock import Clock
@@ -130,6 +130,7 @@ class NodeOperations:
         about: dict[str, Any] = {
             "id": self._config.id,
             "version": self._version,
+            "form": FORM,
             "pid": os.getpid(),
             "host": socket.gethostname(),
             "uptime_s": round(uptime_s, 3),

@@ -144,11 +144,12 @@ class Outbox:
 
         Only in a term that is on disk: a node that forgot it could lead it a second time, with other entries.
         """
-        early = [item for item in self._messages if isinstance(item[1], EARLY) and item[1].term == durable_term]
+        early: list[tuple[NodeId, Message]] = []
+        later: list[tuple[NodeId, Message]] = []
+        for node, message in self._messages:
+            (early if isinstance(message, EARLY) and message.term == durable_term else later).append((node, message))
         if early:
-            taken = set(map(id, early))
-            self._messages = [item for item in self._messages if id(item) not in taken]
-            self._last_append = {}
+            self._messages, self._last_append = later, {}
         return early
 
     def take(self) -> list[tuple[NodeId, Message]]:

@@ -1,14 +1,14 @@
 """All who read at this replica, whoever leads: from the first word to the moment when the state is new enough.
 
-At the leader a reader takes part in a round (``reads.ReadRounds``); elsewhere the leader is asked for an index
-(``reads.RemoteReads``). With the index known, it waits until so much is applied here.
+At the leader a reader takes part in a round (``ReadRounds``); elsewhere the leader is asked for an index
+(``RemoteReads``). With the index known, it waits until so much is applied here.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Collection
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from dkv.errors import NoLeader
@@ -28,23 +28,20 @@ from dkv.raft.options import Options
 R = TypeVar("R")
 
 
-@dataclass(slots=True)
 class _Round(Generic[R]):
-    number: int
-    commit_index: int
-    readers: list[R]
-    confirmed_by: set[NodeId]
-    sent_at: float
+    def __init__(self, number: int, commit_index: int, readers: list[R], confirmed_by: set[NodeId], now: float) -> None:
+        self.number, self.commit_index, self.readers = number, commit_index, readers
+        self.confirmed_by, self.sent_at = confirmed_by, now
 
 
-@dataclass(slots=True)
 class ReadRounds(Generic[R]):
     """The leader's side. ``R``: whoever waits for an index."""
 
-    me: NodeId
-    _waiting: list[R] = field(default_factory=list)
-    _running: _Round[R] | None = None
-    _last_number: int = 0
+    def __init__(self, me: NodeId) -> None:
+        self.me = me
+        self._waiting: list[R] = []
+        self._running: _Round[R] | None = None
+        self._last_number = 0
 
     def begin(self, reader: R) -> None:
         """A read arrived; the next round serves it."""
@@ -90,15 +87,15 @@ class ReadRounds(Generic[R]):
         return self._running is None and not self._waiting
 
 
-@dataclass(slots=True)
 class RemoteReads(Generic[R]):
     """The follower's side: one question to the leader at a time serves all that came before it was asked."""
 
-    _ticket: int
-    """Of the last question; begins where no earlier life of this node was."""
-    _waiting: list[tuple[float, R]] = field(default_factory=list)
-    _asked: list[tuple[float, R]] = field(default_factory=list)
-    _asked_at: float = 0.0
+    def __init__(self, first_ticket: int) -> None:
+        self._ticket = first_ticket
+        """Of the last question; begins where no earlier life of this node was."""
+        self._waiting: list[tuple[float, R]] = []
+        self._asked: list[tuple[float, R]] = []
+        self._asked_at = 0.0
 
     def begin(self, reader: R, now: float) -> None:
         """A read arrived at this follower."""

@@ -310,7 +310,7 @@ def test_a_command_line_that_makes_no_sense_ends_with_2_and_one_line(words: str,
 
 def test_the_version_is_one(tmp_path: Path) -> None:
     done = CliRunner().invoke(program, ["--version"])
-    assert done.output == f"dkv, version {dkv.__version__}\n"
+    assert done.output == f"dkv, version {dkv.BUILD}\n"
     assert dkv.__version__ != "0.1.0", "which is the released one"
 
 

@@ -37,6 +37,7 @@ def test_a_half_deaf_node_deposes_nobody() -> None:
     assert stage[A].term == 1
 
 
+@pytest.mark.plain
 def test_without_loyalty_a_half_deaf_node_deposes_the_leader() -> None:
     with mock.patch.object(Candidate, "is_loyal", False):
         assert leadership_with_a_half_deaf_node()[B].term > 1
@@ -97,6 +98,7 @@ def test_a_deposed_leader_is_told_and_stops() -> None:
     stage.reckon()
 
 
+@pytest.mark.plain
 def test_without_the_answer_it_goes_on_for_a_while() -> None:
     def silent(self: Candidate, sender: str, term: int) -> bool:
         return term < self._library.term
@@ -208,6 +210,7 @@ def test_a_leader_that_slept_answers_no_stale_read() -> None:
     read_at_a_leader_that_slept()
 
 
+@pytest.mark.plain
 def test_without_a_round_it_does() -> None:
     with applied("a read needs a round"), pytest.raises(Violation, match="stale read"):
         read_at_a_leader_that_slept()

@@ -123,6 +123,7 @@ def test_a_learner_that_never_catches_up_never_votes() -> None:
     assert stage[A].status().learners == (D,)
 
 
+@pytest.mark.plain
 def test_without_waiting_for_it_the_cluster_stops() -> None:
     with mock.patch.object(Changes, "_has_caught_up", return_value=True):
         stage = add_one_that_never_catches_up()
@@ -234,6 +235,7 @@ def test_a_pickle_from_the_network_never_reaches_the_library(pickled: bytes) -> 
     assert stage[B].status().last_index == 2
 
 
+@pytest.mark.plain
 def test_without_the_rule_the_log_refuses_it_still() -> None:
     stage = led_by_a(B, C)
     entry = Entry(b"\x02" + pickle.dumps(Bomb()), 3, 1)

@@ -78,6 +78,7 @@ def test_a_seed_is_the_same_world_always_and_everywhere() -> None:
 @pytest.mark.parametrize(
     "mutant", [one for one in MUTANTS if one.rule.endswith("the commit")], ids=lambda one: one.rule
 )
+@pytest.mark.plain
 def test_a_promise_before_the_commit_is_found(mutant: Mutant) -> None:
     logging.disable(logging.CRITICAL)
     try:

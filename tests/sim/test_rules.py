@@ -253,6 +253,7 @@ def test_it_ends_well(story: Callable[[], None]) -> None:
 
 
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.__name__)
+@pytest.mark.plain
 def test_without_the_rule_it_ends_badly(story: Callable[[], None]) -> None:
     rule, verdict = STORIES[story]
     with applied(rule), pytest.raises((Violation, FatalError), match=verdict):

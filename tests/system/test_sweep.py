@@ -37,6 +37,7 @@ def test_a_node_that_dies_in_the_midst_of_it_forgets_nothing(tmp_path: Path) -> 
     assert (tmp_path / "run" / "report.html").stat().st_size > 0
 
 
+@pytest.mark.plain
 def test_a_node_that_promises_too_early_is_found(tmp_path: Path) -> None:
     node = shlex.join([sys.executable, "-m", "tests.zoo.node", "--mutant", "no-fsync-before-ack", "serve"])
     crash = "append.before_commit@1/follower/power"

@@ -238,7 +238,7 @@ def _manifest(options: Mapping[str, Any], seed: int, systems: Sequence[str], mis
         "kind": "bench",
         **recording.part(["dkv-harness"]),
         "seed": seed,
-        "versions": {"dkv": dkv.__version__, "python": platform.python_version(), "wrk": wrk.version()},
+        "versions": {"dkv": dkv.BUILD, "python": platform.python_version(), "wrk": wrk.version()},
         "systems": list(systems),
         "missing": list(missing),
         "matrix": options["matrix"],

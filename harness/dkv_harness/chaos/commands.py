@@ -301,7 +301,7 @@ def execute(pair: Pair, out: Path, setting: Setting) -> Verdict:
     """One run into ``out``, with its reports."""
     plan, operations = pair
     manifest = Manifest(
-        versions={"dkv": dkv.__version__, "python": platform.python_version()},
+        versions={"dkv": dkv.BUILD, "python": platform.python_version()},
         git=_git(),
         command=shlex.join(["dkv-harness", *sys.argv[1:]]),
         seed=plan.seed,

@@ -101,7 +101,7 @@ def _execute(
     )
     about = part(["dkv-harness"])
     manifest = Manifest(
-        versions={"dkv": dkv.__version__, "python": platform.python_version()},
+        versions={"dkv": dkv.BUILD, "python": platform.python_version()},
         seed=0,
         system="dkv",
         nodes=tuple(f"n{number}" for number in range(1, nodes + 1)),

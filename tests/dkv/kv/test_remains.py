@@ -17,6 +17,7 @@ class Thing:
         alive.add(self)
 
 
+@pytest.mark.plain
 def test_a_bounded_number_waits_and_goes_in_steps() -> None:
     alive, remains = WeakSet(), Remains()
     for _ in range(HELD_MAX):

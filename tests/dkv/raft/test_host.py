@@ -21,6 +21,8 @@ from dkv.raft.data_directory import Room, room_on
 from dkv.raft.host import Host, Phase
 from dkv.raft.messages import HigherTerm, Message, Vote, encode
 
+pytestmark = pytest.mark.plain
+
 GROUP = 1
 
 

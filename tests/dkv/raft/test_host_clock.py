@@ -14,6 +14,8 @@ from dkv.faults.clock import ClockFaults
 from dkv.metrics import Metrics
 from dkv.raft.host import Host
 
+pytestmark = pytest.mark.plain
+
 
 class Sleeper:
     """A group that wants nothing but one turn at ``due``."""

@@ -32,7 +32,7 @@ ASK = """
 import compileall, json, os, platform, dkv
 place = os.path.dirname(dkv.__file__)
 compileall.compile_dir(place, quiet=2)
-print(json.dumps([dkv.__version__, place, platform.python_version()]))
+print(json.dumps([getattr(dkv, "BUILD", dkv.__version__), place, platform.python_version()]))
 """
 """Its bytecode is kept, as ours is: else each start of a node would compile two hundred modules."""
 
@@ -49,7 +49,7 @@ class Build:
 
 def this_build(node_command: str | None = None) -> Build:
     """This installation; or what somebody starts instead, of which nothing else is known."""
-    return Build("dkv", _version(dkv.__version__, git()), node_command)
+    return Build("dkv", _version(dkv.BUILD, git()), node_command)
 
 
 def builds(folders: Iterable[Path]) -> tuple[Build, ...]:
@@ -80,7 +80,7 @@ def _build(folder: Path) -> Build:
         raise UsageError(f"--build {folder}: its dkv cannot be imported: {said}")
     version, place, of_python = json.loads(asked.stdout)
     commit = git(Path(place))
-    name = "-".join(filter(None, ("dkv", version, commit)))
+    name = "-".join(filter(None, ("dkv", *(word.strip("()") for word in version.split()), commit)))
     return Build(name, f"{_version(version, commit)}, Python {of_python}", shlex.join([*python, "-m", "dkv", "serve"]))
 
 

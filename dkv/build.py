@@ -1,0 +1,68 @@
+"""The step of a wheel's build that compiles the hot modules with mypyc. ``pyproject.toml`` lists them.
+
+It works on a copy, so a checkout never holds a compiled module that would hide a change of its source.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tempfile
+from pathlib import Path
+from typing import Any, Final
+
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+SETUP: Final = """
+from mypyc.build import mypycify
+from setuptools import setup
+
+setup(
+    script_args=["--quiet", "build_ext", "--inplace"],
+    packages=[],
+    ext_modules=mypycify(
+        ["--ignore-missing-imports", *{files!r}],
+        group_name="dkv.hot",
+        opt_level="2",
+        debug_level="0",
+        strip_asserts=False,
+    ),
+)
+"""
+"""Assertions stay, since they guard the data. One library for all modules lets them call each other directly."""
+
+
+class Compile(BuildHookInterface):
+    """``DKV_COMPILE=0`` builds the plain form, and ``DKV_COMPILE=1`` fails where it would fall back to that."""
+
+    def dependencies(self) -> list[str]:
+        """mypyc goes by the types of the libraries too."""
+        return [*self.config["compiler"], *self.metadata.core.dependencies] if _is_wanted() else []
+
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        if version == "editable":
+            return
+        if not _is_wanted():
+            self.app.display_warning("dkv is built plain: DKV_COMPILE is 0, or a C compiler or Python.h is missing.")
+            return
+        self._scratch = tempfile.TemporaryDirectory()  # It lasts as long as the build.
+        scratch = Path(self._scratch.name)
+        shutil.copytree(Path(self.root, "dkv"), scratch / "dkv")
+        files = [f"{module.replace('.', '/')}.py" for module in self.config["modules"]]
+        self.app.display_waiting(f"Compiling {len(files)} modules, which takes some minutes.")
+        if subprocess.run([sys.executable, "-c", SETUP.format(files=files)], cwd=scratch).returncode:
+            raise RuntimeError("dkv could not be compiled; DKV_COMPILE=0 builds the plain form, which does the same.")
+        made = {str(path): str(path.relative_to(scratch)) for path in (scratch / "dkv").rglob("*.so")}
+        build_data["force_include"] |= made
+        build_data |= {"pure_python": False, "infer_tag": True}
+
+
+def _is_wanted() -> bool:
+    if told := os.environ.get("DKV_COMPILE"):
+        return told != "0"
+    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")[0]
+    return shutil.which(compiler) is not None and Path(sysconfig.get_path("include"), "Python.h").exists()

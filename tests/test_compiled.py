@@ -1,0 +1,84 @@
+"""Where mypyc makes something else of the same source, in silence, the compiled modules keep away from it."""
+
+from __future__ import annotations
+
+import ast
+import importlib
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import dkv
+
+ROOT = Path(__file__).parent.parent
+BUILD = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]
+MODULES = BUILD["targets"]["wheel"]["hooks"]["custom"]["modules"]
+NEVER_DECODED = {"Form", "Page", "Query", "ReadPlan", "WatchPlan", "WritePlan"}
+"""Structs that only carry values within a node, so that nothing reads the types of their fields."""
+
+
+def tree_of(module: str) -> ast.Module:
+    return ast.parse((ROOT / f"{module.replace('.', '/')}.py").read_text())
+
+
+def traps(tree: ast.Module) -> Iterator[str]:
+    assigned = [each for each in tree.body if isinstance(getattr(each, "value", None), ast.Tuple)]
+    tuples = {ast.unparse(getattr(each, "target", None) or each.targets[0]) for each in assigned}
+    for node in ast.walk(tree):
+        match node:
+            case ast.Name(id="id", ctx=ast.Load()) if not has_variable(tree, "id"):
+                yield "id(): tuples and numbers are copied"
+            case ast.Compare(ops=[ast.Is() | ast.IsNot()], comparators=[ast.Name(id=name)]) if name in tuples:
+                yield f"is {name}: tuples are copied"
+            case ast.ClassDef(bases=[ast.Attribute(attr="Struct")]) if node.name not in NEVER_DECODED:
+                yield f"{node.name}: a Struct loses the types of its fields"
+            case ast.FunctionDef() if "contextmanager" not in map(ast.unparse, node.decorator_list):
+                guarded = [
+                    each for each in ast.walk(node) if isinstance(each, ast.With) or getattr(each, "finalbody", 0)
+                ]
+                if any(isinstance(inner, ast.Yield | ast.YieldFrom) for each in guarded for inner in ast.walk(each)):
+                    yield f"{node.name}: a generator that is dropped does not clean up"
+
+
+def has_variable(tree: ast.Module, name: str) -> bool:
+    stored = (each.id for each in ast.walk(tree) if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Store))
+    return name in stored or any(isinstance(each, ast.arg) and each.arg == name for each in ast.walk(tree))
+
+
+@pytest.mark.parametrize("module", MODULES)
+def test_a_hot_module_means_the_same_in_both_forms(module: str) -> None:
+    assert list(traps(tree_of(module))) == []
+    assert importlib.import_module(module).__file__.endswith(".so") == (dkv.FORM == "compiled")
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "set(map(id, early))",
+        "ALONE = ('',)\nkeys is ALONE",
+        "class Body(msgspec.Struct): key: str",
+        "def blocks():\n try: yield\n finally: thaw()",
+    ],
+)
+def test_each_trap_is_found(source: str) -> None:
+    assert len(list(traps(ast.parse(source)))) == 1
+
+
+def test_no_plain_class_inherits_from_a_compiled_one() -> None:
+    """That fails only when the first instance is made, which may be in a rare case."""
+    closed = {
+        (module, each.name)
+        for module in MODULES
+        for each in tree_of(module).body
+        if isinstance(each, ast.ClassDef) and "allow_interpreted_subclasses" not in ast.unparse(each)
+    }
+    modules = {".".join(path.relative_to(ROOT).with_suffix("").parts) for path in (ROOT / "dkv").rglob("*.py")}
+    for module in modules.difference(MODULES):
+        nodes = list(ast.walk(tree_of(module)))
+        imported = {
+            (each.module, name.name) for each in nodes if isinstance(each, ast.ImportFrom) for name in each.names
+        }
+        bases = {ast.unparse(base).partition("[")[0] for each in nodes for base in getattr(each, "bases", ())}
+        assert not bases & {name for _, name in imported & closed}, module
