@@ -48,7 +48,7 @@ def fill(node: Process, limit_mib: int, value_bytes: int, ttl: int | None) -> st
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--limit-mib", type=int, default=160)
+    parser.add_argument("--limit-mib", type=int, default=128)
     limit_mib = parser.parse_args().limit_mib
     print("| value, bytes | keys | estimate, MiB | resident: empty | full | peak | growth / estimate |")
     print("|---" * 7 + "|")
