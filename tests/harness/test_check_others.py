@@ -93,6 +93,7 @@ def test_a_violation_tells_what_still_holds(run):
     document = json.loads(result.output)
     assert (result.exit_code, [each["edge"] for each in document["cycle"]]) == (1, ["realtime", "rw"])
     assert [each["validity"] for each in document["promises"].values()] == ["invalid"] + ["valid"] * 7
+    assert "T1 is ‘write 1’ of process 0" in document["violations"][0]["sentence"]
     assert tuple(document["promises"]) == PROMISES == tuple(Promise)
     assert all("stale read" in Path(name).read_text() for name in ("cycle.svg", "page.html"))
 
