@@ -12,6 +12,7 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+import traceback
 from pathlib import Path
 from typing import Any, Final
 
@@ -40,7 +41,10 @@ class Compile(BuildHookInterface):
     """``DKV_COMPILE=0`` builds the plain form, and ``DKV_COMPILE=1`` fails where it would fall back to that."""
 
     def dependencies(self) -> list[str]:
-        """mypyc goes by the types of the libraries too."""
+        """mypyc goes by the types of the libraries too. Hatchling does not say for which kind of build it asks, and an
+        editable one should not install all this for nothing."""
+        if any(frame.name == "get_requires_for_build_editable" for frame in traceback.extract_stack()):
+            return []
         return [*self.config["compiler"], *self.metadata.core.dependencies] if _is_wanted() else []
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
