@@ -73,6 +73,7 @@ ERRORS = "dkv-harness"
 """The name of ``plainly`` among Python's ways to treat characters that an encoding does not have."""
 _PLAIN = {
     **dict(zip("·–—─━×µ●○■‖▲▌█▒░┃’“”", '-----xu*o#|^|#+.|\'""', strict=True)),
+    **dict(zip("┌└┘│▶▼‘", "+++|>v'", strict=True)),
     "→": "->",
     "←": "<-",
     "↔": "<->",
