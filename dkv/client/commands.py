@@ -363,7 +363,7 @@ _COMMON = (
     ),
     click.option(
         "--token-file",
-        "token",
+        "access_token",
         envvar="DKV_TOKEN_FILE",
         show_envvar=True,
         metavar="FILE",
@@ -389,7 +389,7 @@ def client_command(name: str) -> Callable[[Callable[Concatenate[Options, P], Non
         def run(
             addresses: str,
             timeout: float | None,
-            token: str | None,
+            access_token: str | None,
             tls_ca: str | None,
             output: str,
             no_color: bool,
@@ -400,14 +400,17 @@ def client_command(name: str) -> Callable[[Callable[Concatenate[Options, P], Non
                 tls = tls_for([addresses], tls_ca)
             except ValueError as error:
                 raise click.BadParameter(str(error), param_hint="'--tls-ca'") from error
-            options = Options(parse_addresses(addresses), timeout, output == "json", not no_color, token, tls)
+            options = Options(parse_addresses(addresses), timeout, output == "json", not no_color, access_token, tls)
             with explained():
                 function(options, *args, **more)
 
         command: Any = update_wrapper(run, function)
         for option in reversed(_COMMON):
             command = option(command)
-        return click.command(name, epilog=exit_codes("dkv"))(command)
+        made = click.command(name, epilog=exit_codes("dkv"))(command)
+        names = [parameter.name for parameter in made.params]
+        assert len(set(names)) == len(names), f"dkv {name}: a common option hides one of its own: {names}"
+        return made
 
     return decorate
 
