@@ -56,9 +56,12 @@ def delete(testbed: Testbed, count: int) -> Phases:
         print(f"cleared in {time.monotonic() - began_s:.1f} s", flush=True)
         time.sleep(REST_S)
         cleared_s = time.monotonic()
+        checkpoints = [status(address)["checkpoint_index"] for address in addresses]
         write(client, [f"other{number % 100}" for number in range(CHANGES_MAX + 5 * SEGMENT_CHANGES)], 100)
         end_s = time.monotonic() + 1
         time.sleep(REST_S)  # The nodes' buffers reach their files.
+        after = zip(map(status, addresses), checkpoints, strict=True)
+        print("wrote a checkpoint afterwards:", *(now["id"] for now, old in after if now["checkpoint_index"] > old))
     assert len({digest.digest for digest in testbed.digests()}) == 1, "the nodes' states differ"
     return {IDLE: (began_s - REST_S, began_s), "deleting": (began_s, cleared_s), "writing, after": (cleared_s, end_s)}
 
