@@ -8,6 +8,7 @@ import logging
 import shlex
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import msgspec
@@ -83,6 +84,17 @@ def test_each_is_reached(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> No
 def test_each_still_runs(name: str, tmp_path: Path) -> None:
     """A patch may still apply and be wrong: the node would end at once, and no testbed be needed to see it."""
     assert "broken" not in _short_life(tmp_path, "--mutant", name)
+
+
+@pytest.mark.parametrize("settings", sorted({mutant.settings for mutant in MUTANTS.values()} - {()}), ids=" ".join)
+def test_the_settings_that_a_mutant_needs_are_in_force(
+    settings: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node that rounds one of them up hides the mutant, and the run says valid."""
+    (tmp_path / "dkv.toml").write_text("\n".join(("[raft_options]", *settings)))
+    monkeypatch.setenv("DKV_CONFIG", str(tmp_path / "dkv.toml"))
+    (ready,) = (json.loads(line) for line in _short_life(tmp_path).splitlines() if '"event":"ready"' in line)
+    assert tomllib.loads("\n".join(settings)).items() <= ready["config"]["raft_options"].items()
 
 
 def _short_life(directory: Path, *which: str) -> str:
