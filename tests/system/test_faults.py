@@ -226,7 +226,10 @@ def test_a_leader_whose_disk_is_nearly_full_hands_over_and_deletes_go_on(
     eventually(lambda: old.ask("PUT", "/v1/kv/c?forward=1", "3").status, 507)
     assert old.settled("DELETE", "/v1/kv/a?forward=1").status == 200
     for node in victims.values():
-        assert node.ask("GET", "/readyz").json["checks"]["disk"].startswith(f"{node.name}'s disk is nearly full")
+        # Each node looks at its free space by its own clock, so one may know before another.
+        told = f"{node.name}'s disk is nearly full"
+        eventually(lambda node=node, told=told: told in node.ask("GET", "/readyz?verbose").json["checks"]["disk"], True)
+        assert node.ask("GET", "/readyz").status == 503
         node.faults("DELETE")
     put(old, "c", "3")
     eventually(lambda: level(victims), True)
