@@ -103,6 +103,11 @@ def tokens_in(content: bytes) -> list[str]:
     return [token for line in text.splitlines() if (token := line.strip())]
 
 
+def first_token_in(content: bytes) -> str:
+    """The one that a client shows, also while a root token is being replaced; empty if the file has none."""
+    return next(iter(tokens_in(content)), "")
+
+
 def root_tokens_in(content: bytes) -> tuple[str, ...]:
     """Raises ``ValueError``."""
     tokens = tuple(tokens_in(content))

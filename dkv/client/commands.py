@@ -25,7 +25,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from dkv.access import tokens_in
+from dkv.access import first_token_in
 from dkv.certificates import explain
 from dkv.client import arguments
 from dkv.client.calls import CHANGE_TIMEOUT_S
@@ -318,7 +318,7 @@ def _read_token(path: str | None) -> str | None:
         return None
     try:
         with open(path, "rb") as file:
-            token = next(iter(tokens_in(file.read(STDIN_BYTES_MAX))), "")
+            token = first_token_in(file.read(STDIN_BYTES_MAX))
         arguments.credentials(token)
     except (OSError, ValueError) as error:
         raise click.BadParameter(f"{path}: {explain(error)}", param_hint="'--token-file'") from error

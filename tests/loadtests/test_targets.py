@@ -55,3 +55,8 @@ def test_the_token_of_the_testbed_goes_to_no_other_host(tmp_path: Path) -> None:
     file.write_text("secret\n")
     assert find_access(None, str(tmp_path), {}).token == "secret"
     assert find_access("127.0.0.1:1", str(tmp_path), {}).token is None
+
+
+def test_a_token_file_is_read_as_the_commands_read_it(tmp_path: Path) -> None:
+    (tmp_path / "token").write_text("new\r\nold\r\n", "utf-8-sig")
+    assert find_access("127.0.0.1:30001", None, {"DKV_TOKEN_FILE": str(tmp_path / "token")}).token == "new"

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 
+from dkv.access import first_token_in
 from dkv_harness.cluster.dkv_command import run_dkv
 from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.cluster.roster import Node, Roster
@@ -40,7 +41,7 @@ def credentials(run_dir: RunDir) -> Credentials:
     """With these the testbed may do everything in the cluster of this directory."""
     return Credentials(
         run_dir.authority if run_dir.authority.exists() else None,
-        run_dir.root_token.read_text().strip() if run_dir.root_token.exists() else None,
+        first_token_in(run_dir.root_token.read_bytes()) if run_dir.root_token.exists() else None,
     )
 
 

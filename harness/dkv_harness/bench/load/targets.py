@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from dkv.access import first_token_in
 from dkv.client.arguments import credentials
 from dkv.client.dialling import tls_for
 from dkv.client.nodes import Nodes, parse_address
@@ -60,7 +61,7 @@ def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str
         directory = find(run_dir or None)
         token_file, ca = token_file or _if_there(directory.root_token), ca or _if_there(directory.authority)
     try:
-        token = None if token_file is None else Path(token_file).read_text("utf-8").strip()
+        token = None if token_file is None else first_token_in(Path(token_file).read_bytes())
         credentials(token)
     except (OSError, ValueError) as error:
         raise NoCluster(f"DKV_TOKEN_FILE: no token can be read from {token_file}: {error}") from error
