@@ -37,6 +37,24 @@ class FaultRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     detail: str = ""
 
 
+class ReplicaSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One node's replica of one group of a sharded cluster. The fields mean what those of ``NodeSample`` do.
+
+    ``slots`` counts the slots that the group owns, and ``prepared`` its transactions that wait for a decision.
+    """
+
+    group: int
+    role: str = ""
+    term: int = 0
+    commit: int = 0
+    applied: int = 0
+    last: int = 0
+    voters: tuple[str, ...] = ()
+    digest: str = ""
+    slots: int = 0
+    prepared: int = 0
+
+
 class NodeSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A line of nodes.jsonl: one node at one moment, as it says itself. ``role`` "" : it did not answer.
 
@@ -59,6 +77,7 @@ class NodeSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     vote: str = ""
     settled: bool = True
     pid: int = 0
+    replicas: tuple[ReplicaSample, ...] = ()
 
 
 class Validity(StrEnum):
