@@ -1,7 +1,7 @@
 """Keys in the order of their UTF-8 bytes, beside tables that have none: what pages of a scan are read from.
 
 Chunks of a few thousand keys, each a sorted part and a tail of whatever came since. A key is put into its chunk and not
-into its place, for most keys are written far more often than anybody looks at them; a reader sorts the chunk that it
+into its place, for most keys are written far more often than anybody looks at them; a reader sorts the tail that it
 comes to. So no call sorts more than one chunk, neither under a million new keys nor while a state is loaded.
 
 A key that goes is only counted: its name stays until as many of a chunk are gone as it was made for. Readers pass over
@@ -38,6 +38,17 @@ def end_of(prefix: str) -> str | None:
     """The least text behind all that begin with ``prefix``; None: nothing is behind them."""
     stem = prefix.rstrip(LAST_CHARACTER)
     return stem[:-1] + chr(ord(stem[-1]) + 1) if stem else None
+
+
+def _merged(chunk: list[str], count: int, tail: list[str], first: str, size: int) -> Iterator[list[str]]:
+    """From ``first`` on, ``size`` of the chunk's first ``count`` names at a time, with those of ``tail`` among them."""
+    taken = bisect_left(tail, first)
+    for begin in range(bisect_left(chunk, first, 0, count), count, size):
+        names = chunk[begin : min(begin + size, count)]
+        stop = bisect_right(tail, names[-1], taken)
+        yield sorted(names + tail[taken:stop]) if taken < stop else names
+        taken = stop
+    yield tail[taken:]
 
 
 class KeyOrder:
@@ -79,11 +90,13 @@ class KeyOrder:
                 return
             if self.fresh:
                 self._complete(place)
-            chunk = self._sort(place)
-            start = bisect_left(chunk, first)
-            stop = len(chunk) if end is None else bisect_left(chunk, end)
-            for begin in range(start, stop, size):
-                yield chunk[begin : min(begin + size, stop)]
+            tail = self._sorted_tail(place)
+            for names in _merged(self._chunks[place], self._sorted[place], tail, first, size):
+                stop = len(names) if end is None else bisect_left(names, end)
+                for begin in range(0, stop, size):
+                    yield names[begin : min(begin + size, stop)]
+                if stop < len(names):
+                    return
 
     def __len__(self) -> int:
         """How many keys there are; as many steps as there are chunks."""
@@ -168,6 +181,18 @@ class KeyOrder:
             stop = bisect_left(keys, bounds[place], start) if place < len(bounds) else len(keys)
             yield place - 1, keys[start:stop]
             start = stop
+
+    def _sorted_tail(self, place: int) -> list[str]:
+        """A short tail that still grows stays apart: sorting it in would fetch each name of the chunk from memory."""
+        chunk, count = self._chunks[place], self._sorted[place]
+        if len(chunk) - count <= CHUNK_KEYS // 2:
+            found = chunk[count:]
+            tail = sorted(found)
+            if tail != found or len(tail) <= CHUNK_KEYS // 32:
+                chunk[count:] = tail
+                return tail
+        self._sort(place)
+        return []
 
     def _sort(self, place: int) -> list[str]:
         chunk = self._chunks[place]

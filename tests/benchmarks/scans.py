@@ -1,44 +1,52 @@
 """``python -m tests.benchmarks.scans``: what pages cost, and what the order of keys costs a set.
 
-With ``--keys`` keys of 100 bytes at one node: the first page of 100, and one from the middle, beside linearizable gets,
-in turn over connections that stay open.
+Pages: with ``--keys`` keys of 100 bytes at one node, the first page of 100 and one from the middle, beside linearizable
+gets, in turn over connections that stay open.
 
-The order is a hundredth of a set, which a whole cluster drowns. So it is measured where it stands: entries of 64 new
-keys applied to a state of as many keys, with the order and without, in turn, while pages are read from anywhere; by
-processor time. What a whole set costs three nodes, with new keys from 32 connections, comes from a cluster in the same
-run, and each of its nodes applies it once.
+Order: wrk saturates three real nodes with sets of new random keys, while a client reads 50 pages a second at the
+leader. Two clusters differ by more than the order costs, so one cluster is both sides: all its nodes keep the order in
+one tenth of a second and none in the next (``switching_node``). Pages of the first kind of slot come from among the new
+keys, and those of the second from keys that rest, so that all sorting falls on one side. Checkpoints are off.
 """
 
 from __future__ import annotations
 
 import argparse
-import asyncio
-import gc
 import http.client
-import json
+import operator
+import os
 import random
+import shlex
 import statistics
+import subprocess
+import sys
+import tempfile
 import time
-from unittest import mock
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from pathlib import Path
 
-import psutil
+from dkv_harness.bench import wrk
 
-from dkv.client import AsyncClient
-from dkv.kv.commands import Batch, Command, Op, encode_batch
-from dkv.kv.key_order import KeyOrder
-from dkv.kv.state_machine import KeyValue
-from tests.benchmarks.recovery import cluster, fill
-from tests.system.testbed import Testbed
+import dkv
+from dkv.client import Client
+from tests.benchmarks.recovery import BATCH, NEVER, cluster, fill
+from tests.benchmarks.switching_node import SLOT_S, Mark, keeps_order, marks
+from tests.system.testbed import PATIENCE_S, Testbed
 
-NEVER = 1 << 40
-ROUNDS = 5
-ENTRY_KEYS = 64
-"""What as many connections make."""
-ENTRIES = 400
-ENTRIES_PER_PAGE = 10
-"""Between two pages: some 50 pages a second at the highest rate of writes."""
-SETS = 20_000
-CONNECTIONS = 32
+RESTING_KEYS = 20_000
+PAGES_PER_S = 50
+WARM_UP_S = 2
+NEW_KEYS = """
+function request()
+  local key = string.format("%07x%07x", math.random(0, 0xfffffff), math.random(0, 0xfffffff))
+  local body = '{"cmd":"set","key":"' .. key .. '","val":"xxxxxxxxxxxxxxxx"}'
+  return "POST / HTTP/1.1\\r\\nHost: dkv\\r\\nContent-Length: " .. #body .. "\\r\\n\\r\\n" .. body
+end
+"""
+
+Pair = tuple[Mark, Mark]
+"""What the counters grew by in a slot with the order, and in the one without it beside it."""
 
 
 def pages(address: str, keys: int) -> None:
@@ -65,74 +73,87 @@ def pages(address: str, keys: int) -> None:
         connections[case].close()
 
 
-def apply_us(keys: int) -> tuple[float, float]:
-    """Microseconds of processor time for a new key: without the order, and what it adds."""
-    rng = random.Random(1)
-    gc.set_threshold(50_000, 20, 50)  # as a node has it
-    ordered, plain = KeyValue(), KeyValue()
-
-    def entry() -> bytes:
-        return encode_batch(Batch(1, [Command(Op.SET, f"{rng.getrandbits(60):015x}", "x" * 16) for _ in range(64)]))
-
-    def run(machine: KeyValue, payloads: list[bytes], *, with_order: bool) -> float:
-        spent = 0.0
-        for place, payload in enumerate(payloads):
-            began = time.process_time()
-            machine.apply(machine.applied_index + 1, payload)
-            spent += time.process_time() - began
-            if with_order and place % ENTRIES_PER_PAGE == 0:
-                # Sorting what a page comes to is the order's cost too; reading the rows is not.
-                first = f"{rng.getrandbits(60):015x}"
-                began = time.process_time()
-                next(machine._rows.order.slices(first, None, 100), None)
-                spent += time.process_time() - began
-        return spent * 1e6 / len(payloads) / ENTRY_KEYS
-
-    def without_order() -> mock._patch[object]:
-        return mock.patch.object(KeyOrder, "settle", lambda self, with_rows: self.fresh.clear())
-
-    for _ in range(keys // ENTRY_KEYS):
-        payload = entry()
-        ordered.apply(ordered.applied_index + 1, payload)
-        with without_order():
-            plain.apply(plain.applied_index + 1, payload)
-    gc.collect()
-    gc.freeze()
-    ratios: list[tuple[float, float]] = []
-    for _ in range(ROUNDS):
-        payloads = [entry() for _ in range(ENTRIES)]
-        with without_order():
-            bare = run(plain, payloads, with_order=False)
-        ratios.append((bare, run(ordered, payloads, with_order=True) - bare))
-    bare, more = (statistics.median(column) for column in zip(*ratios, strict=True))
-    return bare, more
+def scatter(address: str, keys: int, rng: random.Random) -> None:
+    """Keys like those that wrk adds."""
+    with Client([address], timeout=PATIENCE_S) as client:
+        for _ in range(keys // BATCH):
+            sets = [{"cmd": "set", "key": f"{rng.getrandbits(56):014x}", "val": "x" * 16} for _ in range(BATCH)]
+            client.batch(sets, idempotent=False)
 
 
-def whole_set_us(testbed: Testbed) -> float:
-    """Processor time of all nodes for a set of a new key."""
-    leader = testbed.healthy().rest
-    processes = [psutil.Process(member.pid) for member in testbed.survey().members]
+def load(address: str, folder: Path, seconds: int, rng: random.Random) -> range:
+    """Write and read; returns the first slot of each pair that counts."""
+    (folder / "load.lua").write_text(NEW_KEYS)
+    (folder / "begin").touch()
+    command = [wrk.find(), "-t1", "-c64", f"-d{WARM_UP_S + seconds}s", "-s", folder / "load.lua", f"http://{address}"]
+    began_s = time.monotonic() + WARM_UP_S
+    with (
+        subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as writer,
+        closing(http.client.HTTPConnection(address, timeout=PATIENCE_S)) as reader,
+    ):
+        while time.monotonic() < began_s + seconds:
+            time.sleep((0.5 - time.monotonic() * PAGES_PER_S) % 1 / PAGES_PER_S)  # This avoids the edges of slots.
+            among_new = keeps_order(int(time.monotonic() / SLOT_S))
+            after = f"{rng.getrandbits(56):014x}" if among_new else f"key{rng.randrange(RESTING_KEYS - 100):08d}"
+            reader.request("GET", f"/v1/kv?limit=100&after={after}")
+            page = reader.getresponse().read()
+            assert page.count(b'"key":') == 100, page
+        told = writer.communicate(timeout=PATIENCE_S)[0]
+    assert not (writer.returncode or "Non-2xx" in told or "errors" in told), told  # noqa: PT018
+    return range(int(began_s / SLOT_S) // 2 * 2, int((began_s + seconds) / SLOT_S) - 2, 2)
 
-    def spent() -> float:
-        return sum(sum(process.cpu_times()[:2]) for process in processes)
 
-    async def write() -> None:
-        async with AsyncClient([leader], timeout=60, idempotent=False) as client:
+def paired(nodes: Sequence[dict[int, Mark]], firsts: range) -> list[Pair]:
+    """The counters are those of the first node, and the processor time is that of all."""
 
-            async def some(first: int) -> None:
-                for number in range(first, SETS, CONNECTIONS):
-                    await client.set(f"{number * 7919 % SETS:08d}", "x" * 16)
+    def grown(slot: int) -> Mark:
+        each = [Mark(*map(operator.sub, node[slot + 1], node[slot])) for node in nodes]
+        return each[0]._replace(processor_s=sum(mark.processor_s for mark in each))
 
-            await asyncio.gather(*map(some, range(CONNECTIONS)))
+    whole = [first for first in firsts if all(first + step in node for node in nodes for step in range(3))]
+    return [(grown(first + (not keeps_order(first))), grown(first + keeps_order(first))) for first in whole]
 
-    before = spent()
-    asyncio.run(write())
-    return (spent() - before) * 1e6 / SETS
+
+def row(what: str, of: Callable[[Mark], float], pairs: Sequence[Pair], rng: random.Random) -> str:
+    """By sums, because the order works in bursts that a median would leave out."""
+
+    def sides(some: Sequence[Pair]) -> list[float]:
+        return [of(Mark(*map(sum, zip(*side, strict=True)))) for side in zip(*some, strict=True)]
+
+    drawn = sorted(operator.truediv(*sides(rng.choices(pairs, k=len(pairs)))) for _ in range(1000))
+    kept, bare = sides(pairs)
+    return f"{what:32}{kept:10,.1f}{bare:10,.1f}  {kept / bare:.3f} ({drawn[25]:.3f} to {drawn[-26]:.3f})"
+
+
+def order(folder: Path, keys: int, seconds: int) -> None:
+    rng, config = random.Random(1), folder / "dkv.toml"
+    config.write_text(f"[raft_options]\ncheckpoint_entries = {NEVER}\ncheckpoint_bytes = {NEVER}\n")
+    command = [sys.executable, "-m", "tests.benchmarks.switching_node", str(folder), "serve", "--config", str(config)]
+    testbed = Testbed(folder / "run", shlex.join(command), {"PYTHONPATH": str(Path(__file__).parents[2])})
+    try:
+        testbed.up(3)
+        print(f"writing {keys:,} keys, then measuring for {seconds} s", file=sys.stderr)
+        fill(testbed.healthy().rest, RESTING_KEYS)
+        scatter(testbed.healthy().rest, keys, rng)
+        leader = testbed.healthy()
+        firsts = load(leader.rest, folder, seconds, rng)
+        assert testbed.healthy().pid == leader.pid, "the leadership moved; measure again"
+        pids = sorted((member.pid for member in testbed.survey().members), key=lambda pid: pid != leader.pid)
+        pairs = paired([marks(folder, pid) for pid in pids], firsts)
+    finally:
+        testbed.down()
+    kept, bare = (Mark(*map(sum, zip(*side, strict=True))) for side in zip(*pairs, strict=True))
+    print(f"{dkv.FORM} form, {len(pairs)} of {len(firsts)} pairs of slots, load average {os.getloadavg()[0]:.1f}")
+    print(f"{'':32}{'order':>10}{'none':>10}  ratio (95 %)")
+    print(f"{'new keys that were ordered':32}{kept.ordered / kept.keys:10.1%}{bare.ordered / bare.keys:10.1%}")
+    print(row("sets a second", lambda mark: mark.keys / mark.at_s, pairs, rng))
+    print(row("µs a set, all nodes", lambda mark: mark.processor_s * 1e6 / mark.keys, pairs, rng))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.benchmarks.scans", description=__doc__)
-    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--keys", type=int, default=1_000_000, help="written beforehand (1,000,000)")
+    parser.add_argument("--seconds", type=int, default=80, help="of load, for the order (80)")
     parser.add_argument("--only", choices=("pages", "order"))
     options = parser.parse_args()
     if options.only != "order":
@@ -141,11 +162,8 @@ def main() -> None:
             print(f"{options.keys} keys filled in {fill(address, options.keys):.0f} s", flush=True)
             pages(address, options.keys)
     if options.only != "pages":
-        bare, more = apply_us(options.keys)
-        with cluster(3, checkpoint_entries=NEVER, checkpoint_bytes=NEVER) as testbed:
-            whole = whole_set_us(testbed)
-        facts = {"apply_us": bare, "order_us": more, "whole_set_us": whole, "share": 3 * more / whole}
-        print(json.dumps({name: round(value, 4) for name, value in facts.items()}))
+        with tempfile.TemporaryDirectory() as folder:
+            order(Path(folder), options.keys, options.seconds)
 
 
 if __name__ == "__main__":
