@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import compileall
 import os
+import re
 import signal
+import sys
 from typing import Any
 
 import pytest
@@ -35,6 +38,14 @@ def pytest_configure() -> None:
     """What a process ignores its children ignore: under a shell's background job none of them would heed Ctrl-C."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Images for containers often set PYTHONDONTWRITEBYTECODE. Each node and command that a test starts would then
+    translate its sources anew, which is half of its start."""
+    if sys.dont_write_bytecode and not hasattr(session.config, "workerinput"):
+        for folder in ("dkv", "harness", "tests"):
+            compileall.compile_dir(session.config.rootpath / folder, quiet=2, rx=re.compile(r"/test_\w+\.py$"))
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
