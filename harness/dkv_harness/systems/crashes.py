@@ -16,9 +16,10 @@ from typing import Any
 from dkv.errors import NodeExit
 from dkv_harness.errors import describe_exit
 
-STOPPED = frozenset({0, -signal.SIGTERM, -signal.SIGKILL})
-"""Exit codes of a node that was asked to stop: in order, before it knew that signal, and after its grace."""
+STOPPED = frozenset({0, -signal.SIGTERM, -signal.SIGKILL, 128 + signal.SIGTERM})
+"""Exit codes of a node that was asked to stop: in order, before it knew that signal, after its grace, as Java."""
 ASSERTION = "AssertionError"
+NO_ROOM = b"dkv: no room on the disk"
 
 Sign = Callable[[str], str | None]
 """A line of a log → what is wrong with it, None if it is a normal one."""
@@ -37,7 +38,7 @@ class Life:
 
 @dataclass(frozen=True, slots=True)
 class Armed:
-    """From byte ``at`` of its log on, this node may end by itself. ``by``: points or disk."""
+    """From byte ``at`` of its log on, this node may end by itself. ``by``: points, disk or full."""
 
     node: str
     at: int
@@ -65,7 +66,8 @@ def with_the_living(over: Sequence[Life], nodes: Iterable[str]) -> list[Life]:
 def sentences(life: Life, log: bytes, armed: Iterable[Armed], sign: Sign) -> Iterator[str]:
     """What went wrong in this life: how it ended, and the first bad line of its log."""
     by = {arm.by for arm in armed if arm.node == life.node and _covers(life, arm.at)}
-    if (ending := _ending(life, by)) is not None:
+    had_no_room = "full" in by and life.exit_code == NodeExit.REFUSED and NO_ROOM in log[life.start : life.end]
+    if not had_no_room and (ending := _ending(life, by)) is not None:
         yield f"{life.node} {ending}"
     for line in log[life.start : life.end].decode(errors="replace").splitlines():
         wrong = sign(line)

@@ -56,8 +56,10 @@ class FaultPorts:
 
     async def disk(self, name: str, state: Mapping[str, Any]) -> None:
         """``{"full", "io_error", "fsync_delay_s", "volatile", "torn"}``."""
-        if state.get("io_error"):  # a full disk ends nobody: the node waits for room
+        if state.get("io_error"):
             self._arm(name, "disk")
+        if state.get("full"):  # A node that serves waits for room, but one that is just starting refuses to.
+            self._arm(name, "full")
         await self._ask(name, "PUT", "/faults/disk", state)
 
     async def points(self, name: str, kill_at: Mapping[str, int]) -> None:

@@ -66,6 +66,22 @@ def test_only_this_life_of_this_node_is_excused(armed: Armed) -> None:
     assert list(crashes.sentences(life, b"", [armed], crashes.dkv_sign)) == ["n1 ended by signal 9 by itself"]
 
 
+@pytest.mark.parametrize(
+    ("log", "exit_code", "by", "is_crash"),
+    [
+        (b"dkv: no room on the disk for log.db", 2, "full", False),
+        (b"dkv: no room on the disk for log.db", 2, "points", True),
+        (b"dkv: no room on the disk for log.db", 70, "full", True),
+        (b"dkv: log.db is damaged", 2, "full", True),
+    ],
+)
+def test_a_node_may_refuse_to_start_on_a_disk_that_was_filled(
+    log: bytes, exit_code: int, by: str, is_crash: bool
+) -> None:
+    life = Life("n1", 0, len(log), exit_code)
+    assert any(crashes.sentences(life, log, [Armed("n1", 0, by)], crashes.dkv_sign)) == is_crash
+
+
 def test_each_life_answers_for_its_own_lines() -> None:
     first, second = b'{"event": "ready"}\n', b"dkv: this node is broken and stops: term\n"
     lives = [Life("n1", 0, len(first), -9, "kill"), Life("n1", len(first), None)]
