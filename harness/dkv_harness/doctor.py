@@ -48,6 +48,8 @@ QUICK = {"volatile_s": 0.1, "voting_s": 0.1, "frozen_s": 0.05, "running_s": 0.05
 """In place of what a draw gives: as little time as shows the effect; a point that every node passes at once."""
 PARTS = {
     "partition-ring": ("partition-bridge",),
+    "kill-follower": ("kill",),
+    "kill-leader": ("kill",),
     "restart-all": ("stop",),
     "slow-election": ("kill", "delay"),
     "leader-hunt": ("kill", "delay"),

@@ -14,6 +14,7 @@ import platform
 import random
 import threading
 import warnings
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from datetime import UTC, datetime
@@ -22,13 +23,13 @@ from typing import Self, TypeVar
 
 from dkv.client import AsyncClient, Client
 from dkv_harness.chaos import judge
-from dkv_harness.chaos.fault_blocks import FaultBlock, FaultBlocks, Step
+from dkv_harness.chaos.fault_blocks import DkvNodes, FaultBlock, FaultBlocks, ForeignNodes, Step
 from dkv_harness.chaos.files import CLUSTER, Manifest, RunFiles
 from dkv_harness.chaos.finale import BOUND_S, epilogue
 from dkv_harness.chaos.judge import due, fired
 from dkv_harness.chaos.nemesis import Nemesis
 from dkv_harness.chaos.observer import Observer
-from dkv_harness.chaos.rig import build
+from dkv_harness.chaos.rig import abilities, build
 from dkv_harness.chaos.safety import Safety
 from dkv_harness.checker.checker import Checker, checks, explanations
 from dkv_harness.cluster import ports, roster, startup
@@ -39,11 +40,16 @@ from dkv_harness.cluster.waking import BEAT_S, WakingClock, beats
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.catalog import asked
 from dkv_harness.faults.fault import Fault
+from dkv_harness.faults.world import View
 from dkv_harness.history.records import Check, FaultRecord, Validity, Verdict
 from dkv_harness.plan.drawing import draw
 from dkv_harness.recorded_client import RecordedClient
 from dkv_harness.report import files as reports
-from dkv_harness.system import Ability, Shape
+from dkv_harness.system import Shape
+from dkv_harness.systems import registry
+from dkv_harness.systems.adapter import Adapter
+from dkv_harness.workloads.by_hand import AsyncStoreClient, StoreClient
+from dkv_harness.workloads.recorder import Recorder
 
 T = TypeVar("T")
 
@@ -74,13 +80,13 @@ class History:
         return verdict
 
 
-def _manifest(n: int, seed: int, again: str, node_command: str | None) -> Manifest:
+def _manifest(system: str, n: int, seed: int, again: str, node_command: str | None) -> Manifest:
     return Manifest(
         versions={"python": platform.python_version()},
         git="",
         command=again,
         seed=seed,
-        system="dkv",
+        system=system,
         nodes=tuple(f"n{number}" for number in range(1, n + 1)),
         network="hook",
         host={"system": platform.platform()},
@@ -90,7 +96,7 @@ def _manifest(n: int, seed: int, again: str, node_command: str | None) -> Manife
     )
 
 
-class PytestCluster:
+class ClusterUnderTest(ABC):
     """``seed``: of the faults; the same plan each time. ``force``: more nodes than this machine can be expected to
     hold."""
 
@@ -106,6 +112,7 @@ class PytestCluster:
         node_command: str | None = None,
         port_offset: int = 0,
         force: bool = False,
+        system: str | type[Adapter] = "dkv",
     ) -> None:
         roster.check_count(n)
         if not force:
@@ -115,13 +122,13 @@ class PytestCluster:
             startup.words_of(node_command)
         if not 0 < time_s <= LONGEST_S:  # nor is nan
             raise UsageError(f"time_s is the seconds in which there are faults, up to {LONGEST_S:g}, not {time_s:g}")
-        kinds = asked(faults, frozenset(Ability), n)
+        kinds, name = asked(faults, abilities(system, has_kernel=False), n), registry.name_of(system)
         self._plan, _ = draw(
-            seed=seed, duration_s=time_s, nodes=n, kinds=kinds, workload="register", clients=1, rate=1.0
+            seed=seed, duration_s=time_s, nodes=n, kinds=kinds, workload="register", clients=1, rate=1.0, system=name
         )
-        self._files = RunFiles(path, _manifest(n, seed, again, node_command), self._plan, [])
+        self._files = RunFiles(path, _manifest(name, n, seed, again, node_command), self._plan, [])
         self._rig = build(
-            "dkv",
+            system,
             path / CLUSTER,
             n,
             kernel=None,
@@ -134,7 +141,7 @@ class PytestCluster:
         self.history = History(self.judge, path, again)
         self._now = WakingClock()
         self._origin_s = self._now()
-        self._safety = Safety()
+        self._safety = Safety(self._rig.exact_terms, self._rig.log_indexes)
         self._records: list[FaultRecord] = []
         self._ending, self._calm = threading.Event(), threading.Event()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="dkv-trial")
@@ -152,14 +159,15 @@ class PytestCluster:
         """Returns when every node votes; faults begin now. Raises HarnessError."""
         # In the thread that lives until ``stop``: the kernel ends the nodes with the thread that started them.
         self._thread.submit(lambda: self._runner.run(self._rig.system.start())).result()
-        names = {member.rest: member.name for member in self.cluster.survey().members}
+        names = self._names()
         self._origin_s = self._now()
         self._witness = RecordedClient(self._now, self._origin_s, lambda address: names.get(address, address))
         world = self._rig.world(self._now)
         self._observer = Observer(world, self._clock, self._files.sample, self._files.flush, self._safety)
         self._torment = self._thread.submit(lambda: self._runner.run(self._tormented(self._plan.faults)))
         self._blocks = FaultBlocks(
-            self.cluster,
+            self._nodes(),
+            self.cluster.rng,
             world,
             self._run,
             self._clock,
@@ -182,15 +190,15 @@ class PytestCluster:
     @property
     def addresses(self) -> list[str]:
         """REST, of all nodes."""
-        return [member.rest for member in self.cluster.survey().members]
+        return list(self._names())
 
-    def client(self, timeout_s: float = CLIENT_S) -> Client:
-        """One for one thread, recorded."""
-        return self._witness.client(self.addresses, timeout_s)
+    def _names(self) -> dict[str, str]:
+        known = self.cluster.run_dir.load()
+        assert known is not None, "the cluster was started"
+        return {node.rest: node.name for node in known.nodes}
 
-    def async_client(self, timeout_s: float = CLIENT_S) -> AsyncClient:
-        """One for any number of tasks, recorded as well."""
-        return self._witness.async_client(self.addresses, timeout_s)
+    @abstractmethod
+    def _nodes(self) -> DkvNodes | ForeignNodes: ...
 
     def cut(self, nodes: str, others: str | None = None, *, one_way: bool = False) -> FaultBlock:
         """Within the block no message passes between ``nodes`` and ``others``, by default all the rest. With
@@ -236,7 +244,8 @@ class PytestCluster:
         self.heal()
         if self._verdict is None or len(self._witness.events) != self._judged:
             done = judge.acknowledged(sum(event.type == "ok" for event in self._witness.events))
-            found = _await(self._thread.submit(lambda: self._runner.run(self._following())), EPILOGUE_S)
+            following = self._thread.submit(lambda: self._runner.run(self._following()))
+            found = _await(following, EPILOGUE_S + (self._rig.recovery_s or 0.0))
             self._verdict = self._decided([*found, done])
             self._files.verdict(self._verdict)
             reports.write(self._files.path)
@@ -307,6 +316,41 @@ class PytestCluster:
     def _note(self, record: FaultRecord) -> None:
         self._records.append(record)
         self._files.fault(record)
+
+
+class PytestCluster(ClusterUnderTest):
+    """A cluster of dkv, with dkv's own clients."""
+
+    def client(self, timeout_s: float = CLIENT_S) -> Client:
+        """One for one thread, recorded."""
+        return self._witness.client(self.addresses, timeout_s)
+
+    def async_client(self, timeout_s: float = CLIENT_S) -> AsyncClient:
+        """One for any number of tasks, recorded as well."""
+        return self._witness.async_client(self.addresses, timeout_s)
+
+    def _nodes(self) -> DkvNodes:
+        return DkvNodes(self.cluster)
+
+
+class ForeignCluster(ClusterUnderTest):
+    """A cluster of another system, with clients that use its adapter."""
+
+    def client(self, timeout_s: float = CLIENT_S) -> StoreClient:
+        """One for one thread, recorded."""
+        return StoreClient(self.async_client(timeout_s))
+
+    def async_client(self, timeout_s: float = CLIENT_S) -> AsyncStoreClient:
+        """One for any number of tasks, recorded as well."""
+        recorder = Recorder(self._clock, (self._witness.events.append,), processes=self._witness.processes)
+        return AsyncStoreClient(lambda: self._rig.system.client(timeout_s), recorder)
+
+    def _nodes(self) -> ForeignNodes:
+        def view() -> View:
+            self._run(lambda: self._observer.look(digests=False))
+            return self._observer.world.view
+
+        return ForeignNodes(view, self._rig.recovery_s or BOUND_S)
 
 
 def _await(future: Future[T], patience_s: float) -> T:

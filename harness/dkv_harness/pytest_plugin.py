@@ -22,22 +22,43 @@ import shlex
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Literal, Protocol, overload
 
 import pytest
 
 if TYPE_CHECKING:
-    from dkv_harness.pytest_cluster import PytestCluster
+    from dkv_harness.pytest_cluster import ForeignCluster, PytestCluster
+    from dkv_harness.systems import Adapter
 
 
 class MakeCluster(Protocol):
     """``n`` nodes that serve. ``faults``: families and kinds as of ``dkv-harness chaos``, from the start on and for
     ``time_s`` at most; "none": only what the test does itself. ``more``: node_command, port_offset, force (more
-    nodes than this machine can be expected to hold)."""
+    nodes than this machine can be expected to hold). ``system``: another store, by its name or its adapter."""
 
+    @overload
     def __call__(
-        self, n: int = 5, *, faults: str = "none", seed: int = 0, time_s: float = 30.0, **more: Any
+        self,
+        n: int = 5,
+        *,
+        system: Literal["dkv"] = "dkv",
+        faults: str = "none",
+        seed: int = 0,
+        time_s: float = 30.0,
+        **more: Any,
     ) -> PytestCluster: ...
+
+    @overload
+    def __call__(
+        self,
+        n: int = 5,
+        *,
+        system: str | type[Adapter],
+        faults: str = "none",
+        seed: int = 0,
+        time_s: float = 30.0,
+        **more: Any,
+    ) -> ForeignCluster: ...
 
 
 @pytest.fixture
@@ -53,13 +74,14 @@ def dkv_cluster_factory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ma
 
 
 def _clusters(directory: Path, again: str) -> Iterator[MakeCluster]:
-    from dkv_harness.pytest_cluster import PytestCluster  # most tests of most projects never ask for it
+    from dkv_harness.pytest_cluster import ForeignCluster, PytestCluster  # most tests of most projects never ask for it
 
     numbers = itertools.count(1)
 
-    def make(n: int = 5, *, faults: str = "none", seed: int = 0, time_s: float = 30.0, **more: Any) -> PytestCluster:
+    def make(n: int = 5, *, faults: str = "none", seed: int = 0, time_s: float = 30.0, **more: Any) -> Any:
+        kind = PytestCluster if more.get("system", "dkv") == "dkv" else ForeignCluster
         path = directory / f"cluster-{next(numbers)}"
-        trial = PytestCluster(path, n, faults=faults, seed=seed, time_s=time_s, again=f"{again}  # seed {seed}", **more)
+        trial = kind(path, n, faults=faults, seed=seed, time_s=time_s, again=f"{again}  # seed {seed}", **more)
         made.callback(trial.stop)
         trial.start()
         return trial

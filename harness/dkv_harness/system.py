@@ -1,4 +1,4 @@
-"""What the testbed needs of a system under test; ``dkv`` and ``etcd`` are two of them.
+"""What the testbed needs of a system under test; dkv has it itself, others by ``systems.adapter``.
 
 A system starts and stops its processes, tells how its nodes stand, and gives clients. What it can suffer it says by
 ``abilities``; a fault that needs another one is never planned for it.
@@ -80,7 +80,7 @@ class Version:
     """A key's value (None: absent) and the token by which a cas names it."""
 
     value: str | None
-    token: int
+    token: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +102,9 @@ class NotApplied(Exception):
 
 class Mismatch(NotApplied):
     """A cas whose expected version was not there: an observation."""
+
+    def __init__(self, code: str = "CAS_MISMATCH", node: str | None = None) -> None:
+        super().__init__(code, node)
 
 
 class Unknown(Exception):

@@ -22,6 +22,7 @@ COMMAND = re.compile(r"`(?:dkv-harness )?([a-z]+)((?: [^`]*)?)`")
 VERBS = {
     "bench": ("bench", "compare"),
     "bench/load/choices.py": ("loadtests",),
+    "bench/load/foreign.py": ("loadtests",),
     "bench/load/run.py": ("loadtests",),
     "bench/load/stages.py": ("loadtests",),
     "bench/load/targets.py": ("loadtests",),

@@ -25,10 +25,11 @@ import uvloop
 
 import dkv
 from dkv.errors import NodeExit
+from dkv_harness.chaos import seeds
 from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.files import CLUSTER, Manifest, RunFiles, load_manifest, load_plan, load_verdict
 from dkv_harness.chaos.live import ChildJudge
-from dkv_harness.chaos.rig import Rig, build
+from dkv_harness.chaos.rig import Rig, abilities, adapter_for, build
 from dkv_harness.chaos.run import Glance, Run
 from dkv_harness.chaos.shrink import Outcome, Shrinker
 from dkv_harness.cluster import foreground
@@ -40,9 +41,9 @@ from dkv_harness.faults.catalog import KINDS, asked
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
 from dkv_harness.plan.operations import clients_for
-from dkv_harness.plan.plan import Pair, Plan
+from dkv_harness.plan.plan import Pair, Plan, to_json
 from dkv_harness.report import files as reports
-from dkv_harness.system import Ability
+from dkv_harness.systems import registry
 from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_namespace, is_inside
 from dkv_harness.terminal import clean, counted
 
@@ -149,7 +150,8 @@ def summary(path: Path, verdict: Verdict, report: Path | None, commands: Sequenc
     table.add_column("verdict", no_wrap=True)
     table.add_column("why")
     for check in verdict.checks:
-        table.add_row(check.name, Text(check.validity, style=_STYLE[check.validity]), clean(check.sentence))
+        if "not applicable" not in check.detail:
+            table.add_row(check.name, Text(check.validity, style=_STYLE[check.validity]), clean(check.sentence))
     for assumption in verdict.assumptions:
         word = Text("held", style="green") if assumption.held else Text("did not hold", style="bold yellow")
         table.add_row(f"assumption: {assumption.name}", word, clean(assumption.sentence))
@@ -183,8 +185,8 @@ def document(path: Path, verdict: Verdict, report: Path | None) -> dict[str, Any
 
 
 SEEDS = 2**31
-ABILITIES = {"dkv": frozenset(Ability), "etcd": frozenset({Ability.PROCESS, Ability.CUT})}
-"""Of each system where the kernel's network is; etcd has none but processes without it."""
+REPEATED = ("network", "node_command", "tls", "tokens", "backups")
+"""What must be equal beside the plan for two runs to be the same."""
 MEASURED = 3
 """Runs of the smallest plan at the end of a shrinking."""
 
@@ -214,13 +216,15 @@ def chaos(*, as_json: bool, **options: Any) -> int:
     try:
         if options["shrink"]:
             return _shrink(options, out, setting)
+        if options["seeds"]:
+            return _many(options, out, setting)
         pair = _known(options["replay"], setting) if options["replay"] else _drawn(options, setting)
         out = options["out"] or Path(f"{out}-{pair[0].seed}")
         verdict = execute(pair, out, setting)
         flags = ("--replay", "--shrink") if verdict.validity is Validity.INVALID else ("--replay",)
         return present(out, verdict, [shlex.join(["dkv-harness", "chaos", flag, str(out)]) for flag in flags], as_json)
     except NodeDied as death:  # only the nodes know their settings
-        if options["settings"] and death.exit_code_of_node == NodeExit.REFUSED:
+        if options["settings"] and options["system"] == "dkv" and death.exit_code_of_node == NodeExit.REFUSED:
             raise UsageError(f"--setting names something that the nodes refuse: {death.log_lines[-1]}") from death
         raise
     finally:
@@ -233,6 +237,8 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
     system = former.system if former else options["system"]
     if system != "dkv" and (flags := [f"--{name}" for name in ("tls", "tokens", "backups") if options[name]]):
         raise UsageError(f"{', '.join(flags)}: the testbed can do that with dkv only, not with {system}")
+    if system != "dkv" and former is None:
+        registry.find(system)
     usual_backups = former.backups if former else backups_for(options["duration_s"]) if system == "dkv" else 0
     wanted = former.network if former and options["network"] == "auto" else options["network"]
     network = {"auto": "hook" if available() else "kernel"}.get(wanted, wanted)
@@ -255,15 +261,10 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
     )
 
 
-def _abilities(system: str, setting: Setting) -> frozenset[Ability]:
-    """Without the kernel's network nobody can cut etcd's links."""
-    return ABILITIES[system] - (frozenset({Ability.CUT}) if system == "etcd" and not setting.kernel else set())
-
-
 def _known(run: Path, setting: Setting) -> Pair:
     """The plan of an earlier run. UsageError if it cannot be done here."""
     pair = load_plan(run)
-    able = _abilities(pair[0].system, setting)
+    able = abilities(pair[0].system, has_kernel=setting.kernel is not None)
     for kind in dict.fromkeys(fault.kind for fault in pair[0].faults):
         if kind not in KINDS or not KINDS[kind].needs <= able:
             raise UsageError(f"{run} has {kind} among its faults, which {pair[0].system} cannot suffer here")
@@ -273,23 +274,24 @@ def _known(run: Path, setting: Setting) -> Pair:
 def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
     """A new plan. A seed that nobody gave is drawn."""
     system, nodes = options["system"], options["nodes"]
+    adapter = None if system == "dkv" else registry.find(system)
     return draw(
         seed=options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(SEEDS),
         duration_s=options["duration_s"],
         nodes=nodes,
-        kinds=asked(options["faults"], _abilities(system, setting), nodes),
+        kinds=asked(options["faults"], abilities(system, has_kernel=setting.kernel is not None), nodes),
         workload=options["workload"],
         clients=options["clients"] or clients_for(options["rate"]),
         rate=options["rate"],
         system=system,
-        settings=_numbers(options["settings"], system),
+        settings={**(adapter.fault_settings if adapter else {}), **_numbers(options["settings"])},
+        every_s=options["every_s"],
+        without=set(registry.OPERATIONS) - set(adapter.operations) if adapter else (),
     )
 
 
-def _numbers(settings: Sequence[str], system: str) -> dict[str, int]:
+def _numbers(settings: Sequence[str]) -> dict[str, int]:
     """``NAME=NUMBER`` each; a node that knows no such name says so when it starts."""
-    if settings and system != "dkv":
-        raise UsageError(f"--setting is for dkv's nodes; {system} has none of them")
     pairs = [setting.partition("=") for setting in settings]
     for name, _, number in pairs:
         if not name.isidentifier() or not number.isdecimal():
@@ -300,8 +302,11 @@ def _numbers(settings: Sequence[str], system: str) -> dict[str, int]:
 def execute(pair: Pair, out: Path, setting: Setting) -> Verdict:
     """One run into ``out``, with its reports."""
     plan, operations = pair
+    versions = {"dkv": dkv.BUILD, "python": platform.python_version()}
+    if plan.system != "dkv":
+        versions["system"] = adapter_for(plan.system, plan.workload, setting.node_command).version()
     manifest = Manifest(
-        versions={"dkv": dkv.BUILD, "python": platform.python_version()},
+        versions=versions,
         git=_git(),
         command=shlex.join(["dkv-harness", *sys.argv[1:]]),
         seed=plan.seed,
@@ -390,6 +395,28 @@ def present(out: Path, verdict: Verdict, commands: Sequence[str], as_json: bool)
         else:
             summary(out, verdict, report, commands)
     return results.code(VERDICTS[verdict.validity])
+
+
+def _many(options: dict[str, Any], out: Path, setting: Setting) -> int:
+    """A run for each seed. One that ``out`` has already is not done again, so an interrupted command can go on."""
+
+    def verdict_of(seed: int, path: Path) -> Verdict:
+        pair = _drawn({**options, "seed": seed}, setting)
+        if (former := load_manifest(path)) is not None:
+            same = all(getattr(former, name) == getattr(setting, name) for name in REPEATED)
+            if not same or to_json(load_plan(path)[0]) != to_json(pair[0]):
+                raise UsageError(f"{path} holds a run with other options: give --out another directory")
+            if (verdict := load_verdict(path)) is not None:
+                print(f"{path} was run before: its verdict is kept", file=sys.stderr)
+                return verdict
+            shutil.rmtree(path)
+        verdict = execute(pair, path, replace(setting, as_json=True))
+        reports.write(path)
+        if verdict.validity is Validity.VALID:  # The nodes' data would take hundreds of megabytes for each seed.
+            shutil.rmtree(path / CLUSTER)
+        return verdict
+
+    return seeds.run_all(options["seeds"], options["known"], out, verdict_of, as_json=setting.as_json)
 
 
 def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:

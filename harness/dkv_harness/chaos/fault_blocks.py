@@ -8,22 +8,29 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Callable, Coroutine, Iterator
+import random
+import time
+from collections.abc import Callable, Coroutine, Iterator, Set
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
+from dkv_harness.chaos.judge import healthy
 from dkv_harness.cluster.cluster import READY_S, Cluster
+from dkv_harness.cluster.selectors import asks_who_leads, select
 from dkv_harness.cluster.survey import Member, State, Survey, quorum
-from dkv_harness.errors import Refused, UsageError
+from dkv_harness.cluster.waking import Patience
+from dkv_harness.errors import Refused, Undecided, UsageError
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import Fault, Injection
-from dkv_harness.faults.world import World
+from dkv_harness.faults.world import View, World
 from dkv_harness.history.records import FaultRecord, Phase
-from dkv_harness.system import Link, Shape
+from dkv_harness.system import Ability, Link, Shape
+from dkv_harness.systems.adapter import Role
 
 Names = tuple[str, ...]
 Step = Callable[[], Coroutine[Any, Any, object]]
+POLL_S = 0.1
 
 
 class FaultBlock:
@@ -60,7 +67,8 @@ class FaultBlock:
 class FaultBlocks:
     """``run`` does a step in the world's loop and waits for it. ``is_calm`` tells that the plan has no fault left."""
 
-    cluster: Cluster
+    nodes: DkvNodes | ForeignNodes
+    rng: random.Random
     world: World
     run: Callable[[Step], object]
     clock: Callable[[], float]
@@ -73,14 +81,15 @@ class FaultBlocks:
     def on_nodes(self, kind_name: str, selector: str, **parameters: Any) -> Iterator[Names]:
         """A fault of the catalog. It has its nodes for itself, or another one's end would undo it."""
         names, number, kind = self._choose(selector), next(self.numbers), KINDS[kind_name]
-        survey = self.cluster.survey()
-        if busy := [name for name in names if not self._is_free(survey.member(name))]:
+        self._require(kind.needs, kind_name)
+        running = self.nodes.look().running
+        if busy := [name for name in names if name not in running or name in self.world.claims]:
             raise Refused(f"{', '.join(busy)} is down or under another fault: nothing was done")
         fault = Fault(number=number, kind=kind_name, start_s=0.0, duration_s=0.0, targets=names, parameters=parameters)
 
         async def inject() -> None:
             self.world.claims |= dict.fromkeys(names, number)
-            await kind.inject(self.world, fault, names, self.cluster.rng)
+            await kind.inject(self.world, fault, names, self.rng)
 
         async def heal() -> None:
             # ``World.heal_all`` may have come first, and takes all claims back.
@@ -97,8 +106,9 @@ class FaultBlocks:
     @contextmanager
     def on_links(self, selector: str, others: str | None, shape: Shape | None, *, one_way: bool) -> Iterator[Names]:
         """Shape the links between two sides, or cut them if there is no shape. ``others`` None means all the rest."""
+        self._require({Ability.CUT if shape is None else Ability.SHAPE}, "cut or slow links")
         names, number, links = self._choose(selector), next(self.numbers), self.world.links
-        rest = tuple(name for name in self.cluster.survey().names if name not in names)
+        rest = tuple(name for name in self.nodes.look().names if name not in names)
         far = (rest or names) if others is None else self._choose(others, but=() if others == "all" else names)
         pairs = {(a, b) for a, b in itertools.product(names, far) if a != b}
         if not pairs:
@@ -111,13 +121,17 @@ class FaultBlocks:
         kind = "cut" if shape is None else "delay"
         yield from self._hold(number, kind, names, hit, inject, lambda: links.release(number))
 
-    def _is_free(self, member: Member) -> bool:
-        return member.state is State.RUNNING and member.name not in self.world.claims
+    def _require(self, needs: Set[Ability], what: str) -> None:
+        if not needs <= self.world.system.abilities:
+            raise UsageError(
+                f"{self.world.system.name} cannot suffer {what} in a test, so nothing was done: a foreign system can "
+                "be killed and paused here, and partitioned by `dkv-harness chaos`"
+            )
 
     def _choose(self, selector: str, but: Names = ()) -> Names:
-        survey = self.cluster.survey_for(selector)
-        chosen = self.cluster.choose(selector, lambda member: self._is_free(member) and member.name not in but, survey)
-        return tuple(member.name for member in chosen)
+        seen = self.nodes.look(selector)
+        free = [name for name in seen.running if name not in self.world.claims and name not in but]
+        return tuple(select(selector, seen.names, seen.leader, self.rng, free))
 
     def _hold(
         self, number: int, kind: str, names: Names, links: tuple[Link, ...], inject: Step, heal: Step
@@ -144,14 +158,76 @@ class FaultBlocks:
         finally:
             self._open.discard(number)
             self.run(lambda: recorded(Phase.HEAL, heal))
-        self.cluster.wait(lambda now: self._has_recovered(now, names), READY_S, f"the cluster to recover from {kind}")
+        self.nodes.wait_recovered(names, kind, lambda: not self._open and self.is_calm())
 
-    def _has_recovered(self, survey: Survey, names: Names) -> bool:
+
+@dataclass(frozen=True, slots=True)
+class Seen:
+    """What selectors are resolved by."""
+
+    names: Names
+    running: Names
+    leader: str | None
+
+
+@dataclass(frozen=True)
+class DkvNodes:
+    """dkv's nodes, as the testbed's verbs see them."""
+
+    cluster: Cluster
+
+    def look(self, selector: str = "") -> Seen:
+        """Waits for an election if the selector depends on it."""
+        survey = self.cluster.survey_for(selector)
+        running = tuple(member.name for member in survey.members if member.state is State.RUNNING)
+        return Seen(tuple(survey.names), running, survey.leader.name if survey.leader else None)
+
+    def wait_recovered(self, names: Names, kind: str, is_last: Callable[[], bool]) -> None:
         """Under other faults no more can be expected than that the nodes answer."""
-        running = [member for member in survey.members if member.state is State.RUNNING]
-        if self._open or not self.is_calm() or len(running) < quorum(len(survey.voters)):
-            return all(member.word is not None for member in running if member.name in names)
-        return survey.leader is not None and all(_serves(member, survey.term) for member in running)
+
+        def has_recovered(survey: Survey) -> bool:
+            running = [member for member in survey.members if member.state is State.RUNNING]
+            if not is_last() or len(running) < quorum(len(survey.voters)):
+                return all(member.word is not None for member in running if member.name in names)
+            return survey.leader is not None and all(_serves(member, survey.term) for member in running)
+
+        self.cluster.wait(has_recovered, READY_S, f"the cluster to recover from {kind}")
+
+
+@dataclass(frozen=True)
+class ForeignNodes:
+    """A foreign system's nodes. ``view`` has the observer look at them."""
+
+    view: Callable[[], View]
+    recovery_s: float
+
+    def look(self, selector: str = "") -> Seen:
+        """Waits for an election if the selector depends on it."""
+
+        def is_decided(view: View) -> bool:
+            has_none = any(sample.role == Role.MEMBER for sample in view.samples.values())
+            return bool(view.leader) or has_none or not asks_who_leads(selector, view.nodes)
+
+        view = self._until(is_decided)
+        running = tuple(name for name, sample in view.samples.items() if sample.process == "running")
+        return Seen(view.nodes, running, view.leader or None)
+
+    def wait_recovered(self, names: Names, kind: str, is_last: Callable[[], bool]) -> None:
+        """Under other faults nothing can be expected: etcd, for one, does not answer without a quorum."""
+
+        def has_recovered(view: View) -> bool:
+            samples = list(view.samples.values())
+            return healthy("", samples).held and all(sample.role != Role.CANDIDATE for sample in samples)
+
+        if is_last() and not has_recovered(view := self._until(has_recovered)):
+            roles = ", ".join(f"{name} {sample.role or 'silent'}" for name, sample in view.samples.items())
+            raise Undecided(f"the cluster did not recover from {kind} of {', '.join(names)}: {roles}")
+
+    def _until(self, is_so: Callable[[View], bool]) -> View:
+        patience = Patience(max(READY_S, self.recovery_s))
+        while not is_so(view := self.view()) and not patience.is_over:
+            time.sleep(POLL_S)
+        return view
 
 
 def _serves(member: Member, term: int) -> bool:

@@ -85,6 +85,8 @@ two. The slow ways of Serf's ``local`` profile come to 63 s, one after the other
 LEAST_S = 2.0
 """For each of these steps, though those before it took all the time."""
 POLL_S = 0.1
+COMPARE_S = 0.5
+"""Between two comparisons, each of which reads all data of all nodes."""
 HEALED_KEY = "healed"
 MUTATIONS = {"register": "write", "store": "write", "append": "append", "set": "add", "counter": "increment"}
 
@@ -102,6 +104,9 @@ class Finale:
     bound_s: float = BOUND_S
     seen_bound_s: float = SEEN_BOUND_S
     _healing_s: float = field(default=0.0, init=False)
+
+    def __post_init__(self) -> None:
+        self.bound_s = self.rig.recovery_s or self.bound_s
 
     async def heal(self) -> None:
         """Everything that any fault may have left. The bound begins here."""
@@ -180,6 +185,19 @@ class Finale:
                 return samples
             await asyncio.sleep(POLL_S)
 
+    async def compare(self, last: Sequence[NodeSample]) -> list[Check]:
+        """Whether all nodes hold the same data at rest. There is no such check of a system without digests."""
+        if self.rig.digests is None:
+            check = judge.equal_digests(last, self.bound_s)
+            return [check] if check else []
+        give_up = self._give_up()
+        while True:
+            now = self.recorder.clock()
+            check = judge.equal_copies(await self.rig.digests(), now - self._healing_s, now)
+            if check.validity is Validity.VALID or now > give_up:
+                return [check]
+            await asyncio.sleep(COMPARE_S)
+
     async def see_each_other(self) -> Check:
         """That gossip converges, asked until it has or its bound is reached."""
         if self.rig.gossip is None:
@@ -213,8 +231,9 @@ async def epilogue(
     finale = Finale(rig, plan, recorder, reads, observer.world, observer)
     await finale.heal()
     first_write_s = await finale.wait_write()
+    if rig.members is None:  # A former primary may serve, until it is demoted, what is about to be lost.
+        await finale.wait_healthy()
     unread = await finale.read_all(keys)
     last = await finale.settle()
     observer.safety.finish(last)
-    digests = judge.equal_digests(last, finale.bound_s)
-    return [judge.progress(first_write_s, unread, finale.bound_s), *([digests] if digests else [])]
+    return [judge.progress(first_write_s, unread, finale.bound_s), *await finale.compare(last)]

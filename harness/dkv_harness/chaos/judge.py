@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Any
 
 from dkv_harness.faults.fault import Fault
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Assumption, Check, FaultRecord, NodeSample, Phase, Validity, Verdict
 from dkv_harness.report.statistics import percentile
+from dkv_harness.systems.adapter import Role
 from dkv_harness.terminal import counted
 
 PROGRESS, DIGESTS, CRASHES = "progress", "equal digests", "crashes"
@@ -26,7 +28,8 @@ def verdict(checks: Sequence[Check], assumptions: Sequence[Assumption], statisti
             sentence = f"{found[0].name}: {found[0].sentence}" if found[0].sentence else found[0].name
             break
     else:
-        validity, sentence = Validity.VALID, f"{len(checks)} checks found nothing wrong"
+        made = sum("not applicable" not in check.detail for check in checks)
+        validity, sentence = Validity.VALID, f"{made} checks found nothing wrong"
     failed = [assumption for assumption in assumptions if not assumption.held]
     if failed:
         sentence += " (" + "; ".join(f"{failure.name}: {failure.sentence}" for failure in failed) + ")"
@@ -75,6 +78,22 @@ def equal_digests(last: Sequence[NodeSample], bound_s: float) -> Check | None:
         sentence = f"{bound_s:g} s after the last write {_some(behind)} had not applied what {most.node} has"
         return Check(name=DIGESTS, validity=Validity.INVALID, sentence=sentence, time_s=most.time_s)
     return Check(name=DIGESTS, validity=Validity.VALID, detail={"index": most.applied, "nodes": len(told)})
+
+
+def equal_copies(digests: Mapping[str, str | None], after_s: float, time_s: float) -> Check:
+    """The same of a foreign system, by what its adapter says of each node ``after_s`` after healing."""
+    holders: dict[str, list[str]] = {}
+    for node, digest in digests.items():
+        if digest is not None:
+            holders.setdefault(digest, []).append(node)
+    if len(holders) > 1:
+        groups = sorted(holders.items(), key=lambda group: len(group[1]))
+        told = "; ".join(f"{', '.join(nodes)} {'has' if len(nodes) == 1 else 'have'} {its}" for its, nodes in groups)
+        sentence = f"at rest, {after_s:.0f} s after everything was healed, the nodes hold different data: {told}"
+        return Check(name=DIGESTS, validity=Validity.INVALID, sentence=sentence, time_s=time_s)
+    if silent := [node for node, digest in digests.items() if digest is None]:
+        return Check(name=DIGESTS, validity=Validity.UNKNOWN, sentence=f"no digest came from {_some(silent)}")
+    return Check(name=DIGESTS, validity=Validity.VALID, detail={"digest": next(iter(holders)), "nodes": len(digests)})
 
 
 def crashes(sentences: Sequence[str]) -> Check:
@@ -155,18 +174,42 @@ class _Key:
     perhaps: list[Any] = field(default_factory=list)
 
 
-def presence(events: Iterable[Event], finals: Sequence[Event], workload: str) -> Check:
-    """``finals``: completed reads after which nothing was written."""
+def presence(
+    events: Sequence[Event], finals: Sequence[Event], workload: str, leaders: Iterable[tuple[str, float]] = ()
+) -> Check:
+    """``finals``: completed reads after which nothing was written. ``leaders``: each, and when it was first seen."""
     if workload in ("register", "store"):
         return Check(name=NAME, validity=Validity.VALID, detail={"by": "final reads in the history"})
     keys = _done(events)
     judge = _counter if workload == "counter" else _list
     for final in finals:
         if final.key is not None and (sentence := judge(final, keys.get(final.key, _Key()))):
+            if workload != "counter" and (loss := _loss(events, finals, leaders)):
+                sentence = f"{loss}; {sentence}"
             return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=final.key, time_s=final.time_s)
     if not finals:
         return Check(name=NAME, validity=Validity.UNKNOWN, sentence="no key was read after the last write")
     return Check(name=NAME, validity=Validity.VALID)
+
+
+def _loss(events: Sequence[Event], finals: Sequence[Event], leaders: Iterable[tuple[str, float]]) -> str:
+    """How many elements no node has any more, who had acknowledged them, and who took over; "" if none."""
+    left: dict[str | None, set[Any]] = {}
+    for final in finals:
+        left.setdefault(final.key, set()).update(final.value or ())
+    writes = [event for event in events if event.type is EventType.OK and event.f in CHANGES and event.key in left]
+    lost = [write for write in writes if write.value not in left[write.key]]
+    if not lost:
+        return ""
+    first, nodes = lost[0], sorted({write.node or "a node" for write in lost})
+    sentence = (
+        f"{len(lost)} of {len(writes)} acknowledged writes {'was' if len(lost) == 1 else 'were'} lost, "
+        f"acknowledged by {_some(nodes)} from {first.time_s:.1f} s to {lost[-1].time_s:.1f} s"
+    )
+    for (old, _), (new, since_s) in pairwise(sorted(leaders, key=lambda leader: leader[1])):
+        if old == first.node != new and since_s >= first.time_s:
+            return f"{sentence}; {new} took over from {old} at {since_s:.1f} s"
+    return sentence
 
 
 def _done(events: Iterable[Event]) -> dict[str, _Key]:
@@ -284,6 +327,8 @@ def healthy(name: str, samples: Sequence[NodeSample]) -> Assumption:
     silent = [sample.node for sample in samples if not sample.role]
     everybody = {sample.node for sample in samples}
     strangers = [sample.node for sample in samples if sample.voters and not everybody <= set(sample.voters)]
+    if samples and all(sample.role == Role.MEMBER for sample in samples):
+        return Assumption(name=name, held=True, sentence=f"{counted(len(samples), 'node')}, and all answer")
     if len(leaders) == 1 and not silent and not strangers:
         return Assumption(name=name, held=True, sentence=f"{counted(len(samples), 'node')}, {leaders[0]} leads")
     wrong = [f"leaders: {', '.join(leaders) or 'none'}"] if len(leaders) != 1 else []

@@ -16,6 +16,7 @@ from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import Fault, Injection, Kind, Terrain
 from dkv_harness.faults.world import World, resolve
 from dkv_harness.history.records import FaultRecord, Phase
+from dkv_harness.systems.adapter import Role
 
 WHOLE_S = 12.0
 """For all to be back after an outage: processes start, then elect; longer than that, and the plan goes on."""
@@ -101,9 +102,9 @@ class Nemesis:
             await self.world.sleep(POLL_S)
 
     def _is_whole(self) -> bool:
-        """Somebody leads, and all have started."""
-        view = self.world.view
-        return bool(view.leader) and all(sample.role for sample in view.samples.values())
+        """All have started, and somebody leads if the system has leaders."""
+        roles = {sample.role for sample in self.world.view.samples.values()}
+        return roles == {Role.MEMBER} or (Role.LEADER in roles and "" not in roles)
 
     async def _probe(self, kind: Kind, fault: Fault, injection: Injection) -> None:
         began = self.clock()

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import random
 import shlex
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -14,16 +13,18 @@ from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.links import Links
 from dkv_harness.faults.world import Seams, World
-from dkv_harness.system import Backups, Certificates, Client, Gossip, Members, Network, System
+from dkv_harness.system import Ability, Backups, Certificates, Client, Gossip, Members, Network, System
+from dkv_harness.systems import registry
+from dkv_harness.systems.adapted import AdaptedSystem, abilities_of
+from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.dkv import DkvClient, DkvSystem, MakeClient
 from dkv_harness.systems.dkv_backups import DkvBackups
 from dkv_harness.systems.dkv_lock import LockClient, Shelf
 from dkv_harness.systems.dkv_txn import TxnClient
-from dkv_harness.systems.etcd import EtcdClient, EtcdSystem
 from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.workloads.listeners import Watch
 
-SYSTEMS = ("dkv", "etcd")
+BY_CAS = ("append", "set", "counter")
 DKV_ONLY = ("txn", "store", "lock", "watch")
 """Workloads that need more than a register of the system."""
 CONFIGURATION = "dkv.toml"
@@ -34,7 +35,8 @@ class Rig:
     """``client_at``: (node, time-out) → a client that talks to this node alone.
 
     ``exact_terms``: whether a node's role and term are of one moment. etcd tells the term of the last entry that it
-    applied: with it two leaders seem to share one. ``watch``: of a system that tells of changes.
+    applied: with it two leaders seem to share one. ``watch``: of a system that tells of changes. The last four
+    fields are as an ``Adapter`` has them.
     """
 
     system: System
@@ -47,6 +49,10 @@ class Rig:
     watch: Watch | None = None
     backups: Backups | None = None
     certificates: Certificates | None = None
+    log_indexes: bool = True
+    ordered_tokens: bool = True
+    digests: Callable[[], Awaitable[Mapping[str, str | None]]] | None = None
+    recovery_s: float | None = None
 
     def world(self, clock: Callable[[], float]) -> World:
         """What faults act upon."""
@@ -54,7 +60,7 @@ class Rig:
 
 
 def build(
-    system: str,
+    system: str | type[Adapter],
     path: Path,
     nodes: int,
     *,
@@ -78,11 +84,34 @@ def build(
         )
         dkv.make_client = _maker(workload)
         return dkv_rig(dkv)
+    adapted = AdaptedSystem(
+        registry.name_of(system),
+        adapter_for(system, workload, node_command, settings),
+        run_dir,
+        nodes,
+        kernel=kernel,
+        port_offset=port_offset,
+    )
+    return adapted_rig(adapted, kernel)
+
+
+def adapter_for(
+    system: str | type[Adapter], workload: str, node_command: str | None, settings: Mapping[str, int] | None = None
+) -> Adapter:
+    """Raises UsageError if it cannot do the workload, and Refused if the system is not installed."""
+    kind, name = registry.find(system), registry.name_of(system)
     if workload in DKV_ONLY:
-        raise UsageError(f"the workload {workload} is for dkv; {system} has the others")
-    if system == "etcd":
-        return _etcd(EtcdSystem(run_dir, nodes, kernel=kernel, program=node_command, port_offset=port_offset))
-    raise UsageError(f"no system is called {system!r}: there are {', '.join(SYSTEMS)}")
+        raise UsageError(f"the workload {workload} is for dkv; {name} has the others")
+    if workload in BY_CAS and "cas" not in kind.operations:
+        raise UsageError(f"the workload {workload} needs a cas, which {name} lacks; it has register and write")
+    adapter = kind(() if node_command is None else words_of(node_command), {**kind.fault_settings, **(settings or {})})
+    adapter.require()
+    return adapter
+
+
+def abilities(system: str | type[Adapter], *, has_kernel: bool) -> frozenset[Ability]:
+    """What can be done to it, with or without the kernel's network. Raises UsageError for an unknown system."""
+    return frozenset(Ability) if system == "dkv" else abilities_of(registry.find(system), has_kernel=has_kernel)
 
 
 def _maker(workload: str) -> MakeClient:
@@ -121,11 +150,19 @@ def dkv_rig(system: DkvSystem) -> Rig:
     )
 
 
-def _etcd(system: EtcdSystem) -> Rig:
-    def client_at(node: str, timeout_s: float) -> Client:
-        return EtcdClient([(node, _rest(system.run_dir, node))], timeout_s, random.Random(0))
-
-    return Rig(system, client_at, system.network, exact_terms=False)
+def adapted_rig(system: AdaptedSystem, network: Network | None) -> Rig:
+    """The rig of a foreign system. Only what its adapter promises is judged."""
+    adapter = system.adapter
+    return Rig(
+        system,
+        system.client_at,
+        network,
+        exact_terms=False,
+        log_indexes=adapter.log_indexes,
+        ordered_tokens=adapter.ordered_tokens,
+        digests=None if type(adapter).digest is Adapter.digest else system.digests,
+        recovery_s=adapter.recovery_s,
+    )
 
 
 def _rest(run_dir: RunDir, node: str) -> str:

@@ -105,13 +105,14 @@ class Run:
         self._stopped_at_s: float | None = None
         self._crashed = False
         self._phase = "starting"
-        self._news, self._order = News(), Order(self.clock)
+        self._news, self._order = News(), Order(self.clock, rig.ordered_tokens)
         listeners = (self._events.append, files.event, court.feed, self._note_key, self._news)
         self._recorder = Recorder(self.clock, listeners)
         self._world = rig.world(self._now)
         self._world.read_at = self._read_at
         self._world.press = self._press
-        self._observer = Observer(self._world, self.clock, files.sample, self._looked, Safety(rig.exact_terms))
+        safety = Safety(rig.exact_terms, rig.log_indexes)
+        self._observer = Observer(self._world, self.clock, files.sample, self._looked, safety)
         self._world.look = partial(self._observer.look, digests=True)
         self._nemesis = Nemesis(self._world, plan.seed, self.clock, self._note_fault)
         known = Known(order=self._order)
@@ -263,10 +264,9 @@ class Run:
         ]
         checks = [
             judge.progress(first_write_s, unread, finale.bound_s),
-            presence(self._events, finals, self._plan.model),
+            presence(self._events, finals, self._plan.model, self._observer.safety.leaders.values()),
         ]
-        if (digests := judge.equal_digests(last, finale.bound_s)) is not None:
-            checks.append(digests)
+        checks += await finale.compare(last)
         if self._listeners is not None:
             self._phase = "waiting until all watchers have heard everything"
             checks.append(await self._hear_all(self._listeners))
@@ -312,7 +312,7 @@ class Run:
         checks = [
             *checks,
             *safety.checks(),
-            self._order.check(),
+            *([self._order.check()] if self._order.is_promised else []),
             judge.crashes(self._rig.system.crashes()),
             judge.acknowledged(self._recorder.counts[EventType.OK]),
         ]

@@ -29,9 +29,10 @@ DIGESTS_MAX = 200_000
 @dataclass
 class Safety:
     """``violations``: the first of each kind. ``exact_terms``: see ``dkv_harness.chaos.rig``; without it neither
-    elections nor leaders' logs nor disks are judged."""
+    elections nor leaders' logs nor disks are judged. Without ``log_indexes`` nothing is, and leaders are only noted."""
 
     exact_terms: bool = True
+    log_indexes: bool = True
     violations: dict[str, Check] = field(default_factory=dict)
     leaders: dict[int, tuple[str, float]] = field(default_factory=dict)
     crowned: dict[int, NodeSample] = field(default_factory=dict)
@@ -50,6 +51,8 @@ class Safety:
             return
         self.samples += 1
         self._see_leader(sample)
+        if not self.log_indexes:
+            return
         self._see_completeness(sample)
         self._see_commit(sample, life)
         self._see_digest(sample)
@@ -73,6 +76,8 @@ class Safety:
 
     def checks(self) -> list[Check]:
         """One of each kind, valid or not; unknown if no node ever said anything."""
+        if not self.log_indexes:
+            return []
         seen = Validity.VALID if self.samples else Validity.UNKNOWN
         sentence = "" if self.samples else "no node ever told how it stands"
         names = (*((ELECTION, COMPLETE, DURABLE) if self.exact_terms else ()), COMMIT, PREFIX, PRESERVED)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from pathlib import Path
 from typing import Any
 
@@ -13,9 +14,25 @@ from dkv.errors import exit_codes
 from dkv_harness.cluster.ports import OFFSET_MAX
 from dkv_harness.exits import ended, wants_json
 
-PLANNED = ("nodes", "duration_s", "seed", "faults", "workload", "rate", "clients", "system", "settings")
+PLANNED = (
+    "nodes",
+    "duration_s",
+    "seed",
+    "seeds",
+    "faults",
+    "every_s",
+    "workload",
+    "rate",
+    "clients",
+    "system",
+    "settings",
+)
 """What a plan holds: a run that is done again has it from there."""
 LONGEST_S, RATE_MAX = 86_400.0, 100_000.0
+EVERY_S_MIN = 0.1
+"""It takes about so long to inject a fault and to see that it worked."""
+SEEDS_MAX = 100_000
+"""More would take weeks."""
 
 
 class Number(click.FloatRange):
@@ -28,30 +45,73 @@ class Number(click.FloatRange):
         return number
 
 
+class Interval(Number):
+    """Seconds, also written with a unit."""
+
+    name = "time"
+
+    def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> Any:
+        found = re.fullmatch(r"(\d*\.?\d+)(ms|s|m|)", str(value))
+        if found is None:
+            self.fail(f"{value!r} is no time such as 1s, 500ms or 2m.", parameter, context)
+        return super().convert(float(found[1]) * {"ms": 0.001, "m": 60}.get(found[2], 1), parameter, context)
+
+
+def _seeds(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int, ...]:
+    seeds: list[int] = []
+    for part in () if text is None else text.split(","):
+        found = re.fullmatch(r"(\d{1,18})(?:-(\d{1,18}))?", part.strip())
+        if found is None or not (some := range(int(found[1]), int(found[2] or found[1]) + 1)):
+            raise click.BadParameter(f"{part!r} is neither a seed nor a rising range such as 1-200.")
+        if len(seeds) + len(some) > SEEDS_MAX:
+            raise click.BadParameter(f"one command runs {SEEDS_MAX} seeds at most.")
+        seeds += some
+    return tuple(dict.fromkeys(seeds))
+
+
 @click.command("chaos", epilog=exit_codes("dkv-harness chaos"))
 @click.option("--nodes", type=click.IntRange(1, 15), default=5, show_default=True)
 @click.option("--time", "duration_s", type=Number(3.0, LONGEST_S), default=60.0, show_default=True, help="Seconds.")
 @click.option("--seed", type=int, help="Default: a new one; it is told.")
+@click.option("--seeds", callback=_seeds, metavar="1-200,305", help="A run for each, and a summary of all.")
+@click.option(
+    "--known",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="With --seeds: a TOML file of known violations. Only other ones make the exit code 1.",
+)
+@click.option(
+    "--every",
+    "every_s",
+    type=Interval(EVERY_S_MIN, LONGEST_S),
+    help="One fault at this interval, such as 1s, for half of it at most. Default: the seed draws the pace.",
+)
 @click.option("--faults", default="all", show_default=True, help="Families and kinds, with commas; see `doctor`.")
 @click.option(
     "--workload",
-    type=click.Choice(["register", "txn", "store", "watch", "lock", "append", "set", "counter"]),
+    type=click.Choice(["register", "write", "txn", "store", "watch", "lock", "append", "set", "counter"]),
     default="register",
     show_default=True,
-    help="txn: each read and write as a transaction; store: transactions with compare, else and delete, pages and "
+    help="write: hardly any reads; txn: each read and write as a transaction; "
+    "store: transactions with compare, else and delete, pages and "
     "prefix deletions; watch: with watchers beside the clients.",
 )
 @click.option("--rate", type=Number(1.0, RATE_MAX), default=300.0, show_default=True, help="Operations a second.")
 @click.option(
     "--clients", type=click.IntRange(1, 200), help="Default: one for every 30 operations a second, and at least 10."
 )
-@click.option("--system", type=click.Choice(["dkv", "etcd"]), default="dkv", show_default=True)
+@click.option(
+    "--system",
+    default="dkv",
+    show_default=True,
+    metavar="NAME",
+    help="dkv, etcd, zookeeper, redis, pysyncobj, an installed adapter, or your own as package.module:Class.",
+)
 @click.option(
     "--setting",
     "settings",
     multiple=True,
     metavar="NAME=NUMBER",
-    help="Of dkv's [raft_options], in place of what the seed draws.",
+    help="Of dkv's [raft_options], in place of what the seed draws; of another system, handed to its adapter.",
 )
 @click.option(
     "--tls", is_flag=True, help="HTTPS only and mutual TLS between nodes; certificates are renewed meanwhile."
@@ -64,7 +124,7 @@ class Number(click.FloatRange):
     "Default: one for every 20 seconds, and at most 10.",
 )
 @click.option("--network", type=click.Choice(["auto", "kernel", "hook"]), default="auto", show_default=True)
-@click.option("--node-command", help="What starts a node, before its flags (etcd: the program).")
+@click.option("--node-command", help="What starts a node, before its flags.")
 @click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As of `up`.")
 @click.option("--out", type=click.Path(path_type=Path), help="Directory for the run (default: runs/TIME-seed).")
 @click.option("--replay", type=click.Path(exists=True, file_okay=False, path_type=Path), help="A run to do again.")
@@ -78,8 +138,19 @@ class Number(click.FloatRange):
 @click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
 @click.pass_context
 def chaos(context: click.Context, /, output: str | None, **options: Any) -> None:
-    """Torment a real cluster under load, judge what its clients saw, and say what went wrong."""
+    """Torment a real cluster under load, judge what its clients saw, and say what went wrong.
+
+    \b
+    Examples:
+      dkv-harness chaos --time 20 --seed 7
+      dkv-harness chaos --system etcd --nodes 3 --faults kill-follower --every 1s
+      dkv-harness chaos --system my_adapter:MyStore --seeds 1-200 --known known.toml
+    """
     _refuse_what_a_plan_holds(context)
+    if options["seeds"] and (options["seed"] is not None or options["hold"]):
+        raise click.UsageError("--seed and --hold are for one run, --seeds is for many.")
+    if options["known"] and not options["seeds"]:
+        raise click.UsageError("--known needs --seeds, which may be a single one.")
 
     def work(as_json: bool) -> int:
         from dkv_harness.chaos import (

@@ -92,6 +92,7 @@ class Child:
         """Bytes of the log between which the last life wrote; the end is known when it is over."""
         self._log, self._out, self._cwd = log, out, cwd
         self._process: subprocess.Popen[bytes] | None = None
+        self._together: list[subprocess.Popen[bytes]] = []
         self._on_end: Callable[[Child], None] = lambda _: None
 
     @property
@@ -109,11 +110,30 @@ class Child:
 
         What decides who may found a cluster, join it or be broken is kept from its environment: only the roster does.
         """
+        self._begin(command, self._out, on_end)
+
+    def start_together(self, commands: Sequence[Sequence[str]], on_end: Callable[[Child], None]) -> None:
+        """Start a node of a foreign system. All output goes to its log, and it ends when any of its processes does.
+
+        Signals go to whole process groups, because such a command is often a script that starts the real server.
+        """
+        self._together = [self._begin(commands[0], self._log, on_end)]
+        for command in commands[1:]:
+            self._together.append(self._spawn(command, self._log))
+
+    def _begin(self, command: Sequence[str], out: Path, on_end: Callable[[Child], None]) -> subprocess.Popen[bytes]:
         assert not self.running, f"{self.name} is running already: two processes on one data directory"
         self._log.parent.mkdir(parents=True, exist_ok=True)
-        with self._log.open("ab") as log, self._out.open("ab") as out:
+        with self._log.open("ab") as log:
             self.log_start = log.tell()
-            self._process = subprocess.Popen(
+        self._process = self._spawn(command, out)
+        self.exit_code, self.asked, self._on_end = None, "start", on_end
+        self.ended.clear()
+        return self._process
+
+    def _spawn(self, command: Sequence[str], out_path: Path) -> subprocess.Popen[bytes]:
+        with self._log.open("ab") as log, out_path.open("ab") as out:
+            return subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,
                 stdout=out,
@@ -123,12 +143,23 @@ class Child:
                 start_new_session=True,
                 preexec_fn=die_with_parent(os.getpid()),
             )
-        self.exit_code, self.asked, self._on_end = None, "start", on_end
-        self.ended.clear()
+
+    def _reap_together(self) -> int | None:
+        """The exit code of the process that ended the node. After SIGTERM the first one is given its time."""
+        for process in self._together[:1] if self.asked == "stop" else self._together:
+            # WNOWAIT leaves it unreaped, so that the number of its group is still its own when the group is killed.
+            if os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None:
+                self.signal(signal.SIGKILL)
+                while self._together:
+                    self._together.pop().wait()
+                return process.returncode
+        return None
 
     def reap(self) -> None:
         """To be called at every SIGCHLD: sees whether the process has ended."""
-        if self._process is None or not self.running or (exit_code := self._process.poll()) is None:
+        if self._process is None or not self.running:
+            return
+        if (exit_code := self._reap_together() if self._together else self._process.poll()) is None:
             return
         self.exit_code = exit_code
         with suppress(OSError):  # somebody deleted it: the process must be reaped all the same
@@ -138,7 +169,10 @@ class Child:
 
     def signal(self, number: int) -> None:
         """Send a signal to the living process; nothing if it has ended."""
-        if self._process is not None and self.running:
+        for process in self._together:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, number)
+        if self._process is not None and self.running and not self._together:
             self._process.send_signal(number)
 
     async def stop(self, grace_s: float) -> bool:

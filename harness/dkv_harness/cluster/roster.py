@@ -10,6 +10,7 @@ import dataclasses
 import json
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
+from typing import Any
 
 from dkv_harness.cluster import ports
 from dkv_harness.errors import Refused, UsageError
@@ -39,7 +40,8 @@ Places = Callable[[int], Place]
 class Node:
     """Addresses are ``host:port``, "" for what this node does not have. ``entry``: as in Place.
 
-    ``gossip_rpc``: where ``serf members -rpc-addr=…`` is answered.
+    ``gossip_rpc``: where ``serf members -rpc-addr=…`` is answered. ``commands``: of a foreign system, the whole command
+    lines of this node's processes.
     """
 
     name: str
@@ -49,6 +51,7 @@ class Node:
     gossip_rpc: str = ""
     fault: str = ""
     entry: tuple[str, ...] = ()
+    commands: tuple[tuple[str, ...], ...] = ()
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -166,6 +169,9 @@ def encode(roster: Roster) -> str:
     for name in ("told", "tls", "tokens"):
         if not fields[name]:
             del fields[name]  # as versions that do not know it read and write the file
+    for node in fields["nodes"]:
+        if not node["commands"]:
+            del node["commands"]
     return json.dumps({"format": FORMAT, **fields}, indent=2) + "\n"
 
 
@@ -184,7 +190,7 @@ def decode(text: bytes | str) -> Roster:
             raise Refused(_OLDER if written < FORMAT else _NEWER)
         if fields.keys() - {field.name for field in dataclasses.fields(Roster)}:
             raise Refused(_NEWER)
-        nodes = tuple(Node(**{**node, "entry": tuple(node.get("entry", ()))}) for node in fields.pop("nodes"))
+        nodes = tuple(map(_decoded_node, fields.pop("nodes")))
         return _sound(Roster(command=tuple(fields.pop("command")), nodes=nodes, **fields))
     except (ValueError, TypeError, KeyError, AttributeError) as error:
         why = str(error) if isinstance(error, ValueError) else repr(error)
@@ -192,6 +198,11 @@ def decode(text: bytes | str) -> Roster:
             f"cluster.json is damaged ({why}), so nobody knows who the nodes are. Their data, in `nodes` beside it, is "
             "not touched by that: put back a copy of the file, or `dkv-harness clean` deletes the cluster"
         ) from error
+
+
+def _decoded_node(fields: dict[str, Any]) -> Node:
+    node = Node(**fields)
+    return replace(node, entry=tuple(node.entry), commands=tuple(map(tuple, node.commands)))
 
 
 def _sound(read: Roster) -> Roster:

@@ -26,13 +26,12 @@ from dkv_harness.cluster.roster import Node, Roster
 from dkv_harness.cluster.rundir import RunDir, find
 from dkv_harness.errors import HarnessError, Refused, describe_exit, explained
 
-# What starts a node: each system's own flags, made of the roster.
+# What starts a node: dkv's flags, made of the roster.
 #
 # Pure. dkv: a node that has its place in a cluster is told of nobody, and finds the others by what gossip left in its
 # data. The first one founds the cluster, until it is ``founded`` (its first write was acknowledged), and each of the
 # others joins by the one before it; afterwards whoever has no place joins by any other, so that no wiped directory
-# can ever found a second cluster. etcd: every member is told of the first ones; its data directory goes before that.
-# ZooKeeper and PySyncObj's example are started by programs of ours (dkv_harness.bench), which are told of all.
+# can ever found a second cluster. A foreign system's command lines stand in the roster, as its adapter made them.
 
 
 GOSSIP_PROFILE = "local"
@@ -51,14 +50,10 @@ class Home:
     root_token: str = ""
 
 
-_Flags = Callable[[Roster, Node, Home], list[str]]
-"""→ what stands after the command."""
-
-
 def command_line(roster: Roster, name: str, home: Home) -> list[str]:
-    """The command line that starts this node, where it lives."""
+    """The command line that starts this node of dkv, where it lives."""
     node = roster.node(name)
-    return [*node.entry, *roster.command, *_FLAGS[roster.system](roster, node, home)]
+    return [*node.entry, *roster.command, *_dkv(roster, node, home)]
 
 
 def _dkv(roster: Roster, node: Node, home: Home) -> list[str]:
@@ -83,29 +78,6 @@ def _contacts(roster: Roster, node: Node) -> tuple[Node, ...]:
         return tuple(other for other in roster.nodes if other != node)
     before = roster.nodes.index(node) - 1
     return () if before < 0 else (roster.nodes[before],)
-
-
-def _etcd(roster: Roster, node: Node, home: Home) -> list[str]:
-    clients, peers = f"http://{node.rest}", f"http://{node.raft}"
-    return [
-        *("--name", node.name, "--data-dir", home.data_dir),
-        *("--listen-client-urls", clients, "--advertise-client-urls", clients),
-        *("--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers),
-        *("--initial-cluster", ",".join(f"{other.name}=http://{other.raft}" for other in roster.nodes)),
-        *("--initial-cluster-state", "new", "--logger", "zap", "--log-outputs", "stderr"),
-    ]
-
-
-def _told_of_all(roster: Roster, node: Node, home: Home) -> list[str]:
-    peers = [f"{other.name}={':'.join(filter(None, (other.raft, _port(other.fault))))}" for other in roster.nodes]
-    return ["--name", node.name, "--rest", node.rest, "--peers", ",".join(peers), "--data-dir", home.data_dir]
-
-
-def _port(address: str) -> str:
-    return address.rpartition(":")[2]
-
-
-_FLAGS: dict[str, _Flags] = {"dkv": _dkv, "etcd": _etcd, "zookeeper": _told_of_all, "pysyncobj": _told_of_all}
 
 
 GRACE_S = 10.0
@@ -280,7 +252,11 @@ class Supervisor:
             authority=str(run_dir.authority),
             root_token=str(run_dir.root_token),
         )
-        child.start(command_line(self._roster, name, home), _say_ended)
+        node = self._roster.node(name)
+        if node.commands:
+            child.start_together([[*node.entry, *command] for command in node.commands], _say_ended)
+        else:
+            child.start(command_line(self._roster, name, home), _say_ended)
         _say("started", node=child.name, pid=child.pid)
 
     def _save(self, changed: Roster) -> None:

@@ -22,6 +22,8 @@ from dkv_harness.system import Ability
 
 _KINDS: tuple[type[Kind], ...] = (
     process.Kill,
+    process.KillFollower,
+    process.KillLeader,
     process.Stop,
     process.RestartAll,
     process.KillAll,
@@ -78,6 +80,8 @@ _KINDS: tuple[type[Kind], ...] = (
 )
 KINDS: dict[str, Kind] = {kind.name: kind() for kind in _KINDS}
 ALL, NONE = "all", "none"
+BY_NAME_ONLY = frozenset({process.KillFollower.name, process.KillLeader.name})
+"""Special cases of another kind, which a family has already."""
 
 
 def asked(text: str, abilities: Collection[Ability], nodes: int) -> tuple[str, ...]:
@@ -103,7 +107,7 @@ def chosen(words: Iterable[str]) -> tuple[str, ...]:
             raise UsageError(
                 f"no fault is called {word!r}: families are {', '.join(Family)}, kinds {', '.join(KINDS)}, or {ALL}"
             )
-        kinds |= found
+        kinds |= found - (BY_NAME_ONLY - {word})
     return tuple(name for name in KINDS if name in kinds)
 
 

@@ -68,6 +68,24 @@ class Kill(Kind):
         await world.launch(injection.nodes)
 
 
+class KillFollower(Kill):
+    """One follower, so that the load goes on however often it happens."""
+
+    name, nodes_min = "kill-follower", 2
+
+    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+        return Draft(milli(rng.uniform(*DOWN_S)), ("follower",))
+
+
+class KillLeader(Kill):
+    """The leader alone."""
+
+    name = "kill-leader"
+
+    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+        return Draft(milli(rng.uniform(*DOWN_S)), ("leader",))
+
+
 class KillAll(Kill):
     """Every process at once: what survives is what was on the disk."""
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -114,6 +114,19 @@ def schedule(rng: random.Random, mix: Mix, terrain: Terrain, end_s: float) -> tu
     return tuple(msgspec.structs.replace(fault, number=number) for number, fault in enumerate(faults, 1))
 
 
+def steady_schedule(
+    rng: random.Random, kinds: Sequence[str], terrain: Terrain, end_s: float, every_s: float
+) -> tuple[Fault, ...]:
+    """One fault every ``every_s``, for half of that time at most. Nodes get no more time to recover than the rest."""
+    faults: list[Fault] = []
+    while kinds and (start_s := milli(WARM_UP_S + len(faults) * every_s)) < end_s - SHORTEST_S:
+        kind = rng.choice(kinds)
+        draft = KINDS[kind].draw(rng, terrain)
+        duration_s = milli(min(draft.duration_s, every_s / 2, end_s - start_s))
+        faults.append(_placed(draft, kind, len(faults) + 1, start_s, duration_s))
+    return tuple(faults)
+
+
 def _drawn(rng: random.Random, weights: dict[str, float]) -> str:
     return rng.choices(list(weights), list(weights.values()))[0]
 
@@ -196,10 +209,13 @@ def draw(
     rate: float,
     system: str = "dkv",
     settings: Mapping[str, int] | None = None,
+    every_s: float | None = None,
+    without: Collection[str] = (),
 ) -> tuple[Plan, list[Operation]]:
     """``kinds``: what may happen (see ``dkv_harness.faults.catalog.possible``). Same arguments, same bytes.
 
-    ``settings``: of the nodes, in place of drawn ones.
+    ``settings``: of the nodes, in place of drawn ones. ``every_s``: the faults come at this pace and not at a
+    drawn one. ``without``: operations that the system lacks.
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
     duration_s, rate = milli(float(duration_s)), milli(float(rate))  # 60 and 60.0 are one plan
@@ -209,9 +225,13 @@ def draw(
     )
     quiet_s = milli(min(max(duration_s * QUIET_SHARE, QUIET_S[0]), QUIET_S[1], duration_s / 2))
     chaos_s = milli(duration_s - quiet_s)
-    faults_mix = draw_mix(for_faults, kinds, chaos_s)
-    faults = schedule(for_faults, faults_mix, Terrain(nodes), chaos_s)
-    work_mix = workloads.draw_mix(for_operations, workload)
+    if every_s is None:
+        faults_mix = draw_mix(for_faults, kinds, chaos_s)
+        faults = schedule(for_faults, faults_mix, Terrain(nodes), chaos_s)
+    else:
+        faults_mix = Mix(every_s, chaos_s, (dict.fromkeys(kinds, 1.0),))
+        faults = steady_schedule(for_faults, kinds, Terrain(nodes), chaos_s, every_s)
+    work_mix = workloads.draw_mix(for_operations, workload, without)
     drawn = workloads.operations(for_operations, work_mix, clients, rate, duration_s)
     plan = Plan(
         seed=seed,

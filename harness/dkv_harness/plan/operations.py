@@ -7,7 +7,7 @@ KEY_OPERATIONS_MAX operations and KEY_CLIENTS_MAX clients, which keeps every key
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -44,6 +44,7 @@ WORKLOADS: dict[str, Workload] = {
         keys=(2, 8),
         operations=(100, KEY_OPERATIONS_MAX),
     ),
+    "write": Workload({"write": (0.9, 1.0), "read": (0.02, 0.05)}, keys=(8, 16), operations=(100, 400)),
     "txn": Workload(
         {"read": (0.3, 0.6), "write": (0.2, 0.5), "cas": (0.1, 0.4), "delete": (0.02, 0.1)},
         keys=(2, 4),
@@ -85,12 +86,12 @@ class Mix:
         return {"shares": self.shares, "keys_at_a_time": self.keys, "operations_a_key": self.operations}
 
 
-def draw_mix(rng: random.Random, workload: str) -> Mix:
+def draw_mix(rng: random.Random, workload: str, without: Collection[str] = ()) -> Mix:
     """UsageError for a workload that there is not."""
     if workload not in WORKLOADS:
         raise UsageError(f"no workload is called {workload!r}: there are {', '.join(WORKLOADS)}")
     kind = WORKLOADS[workload]
-    shares = {f: milli(rng.uniform(*bounds)) for f, bounds in kind.weights.items()}
+    shares = {f: milli(rng.uniform(*bounds)) for f, bounds in kind.weights.items() if f not in without}
     return Mix(shares, rng.randint(*kind.keys), rng.randint(*kind.operations))
 
 

@@ -167,6 +167,8 @@ def leader_of(samples: Iterable[NodeSample]) -> NodeSample | None:
 
 def leaderless(samples: Sequence[NodeSample], end_s: float) -> tuple[Gap, ...]:
     """From the first look that found no leader to the next that found one; as fine as the looks are frequent."""
+    if any(sample.role == "member" for sample in samples):  # This system has no leader to miss.
+        return ()
     gaps: list[Gap] = []
     since: float | None = None
     for look in rounds(samples):

@@ -1,1 +1,20 @@
-"""Systems under test, all driven from outside: dkv and etcd."""
+"""Systems under test. The names here are the public interface for your own: see harness/docs/systems.md."""
+
+from dkv_harness.system import Ability, Mismatch, NotApplied, Unknown, Version
+from dkv_harness.systems.adapter import Adapter, Connection, Node, Role, Status
+from dkv_harness.systems.connections import HttpConnection, TcpConnection
+
+__all__ = [
+    "Ability",
+    "Adapter",
+    "Connection",
+    "HttpConnection",
+    "Mismatch",
+    "Node",
+    "NotApplied",
+    "Role",
+    "Status",
+    "TcpConnection",
+    "Unknown",
+    "Version",
+]

@@ -93,9 +93,13 @@ NOTHING = Numbered(0, "", "", 0.0)
 
 @dataclass
 class Order:
-    """``newest``: the highest that was acknowledged. ``violation``: the first. ``clock``: the run's."""
+    """``newest``: the highest that was acknowledged. ``violation``: the first. ``clock``: the run's.
+
+    ``is_promised`` is false for a system whose tokens have no order.
+    """
 
     clock: Callable[[], float] = lambda: 0.0
+    is_promised: bool = True
     newest: Numbered = NOTHING
     violation: Check | None = None
     writes: int = field(default=0, init=False)
@@ -104,7 +108,7 @@ class Order:
         """``before``: what was ``newest`` when this write began."""
         self.writes += 1
         write = Numbered(revision, key, node or "", self.clock())
-        if self.violation is None and revision <= before.revision:
+        if self.is_promised and self.violation is None and revision <= before.revision:
             self.violation = Check(
                 name=NAME,
                 validity=Validity.INVALID,

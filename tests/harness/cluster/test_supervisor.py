@@ -66,13 +66,3 @@ def test_a_node_starts_where_it_lives() -> None:
     assert command[:4] == ["enter", "it", "dkv", "serve"]
     assert {"10.0.0.2:30002", "10.0.0.2:11002", "10.0.0.2:14002"} <= set(command)
     assert told_of(away, "n2", NEW) == ["10.0.0.1:11001"]
-
-
-def test_etcd() -> None:
-    two = roster.new_roster(2, 0, ("/usr/bin/etcd",), system="etcd")
-    flags = dict(pairwise(command_line(two, "n2", NEW)))
-    assert flags["--name"] == "n2"
-    assert flags["--data-dir"] == "/data"
-    assert flags["--listen-client-urls"] == flags["--advertise-client-urls"] == "http://127.0.0.1:30002"
-    assert flags["--listen-peer-urls"] == flags["--initial-advertise-peer-urls"] == "http://127.0.0.1:17002"
-    assert flags["--initial-cluster"] == "n1=http://127.0.0.1:17001,n2=http://127.0.0.1:17002"

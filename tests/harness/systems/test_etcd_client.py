@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
-import random
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
-from dkv_harness.systems.etcd import EtcdClient
+from dkv_harness.systems import Node
+from dkv_harness.systems.adapted_client import AdaptedClient
+from dkv_harness.systems.etcd import Etcd
 
 TIMEOUT_S = 10.0
 SHORT_S = 0.3
@@ -24,7 +25,7 @@ WRITTEN = (200, {"header": {"revision": "7"}})
 FOUND = (200, {"kvs": [{"key": "YQ==", "mod_revision": "7", "value": "Yg=="}]})
 
 
-async def told(answers: list[list[Answer]], act: Callable[[EtcdClient], Awaitable[Any]], timeout_s: float) -> Any:
+async def told(answers: list[list[Answer]], act: Callable[[AdaptedClient], Awaitable[Any]], timeout_s: float) -> Any:
     """What ``act`` returns or raises of a client whose n-th member gives ``answers[n]``, the last one again and again;
     no answers: nobody listens. And how many requests came in."""
     requests = 0
@@ -56,13 +57,12 @@ async def told(answers: list[list[Answer]], act: Callable[[EtcdClient], Awaitabl
     for number, mine in enumerate(answers, start=1):
         server = await asyncio.start_server(lambda r, w, mine=mine: serve(mine, r, w), "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
-        members.append((f"n{number}", f"127.0.0.1:{port}"))
+        members.append(Node(number, "127.0.0.1", port))
         servers.append(server)
         if not mine:
             server.close()
             await server.wait_closed()
-    client = EtcdClient(members, timeout_s, random.Random(0))
-    client._turn = len(members) - 1  # the next one is n1
+    client = AdaptedClient(Etcd(), members, members, timeout_s)
     try:
         result: Any = await act(client)
     except (NotApplied, Unknown) as error:
@@ -75,11 +75,11 @@ async def told(answers: list[list[Answer]], act: Callable[[EtcdClient], Awaitabl
     return result, client.node, requests
 
 
-def write(client: EtcdClient) -> Awaitable[Version]:
+def write(client: AdaptedClient) -> Awaitable[Version]:
     return client.write("a", "b")
 
 
-def read(client: EtcdClient) -> Awaitable[Version]:
+def read(client: AdaptedClient) -> Awaitable[Version]:
     return client.read("a")
 
 

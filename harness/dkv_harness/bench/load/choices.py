@@ -37,6 +37,16 @@ def follow_ramp(environment: Any) -> None:
     environment.shape_class.runner = environment.runner
 
 
+def fit_users(environment: Any, operations: Sequence[str]) -> None:
+    """Take the tasks away that a foreign system cannot do. Raises ValueError if a user is left without any."""
+    lacking = {"scan", "txn", "watch", "delete"} - set(operations)
+    for user in environment.user_classes:
+        if tasks := [task for task in user.tasks if not getattr(task, "locust_tag_set", set()) & lacking]:
+            user.tasks = tasks
+        elif user.weight and not environment.parsed_options.worker:
+            raise ValueError(f"{user.__name__} needs what only dkv has: an adapter reads, writes and may delete")
+
+
 def drop_idle_users(environment: Any) -> None:
     """Leave out users to whom the tags leave no task: Locust would start them, and they would fail. Raises ValueError
     if nobody is left."""

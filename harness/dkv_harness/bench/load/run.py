@@ -7,6 +7,7 @@ import os
 import random
 import sys
 import time
+from collections.abc import Callable
 from functools import cache, partial
 from pathlib import Path
 from typing import Any
@@ -18,9 +19,10 @@ from locust.runners import WorkerRunner
 
 from dkv_harness.bench.load import choices, conditions
 from dkv_harness.bench.load.chart import with_timeline
+from dkv_harness.bench.load.foreign import Foreign
 from dkv_harness.bench.load.latency import Latencies
 from dkv_harness.bench.load.targets import OPEN, NoCluster, find_access, find_nodes
-from dkv_harness.bench.load.timeline import Timeline
+from dkv_harness.bench.load.timeline import Condition, Timeline
 from dkv_harness.bench.load.zipf import Zipf
 from dkv_harness.cluster.rundir import find
 
@@ -32,6 +34,7 @@ LOOK_S = 0.25
 """Between two looks at the cluster for the HTML report: elections take longer."""
 SEED = 1
 LIMITS: dict[str, tuple[float, float]] = {
+    "dkv_nodes": (1, 15),
     "dkv_keys": (1, 100_000_000),
     "dkv_zipf": (0, 100),
     "dkv_value_size": (0, 64 * 1024 * 1024),
@@ -49,6 +52,8 @@ class Run:
         self.environment, self.options = environment, environment.parsed_options
         self._host = ""
         self.access = OPEN
+        self.foreign: Foreign | None = None
+        self._look: Callable[[], list[Condition]] = list
         self._looking: Any = None
         try:
             self._aim()
@@ -75,7 +80,9 @@ class Run:
             if not least <= (value := getattr(self.options, name)) <= most:
                 raise ValueError(f"--{name.replace('_', '-')} {value}: expected a number from {least:g} to {most:.15g}")
         zipf = Zipf(self.options.dkv_keys, self.options.dkv_zipf)
-        if not self._host or self.environment.host != self._host:
+        if not self.has_nodes and self.options.dkv_system != "dkv":
+            self._aim_at_foreign()
+        elif not self.has_nodes:
             host, run_dir = self.environment.host, self.options.dkv_run_dir
             access = find_access(host, run_dir, os.environ)
             self.nodes, self.access = find_nodes(host, run_dir, random.Random(), access), access
@@ -85,6 +92,16 @@ class Run:
             else:
                 self._look = partial(conditions.of_testbed, find(run_dir or None))
         self.zipf, self.value = zipf, "v" * self.options.dkv_value_size
+
+    def _aim_at_foreign(self) -> None:
+        if isinstance(self.environment.runner, WorkerRunner) and not self.environment.host:
+            raise NoCluster("the master has named no nodes")
+        if self.foreign is None:
+            foreign = Foreign(self.options.dkv_system)
+            choices.fit_users(self.environment, foreign.adapter.operations)
+            self.foreign, self._look = foreign, foreign.conditions
+            events.quit.add_listener(foreign.stop)
+        self.environment.host = self._host = self.foreign.aim(self.environment.host, self.options.dkv_nodes)
 
     def _refuse(self, error: Exception) -> None:
         """Told where people look, among the failures; and nothing is loaded instead of what they meant: the test ends
@@ -155,9 +172,9 @@ class Run:
         if isinstance(self.environment.runner, WorkerRunner):
             return
         share = max(self._share, self._worker_share)
-        nodes = len(self.nodes.known)
+        nodes = len(self.foreign.nodes if self.foreign else self.nodes.known)
         lines = [
-            f"\ndkv: {nodes} node{'s' * (nodes != 1)}, {self._seconds:.1f} s, closed loop",
+            f"\n{self.options.dkv_system}: {nodes} node{'s' * (nodes != 1)}, {self._seconds:.1f} s, closed loop",
             *self.latencies.lines(self._seconds),
             f"load generator: {share:.0%} of a core",
         ]
@@ -180,6 +197,8 @@ def _cpu_s() -> float:
 def _add_flags(parser: Any) -> None:
     group = parser.add_argument_group("dkv")
     group.add_argument("--dkv-run-dir", default="", help="of dkv-harness (default: $DKV_RUN_DIR, else .dkv)")
+    group.add_argument("--dkv-system", default="dkv", help="another store: etcd, redis, …, or package.module:Class")
+    group.add_argument("--dkv-nodes", type=int, default=3, help="of another store, started if no --host is given (3)")
     group.add_argument(
         "--dkv-ramp",
         default="",

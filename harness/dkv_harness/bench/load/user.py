@@ -12,7 +12,7 @@ from itertools import count
 from typing import Any
 
 from locust import FastHttpUser, tag
-from locust.exception import StopUser
+from locust.exception import CatchResponseError, StopUser
 
 from dkv.client.arguments import credentials
 from dkv.errors import LeaderHint
@@ -41,12 +41,20 @@ class KvUser(FastHttpUser):
         if access.tls is not None:
             self.insecure = False  # Locust would believe any certificate.
             self.ssl_context_factory = lambda **_: access.tls
+        if self.run_of.foreign:
+            self._store = self.run_of.foreign.client(self.rng, self.network_timeout)
+            self.host = f"http://{self.run_of.foreign.nodes[0].address}"  # Locust insists on a URL.
         super().__init__(environment)
 
     def on_start(self) -> None:
         """Without nodes there is nothing to do; the run has reported why."""
         if not self.run_of.has_nodes:
             raise StopUser
+
+    def on_stop(self) -> None:
+        """Close the connections to a foreign system."""
+        if self.run_of.foreign:
+            self.run_of.foreign.wait(self._store.close())
 
     def wait_time(self) -> float:
         """Seconds between two requests."""
@@ -88,7 +96,22 @@ class KvUser(FastHttpUser):
         return f"load:{self.run_of.zipf.draw(self.rng):08d}"
 
     def _do(self, command: dict[str, Any], *, at_leader: bool) -> bool:
+        if self.run_of.foreign:
+            return self._do_by_adapter(command)
         return self._ask(command["cmd"], "POST", "/", command, at_leader=at_leader, mutates=command["cmd"] != "get")
+
+    def _do_by_adapter(self, command: dict[str, Any]) -> bool:
+        began_s = time.perf_counter()
+        code = self.run_of.foreign.do(self._store, command)
+        self.environment.events.request.fire(
+            request_type="KV",
+            name=f"kv:{command['cmd']}",
+            response_time=(time.perf_counter() - began_s) * 1e3,
+            response_length=0,
+            exception=None if code is None else CatchResponseError(code),
+            context={},
+        )
+        return code is None
 
     def _ask(self, name: str, method: str, path: str, document: Any, *, at_leader: bool, mutates: bool) -> bool:
         """Whether it succeeded. ``name``: as Locust counts it, behind ``kv:``."""

@@ -7,10 +7,9 @@ beforehand; with several servers the sessions are dealt out in turn. It also loa
 from __future__ import annotations
 
 import asyncio
-import struct
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import cast
 
 import msgspec
@@ -19,146 +18,29 @@ from dkv_harness.bench import generator_process
 from dkv_harness.bench.dialects import LINEARIZABLE, Pairs, Request
 from dkv_harness.bench.generator_process import Counted, cpu_s
 from dkv_harness.bench.traffic import Traffic
+from dkv_harness.systems import zookeeper_wire as wire
+from dkv_harness.systems.zookeeper_wire import NODE_EXISTS, OK, Replies, close, connect, packets
 
-# ZooKeeper's client protocol, as far as a load needs it: a session, and create, setData, getData, sync, multi. Pure.
-#
-# Jute: big-endian integers, strings and buffers with their length before them; each packet behind its own length.
-# Replies of one connection come in the order of its requests, so requests can be made beforehand, all under one
-# number (``XID``), but for multis: their replies say in their bodies whether they failed.
-
-
-XID, MULTI_XID = 1, 2
-_CREATE, _GET_DATA, _SET_DATA, _SYNC, _MULTI = 1, 4, 5, 9, 14
-_CLOSE = -11
-OK, ROLLED_BACK, NODE_EXISTS = 0, -2, -110
-_ANY_VERSION = -1
-_INT, _REPLY, _RESULT = struct.Struct(">i"), struct.Struct(">iqi"), struct.Struct(">i?i")
-_ERROR = -1
-"""The type of a result that is none."""
-_WORLD_ANYTHING = struct.pack(">ii", 1, 31) + b"".join(_INT.pack(len(word)) + word for word in (b"world", b"anyone"))
-"""One access rule: whoever comes may do everything."""
-PACKET_BYTES_MAX = 1 << 20
-"""jute.maxbuffer: what a server takes."""
 EXISTING = "k"
 """Keys that begin so are there (``traffic.key``); all others are created when they are written first."""
-
-
-def connect(timeout_ms: int) -> bytes:
-    """The first packet of a connection: a new session."""
-    return _framed(struct.pack(">iqiq", 0, 0, timeout_ms, 0) + _buffer(b"\0" * 16) + b"\0")
-
-
-def create(key: str, value: str) -> bytes:
-    """A persistent node; NODE_EXISTS if it is there."""
-    return _request(_CREATE, _creation(key, value))
-
-
-def creations(pairs: Pairs) -> Request:
-    """All of them created, or none if any is there."""
-    return Request("", _multi(_CREATE, [_creation(*pair) for pair in pairs]), len(pairs))
-
-
-def close() -> bytes:
-    """Ends the session, whose expiry the servers would otherwise wait for."""
-    return _request(_CLOSE, b"")
 
 
 class ZooKeeperDialect:
     """See ``dialects.Dialect``: bodies are packets, and a linearizable read is a sync and a getData, two of them."""
 
     def set(self, key: str, value: str, *, anywhere: bool = False) -> Request:
-        there = key.startswith(EXISTING)
-        return Request("", _request(_SET_DATA, _setting(key, value)) if there else create(key, value))
+        return Request("", wire.set_data(key, value) if key.startswith(EXISTING) else wire.create(key, value))
 
     def get(self, key: str, level: str) -> Request:
-        read = _request(_GET_DATA, _buffer(_path(key)) + b"\0")
-        return Request("", _request(_SYNC, _buffer(_path(key))) + read if level == LINEARIZABLE else read)
+        return Request("", (wire.sync(key) if level == LINEARIZABLE else b"") + wire.get_data(key))
 
     def batch(self, pairs: Pairs, *, anywhere: bool = False) -> Request:
-        return Request("", _multi(_SET_DATA, [_setting(*pair) for pair in pairs]), len(pairs))
+        return Request("", wire.set_all(pairs), len(pairs))
 
 
-def packets(body: bytes) -> int:
-    """How many replies a request's bytes ask for."""
-    count = place = 0
-    while place < len(body):
-        place += 4 + _INT.unpack_from(body, place)[0]
-        count += 1
-    return count
-
-
-class Replies:
-    """Bytes in, (error, number of the transaction) of each whole reply out. The session's own has neither. Of a multi
-    that failed nothing was done, whatever the error: ROLLED_BACK."""
-
-    def __init__(self) -> None:
-        self._rest = b""
-        self._connected = False
-
-    def feed(self, data: bytes) -> Iterator[tuple[int, int]]:
-        """Raises ValueError for bytes that are no reply."""
-        buffer, place = self._rest + data if self._rest else data, 0
-        while len(buffer) - place >= 4:
-            (length,) = _INT.unpack_from(buffer, place)
-            if not 0 < length <= 2 * PACKET_BYTES_MAX:
-                raise ValueError(f"a packet of {length} bytes: this is no ZooKeeper, or it is out of step")
-            if len(buffer) - place < 4 + length:
-                break
-            yield self._reply(buffer, place + 4)
-            place += 4 + length
-        self._rest = buffer[place:]
-
-    def _reply(self, buffer: bytes, place: int) -> tuple[int, int]:
-        if not self._connected:
-            self._connected = True
-            return OK, 0
-        number, transaction, error = _REPLY.unpack_from(buffer, place)
-        if number == MULTI_XID and (error != OK or _is_failed(buffer, place + _REPLY.size)):
-            error = ROLLED_BACK
-        return error, transaction
-
-
-def _is_failed(buffer: bytes, place: int) -> bool:
-    """By a multi's first result: if one operation fails, all are told as errors, those before it with the code OK."""
-    kind, is_last, _ = _RESULT.unpack_from(buffer, place)
-    return kind == _ERROR and not is_last
-
-
-def _path(key: str) -> bytes:
-    return f"/{key.replace('/', '.')}".encode()
-
-
-def _setting(key: str, value: str) -> bytes:
-    return _buffer(_path(key)) + _buffer(value.encode()) + _INT.pack(_ANY_VERSION)
-
-
-def _creation(key: str, value: str) -> bytes:
-    return _buffer(_path(key)) + _buffer(value.encode()) + _WORLD_ANYTHING + _INT.pack(0)
-
-
-def _buffer(data: bytes) -> bytes:
-    return _INT.pack(len(data)) + data
-
-
-def _multi(kind: int, bodies: Sequence[bytes]) -> bytes:
-    parts = [_RESULT.pack(kind, False, -1) + body for body in bodies]
-    return _request(_MULTI, b"".join(parts) + _RESULT.pack(-1, True, -1), MULTI_XID)
-
-
-def _request(kind: int, body: bytes, number: int = XID) -> bytes:
-    return _framed(struct.pack(">ii", number, kind) + body)
-
-
-def _framed(packet: bytes) -> bytes:
-    return _INT.pack(len(packet)) + packet
-
-
-def mode(told: str) -> tuple[bool, int] | None:
-    """Of the four letters ``srvr``: whether it leads, and its epoch; None while it does neither lead nor follow."""
-    fields = dict(line.split(": ", 1) for line in told.splitlines() if ": " in line)
-    if fields.get("Mode") not in ("leader", "follower"):
-        return None
-    return fields["Mode"] == "leader", int(fields["Zxid"], 16) >> 32
+def creations(pairs: Pairs) -> Request:
+    """All of them created, or none if any is there."""
+    return Request("", wire.create_all(pairs), len(pairs))
 
 
 NAME = "ZooKeeper protocol of dkv-harness"

@@ -1,37 +1,24 @@
-"""ZooKeeper as a contender, over its own protocol: Debian's ``libzookeeper-java`` and any Java."""
+"""ZooKeeper as a contender, with requests that are made beforehand so that the servers set the pace."""
 
 from __future__ import annotations
 
-import shutil
 import socket
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from typing import ClassVar
 
-from dkv_harness.bench.contenders import STATUS_S, Contender, Standing
+from dkv_harness.bench.contenders import STATUS_S
 from dkv_harness.bench.dialects import NONE
 from dkv_harness.bench.generator_process import Counted
 from dkv_harness.bench.http_contender import BATCH_BYTES_MAX
 from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.systems import zookeeper_load
-from dkv_harness.bench.systems.zookeeper_load import (
-    NODE_EXISTS,
-    OK,
-    Replies,
-    ZooKeeperDialect,
-    close,
-    connect,
-    create,
-    creations,
-    mode,
-)
-from dkv_harness.bench.systems.zookeeper_node import ARCHIVE
+from dkv_harness.bench.systems.adapted_nodes import AdaptedNodes
+from dkv_harness.bench.systems.zookeeper_load import ZooKeeperDialect, creations
 from dkv_harness.bench.traffic import Traffic, Values, key
-from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.startup import PROBE_KEY
-from dkv_harness.errors import HarnessError, Refused
+from dkv_harness.errors import HarnessError
+from dkv_harness.systems.zookeeper_wire import NODE_EXISTS, OK, Replies, close, connect, create
 
-TERMINATED = 128 + 15
 SESSION_MS = 10_000
 FILL_SESSIONS = 16
 FILL_S = 600.0
@@ -40,45 +27,13 @@ PORTION = 100_000
 """Keys that are loaded at once: a hundred bytes each, sent to the generator's process."""
 
 
-class ZooKeeperNodes(Contender):
+class ZooKeeperNodes(AdaptedNodes):
     """See ``Contender``."""
 
-    name = "zookeeper"
-    durability: ClassVar[str] = "fsync on a majority of disks before the answer (forceSync, its default)"
-    two_peer_ports: ClassVar[bool] = True
     batch_max: ClassVar[int] = 100
     dialect = ZooKeeperDialect()
-
-    def __init__(self, path: Path, count: int, port_offset: int = 0) -> None:
-        self.find()
-        self._created = 0
-        """So many of the keys are there."""
-        super().__init__(
-            path, count, module_command("dkv_harness.bench.systems.zookeeper_node"), java_sign, port_offset
-        )
-
-    @staticmethod
-    def find() -> None:
-        """Raises Refused where it is not."""
-        if shutil.which("java") is None:
-            raise Refused("no program java on PATH: Debian has one in default-jre-headless")
-        if not Path(ARCHIVE).exists():
-            raise Refused(f"no {ARCHIVE}: Debian has it in libzookeeper-java")
-
-    def version(self) -> str:
-        """``ZooKeeper 3.8.0``, by the name that Debian gives its archive."""
-        archive = Path(ARCHIVE)
-        names = (path.stem for path in archive.parent.glob("zookeeper-[0-9]*.jar") if path.samefile(archive))
-        return f"ZooKeeper {next(names, archive.stem).removeprefix('zookeeper-')}"
-
-    def standing(self, address: str) -> Standing | None:
-        """By the four letters ``srvr``."""
-        try:
-            told = _four_letters(address, b"srvr")
-        except OSError:
-            return None
-        found = mode(told)
-        return None if found is None else Standing(*found)
+    _created = 0
+    """So many of the keys are there."""
 
     def acknowledges(self, address: str, timeout_s: float = STATUS_S) -> bool:
         """A session, which is a transaction, and a write in it."""
@@ -93,10 +48,6 @@ class ZooKeeperNodes(Contender):
             return _ask(address, self.dialect.get(key, NONE).body, STATUS_S) == OK
         except (OSError, ValueError):
             return False
-
-    def crashes(self) -> Sequence[str]:
-        """Java ends with this code by a SIGTERM that it was sent."""
-        return [sentence for sentence in super().crashes() if f"exit code {TERMINATED} when" not in sentence]
 
     def generator(self, cell: Cell) -> str:
         """The one of this package, because wrk does not speak ZooKeeper's protocol."""
@@ -126,24 +77,9 @@ def _chunks(pairs: Sequence[tuple[str, str]], most: int) -> Iterator[Sequence[tu
     return (pairs[start : start + most] for start in range(0, len(pairs), most))
 
 
-def java_sign(line: str) -> str | None:
-    """What a bad line looks like: the machine itself, or a server that gave up."""
-    marks = ("OutOfMemoryError", "Unexpected exception, exiting abnormally", "fatal error has been detected")
-    return line.strip() if any(mark in line for mark in marks) else None
-
-
 def _connection(address: str, timeout_s: float) -> socket.socket:
     host, _, port = address.rpartition(":")
     return socket.create_connection((host, int(port)), timeout=timeout_s)
-
-
-def _four_letters(address: str, letters: bytes) -> str:
-    with _connection(address, STATUS_S) as link:
-        link.sendall(letters)
-        parts = []
-        while part := link.recv(4_096):
-            parts.append(part)
-    return b"".join(parts).decode(errors="replace")
 
 
 def _ask(address: str, request: bytes, timeout_s: float) -> int:

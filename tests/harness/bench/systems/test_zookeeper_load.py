@@ -1,17 +1,16 @@
-"""Bytes of ZooKeeper's protocol, and its servers' configuration."""
+"""Bytes of ZooKeeper's protocol."""
 
 from __future__ import annotations
 
 import struct
-from pathlib import Path
 
 import pytest
-from dkv_harness.bench.systems import zookeeper_load as wire
-from dkv_harness.bench.systems.zookeeper_node import configuration
+from dkv_harness.bench.systems.zookeeper_load import ZooKeeperDialect, creations
+from dkv_harness.systems import zookeeper_wire as wire
 from hypothesis import given
 from hypothesis import strategies as st
 
-DIALECT = wire.ZooKeeperDialect()
+DIALECT = ZooKeeperDialect()
 
 
 def framed(packet: bytes) -> bytes:
@@ -38,7 +37,7 @@ def test_bytes_as_the_servers_know_them() -> None:
         (DIALECT.get("k1", "linearizable").body, 2),
         (DIALECT.set("k1", "v").body, 1),
         (DIALECT.batch([("k1", "v"), ("k2", "w")]).body, 1),
-        (wire.creations([("k1", "v"), ("k2", "w")]).body, 1),
+        (creations([("k1", "v"), ("k2", "w")]).body, 1),
     ],
 )
 def test_a_request_knows_how_many_replies_it_brings(body: bytes, count: int) -> None:
@@ -81,7 +80,7 @@ def results(*told: tuple[int, int, bytes]) -> bytes:
 )
 def test_an_error_within_a_multi_undoes_all_of_it(body: bytes, error: int) -> None:
     """Its own error is 0 then: the server answered."""
-    number = struct.unpack_from(">i", wire.creations([("k1", "v")]).body, 4)[0]
+    number = struct.unpack_from(">i", creations([("k1", "v")]).body, 4)[0]
     data = framed(b"\0" * 36) + framed(struct.pack(">iqi", number, 7, 0) + body)
     assert list(wire.Replies().feed(data)) == [(0, 0), (error, 7)]
 
@@ -102,10 +101,3 @@ def test_who_speaks_something_else_is_noticed() -> None:
 )
 def test_modes(told: str, found: tuple[bool, int] | None) -> None:
     assert wire.mode(told) == found
-
-
-def test_a_server_is_told_of_all(tmp_path: Path) -> None:
-    text = configuration("127.0.0.1:30002", "n1=127.0.0.1:50001:20001,n2=127.0.0.1:50002:20002", tmp_path)
-    assert "clientPort=30002\n" in text
-    assert "server.2=127.0.0.1:50002:20002\n" in text
-    assert f"dataDir={tmp_path}\n" in text

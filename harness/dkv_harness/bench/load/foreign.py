@@ -1,0 +1,120 @@
+"""A foreign system under Locust, reached through its adapter.
+
+Adapters use asyncio and Locust uses gevent. One asyncio loop runs in a greenlet, on the selector that Locust has
+patched, and the users' greenlets wait for its results.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import re
+import shutil
+import tempfile
+from collections.abc import Coroutine
+from pathlib import Path
+from typing import Any, TypeVar
+
+from gevent import spawn
+
+from dkv_harness.bench.load.targets import NoCluster
+from dkv_harness.bench.load.timeline import Condition
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.errors import HarnessError
+from dkv_harness.system import NotApplied, Unknown
+from dkv_harness.systems import registry
+from dkv_harness.systems.adapted import AdaptedSystem
+from dkv_harness.systems.adapted_client import AdaptedClient, status_of
+from dkv_harness.systems.adapter import Node, Role, Status
+
+T = TypeVar("T")
+
+
+def nodes_of(host: str) -> tuple[Node, ...]:
+    """Of ``HOST:PORT[:PEER_PORT[:SPARE_PORT]],…``. Raises NoCluster."""
+    nodes = []
+    for number, part in enumerate(host.split(","), 1):
+        found = re.fullmatch(r"(?:http://)?([\w.-]+):(\d{1,5})(?::(\d{1,5}))?(?::(\d{1,5}))?/?", part.strip())
+        ports = [int(port or 0) for port in found.groups()[1:]] if found else []
+        if found is None or max(ports) > 65_535:
+            raise NoCluster(f"--host: {part!r} is neither HOST:PORT nor HOST:PORT:PEER_PORT")
+        nodes.append(Node(number, found[1], ports[0], ports[1], ports[2]))
+    return tuple(nodes)
+
+
+class Foreign:
+    """Raises NoCluster if there is no such system."""
+
+    def __init__(self, system: str) -> None:
+        try:
+            self.adapter = registry.find(system)()
+        except HarnessError as error:
+            raise NoCluster(f"--dkv-system: {error}") from error
+        self.nodes: tuple[Node, ...] = ()
+        self._name = system
+        self._own: AdaptedSystem | None = None
+        self._loop = asyncio.SelectorEventLoop()
+        spawn(self._loop.run_forever)
+
+    def aim(self, host: str | None, count: int) -> str:
+        """Take the nodes of ``host``, or start ``count``. Returns what names them to workers. Raises NoCluster."""
+        self.nodes = nodes_of(host) if host else self._started(count)
+        if not any(self._statuses().values()):
+            raise NoCluster(f"no node of {self._name} answers at {', '.join(node.address for node in self.nodes)}")
+        return ",".join(f"{node.address}:{node.peer_port}:{node.spare_port}" for node in self.nodes)
+
+    def stop(self, **_: Any) -> None:
+        """End the nodes that were started here, and delete their data."""
+        if self._own is not None:
+            self.wait(self._own.stop())
+            shutil.rmtree(self._own.run_dir.path, ignore_errors=True)
+
+    def client(self, rng: random.Random, timeout_s: float) -> AdaptedClient:
+        """For one user."""
+        return AdaptedClient(self.adapter, self.nodes, rng.sample(self.nodes, len(self.nodes)), timeout_s)
+
+    def do(self, client: AdaptedClient, command: dict[str, Any]) -> str | None:
+        """A get, set or delete. Returns the code of its failure, or None."""
+        try:
+            if command["cmd"] == "get":
+                self.wait(client.read(command["key"]))
+            elif command["cmd"] == "set":
+                self.wait(client.write(command["key"], command["val"]))
+            else:
+                self.wait(client.delete(command["key"]))
+        except NotApplied as error:
+            return error.code
+        except Unknown:
+            return "UNKNOWN_OUTCOME"
+        return None
+
+    def conditions(self) -> list[Condition]:
+        """Who leads and who is silent, for the chart."""
+        told = self._statuses()
+        leaders = [address for address, status in told.items() if status and status.role == Role.LEADER]
+        return [
+            *(Condition(f"{address} leads", is_fault=False) for address in leaders),
+            *(Condition(f"{address} does not answer") for address, status in told.items() if status is None),
+        ]
+
+    def wait(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run it in the loop. It is cancelled if Locust ends the greenlet that waits."""
+        future = asyncio.run_coroutine_threadsafe(work, self._loop)
+        try:
+            return future.result()
+        finally:
+            future.cancel()
+
+    def _statuses(self) -> dict[str, Status | None]:
+        return {node.address: self.wait(status_of(self.adapter, node, self.nodes)) for node in self.nodes}
+
+    def _started(self, count: int) -> tuple[Node, ...]:
+        if self._own is None:
+            try:
+                self.adapter.require()
+                own = AdaptedSystem(self._name, self.adapter, RunDir(Path(tempfile.mkdtemp(prefix="dkv-"))), count)
+                self.wait(own.start())
+            except HarnessError as error:
+                raise NoCluster(str(error)) from error
+            self._own = own
+        return self._own.layout

@@ -1,0 +1,98 @@
+"""A closed loop through an adapter's connections, in a process of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import itertools
+import time
+from collections import Counter
+from collections.abc import Sequence
+
+import msgspec
+
+from dkv_harness.bench import generator_process
+from dkv_harness.bench.contenders import Unmeasurable
+from dkv_harness.bench.dialects import Pairs, Request
+from dkv_harness.bench.generator_process import Counted, cpu_s
+from dkv_harness.bench.traffic import Traffic
+from dkv_harness.system import NotApplied, Unknown
+from dkv_harness.systems import registry
+from dkv_harness.systems.adapted import PROBE_KEY
+from dkv_harness.systems.adapted_client import AdaptedClient, answer_of
+from dkv_harness.systems.adapter import Node
+
+NAME = "its adapter's connections, in Python"
+TIMEOUT_S = 10.0
+"""An operation that takes longer counts as failed."""
+
+
+class AdapterDialect:
+    """See ``dialects.Dialect``. A request's path is the key, and its body the value."""
+
+    def set(self, key: str, value: str, *, anywhere: bool = False) -> Request:
+        return Request(key, value.encode(), method="write")
+
+    def get(self, key: str, level: str) -> Request:
+        return Request(key, b"", method="read")
+
+    def batch(self, pairs: Pairs, *, anywhere: bool = False) -> Request:
+        raise Unmeasurable("an adapter has no batches")
+
+
+class Job(msgspec.Struct, frozen=True):
+    """``targets`` has a node for each connection. With ``once`` the load ends after one pass through the traffic."""
+
+    system: str
+    nodes: Sequence[Node]
+    targets: Sequence[Node]
+    traffic: Traffic
+    duration_s: float
+    once: bool
+
+
+async def load(
+    system: str, nodes: Sequence[Node], targets: Sequence[Node], traffic: Traffic, duration_s: float, *, once: bool
+) -> Counted:
+    """Raises HarnessError."""
+    return await generator_process.run(__name__, Job(system, nodes, targets, traffic, duration_s, once), duration_s)
+
+
+async def _work(job: Job) -> Counted:
+    gc.enable()  # Nobody knows how many cycles somebody else's client leaves behind.
+    adapter = registry.find(job.system)()
+    clients = [AdaptedClient(adapter, job.nodes, [target], TIMEOUT_S) for target in job.targets]
+    # This opens the connections before the clock starts.
+    await asyncio.gather(*(answer_of(client.read(PROBE_KEY), TIMEOUT_S) for client in clients))
+    order = iter(job.traffic.order) if job.once else itertools.cycle(job.traffic.order)
+    latencies_us, failed = Counter[int](), 0
+    cpu_before_s, began_s = cpu_s(), time.monotonic()
+
+    async def loop(client: AdaptedClient) -> None:
+        nonlocal failed
+        for index in order:
+            request, sent_s = job.traffic.requests[index], time.monotonic()
+            if sent_s - began_s >= job.duration_s:
+                break
+            try:
+                if request.method == "read":
+                    await client.read(request.path)
+                else:
+                    await client.write(request.path, request.body.decode())
+                latencies_us[int((time.monotonic() - sent_s) * 1e6)] += 1
+            except (NotApplied, Unknown):
+                failed += 1
+        await client.close()
+
+    await asyncio.gather(*map(loop, clients))
+    return Counted(
+        duration_s=time.monotonic() - began_s,
+        completed=latencies_us.total(),
+        failed=failed,
+        cpu_s=cpu_s() - cpu_before_s,
+        latencies=latencies_us,
+    )
+
+
+if __name__ == "__main__":
+    generator_process.serve(Job, _work)

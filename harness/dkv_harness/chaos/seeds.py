@@ -1,0 +1,78 @@
+"""Many seeds in one command: a line for each, and summaries that are up to date whenever it is interrupted."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import msgspec
+
+from dkv_harness.chaos import triage
+from dkv_harness.chaos.triage import Known, KnownFile, Result, Row
+from dkv_harness.errors import HarnessError, UsageError
+from dkv_harness.exits import Results
+from dkv_harness.history import text
+from dkv_harness.history.records import Verdict
+from dkv_harness.terminal import clean, counted
+
+ROWS, SUMMARY, JUNIT = "seeds.jsonl", "summary.md", "junit.xml"
+TROUBLES_MAX = 3
+"""If so many runs in a row cannot be done, the next ones would fail in the same way."""
+
+
+def run_all(
+    seeds: Sequence[int],
+    known_file: Path | None,
+    out: Path,
+    verdict_of: Callable[[int, Path], Verdict],
+    *,
+    as_json: bool,
+) -> int:
+    """Returns the exit code. ``verdict_of`` runs one seed into a directory."""
+    known = load_known(known_file) if known_file else ()
+    rows, results = list[Row](), Results()
+    if not as_json:
+        print(f"{counted(len(seeds), 'seed')}, a line after each; everything goes to {out}", file=sys.stderr)
+    for seed in seeds:
+        try:
+            rows.append(triage.row_of(seed, verdict_of(seed, out / f"seed-{seed}"), known))
+        except UsageError:
+            raise
+        except (HarnessError, OSError) as error:
+            rows.append(Row(seed, Result.TROUBLE, str(error)))
+        with results.writing("the summary"):
+            out.mkdir(parents=True, exist_ok=True)
+            (out / ROWS).write_bytes(msgspec.json.Encoder().encode_lines(rows))
+            (out / SUMMARY).write_text(triage.markdown(rows, len(seeds), known), "utf-8")
+            (out / JUNIT).write_text(triage.junit(rows), "utf-8")
+            print(msgspec.json.encode(rows[-1]).decode() if as_json else _line(rows, seeds))
+        if [row.result for row in rows[-TROUBLES_MAX:]] == [Result.TROUBLE] * TROUBLES_MAX:
+            break
+    code = triage.exit_code(rows)
+    with results.writing("the totals"):
+        if as_json:
+            counts = {str(result): sum(row.result is result for row in rows) for result in Result}
+            print(msgspec.json.encode({"ok": code == 0, "run": str(out), **counts}).decode())
+        else:
+            print(*triage.totals(rows, len(seeds), known), f"  {out / SUMMARY}", sep="\n")
+    return results.code(code)
+
+
+def load_known(path: Path) -> tuple[Known, ...]:
+    """Raises UsageError."""
+    try:
+        return msgspec.toml.decode(text.clean(path.read_bytes()), type=KnownFile).known
+    except (msgspec.DecodeError, text.NoText) as error:
+        raise UsageError(
+            f"{path} cannot be read ({error}): each [[known]] has a name, a list of checks, and may have a sentence"
+        ) from None
+
+
+def _line(rows: Sequence[Row], seeds: Sequence[int]) -> str:
+    row = rows[-1]
+    why = ", ".join(row.known) if row.result is Result.KNOWN else row.sentence
+    return (
+        f"{len(rows):>{len(str(len(seeds)))}}/{len(seeds)}  seed {row.seed:<{len(str(max(seeds)))}}  {row.result:<7}"
+        f" {row.ok:>7} ok {row.faults:>3} faults  {clean(why)}"
+    ).rstrip()

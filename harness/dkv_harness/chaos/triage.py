@@ -1,0 +1,139 @@
+"""Sorts the verdicts of many seeds into new violations, known ones and the rest, and sums them up. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from enum import StrEnum
+from statistics import median
+from xml.etree import ElementTree
+
+import msgspec
+
+from dkv.errors import VerdictExit
+from dkv_harness.chaos.judge import HARM
+from dkv_harness.history.records import Check, Validity, Verdict
+from dkv_harness.terminal import clean, counted
+
+
+class Known(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A violation that somebody knows of. It is told by what it says, since a seed does not repeat an outcome."""
+
+    name: str
+    checks: tuple[str, ...]
+    sentence: str = ""
+
+    def __post_init__(self) -> None:
+        try:
+            re.compile(self.sentence)
+        except re.error as error:
+            raise ValueError(f"`sentence` is no regular expression: {error}") from error
+
+    def covers(self, check: Check) -> bool:
+        """A check that lists several findings, such as crashes, is covered only if each of them is."""
+        findings = check.detail.get("all") or [check.sentence]
+        return check.name in self.checks and all(re.search(self.sentence, finding) for finding in findings)
+
+
+class KnownFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The whole TOML file."""
+
+    known: tuple[Known, ...] = ()
+
+
+class Result(StrEnum):
+    """What became of a seed, the gravest first."""
+
+    NEW = "new"
+    TROUBLE = "trouble"
+    UNKNOWN = "unknown"
+    KNOWN = "known"
+    VALID = "valid"
+
+
+EXITS = {Result.NEW: VerdictExit.INVALID, Result.TROUBLE: VerdictExit.TROUBLE, Result.UNKNOWN: VerdictExit.UNKNOWN}
+WORDS = {
+    Result.NEW: "with a new violation",
+    Result.TROUBLE: "could not be run",
+    Result.UNKNOWN: "undecided",
+    Result.KNOWN: "with known violations only",
+    Result.VALID: "valid",
+}
+
+
+class Row(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A line of seeds.jsonl. ``found_s`` counts from the start of the load. ``ok``: operations that succeeded."""
+
+    seed: int
+    result: Result
+    sentence: str = ""
+    known: tuple[str, ...] = ()
+    found_s: float | None = None
+    ok: int = 0
+    faults: int = 0
+
+
+def row_of(seed: int, verdict: Verdict, known: Sequence[Known]) -> Row:
+    """A run counts as known only if every violated check is, so that an old bug cannot hide a new one."""
+    figures = verdict.statistics
+    fired = [check.detail["fired"] for check in verdict.checks if check.name == HARM and check.detail]
+    ok, faults = figures["ok"], fired[0] if fired else sum(figures["faults"].values())
+    if verdict.validity is Validity.VALID:
+        return Row(seed, Result.VALID, ok=ok, faults=faults)
+    if verdict.validity is Validity.UNKNOWN:
+        return Row(seed, Result.UNKNOWN, verdict.sentence, ok=ok, faults=faults)
+    violated = [check for check in verdict.checks if check.validity is Validity.INVALID]
+    new = [check for check in violated if not any(entry.covers(check) for entry in known)]
+    names = tuple(dict.fromkeys(entry.name for entry in known if any(map(entry.covers, violated))))
+    shown = (new or violated)[0]
+    found_s = round(figures.get("violation_seen_s") or max(shown.time_s or 0.0, figures["elapsed_s"]), 1)
+    return Row(seed, Result.NEW if new else Result.KNOWN, f"{shown.name}: {shown.sentence}", names, found_s, ok, faults)
+
+
+def exit_code(rows: Sequence[Row]) -> int:
+    """That of the gravest result."""
+    results = {row.result for row in rows}
+    return next((code for result, code in EXITS.items() if result in results), VerdictExit.VALID)
+
+
+def totals(rows: Sequence[Row], planned: int, known: Sequence[Known]) -> list[str]:
+    """The sentences that sum it up."""
+    counts = Counter(row.result for row in rows)
+    seeds = counted(planned, "seed") if len(rows) == planned else f"{len(rows)} of {planned} seeds"
+    faults = counted(sum(row.faults for row in rows), "fault")
+    lines = [
+        f"{seeds}: {', '.join(f'{counts[result]} {WORDS[result]}' for result in Result if counts[result])}.",
+        f"{sum(row.ok for row in rows):,} operations succeeded under {faults}.",
+    ]
+    if times_s := [row.found_s for row in rows if row.found_s is not None]:
+        lines.append(f"Median time to a violation, of the runs that found one: {median(times_s):.1f} s.")
+    for name in dict.fromkeys(entry.name for entry in known):
+        runs = sum(name in row.known for row in rows)
+        lines.append(f"Known, {'seen in ' + counted(runs, 'run') if runs else 'not seen'}: {name}")
+    return lines
+
+
+def markdown(rows: Sequence[Row], planned: int, known: Sequence[Known]) -> str:
+    """For a CI job's summary: the totals, and every run that was not valid."""
+    lines = ["## Chaos", "", *(f"- {line}" for line in totals(rows, planned, known))]
+    if shown := [row for result in Result for row in rows if row.result is result is not Result.VALID]:
+        lines += ["", "| seed | result | why |", "|---|---|---|"]
+        for row in shown:
+            why = re.sub(r"([\\|<`*\[])", r"\\\1", clean(" ".join(row.sentence.split())))
+            lines.append(f"| {row.seed} | {row.result} | {why} |")
+    return "\n".join(lines) + "\n"
+
+
+def junit(rows: Sequence[Row]) -> str:
+    """A test case for each seed. A known violation is skipped, as pytest reports an expected failure."""
+    tags = {Result.NEW: "failure", Result.TROUBLE: "error", Result.UNKNOWN: "error", Result.KNOWN: "skipped"}
+    suite = ElementTree.Element("testsuite", name="chaos", tests=str(len(rows)))
+    for row in rows:
+        case = ElementTree.SubElement(suite, "testcase", classname="chaos", name=f"seed {row.seed}")
+        if row.result in tags:
+            ElementTree.SubElement(case, tags[row.result], message=clean(row.sentence))
+    for name, tag in (("failures", "failure"), ("errors", "error"), ("skipped", "skipped")):
+        suite.set(name, str(len(suite.findall(f"testcase/{tag}"))))
+    ElementTree.indent(suite)
+    return ElementTree.tostring(suite, encoding="unicode") + "\n"

@@ -1,0 +1,157 @@
+"""A cluster of real processes, made from an adapter."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from dkv_harness.cluster import ports, roster, startup
+from dkv_harness.cluster.roster import HERE, Places, Roster
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.waking import Patience
+from dkv_harness.errors import NodeDied, Undecided
+from dkv_harness.history.records import NodeSample
+from dkv_harness.system import Ability, NotApplied, Unknown
+from dkv_harness.systems.adapted_client import AdaptedClient, answer_of, status_of
+from dkv_harness.systems.adapter import Adapter, Node, Role, Status
+from dkv_harness.systems.network_kernel import KernelNetwork
+from dkv_harness.systems.supervised import Supervised
+
+SERVE_S = 90.0
+"""For a new cluster to serve. Five Java machines that start on a busy computer take a third of it."""
+WRITE_S = 2.0
+DIGEST_S = 10.0
+"""A digest may read all of a node's data."""
+POLL_S = 0.1
+LOG_LINES = 20
+PROBE_KEY = "dkv-harness-up"
+"""It has no slash, so that it can stand in a URL or be a file's name."""
+
+
+def lay_out(
+    name: str, adapter: Adapter, run_dir: RunDir, count: int, port_offset: int, places: Places = lambda _: HERE
+) -> tuple[tuple[Node, ...], Roster, ports.Held]:
+    """Take ports, write the nodes' files, and make the roster that a supervisor starts them by."""
+    held = ports.take(range(1, count + 1), port_offset)
+    try:
+        bare = roster.new_roster(count, held.offset, (name,), system=name, places=places)
+        nodes, members = [], []
+        for number, member in enumerate(bare.nodes, 1):
+            its, home = ports.ports_of(number, held.offset), run_dir.data(member.name).absolute()
+            nodes.append(Node(number, places(number).host, its.rest, its.raft, its.fault, str(home)))
+        run_dir.save(bare)
+        for node, member in zip(nodes, bare.nodes, strict=True):
+            Path(node.data_dir).mkdir(mode=0o700, parents=True)
+            for file, text in adapter.files(node, nodes).items():
+                node.file(file).write_text(text, "utf-8")
+            lines = (adapter.command(node, nodes), *adapter.sidecars(node, nodes))
+            members.append(replace(member, commands=tuple(tuple(map(str, line)) for line in lines)))
+    except BaseException:
+        held.close()
+        raise
+    return tuple(nodes), replace(bare, nodes=tuple(members), founded=True), held
+
+
+def abilities_of(adapter: type[Adapter], *, has_kernel: bool) -> frozenset[Ability]:
+    """Only the kernel's network can cut a foreign system's links."""
+    return adapter.abilities if has_kernel else adapter.abilities - {Ability.CUT}
+
+
+class AdaptedSystem(Supervised):
+    """See ``system.System``. Raises Refused if the system is not installed."""
+
+    def __init__(
+        self,
+        name: str,
+        adapter: Adapter,
+        run_dir: RunDir,
+        count: int,
+        *,
+        kernel: KernelNetwork | None = None,
+        port_offset: int = 0,
+    ) -> None:
+        adapter.require()
+        super().__init__(run_dir, adapter.crash)
+        self.name, self.adapter = name, adapter
+        self.abilities = abilities_of(type(adapter), has_kernel=kernel is not None)
+        self.layout: tuple[Node, ...] = ()
+        self._count, self._port_offset = count, port_offset
+        self._places: Places = kernel.place if kernel else lambda _: HERE
+        self._rng = random.Random()
+
+    async def start(self) -> None:
+        """Returns when every node has a role and a write was acknowledged. Raises HarnessError."""
+        self._fresh()
+        self.layout, members, held = lay_out(
+            self.name, self.adapter, self.run_dir, self._count, self._port_offset, self._places
+        )
+        self._launch(members, held)
+        patience = Patience(SERVE_S)
+        await self._serving(lambda supervisor: startup.wait_supervisor(self.run_dir, supervisor, patience))
+        try:
+            while lacking := await self._lacking():
+                if patience.is_over:
+                    logs = f"the logs are in {self.run_dir.path}"
+                    raise Undecided(f"{self.name} did not serve within {SERVE_S:g} s: {lacking}; {logs}")
+                await asyncio.sleep(POLL_S)
+        except BaseException:
+            await self.stop()
+            raise
+
+    def client(self, timeout_s: float) -> AdaptedClient:
+        """One that talks to all nodes, in an order of its own."""
+        return AdaptedClient(self.adapter, self.layout, self._rng.sample(self.layout, self._count), timeout_s)
+
+    def client_at(self, name: str, timeout_s: float) -> AdaptedClient:
+        """One that talks to this node alone."""
+        return AdaptedClient(self.adapter, self.layout, [node for node in self.layout if node.name == name], timeout_s)
+
+    async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
+        """Every node now. An adapter's digests belong to no index, so they are compared only at rest."""
+        processes = {name: process for name, (_, process) in (await self._processes()).items()}
+        running = [node for node in self.layout if processes[node.name] == "running"]
+        answers = await asyncio.gather(*(status_of(self.adapter, node, self.layout) for node in running))
+        told = {node.name: status for node, status in zip(running, answers, strict=True) if status}
+        return [_sample(name, process, told) for name, process in processes.items()]
+
+    async def digests(self) -> Mapping[str, str | None]:
+        """Of each node's own copy; None for a node that does not tell."""
+        answers = await asyncio.gather(*(answer_of(self.adapter.digest(node), DIGEST_S) for node in self.layout))
+        return {node.name: answer for node, answer in zip(self.layout, answers, strict=True)}
+
+    async def _lacking(self) -> str:
+        """Why the cluster does not serve yet, or "". Raises NodeDied."""
+        for facts in await self._refresh():
+            if facts["exit_code"] is not None:
+                raise NodeDied(facts["name"], facts["exit_code"], self.run_dir.log_tail(facts["name"], LOG_LINES))
+        for node, sample in zip(self.layout, await self.observe(), strict=True):
+            if sample.role in ("", Role.CANDIDATE):
+                return f"{node.name} {'follows nobody' if sample.role else 'does not answer'} at {node.address}"
+        client = self.client(WRITE_S)
+        try:
+            await client.write(PROBE_KEY, "serving")
+        except (NotApplied, Unknown) as error:
+            return f"a write at {error.node} ended with {error.code}"
+        finally:
+            await client.close()
+        return ""
+
+
+def _sample(name: str, process: str, told: Mapping[str, Status]) -> NodeSample:
+    if (status := told.get(name)) is None:
+        return NodeSample(time_s=0.0, node=name, process=process)
+    leaders = [other for other, its in told.items() if its.role == Role.LEADER and its.term == status.term]
+    return NodeSample(
+        time_s=0.0,
+        node=name,
+        process=process,
+        role=str(status.role),
+        term=status.term,
+        leader=leaders[0] if len(leaders) == 1 and status.role != Role.CANDIDATE else "",
+        commit=status.commit,
+        applied=status.applied,
+        last=status.commit,
+    )

@@ -1,0 +1,117 @@
+"""A client of any adapter: it chooses nodes, keeps the time, and decides what an error says about the outcome."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
+
+from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
+from dkv_harness.systems.adapter import Adapter, Connection, Node, Status
+
+T = TypeVar("T")
+
+FAILURES = (NotApplied, Unknown, OSError, EOFError)
+"""All that an adapter may raise because of the system. A TimeoutError is an OSError."""
+ROUND_PAUSE_S = 0.05
+"""The pause after every node has refused, as they do during an election."""
+ATTEMPT_S = 1.0
+"""What is safe to repeat waits so long for one node, or half of the time left if that is more."""
+STAY_OPERATIONS = 32
+"""A client moves on after so many. If it moved after each, all clients would soon wait at the one node that hangs."""
+STATUS_S = 1.0
+
+
+class AdaptedClient:
+    """See ``system.Client``. It talks to ``targets``, beginning with the first, of a cluster of ``nodes``.
+
+    Reads, and writes that certainly did not happen, go to the next node until the time is up. A write of unknown
+    outcome is never sent again.
+    """
+
+    def __init__(self, adapter: Adapter, nodes: Sequence[Node], targets: Sequence[Node], timeout_s: float) -> None:
+        self.node: str | None = None
+        self._adapter, self._nodes, self._targets, self._timeout_s = adapter, nodes, targets, timeout_s
+        self._connections: dict[int, Connection] = {}
+        self._turn = self._operations = 0
+
+    async def read(self, key: str) -> Version:
+        return await self._do(lambda connection: connection.read(key), mutates=False)
+
+    async def write(self, key: str, value: str) -> Version:
+        return await self._do(lambda connection: connection.write(key, value))
+
+    async def cas(self, key: str, expected: Version, value: str) -> Version:
+        return await self._do(lambda connection: connection.cas(key, expected, value))
+
+    async def delete(self, key: str) -> bool | None:
+        return await self._do(lambda connection: connection.delete(key))
+
+    async def close(self) -> None:
+        while self._connections:
+            self._connections.popitem()[1].close()
+
+    async def _do(self, act: Callable[[Connection], Awaitable[T]], *, mutates: bool = True) -> T:
+        now = asyncio.get_running_loop().time
+        deadline_s, failures = now() + self._timeout_s, 0
+        self._operations += 1
+        self._turn += self._operations % STAY_OPERATIONS == 0
+        while True:
+            left_s = deadline_s - now()
+            share_s = left_s if len(self._targets) == 1 else min(left_s, max(left_s / 2, ATTEMPT_S))
+            soon_s = now() + share_s
+            try:
+                return await self._attempt(act, soon_s, deadline_s if mutates else soon_s)
+            except Mismatch:
+                raise Mismatch(node=self.node) from None
+            except (NotApplied, Unknown) as error:
+                self._turn, failures = self._turn + 1, failures + 1
+                if mutates and isinstance(error, Unknown):
+                    raise Unknown(error.code, self.node) from error
+                if failures % len(self._targets) == 0:
+                    await asyncio.sleep(ROUND_PAUSE_S)
+                if now() + ROUND_PAUSE_S >= deadline_s:  # A write that is sent this late would only end as unknown.
+                    raise NotApplied(error.code, self.node) from error
+
+    async def _attempt(self, act: Callable[[Connection], Awaitable[T]], connected_by_s: float, done_by_s: float) -> T:
+        target = self._targets[self._turn % len(self._targets)]
+        self.node = target.name
+        connection = await self._connection(target, connected_by_s)
+        self.node = (connection.answering or target).name
+        try:
+            async with asyncio.timeout_at(done_by_s):
+                return await act(connection)
+        except Mismatch:
+            raise
+        except BaseException as error:
+            # A late reply must never be taken for that of the next request.
+            self._connections.pop(target.number, connection).close()
+            if isinstance(error, OSError | EOFError):
+                raise Unknown("TIMEOUT" if isinstance(error, TimeoutError) else "CONNECTION_LOST") from error
+            raise
+
+    async def _connection(self, target: Node, deadline_s: float) -> Connection:
+        if (kept := self._connections.get(target.number)) is not None:
+            if kept.is_open:
+                return kept
+            self._connections.pop(target.number).close()
+        try:
+            async with asyncio.timeout_at(deadline_s):
+                made = self._connections[target.number] = await self._adapter.connect(target, self._nodes)
+        except (Unknown, OSError, EOFError) as error:
+            raise NotApplied("UNREACHABLE") from error
+        return made
+
+
+async def answer_of(question: Awaitable[T], timeout_s: float) -> T | None:
+    """None if the node fails or takes longer."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            return await question
+    except FAILURES:
+        return None
+
+
+async def status_of(adapter: Adapter, node: Node, nodes: Sequence[Node]) -> Status | None:
+    """None if the node does not answer."""
+    return await answer_of(adapter.status(node, nodes), STATUS_S)

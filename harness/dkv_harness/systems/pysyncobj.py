@@ -1,0 +1,76 @@
+"""PySyncObj as it comes, without the rules that dkv puts around it.
+
+This adapter is the pattern for a library: ``pysyncobj_node`` is the small server that makes a process of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from importlib.metadata import version
+from typing import Any
+
+from dkv_harness.cluster.process import module_command
+from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
+from dkv_harness.systems.adapter import Adapter, Node, Role, Status
+from dkv_harness.systems.connections import HttpConnection
+
+
+class PySyncObjConnection(HttpConnection):
+    """Reads go through the log too, because the library promises nothing of a local one."""
+
+    async def read(self, key: str) -> Version:
+        return Version(await self._commit(cmd="read", key=key))
+
+    async def write(self, key: str, value: str) -> Version:
+        await self._commit(cmd="set", key=key, val=value)
+        return Version(value)
+
+    async def cas(self, key: str, expected: Version, value: str) -> Version:
+        if not await self._commit(cmd="cas", key=key, old=expected.value, val=value):
+            raise Mismatch
+        return Version(value)
+
+    async def delete(self, key: str) -> bool:
+        return await self._commit(cmd="delete", key=key) is not None
+
+    async def _commit(self, **command: str | None) -> Any:
+        status, reply = await self.json("POST", "/", command)
+        if status != 200:
+            raise (NotApplied if status == 503 else Unknown)(reply["error"])
+        return reply["val"]
+
+
+class PySyncObj(Adapter):
+    """Settings are arguments of ``SyncObjConf``."""
+
+    program = module_command("dkv_harness.systems.pysyncobj_node")
+    operations = ("read", "write", "cas", "delete")
+    recovery_s = 40.0  # It waits 5 s between attempts to connect, and each of the final reads takes 0.2 s.
+    durability = "none against power loss: its journal is a memory map that it never flushes; it survives kill -9"
+
+    def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
+        return [
+            *self.program,
+            *("--rest", node.address, "--raft", node.peer_address, "--data-dir", node.data_dir),
+            *(f"--peer={other.peer_address}" for other in nodes if other != node),
+            *(f"--setting={name}={value}" for name, value in self.settings.items()),
+        ]
+
+    async def connect(self, node: Node, nodes: Sequence[Node]) -> PySyncObjConnection:
+        return await PySyncObjConnection.open(node.host, node.port)
+
+    async def status(self, node: Node, nodes: Sequence[Node]) -> Status:
+        told = await self._get(node, "/status")
+        role = Role.LEADER if told["leads"] else Role.FOLLOWER if told["leader"] else Role.CANDIDATE
+        return Status(role, told["term"], told["commit"], told["applied"])
+
+    async def digest(self, node: Node) -> str:
+        told = await self._get(node, "/digest")
+        return f"index {told['applied']} with hash {told['hash']}"
+
+    def version(self) -> str:
+        return f"PySyncObj {version('pysyncobj')}"
+
+    async def _get(self, node: Node, path: str) -> Any:
+        with await self.connect(node, ()) as connection:
+            return (await connection.json("GET", path))[1]

@@ -1,0 +1,149 @@
+"""PySyncObj's key-value example as a process: its dictionary, its thread, its journal, its defaults, over HTTP.
+
+Unlike the library's example it has a cas and a read through the log, and answers a command when it is
+committed, not when it was begun. Durability is the library's own: the journal is a memory map that nobody flushes, so
+what was acknowledged survives ``kill -9`` of all processes, and a power loss only by chance.
+"""
+
+from __future__ import annotations
+
+import argparse
+import hashlib
+import json
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
+from pysyncobj.batteries import ReplDict
+
+COMMIT_S = 5.0
+"""After which a set is answered by 504."""
+BACKLOG = 1_024
+LEADER = 2
+"""Of the library's ``state``."""
+REFUSALS = (FAIL_REASON.QUEUE_FULL, FAIL_REASON.MISSING_LEADER)
+"""After these the command has reached no log. Every other failure leaves its outcome open."""
+REASONS = {number: name for name, number in vars(FAIL_REASON).items() if name.isupper()}
+
+
+class Values(ReplDict):  # type: ignore[misc]
+    """The library's dictionary with two more commands."""
+
+    @replicated  # type: ignore[untyped-decorator]
+    def read(self, key: str) -> Any:
+        return self.get(key)
+
+    @replicated  # type: ignore[untyped-decorator]
+    def cas(self, key: str, old: str | None, value: str) -> bool:
+        if self.get(key) != old:
+            return False
+        self.rawData()[key] = value
+        return True
+
+
+class Store:
+    """The library's objects, waited for."""
+
+    def __init__(self, own: str, others: list[str], data_dir: Path, settings: dict[str, int]) -> None:
+        conf = SyncObjConf(journalFile=str(data_dir / "journal"), fullDumpFile=str(data_dir / "dump"), **settings)
+        self._values = values = Values()
+        self._raft = SyncObj(own, others, conf, consumers=[values])
+        self._commands = {"set": values.set, "read": values.read, "cas": values.cas, "delete": values.pop}
+
+    def commit(self, command: dict[str, Any]) -> tuple[int, dict[str, Any]]:
+        """The status and the body of the reply: 503 if it certainly had no effect, 504 if nobody knows."""
+        ended, outcomes = threading.Event(), list[tuple[Any, int]]()
+
+        def end(result: Any, error: int) -> None:
+            outcomes.append((result, error))
+            ended.set()
+
+        arguments = [command[name] for name in ("key", "old", "val") if name in command]
+        self._commands[command["cmd"]](*arguments, callback=end)
+        if not ended.wait(COMMIT_S):
+            return 504, {"error": "TIMEOUT"}
+        result, error = outcomes[0]
+        if error == FAIL_REASON.SUCCESS:
+            return 200, {"val": result}
+        return 503 if error in REFUSALS else 504, {"error": REASONS[error]}
+
+    def get(self, key: str) -> str | None:
+        """This node's own value."""
+        value: str | None = self._values.get(key)
+        return value
+
+    def status(self) -> dict[str, Any]:
+        """Whether it leads, who does, and the term."""
+        told = self._raft.getStatus()
+        return {
+            "leads": told["state"] == LEADER,
+            "leader": str(told["leader"] or ""),
+            "term": told["raft_term"],
+            "commit": told["commit_idx"],
+            "applied": told["last_applied"],
+        }
+
+    def digest(self) -> dict[str, Any]:
+        """The two belong together only while nothing is written."""
+        content = json.dumps(self._values.rawData().copy(), sort_keys=True).encode()
+        return {"applied": self._raft.raftLastApplied, "hash": hashlib.sha256(content).hexdigest()[:12]}
+
+
+class Server(ThreadingHTTPServer):
+    """A thread for each connection, as the example has it."""
+
+    daemon_threads = True
+    request_queue_size = BACKLOG
+
+    def __init__(self, address: tuple[str, int], store: Store) -> None:
+        self.store = store
+        super().__init__(address, Handler)
+
+
+class Handler(BaseHTTPRequestHandler):
+    """``POST /`` with {cmd, key, val}, ``GET /status``."""
+
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+    server: Server
+
+    def do_GET(self) -> None:
+        """``/digest``, or else the status."""
+        self._reply(200, self.server.store.digest() if self.path == "/digest" else self.server.store.status())
+
+    def do_POST(self) -> None:
+        """A get is answered from this node's own copy. Every other command goes through the log."""
+        command = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        if command["cmd"] == "get":
+            value = self.server.store.get(command["key"])
+            self._reply(404 if value is None else 200, {"val": value})
+            return
+        self._reply(*self.server.store.commit(command))
+
+    def _reply(self, status: int, document: dict[str, Any]) -> None:
+        body = json.dumps(document).encode()
+        self.send_response_only(status)
+        self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+def main() -> None:
+    """Until it is killed."""
+    parser = argparse.ArgumentParser(prog="dkv_harness.systems.pysyncobj_node")
+    for flag in ("--rest", "--raft", "--data-dir"):
+        parser.add_argument(flag, required=True)
+    for flag in ("--peer", "--setting"):
+        parser.add_argument(flag, action="append", default=[])
+    told = parser.parse_args()
+    settings = {name: int(value) for name, value in (setting.split("=") for setting in told.setting)}
+    store = Store(told.raft, told.peer, Path(told.data_dir), settings)
+    host, _, port = told.rest.rpartition(":")
+    Server((host, int(port)), store).serve_forever()
+
+
+if __name__ == "__main__":
+    main()

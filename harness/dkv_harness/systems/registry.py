@@ -1,0 +1,63 @@
+"""Finds an adapter by its name: one of ours, an entry point, or ``package.module:Class``."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import pkgutil
+import sys
+from importlib.metadata import entry_points
+
+from dkv_harness.errors import UsageError
+from dkv_harness.systems.adapter import Adapter
+
+DKV = "dkv"
+"""It needs no adapter, since the testbed knows its clocks, disks and members too."""
+GROUP = "dkv_harness.systems"
+BUILT_IN = {
+    "etcd": "dkv_harness.systems.etcd:Etcd",
+    "zookeeper": "dkv_harness.systems.zookeeper:ZooKeeper",
+    "redis": "dkv_harness.systems.redis:Redis",
+    "pysyncobj": "dkv_harness.systems.pysyncobj:PySyncObj",
+}
+OPERATIONS = ("read", "write", "cas", "delete")
+
+
+def name_of(system: str | type[Adapter]) -> str:
+    """What plans and reports call it."""
+    return system if isinstance(system, str) else f"{system.__module__}:{system.__qualname__}"
+
+
+def find(system: str | type[Adapter]) -> type[Adapter]:
+    """Raises UsageError unless this names, or is, a complete adapter."""
+    found, name = _imported(system) if isinstance(system, str) else system, name_of(system)
+    if not (isinstance(found, type) and issubclass(found, Adapter)):
+        raise UsageError(f"{name} is no subclass of dkv_harness.systems.Adapter")
+    if inspect.isabstract(found):
+        raise UsageError(f"{name} lacks the methods {', '.join(sorted(found.__abstractmethods__))}")
+    if not set(Adapter.operations) <= set(found.operations) <= set(OPERATIONS):
+        raise UsageError(f"{name}.operations must have read and write, and may have cas and delete")
+    if beyond := found.abilities - Adapter.abilities:
+        raise UsageError(f"{name}.abilities has {', '.join(sorted(beyond))}, which only dkv's nodes can be told to do")
+    return found
+
+
+def _imported(name: str) -> object:
+    target = name if ":" in name else BUILT_IN.get(name) or _installed(name)
+    if ":" in name and os.getcwd() not in sys.path:
+        sys.path.append(os.getcwd())  # It comes last, so that no file here hides an installed module.
+    try:
+        return pkgutil.resolve_name(target)
+    except (ImportError, AttributeError, ValueError, SyntaxError) as error:
+        raise UsageError(
+            f"the system {name} cannot be loaded ({error}): write package.module:Class, of a module that is "
+            "installed or lies in the current directory"
+        ) from error
+
+
+def _installed(name: str) -> str:
+    targets = {point.name: point.value for point in entry_points(group=GROUP)}
+    if name not in targets:
+        names = ", ".join(dict.fromkeys([DKV, *BUILT_IN, *sorted(targets)]))
+        raise UsageError(f"no system is called {name!r}: there are {names}, or your own as package.module:Class")
+    return targets[name]

@@ -1,0 +1,158 @@
+"""ZooKeeper over its own protocol. This adapter is the pattern for a binary protocol with sessions.
+
+The servers have the ticks and limits of the sample configuration and the heap of ``zkServer.sh``. Under faults the
+ticks are shorter, since with the usual ones nobody notices a partition of less than ten seconds.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import ClassVar
+
+from dkv_harness.errors import Refused
+from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
+from dkv_harness.systems import zookeeper_wire as wire
+from dkv_harness.systems.adapter import Adapter, Node, Role, Status
+from dkv_harness.systems.connections import TcpConnection
+
+ARCHIVE = Path("/usr/share/java/zookeeper.jar")
+"""Debian's, whose manifest names all that it needs."""
+LOGGING = Path("/usr/share/java/slf4j-simple.jar")
+"""Without it ZooKeeper logs nothing, not even why it ends."""
+CLASSPATH = "ZOOKEEPER_CLASSPATH"
+"""The environment variable that names the archives of another installation."""
+MAIN = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
+DEFAULTS = {"tickTime": 2000, "initLimit": 10, "syncLimit": 5, "maxClientCnxns": 0}
+CRASHES = ("OutOfMemoryError", "Unexpected exception, exiting abnormally", "fatal error has been detected")
+SESSION_MS = 30_000
+RACES_MAX = 20
+"""A cas that other clients overtake so often gives up, certainly not applied."""
+
+
+class ZooKeeperConnection(TcpConnection):
+    """A session. A key is a znode and its token the ``mzxid``.
+
+    A delete leaves a znode without data. One that was removed and created again would count its versions from 0, and a
+    cas could then succeed on a value that it never saw.
+    """
+
+    barrier = wire.set_data("", None)
+    """Sent before each read. Only a write makes a read linearizable, since a sync asks no quorum."""
+
+    async def read(self, key: str) -> Version:
+        return (await self._read(key))[0]
+
+    async def write(self, key: str, value: str) -> Version:
+        for request in (wire.set_data(key, value), wire.create(key, value), wire.set_data(key, value)):
+            if (reply := await self.call(request)).error == wire.OK:
+                return Version(value, reply.zxid)
+        raise NotApplied("CONTENTION")
+
+    async def cas(self, key: str, expected: Version, value: str) -> Version:
+        for _ in range(RACES_MAX):
+            found, version = await self._read(key)
+            if found.value != expected.value:
+                raise Mismatch
+            reply = await self.call(wire.create(key, value) if version is None else wire.set_data(key, value, version))
+            if reply.error == wire.OK:
+                return Version(value, reply.zxid)
+        raise NotApplied("CONTENTION")
+
+    async def delete(self, key: str) -> None:
+        await self.call(wire.set_data(key, None))
+
+    async def call(self, *requests: bytes) -> wire.Reply:
+        """Send them together, and return the reply to the last. A session's requests are executed in order."""
+        self.send(b"".join(requests))
+        for _ in requests:
+            reply = wire.reply_of(await self.packet())
+            if reply.error not in (wire.OK, wire.NO_NODE, wire.NODE_EXISTS, wire.BAD_VERSION):
+                raise Unknown(f"ZooKeeper error {reply.error}")
+        return reply
+
+    async def packet(self) -> bytes:
+        """The next one from the server, without its length."""
+        size_bytes = int.from_bytes(await self.reader.readexactly(4))
+        if size_bytes > 2 * wire.PACKET_BYTES_MAX:
+            raise ConnectionError(f"a packet of {size_bytes} bytes: this is no ZooKeeper")
+        return await self.reader.readexactly(size_bytes)
+
+    async def _read(self, key: str) -> tuple[Version, int | None]:
+        """Returns the znode's own version too, or None if there is no znode."""
+        reply = await self.call(self.barrier, wire.get_data(key))
+        if reply.error == wire.NO_NODE:
+            return Version(None), None
+        value, mzxid, version = wire.data_of(reply.body)
+        return Version(value, 0 if value is None else mzxid), version
+
+
+class ZooKeeper(Adapter):
+    """Settings are lines of ``zoo.cfg``. Elections use the spare port."""
+
+    program = ("java", "-Xmx1000m")
+    install_hint = "Debian has one in default-jre-headless"
+    operations = ("read", "write", "cas", "delete")
+    ordered_tokens = True
+    fault_settings: ClassVar[Mapping[str, int]] = {"tickTime": 200, "initLimit": 25, "maxSessionTimeout": SESSION_MS}
+    recovery_s = 90.0  # Between the rounds of an election it backs off for up to a minute.
+    durability = "fsync on a majority of disks before the answer (forceSync, its default)"
+
+    def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
+        archives = os.environ.get(CLASSPATH) or f"{ARCHIVE}:{LOGGING}"
+        quiet = "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"
+        return [*self.program, quiet, "-cp", archives, MAIN, str(node.file("zoo.cfg"))]
+
+    def files(self, node: Node, nodes: Sequence[Node]) -> dict[str, str]:
+        lines = [f"{name}={value}" for name, value in (DEFAULTS | self.settings).items()]
+        lines += [f"dataDir={node.data_dir}", f"clientPort={node.port}", f"clientPortAddress={node.host}"]
+        lines += ["admin.enableServer=false", "standaloneEnabled=false"]
+        lines += [f"server.{other.number}={other.peer_address}:{other.spare_port}" for other in nodes]
+        return {"zoo.cfg": "\n".join(lines) + "\n", "myid": f"{node.number}\n"}
+
+    async def connect(self, node: Node, nodes: Sequence[Node]) -> ZooKeeperConnection:
+        connection = await ZooKeeperConnection.open(node.host, node.port)
+        try:
+            connection.send(wire.connect(SESSION_MS))
+            await connection.packet()
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    async def status(self, node: Node, nodes: Sequence[Node]) -> Status:
+        with await ZooKeeperConnection.open(node.host, node.port) as connection:
+            connection.send(b"srvr")
+            mode = wire.mode((await connection.reader.read()).decode(errors="replace"))
+        return Status(Role.CANDIDATE) if mode is None else Status(Role.LEADER if mode[0] else Role.FOLLOWER, mode[1])
+
+    async def digest(self, node: Node) -> str:
+        with await self.connect(node, ()) as connection:
+            keys = sorted(wire.children_of((await connection.call(wire.get_children(""))).body))
+            rows = [(key, wire.data_of((await connection.call(wire.get_data(key))).body)) for key in keys]
+        return f"{len(keys)} znodes with hash {hashlib.sha256(repr(rows).encode()).hexdigest()[:12]}"
+
+    def crash(self, line: str) -> str | None:
+        return line.strip() if any(mark in line for mark in CRASHES) else None
+
+    def require(self) -> None:
+        super().require()
+        if not os.environ.get(CLASSPATH) and not ARCHIVE.exists():
+            raise Refused(f"no {ARCHIVE}: Debian has it in libzookeeper-java; or set {CLASSPATH}")
+
+    def version(self) -> str:
+        if archives := os.environ.get(CLASSPATH):
+            return f"ZooKeeper of {archives}"
+        names = (path.stem for path in ARCHIVE.parent.glob("zookeeper-[0-9]*.jar") if path.samefile(ARCHIVE))
+        return f"ZooKeeper {next(names, '').removeprefix('zookeeper-')}".strip()
+
+
+class SyncReads(ZooKeeper):
+    """Reads by sync and getData, the common recipe, which a leader that was just deposed answers from old data."""
+
+    async def connect(self, node: Node, nodes: Sequence[Node]) -> ZooKeeperConnection:
+        connection = await super().connect(node, nodes)
+        connection.barrier = wire.sync("")
+        return connection

@@ -1,0 +1,189 @@
+"""ZooKeeper's client protocol, as far as the testbed needs it. Pure.
+
+Jute has big-endian integers, and a length before every string, buffer and packet. Replies of one connection come in the
+order of its requests, so requests can be made beforehand, all under one number (``XID``). Multis have another, because
+their replies say in their bodies whether they failed.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+XID, MULTI_XID = 1, 2
+_CREATE, _GET_DATA, _SET_DATA, _GET_CHILDREN, _SYNC, _MULTI = 1, 4, 5, 8, 9, 14
+_CLOSE = -11
+OK, ROLLED_BACK, NO_NODE, BAD_VERSION, NODE_EXISTS = 0, -2, -101, -103, -110
+_ANY_VERSION = -1
+_INT, _REPLY, _RESULT = struct.Struct(">i"), struct.Struct(">iqi"), struct.Struct(">i?i")
+_ERROR = -1
+"""The type of a result that is none."""
+_WORLD_ANYTHING = struct.pack(">ii", 1, 31) + b"".join(_INT.pack(len(word)) + word for word in (b"world", b"anyone"))
+"""One access rule: whoever comes may do everything."""
+PACKET_BYTES_MAX = 1 << 20
+"""jute.maxbuffer: what a server takes."""
+_STAT = struct.Struct(">8xq16xi")
+"""The mzxid and the version at the beginning of a znode's stat."""
+
+
+class Reply(NamedTuple):
+    """In the reply to a write, ``zxid`` is that of the write."""
+
+    zxid: int
+    error: int
+    body: bytes
+
+
+def connect(timeout_ms: int) -> bytes:
+    """The first packet of a connection: a new session."""
+    return _framed(struct.pack(">iqiq", 0, 0, timeout_ms, 0) + _buffer(b"\0" * 16) + b"\0")
+
+
+def create(key: str, value: str) -> bytes:
+    """A persistent node; NODE_EXISTS if it is there."""
+    return _request(_CREATE, _creation(key, value))
+
+
+def set_data(key: str, value: str | None, version: int = _ANY_VERSION) -> bytes:
+    """Fails with NO_NODE, or with BAD_VERSION if the znode has another version."""
+    return _request(_SET_DATA, _setting(key, value, version))
+
+
+def get_data(key: str) -> bytes:
+    """A read of the server's own copy."""
+    return _request(_GET_DATA, _buffer(_path(key)) + b"\0")
+
+
+def get_children(key: str) -> bytes:
+    """The key "" is the root."""
+    return _request(_GET_CHILDREN, _buffer(_path(key)) + b"\0")
+
+
+def sync(key: str) -> bytes:
+    """Has the server catch up with the one that it takes for the leader."""
+    return _request(_SYNC, _buffer(_path(key)))
+
+
+def create_all(pairs: Sequence[tuple[str, str]]) -> bytes:
+    """One transaction."""
+    return _multi(_CREATE, [_creation(*pair) for pair in pairs])
+
+
+def set_all(pairs: Sequence[tuple[str, str]]) -> bytes:
+    """One transaction."""
+    return _multi(_SET_DATA, [_setting(*pair) for pair in pairs])
+
+
+def close() -> bytes:
+    """Ends the session, whose expiry the servers would otherwise wait for."""
+    return _request(_CLOSE, b"")
+
+
+def reply_of(packet: bytes) -> Reply:
+    """Of any packet but a session's first."""
+    _, zxid, error = _REPLY.unpack_from(packet)
+    return Reply(zxid, error, packet[_REPLY.size :])
+
+
+def data_of(body: bytes) -> tuple[str | None, int, int]:
+    """The value, mzxid and version in a reply to ``get_data``."""
+    value, place = _text_at(body, 0)
+    mzxid, version = _STAT.unpack_from(body, place)
+    return value, mzxid, version
+
+
+def children_of(body: bytes) -> Iterator[str]:
+    """The names in a reply to ``get_children``."""
+    place = _INT.size
+    for _ in range(_INT.unpack_from(body)[0]):
+        name, place = _text_at(body, place)
+        yield name or ""
+
+
+def _text_at(body: bytes, place: int) -> tuple[str | None, int]:
+    (length,), start = _INT.unpack_from(body, place), place + _INT.size
+    return (None, start) if length < 0 else (body[start : start + length].decode(), start + length)
+
+
+def packets(body: bytes) -> int:
+    """How many replies a request's bytes ask for."""
+    count = place = 0
+    while place < len(body):
+        place += 4 + _INT.unpack_from(body, place)[0]
+        count += 1
+    return count
+
+
+class Replies:
+    """Bytes in, (error, number of the transaction) of each whole reply out. The session's own has neither. Of a multi
+    that failed nothing was done, whatever the error: ROLLED_BACK."""
+
+    def __init__(self) -> None:
+        self._rest = b""
+        self._connected = False
+
+    def feed(self, data: bytes) -> Iterator[tuple[int, int]]:
+        """Raises ValueError for bytes that are no reply."""
+        buffer, place = self._rest + data if self._rest else data, 0
+        while len(buffer) - place >= 4:
+            (length,) = _INT.unpack_from(buffer, place)
+            if not 0 < length <= 2 * PACKET_BYTES_MAX:
+                raise ValueError(f"a packet of {length} bytes: this is no ZooKeeper, or it is out of step")
+            if len(buffer) - place < 4 + length:
+                break
+            yield self._reply(buffer, place + 4)
+            place += 4 + length
+        self._rest = buffer[place:]
+
+    def _reply(self, buffer: bytes, place: int) -> tuple[int, int]:
+        if not self._connected:
+            self._connected = True
+            return OK, 0
+        number, transaction, error = _REPLY.unpack_from(buffer, place)
+        if number == MULTI_XID and (error != OK or _is_failed(buffer, place + _REPLY.size)):
+            error = ROLLED_BACK
+        return error, transaction
+
+
+def _is_failed(buffer: bytes, place: int) -> bool:
+    """By a multi's first result: if one operation fails, all are told as errors, those before it with the code OK."""
+    kind, is_last, _ = _RESULT.unpack_from(buffer, place)
+    return kind == _ERROR and not is_last
+
+
+def _path(key: str) -> bytes:
+    return f"/{key.replace('/', '.')}".encode()
+
+
+def _setting(key: str, value: str | None, version: int = _ANY_VERSION) -> bytes:
+    return _buffer(_path(key)) + (_INT.pack(-1) if value is None else _buffer(value.encode())) + _INT.pack(version)
+
+
+def _creation(key: str, value: str) -> bytes:
+    return _buffer(_path(key)) + _buffer(value.encode()) + _WORLD_ANYTHING + _INT.pack(0)
+
+
+def _buffer(data: bytes) -> bytes:
+    return _INT.pack(len(data)) + data
+
+
+def _multi(kind: int, bodies: Sequence[bytes]) -> bytes:
+    parts = [_RESULT.pack(kind, False, -1) + body for body in bodies]
+    return _request(_MULTI, b"".join(parts) + _RESULT.pack(-1, True, -1), MULTI_XID)
+
+
+def _request(kind: int, body: bytes, number: int = XID) -> bytes:
+    return _framed(struct.pack(">ii", number, kind) + body)
+
+
+def _framed(packet: bytes) -> bytes:
+    return _INT.pack(len(packet)) + packet
+
+
+def mode(told: str) -> tuple[bool, int] | None:
+    """Of the four letters ``srvr``: whether it leads, and its epoch; None while it does neither lead nor follow."""
+    fields = dict(line.split(": ", 1) for line in told.splitlines() if ": " in line)
+    if fields.get("Mode") not in ("leader", "follower"):
+        return None
+    return fields["Mode"] == "leader", int(fields["Zxid"], 16) >> 32

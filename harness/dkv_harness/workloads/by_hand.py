@@ -1,0 +1,121 @@
+"""Recorded clients of a foreign system, for a test that is its own workload."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Self, TypeVar
+
+from dkv_harness.history.events import EventType
+from dkv_harness.system import Client, Mismatch, NotApplied, Unknown
+from dkv_harness.workloads.deeds import ATTEMPTS_MAX, CONTENTION
+from dkv_harness.workloads.recorder import Actor, Recorder
+
+T = TypeVar("T")
+
+
+class AsyncStoreClient:
+    """For any number of tasks. Every operation may raise NotApplied, and a write also Unknown."""
+
+    def __init__(self, make: Callable[[], Client], recorder: Recorder) -> None:
+        self._make, self._recorder = make, recorder
+        self._idle: list[tuple[Client, Actor]] = []
+
+    async def get(self, key: str) -> str | None:
+        """None if the key is absent."""
+
+        async def read(client: Client) -> str | None:
+            return (await client.read(key)).value
+
+        return await self._recorded("read", key, None, read)
+
+    async def set(self, key: str, value: str) -> None:
+        """Returns when it is acknowledged."""
+        await self._recorded("write", key, value, lambda client: client.write(key, value))
+
+    async def cas(self, key: str, expected: str | None, value: str) -> bool:
+        """Set the key if it has the value ``expected``. Returns whether it had."""
+
+        async def swap(client: Client) -> None:
+            for _ in range(ATTEMPTS_MAX):
+                if (seen := await client.read(key)).value != expected:
+                    raise Mismatch
+                # A test may write the same value again, so another token does not yet mean another value.
+                with suppress(Mismatch):
+                    await client.cas(key, seen, value)
+                    return
+            raise NotApplied(CONTENTION, client.node)
+
+        try:
+            await self._recorded("cas", key, [expected, value], swap)
+        except Mismatch:
+            return False
+        return True
+
+    async def delete(self, key: str) -> bool | None:
+        """Whether it was there, or None if the system does not tell."""
+        return await self._recorded("delete", key, None, lambda client: client.delete(key))
+
+    async def close(self) -> None:
+        """Hang up."""
+        while self._idle:
+            await self._idle.pop()[0].close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def _recorded(self, f: str, key: str, value: Any, act: Callable[[Client], Awaitable[T]]) -> T:
+        client, actor = self._idle.pop() if self._idle else (self._make(), self._recorder.actor())
+        actor.invoke(f, key, value)
+        try:
+            result = await act(client)
+        except BaseException as error:
+            end = EventType.FAIL if isinstance(error, NotApplied) or f == "read" else EventType.INFO
+            code = error.code if isinstance(error, NotApplied | Unknown) else type(error).__name__
+            actor.end(end, f, key, value, client.node, code)
+            raise
+        finally:
+            self._idle.append((client, actor))
+        actor.end(EventType.OK, f, key, result if value is None else value, client.node)
+        return result
+
+
+class StoreClient:
+    """The same for one thread without an event loop."""
+
+    def __init__(self, client: AsyncStoreClient) -> None:
+        # With a factory the runner leaves the thread's current loop, which may be pytest-asyncio's, alone.
+        self._client, self._runner = client, asyncio.Runner(loop_factory=asyncio.new_event_loop)
+        self._is_closed = False
+
+    def get(self, key: str) -> str | None:
+        return self._run(self._client.get(key))
+
+    def set(self, key: str, value: str) -> None:
+        self._run(self._client.set(key, value))
+
+    def cas(self, key: str, expected: str | None, value: str) -> bool:
+        return self._run(self._client.cas(key, expected, value))
+
+    def delete(self, key: str) -> bool | None:
+        return self._run(self._client.delete(key))
+
+    def close(self) -> None:
+        if not self._is_closed:
+            self._is_closed = True
+            self._run(self._client.close())
+            self._runner.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+        self._runner.run(asyncio.sleep(0))  # The loop stood still, and must first see which nodes have hung up.
+        return self._runner.run(work)
