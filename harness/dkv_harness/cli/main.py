@@ -22,18 +22,18 @@ from dkv_harness.cli.check import check
 from dkv_harness.cli.report import report
 from dkv_harness.cli.scenario import scenario
 from dkv_harness.cli.sweep import sweep
-from dkv_harness.cluster import foreground, growth, partitions, ports, rundir, security, startup
+from dkv_harness.cluster import foreground, growth, layout, moves, partitions, ports, rundir, security, shards, startup
 from dkv_harness.cluster import view as view_module
 from dkv_harness.cluster.cluster import GRACE_S, Cluster
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.selectors import ROLES, select
+from dkv_harness.cluster.selectors import ROLES, groups_named, select
 from dkv_harness.cluster.startup import Plan, Serving
 from dkv_harness.cluster.survey import serves
 from dkv_harness.cluster.view import View
 from dkv_harness.errors import HarnessError, Refused, UsageError, in_words
 
 LOG_LINES = 100
-SELECTOR = f"SELECTOR: names (n1 or n1,n2), or {', '.join(ROLES)}."
+SELECTOR = f"SELECTOR: names (n1 or n1,n2), or {', '.join(ROLES)}, or leader:3 for the leader of group 3."
 
 Body = Callable[..., None]
 
@@ -104,6 +104,14 @@ def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]
 @verb("up")
 @click.argument("count", type=click.IntRange(1), required=False)
 @click.option("-d", "--detach", is_flag=True, help="Return when it serves; `down` stops it.")
+@click.option(
+    "--groups",
+    metavar="N|auto",
+    help=f"Spread the keys over so many Raft groups, 1 to {layout.GROUPS_MAX}; a stopped cluster may get more. "
+    "[default: the nodes' own]",
+)
+@click.option("--replicas", type=click.IntRange(1), help="Nodes that hold each group but the first. [default: 5]")
+@click.option("--zones", metavar="NAME,...", help="The nodes take these zones in turn; replicas spread over them.")
 @click.option("--node-command", help="What starts a node, before its flags (default: this Python's dkv serve).")
 @click.option(
     "--port-offset",
@@ -137,6 +145,9 @@ def up(
     run_dir: RunDir,
     count: int | None,
     detach: bool,
+    groups: str | None,
+    replicas: int | None,
+    zones: str | None,
     node_command: str | None,
     port_offset: int,
     fault_ports: bool | None,
@@ -158,6 +169,7 @@ def up(
         encrypted=encrypted,
         tls=tls,
         tokens=tokens,
+        layout=layout.parse(groups, replicas, zones),
     )
     not_done = startup.passed_over(plan, port_offset, fault_ports)
     foreground.interrupt_on_signals()
@@ -188,6 +200,10 @@ def _present(view: View, run_dir: RunDir, plan: Plan, serving: Serving, detach: 
     told.append(f"first write after {serving.first_write_s:.2f} s")
     if serving.all_voters_s is not None:
         told[-1] += f", all voters after {serving.all_voters_s:.2f} s"
+        if serving.settled_s is None:
+            told.append(f"WARNING: the groups have not settled within {moves.SETTLE_S:g} s")
+        elif survey.groups:
+            told[-1] += f", {len(survey.groups)} groups settled after {serving.settled_s:.2f} s"
     else:
         told.append(f"WARNING: not all nodes vote; the voters are {', '.join(survey.voters)}")
     if len(survey.voters) in (1, 2):
@@ -202,6 +218,7 @@ def _present(view: View, run_dir: RunDir, plan: Plan, serving: Serving, detach: 
     times: dict[str, Any] = {
         "first_write_s": serving.first_write_s,
         "all_voters_s": serving.all_voters_s,
+        "settled_s": serving.settled_s,
         "resumed": plan.resumed,
     }
     view.done(told, survey, **times)
@@ -282,7 +299,7 @@ def show_logs(view: View, run_dir: RunDir, selector: str, follow: bool, lines: i
     roster = run_dir.load()
     if roster is None:
         raise Refused(f"there is no cluster in {run_dir.path}")
-    if {*selector.split(",")} & {*ROLES} - {"all"}:  # roles need a living cluster
+    if {*selector.split(",")} & {*ROLES} - {"all"} or groups_named(selector):  # roles need a living cluster
         cluster = Cluster(run_dir, random.Random(), lambda _: None)
         names = [member.name for member in cluster.choose(selector, lambda _: True, cluster.survey_for(selector))]
     else:
@@ -331,27 +348,55 @@ _process_verb("start", "Start nodes that do not run, from their data, and wait u
 _process_verb("restart", "Stop nodes, all at once, and start them again.", Cluster.restart)
 _process_verb("pause", "Freeze nodes (SIGSTOP): they are silent and do not know it.", Cluster.pause)
 _process_verb("resume", "Let paused nodes go on (SIGCONT).", Cluster.resume)
-_process_verb("leave", "Have one node leave the cluster and end by itself.", growth.leave)
+_process_verb(
+    "leave",
+    "Have one node leave the cluster and end by itself.",
+    lambda cluster, selector: growth.leave(cluster, selector) + moves.after_change(cluster),
+)
 
 
 @verb("add")
 def add(view: View, run_dir: RunDir) -> None:
-    """Start one node more and wait until it votes."""
-    _act(view, run_dir, growth.add)
+    """Start one node more and wait until it votes and has its share of the groups."""
+    _act(view, run_dir, lambda cluster: growth.add(cluster) + moves.after_change(cluster))
 
 
 @verb("remove")
 @click.argument("name")
 def remove(view: View, run_dir: RunDir, name: str) -> None:
     """Take the node NAME out of the cluster, dead or alive, and stop its process."""
-    _act(view, run_dir, lambda cluster: growth.remove(cluster, name))
+    _act(view, run_dir, lambda cluster: growth.remove(cluster, name) + moves.after_change(cluster))
 
 
 @verb("transfer")
 @click.argument("name", required=False)
-def transfer(view: View, run_dir: RunDir, name: str | None) -> None:
+@click.option("--group", type=click.IntRange(1), help="In a sharded cluster: whose leadership. [default: 1]")
+def transfer(view: View, run_dir: RunDir, name: str | None, group: int | None) -> None:
     """Hand the leadership to the node NAME, or to the follower that is most up to date."""
-    _act(view, run_dir, lambda cluster: growth.transfer(cluster, name))
+    if group is None:
+        _act(view, run_dir, lambda cluster: growth.transfer(cluster, name))
+    else:
+        _act(view, run_dir, lambda cluster: moves.move_leader(cluster, group, name))
+
+
+@verb("move")
+@click.argument("words", metavar="SLOTS GROUP | GROUP FROM TO", nargs=-1, required=True)
+def move(view: View, run_dir: RunDir, words: tuple[str, ...]) -> None:
+    """Move slots to another group, or a group's replica to another node, while the cluster serves.
+
+    \b
+      move 17 3         slot 17 goes to group 3
+      move 0-15,40 3    so do these slots
+      move 3 n1 n4      the replica of group 3 goes from n1 to n4
+    """
+    match words:
+        case (text, group) if group.isdecimal():
+            slots = shards.parse_slots(text)
+            _act(view, run_dir, lambda cluster: moves.move_slots(cluster, slots, int(group)))
+        case (group, source, target) if group.isdecimal():
+            _act(view, run_dir, lambda cluster: moves.move_replica(cluster, int(group), source, target))
+        case _:
+            raise UsageError("move takes slots and a group (move 17 3), or a group and two nodes (move 3 n1 n4)")
 
 
 @verb("partition")

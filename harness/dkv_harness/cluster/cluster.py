@@ -10,11 +10,12 @@ import signal
 import time
 from collections.abc import Callable, Iterable, Sequence
 
+from dkv.slots import HOME
 from dkv_harness.cluster import observe, security
 from dkv_harness.cluster.control import ANSWER_S, ask
 from dkv_harness.cluster.exchange import Credentials, get_all
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.selectors import asks_who_leads, select
+from dkv_harness.cluster.selectors import asks_who_leads, groups_named, select
 from dkv_harness.cluster.survey import Member, State, Survey, electing, quorum_runs
 from dkv_harness.cluster.waking import Patience
 from dkv_harness.errors import NodeDied, Refused, Undecided
@@ -56,9 +57,10 @@ class Cluster:
         """How everything stands, for choosing by these. If whom they mean depends on who leads, and an election is
         under way, that is a moment later; nobody leads in it if nobody can, or if nobody came to in time."""
         patience, survey = Patience(self._election_s), self.survey()
-        if not any(asks_who_leads(selector, survey.names) for selector in selectors):
-            return survey
-        while electing(survey) and not patience.is_over:
+        groups = [group for selector in selectors for group in groups_named(selector)]
+        if any(asks_who_leads(selector, survey.names) for selector in selectors):
+            groups.append(HOME)
+        while any(electing(survey.groups.get(group, survey)) for group in groups) and not patience.is_over:
             self.say("nobody leads just now: waiting for the election")
             time.sleep(POLL_S)
             survey = self.survey()
@@ -68,7 +70,8 @@ class Cluster:
         """The members that a selector means; roles are drawn from those that are ``able``."""
         candidates = [member.name for member in survey.members if able(member)]
         leader = survey.leader.name if survey.leader else None
-        return [survey.member(name) for name in select(selector, survey.names, leader, self.rng, candidates)]
+        names = select(selector, survey.names, leader, self.rng, candidates, survey.group_leaders)
+        return [survey.member(name) for name in names]
 
     def kill(self, selector: str, number: int) -> list[str]:
         """Send a signal. Returns what happened, a sentence a node."""
@@ -172,6 +175,9 @@ def _names(members: Iterable[Member]) -> list[str]:
 
 
 def _role(member: Member) -> str:
+    if member.word and member.word.replicas[1:]:
+        led = [str(replica.id) for replica in member.word.replicas if replica.role == "leader"]
+        return f", leader of group{'s' if led[1:] else ''} {', '.join(led)}" if led else ", follower"
     return f", {member.word.role}" if member.word else ""
 
 

@@ -6,7 +6,7 @@ import time
 from dataclasses import replace
 from typing import Any
 
-from dkv_harness.cluster import security
+from dkv_harness.cluster import security, shards
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.exchange import Credentials, Reply, Unanswered, exchange, get_all
 from dkv_harness.cluster.rundir import RunDir
@@ -14,6 +14,8 @@ from dkv_harness.cluster.survey import FIRST_LEVEL, Member, State, Survey, Word,
 
 STATUS_S = 1.0
 """A node that runs answers within milliseconds; one that is paused never does."""
+TABLE_S = 5.0
+"""Only a node that has just answered is asked, and without its table the cluster would seem to have one group."""
 CPU_SAMPLE_S = 0.1
 """Over which the CPU share is measured, where it is asked for."""
 
@@ -34,7 +36,15 @@ def survey(run_dir: RunDir, *, detailed: bool = False) -> Survey:
     found = Survey(
         tuple(replace(member, gossip=seen.nodes.get(member.name, {})) for member in members), strangers=seen.strangers
     )
-    return replace(found, autopilot=decisions(bodies.get(found.leader.name)) if found.leader else ())
+    autopilot = decisions(bodies.get(found.leader.name)) if found.leader else ()
+    return replace(found, autopilot=autopilot, table=_table(found, credentials))
+
+
+def _table(found: Survey, credentials: Credentials) -> shards.Table | None:
+    """The leader's. Without one it is the newest of all that answer."""
+    asked = [found.leader] if found.leader else [member for member in found.members if member.word]
+    replies = get_all([(member.rest, shards.PATH) for member in asked], TABLE_S, credentials)
+    return shards.newest((shards.table_of(reply.body) for reply in replies if reply), None)
 
 
 def is_ours(node: dict[str, Any], credentials: Credentials) -> bool:
@@ -70,6 +80,7 @@ def _word(node: dict[str, Any], reply: Reply | None) -> Word | None:
             clock_s=body["wall_ms"] / 1000 - time.time() if "wall_ms" in body else None,
             version=str(body.get("version", "")),
             feature_level=int(body.get("feature_level", FIRST_LEVEL)),
+            replicas=shards.replicas_of(body),
         )
     except (KeyError, TypeError, ValueError):
         return None
@@ -89,6 +100,7 @@ def _member(node: dict[str, Any], word: Word | None, usage: dict[int, tuple[int,
         log_start=node["log_start"],
         gossip_rpc=node["gossip_rpc"],
         scheme=scheme,
+        zone=node.get("zone", ""),
     )
 
 

@@ -11,7 +11,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -82,7 +82,7 @@ async def _until_gone(pid: int, on_end: Callable[[], None]) -> None:
 class Child:
     """A node's process, over all its lives in this supervisor. ``asked`` is the last thing done to it: why it ended."""
 
-    def __init__(self, name: str, log: Path, out: Path, cwd: str) -> None:
+    def __init__(self, name: str, log: Path, out: Path, cwd: str, environment: Mapping[str, str]) -> None:
         self.name = name
         self.ended = asyncio.Event()
         self.ended.set()
@@ -91,6 +91,8 @@ class Child:
         self.log_start = self.log_end = 0
         """Bytes of the log between which the last life wrote; the end is known when it is over."""
         self._log, self._out, self._cwd = log, out, cwd
+        self._environment = {name: value for name, value in os.environ.items() if name not in _NOT_FOR_NODES}
+        self._environment.update(environment)
         self._process: subprocess.Popen[bytes] | None = None
         self._together: list[subprocess.Popen[bytes]] = []
         self._on_end: Callable[[Child], None] = lambda _: None
@@ -139,7 +141,7 @@ class Child:
                 stdout=out,
                 stderr=log,
                 cwd=self._cwd,
-                env={name: value for name, value in os.environ.items() if name not in _NOT_FOR_NODES},
+                env=self._environment,
                 start_new_session=True,
                 preexec_fn=die_with_parent(os.getpid()),
             )

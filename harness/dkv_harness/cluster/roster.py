@@ -13,6 +13,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from dkv_harness.cluster import ports
+from dkv_harness.cluster.layout import UNSAID, Layout
 from dkv_harness.errors import Refused, UsageError
 
 FORMAT = 2
@@ -84,6 +85,7 @@ class Roster:
     told: bool = False
     tls: bool = False
     tokens: bool = False
+    layout: Layout = UNSAID
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -172,6 +174,8 @@ def encode(roster: Roster) -> str:
     for node in fields["nodes"]:
         if not node["commands"]:
             del node["commands"]
+    if roster.layout == UNSAID:
+        del fields["layout"]
     return json.dumps({"format": FORMAT, **fields}, indent=2) + "\n"
 
 
@@ -191,9 +195,11 @@ def decode(text: bytes | str) -> Roster:
         if fields.keys() - {field.name for field in dataclasses.fields(Roster)}:
             raise Refused(_NEWER)
         nodes = tuple(map(_decoded_node, fields.pop("nodes")))
+        layout = fields.get("layout", {})
+        fields["layout"] = Layout(**{**layout, "zones": tuple(layout.get("zones", ()))})
         return _sound(Roster(command=tuple(fields.pop("command")), nodes=nodes, **fields))
-    except (ValueError, TypeError, KeyError, AttributeError) as error:
-        why = str(error) if isinstance(error, ValueError) else repr(error)
+    except (ValueError, TypeError, KeyError, AttributeError, UsageError) as error:
+        why = str(error) if isinstance(error, ValueError | UsageError) else repr(error)
         raise Refused(
             f"cluster.json is damaged ({why}), so nobody knows who the nodes are. Their data, in `nodes` beside it, is "
             "not touched by that: put back a copy of the file, or `dkv-harness clean` deletes the cluster"

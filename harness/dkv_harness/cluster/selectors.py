@@ -7,9 +7,11 @@ of ``minority`` and ``majority`` are counted over all members, because that is w
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import re
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from dkv.slots import HOME
 from dkv_harness.errors import Refused, UsageError
 
 if TYPE_CHECKING:
@@ -24,12 +26,18 @@ def asks_who_leads(selector: str, members: Sequence[str]) -> bool:
     return any(term in _BY_LEADER and term not in members for term in _terms(selector))
 
 
+def groups_named(selector: str) -> list[int]:
+    """The groups whose leaders it asks for, as ``leader:3`` does."""
+    return [int(match[1]) for term in _terms(selector) if (match := re.fullmatch(r"leader:([0-9]{1,9})", term))]
+
+
 def select(
     selector: str,
     members: Sequence[str],
     leader: str | None,
     rng: random.Random,
     candidates: Sequence[str] | None = None,
+    group_leaders: Mapping[int, str | None] | None = None,
 ) -> list[str]:
     """Names in the order of ``members``, each once. ``selector``: comma-separated names and roles.
 
@@ -38,7 +46,10 @@ def select(
     able = members if candidates is None else candidates
     chosen: set[str] = set()
     for term in _terms(selector):
-        chosen.update(_pick(term, members, able, leader, rng))
+        if groups := groups_named(term):
+            chosen.update(_leader(members, able, _leader_of(groups[0], group_leaders or {HOME: leader}), rng))
+        else:
+            chosen.update(_pick(term, members, able, leader, rng))
     if not chosen:
         raise Refused(f"{selector!r} selects no node (members: {_listed(members)})")
     return [name for name in members if name in chosen]
@@ -52,10 +63,17 @@ def _pick(term: str, members: Sequence[str], able: Sequence[str], leader: str | 
     if term in members:  # a node may be called "any"; its name wins
         return [term]
     if term not in _ROLES:
-        raise UsageError(
-            f"no node and no role is called {term!r}: nodes are {_listed(members)}, roles {_listed(ROLES)}"
-        )
+        roles = _listed((*ROLES, "leader:GROUP"))
+        raise UsageError(f"no node and no role is called {term!r}: nodes are {_listed(members)}, roles {roles}")
     return _ROLES[term](members, able, leader, rng)
+
+
+def _leader_of(group: int, leaders: Mapping[int, str | None]) -> str:
+    if group not in leaders:
+        raise UsageError(f"there is no group {group}: this cluster has {', '.join(map(str, leaders))}")
+    if (leader := leaders[group]) is None:
+        raise Refused(f"nobody leads group {group}; `dkv-harness status` tells why")
+    return leader
 
 
 def _leader(_: Sequence[str], able: Sequence[str], leader: str | None, __: random.Random) -> list[str]:

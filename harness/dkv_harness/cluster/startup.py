@@ -12,10 +12,11 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from dkv_harness.cluster import observe, ports, roster, security
+from dkv_harness.cluster import moves, observe, ports, roster, security
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.exchange import Credentials, Reply, Unanswered, exchange
+from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.ports import Held
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.roster import Places, Roster
@@ -73,6 +74,8 @@ class Serving:
     all_voters_s: float | None
     """None: not within VOTERS_S."""
     survey: Survey
+    settled_s: float | None = None
+    """When the groups had their places; None if that did not come about."""
 
 
 def prepare(
@@ -85,6 +88,7 @@ def prepare(
     encrypted: bool = False,
     tls: bool = False,
     tokens: bool = False,
+    layout: Layout = ONE_GROUP,
     places: Places = lambda _: roster.HERE,
 ) -> Plan:
     """The roster to start: the one in the directory, else a new one. Refused if it runs, or is another one.
@@ -112,7 +116,7 @@ def prepare(
         made = _startable(roster.with_command(made, command, NODE_COMMAND))
         if encrypted and known is None:
             run_dir.make_gossip_key()
-        made = replace(made, tls=made.tls or tls, tokens=made.tokens or tokens)
+        made = replace(made, tls=made.tls or tls, tokens=made.tokens or tokens, layout=made.layout.changed_by(layout))
         security.prepare(run_dir, made)
         run_dir.save(made)
         undo.pop_all()
@@ -243,14 +247,17 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
     ask(cluster.run_dir, "founded")
     names = [node["name"] for node in ask(cluster.run_dir, "state")["nodes"]]
     cluster.say(f"serves after {first_write_s:.2f} s; waiting until all nodes are voters")
-    all_voters_s = None
+    all_voters_s = settled_s = None
     try:
         cluster.wait(lambda s: _all_vote(s, names), VOTERS_S, counted(len(names), "voter"), names)
         all_voters_s = time.time() - began
+        known = cluster.run_dir.load()
+        moves.settle(cluster, known.layout.groups_min if known else 1, names)
+        settled_s = time.time() - began
     except Undecided:
         pass  # it serves: whoever started it sees in the table who does not vote
-    _write(writer, {"cmd": "delete", "key": PROBE_KEY}, cluster.credentials)
-    return Serving(first_write_s, all_voters_s, cluster.survey(detailed=True))
+    _write_at_leader(writer, {"cmd": "delete", "key": PROBE_KEY}, cluster.credentials)
+    return Serving(first_write_s, all_voters_s, cluster.survey(detailed=True), settled_s)
 
 
 def _all_vote(survey: Survey, names: list[str]) -> bool:
@@ -288,9 +295,7 @@ def _first_write(cluster: Cluster, patience: Patience) -> str:
             address = node["rest"]
             if not observe.is_ours(node, credentials):
                 continue
-            reply = _write(address, {"cmd": "set", "key": PROBE_KEY, "val": "serving"}, credentials)
-            if reply is not None and reply.status == 307 and (address := _location(reply)):
-                reply = _write(address, {"cmd": "set", "key": PROBE_KEY, "val": "serving"}, credentials)
+            address, reply = _write_at_leader(address, {"cmd": "set", "key": PROBE_KEY, "val": "serving"}, credentials)
             if reply is not None and reply.status == 200:
                 return str(address)
             refusals.hear(address, reply)
@@ -320,6 +325,14 @@ class Refusals:
             self._definite[address] = Patience(REFUSED_S)
         elif self._definite[address].is_over:
             raise Refused(f"the node at {address} takes no writes: {reply.error}")
+
+
+def _write_at_leader(address: str, command: dict[str, str], credentials: Credentials) -> tuple[str, Reply | None]:
+    """Follows one redirect. Returns who was asked last, and the reply."""
+    reply = _write(address, command, credentials)
+    if reply is not None and reply.status == 307 and (leader := _location(reply)):
+        return leader, _write(leader, command, credentials)
+    return address, reply
 
 
 def _write(address: str, command: dict[str, str], credentials: Credentials) -> Reply | None:

@@ -70,7 +70,7 @@ def _dkv(roster: Roster, node: Node, home: Home) -> list[str]:
         flags += ["--join", ",".join(contact.gossip for contact in contacts)]
     if node.fault:
         flags += ["--fault-port", node.fault.rpartition(":")[2]]
-    return flags
+    return flags + roster.layout.flags(node.name)
 
 
 def _contacts(roster: Roster, node: Node) -> tuple[Node, ...]:
@@ -237,7 +237,9 @@ class Supervisor:
         return self._children[name]
 
     def _child(self, name: str) -> Child:
-        return Child(name, self._run_dir.log(name), self._run_dir.out(name), self._origin)
+        return Child(
+            name, self._run_dir.log(name), self._run_dir.out(name), self._origin, self._roster.layout.environment
+        )
 
     def _launch(self, child: Child) -> None:
         run_dir, name = self._run_dir, child.name
@@ -272,6 +274,7 @@ class Supervisor:
             "gossip": node.gossip,
             "gossip_rpc": node.gossip_rpc,
             "fault": node.fault,
+            "zone": self._roster.layout.zone(name),
             "entry": list(node.entry),
             "running": child.running,
             "pid": child.pid,

@@ -8,10 +8,13 @@ testbed (``status``, ``top``, the page, what ``up`` tells as it runs) have their
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
+from functools import cached_property
 from typing import Any
 
+from dkv.slots import HOME, SLOTS
+from dkv_harness.cluster.shards import Group, Replica, Table
 from dkv_harness.errors import Refused
 
 # How the nodes see one another by gossip, put together from their ``GET /nodes``.
@@ -117,6 +120,7 @@ class State(StrEnum):
 
 FIRST_LEVEL = 1
 """The feature level of a node that tells none, as those of version 0.1."""
+LED_SHOWN_MAX = 4
 LAG_MAX = 10_000
 """Entries. A node that keeps up under the heaviest load is some hundred behind at the moment that it is asked."""
 DISK_FULL, NO_LEADER, NO_VOTE = "disk_full", "no_leader", "no_vote"
@@ -153,6 +157,15 @@ class Word:
     clock_s: float | None = None
     version: str = ""
     feature_level: int = FIRST_LEVEL
+    replicas: tuple[Replica, ...] = ()
+
+    def in_group(self, group: int) -> Word | None:
+        """What it says of its replica of that group, if it has one."""
+        for its in self.replicas:
+            if its.id == group:
+                indexes = its.commit_index, its.applied_index
+                return Word(its.role, its.term, *indexes, its.voters, self.troubles, replicas=(its,))
+        return None
 
     @property
     def is_silent(self) -> bool:
@@ -179,23 +192,55 @@ class Member:
     gossip_rpc: str = ""
     gossip: Seen = field(default_factory=dict)
     scheme: str = "http"
+    zone: str = ""
 
     @property
     def url(self) -> str:
         return f"{self.scheme}://{self.rest}"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Survey:
     """All nodes at (nearly) one moment. ``cuts``: (sender, receiver) of every link that is silent.
 
     ``strangers``: whoever else gossip knows. ``autopilot``: the leader's own decisions (at, member, decision, reason).
+    In a sharded cluster the leader, the term and the voters are those of group 1.
     """
 
     members: tuple[Member, ...]
     cuts: frozenset[tuple[str, str]] = frozenset()
     strangers: tuple[Stranger, ...] = ()
     autopilot: tuple[Mapping[str, Any], ...] = ()
+    table: Table | None = None
+
+    @cached_property
+    def groups(self) -> dict[int, Survey]:
+        """Each group as a cluster of its own, by its number. There are none unless the cluster is sharded."""
+        if self.table is None or len(self.table.groups) < 2:
+            return {}
+        return {group.id: self._of_group(group) for group in self.table.groups}
+
+    def _of_group(self, group: Group) -> Survey:
+        named = {*group.replicas, *group.adding, *group.removing}
+        holders = (member for member in self.members if member.name in named)
+        return Survey(tuple(replace(m, word=m.word and m.word.in_group(group.id)) for m in holders), self.cuts)
+
+    @property
+    def group_leaders(self) -> dict[int, str | None]:
+        """A cluster that is not sharded is its group 1."""
+        groups = self.groups or {HOME: self}
+        return {number: its.leader.name if its.leader else None for number, its in groups.items()}
+
+    @property
+    def owners(self) -> dict[int, Survey]:
+        """The groups that have slots. One that is just being founded has none, and no key depends on it."""
+        slots = self.table.slots if self.table else ()
+        return {number: its for number, its in self.groups.items() if number in slots}
+
+    @property
+    def stopped_groups(self) -> list[int]:
+        """Those whose keys cannot be written just now."""
+        return [number for number, its in self.owners.items() if its.leader is None or its.can_lose < 0]
 
     @property
     def leader(self) -> Member | None:
@@ -228,8 +273,13 @@ class Survey:
     def can_lose(self) -> int:
         """How many more voters may fall silent before nothing can be written; negative: so many must come back.
 
-        The best connected one falls first: who holds two sides together is missed most.
+        The best connected one falls first: who holds two sides together is missed most. Of several groups the
+        weakest counts.
         """
+        return min(its._spare_voters for its in (self, *self.owners.values()))
+
+    @property
+    def _spare_voters(self) -> int:
         voters, reaches = self.voters, list[int]()
         there = [m.name for m in self.members if m.name in voters and m.word is not None and not m.word.is_silent]
         while there:
@@ -251,10 +301,19 @@ class Survey:
                 return member
         raise Refused(f"no node is called {name} (any more): there are {', '.join(self.names)}")
 
+    def role(self, member: Member) -> str:
+        """In words: a node of a sharded cluster that leads says which groups."""
+        led = [str(group) for group, name in self.group_leaders.items() if name == member.name]
+        if self.groups and led:
+            return f"leads {','.join(led)}" if len(led) <= LED_SHOWN_MAX else f"leads {len(led)} groups"
+        return member.word.role if member.word else ""
+
     def lag(self, member: Member) -> int | None:
-        """Entries that are committed somewhere and not yet applied at this node."""
+        """Entries that are committed somewhere and not yet applied at this node, in all its groups."""
         commit = max((m.word.commit for m in self.members if m.word is not None), default=0)
-        return None if member.word is None else max(0, commit - member.word.applied)
+        others = (its for number, its in self.groups.items() if number != HOME and member.name in its.names)
+        elsewhere = sum(its.lag(its.member(member.name)) or 0 for its in others)
+        return None if member.word is None else max(0, commit - member.word.applied) + elsewhere
 
     @property
     def troubles(self) -> list[tuple[str, Trouble]]:
@@ -299,7 +358,7 @@ def health(survey: Survey) -> Health:
         return Health.DOWN
     if survey.can_lose < 0:
         return Health.NO_QUORUM
-    if survey.leader is None:
+    if survey.leader is None or survey.stopped_groups:
         return Health.NO_LEADER
     whole = (
         not survey.cuts
@@ -347,9 +406,11 @@ def headline(survey: Survey, *figures: str) -> str:
     """Such as ``HEALTHY · leader n3 · term 7 · can lose 2 more of 5``, ``figures``, what is wrong with nodes."""
     state, voters, leader = health(survey), len(survey.voters), survey.leader
     parts = [state.upper()]
-    if leader is not None and state is not Health.NO_QUORUM:
+    if survey.groups:
+        parts.append(_groups_told(survey))
+    elif leader is not None and state is not Health.NO_QUORUM:
         parts.append(f"leader {leader.name}")
-    if survey.term:
+    if survey.term and not survey.groups:
         parts.append(f"term {survey.term}")
     if state is Health.NO_LEADER:
         parts.append("an election is running, or the nodes cannot hear one another")
@@ -359,6 +420,16 @@ def headline(survey: Survey, *figures: str) -> str:
     else:
         parts.append(f"can lose {survey.can_lose} more of {voters}")
     return " · ".join([*parts, *figures, *causes(survey)])
+
+
+def _groups_told(survey: Survey) -> str:
+    stopped, table = survey.stopped_groups, survey.table
+    assert table is not None, "groups come from the table"
+    if not stopped:
+        return f"{len(survey.groups)} groups" + ("" if table.settled else ", not settled")
+    which = f"groups {', '.join(map(str, stopped))}" if stopped[1:] else f"group {stopped[0]}"
+    slots = sum(group in stopped for group in table.slots)
+    return f"in all {len(stopped)} groups" if slots == SLOTS else f"in {which}, with {slots} of {SLOTS} slots"
 
 
 def versions(survey: Survey) -> str:
@@ -383,7 +454,7 @@ def changes(before: Survey, after: Survey) -> list[str]:
     for member in after.members:
         told += member_changes(old.get(member.name), member)
     told += [f"{name} is no longer part of this cluster" for name in before.names if name not in after.names]
-    told += leader_changes(before, after)
+    told += leader_changes(before, after) + new_decisions(before, after)
     if health(before) != health(after):
         return [*told, headline(after)]
     return told + trouble_changes(before, after)
@@ -391,10 +462,26 @@ def changes(before: Survey, after: Survey) -> list[str]:
 
 def leader_changes(before: Survey, after: Survey) -> list[str]:
     """Whether another one leads, or nobody."""
+    if after.groups:
+        led = before.group_leaders
+        return [
+            f"{name} leads group {group} now (term {after.groups[group].term})"
+            if name
+            else f"no leader of group {group} is known (it was {led[group]})"
+            for group, name in after.group_leaders.items()
+            if name != led.get(group)
+        ]
     was, now = before.leader, after.leader
     if (was and was.name) == (now and now.name):
         return []
     return [f"{now.name} leads now (term {after.term})" if now else f"no leader is known (it was {was and was.name})"]
+
+
+def new_decisions(before: Survey, after: Survey) -> list[str]:
+    """What the cluster decided to move in between, and why."""
+    if before.table is None or after.table is None:
+        return []
+    return [decision.sentence for decision in after.table.decisions if decision not in before.table.decisions]
 
 
 def trouble_changes(before: Survey, after: Survey) -> list[str]:

@@ -12,8 +12,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, BinaryIO
 
+import msgspec
+
 from dkv_harness.cluster.cluster import Say
 from dkv_harness.cluster.links import Broken
+from dkv_harness.cluster.placement import legend, lines, placement
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import (
     Health,
@@ -98,6 +101,8 @@ class View:
             console.print(Text(sentence, style="bold magenta"))
         rows = [_cells(survey, member) for member in survey.members]
         print_fitting(console, (table_of(rows, columns) for columns in (_COLUMNS, *_NARROW)))
+        for line, style in _groups(survey):
+            console.print(Text(clean(line), style=style))
         if running := versions(survey):
             console.print(Text(clean(running), style="dim"))
         for stranger in survey.strangers:
@@ -148,7 +153,21 @@ def print_fitting(console: Any, tables: Iterable[Any]) -> None:
 
 
 def _state(survey: Survey, broken: Broken | None) -> dict[str, Any]:
-    return {**document(survey), **({"links": broken.document()} if broken is not None else {})}
+    links = {"links": broken.document()} if broken is not None else {}
+    return {**document(survey), "shards": msgspec.to_builtins(placement(survey)), **links}
+
+
+def _groups(survey: Survey) -> Iterator[tuple[str, str]]:
+    """Lines and their styles."""
+    if (shown := placement(survey)) is None:
+        return
+    head, *rows = lines(shown, survey.names)
+    yield from (("", ""), (head, "bold"))
+    for group, row in zip(shown.groups, rows, strict=True):
+        yield row, "red" if group.id in survey.stopped_groups else ""
+    yield legend(shown), "dim"
+    yield from ((sentence, "cyan") for sentence in shown.moving)
+    yield from ((f"decided: {sentence}", "dim") for sentence in shown.decisions)
 
 
 def table_of(
@@ -177,7 +196,7 @@ def _cells(survey: Survey, member: Member) -> dict[str, str | None]:
     return {
         "name": member.name,
         "state": f"{state} ({member.exit_code})" if state is State.DEAD else str(state),
-        "role": word.role if word else "no answer" if state is State.RUNNING else NONE,
+        "role": survey.role(member) if word else "no answer" if state is State.RUNNING else NONE,
         "gossip": described(member.gossip) or NONE,
         "term": _shown(word.term if word else None),
         "commit": _shown(word.commit if word else None),

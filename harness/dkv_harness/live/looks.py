@@ -12,7 +12,9 @@ from itertools import pairwise
 
 import msgspec
 
+from dkv.slots import HOME
 from dkv_harness.cluster.links import Broken
+from dkv_harness.cluster.shards import Replica
 from dkv_harness.cluster.survey import (
     Member,
     Survey,
@@ -20,6 +22,7 @@ from dkv_harness.cluster.survey import (
     headline,
     leader_changes,
     member_changes,
+    new_decisions,
     trouble_changes,
     troubles_of,
 )
@@ -56,6 +59,7 @@ class Report(msgspec.Struct, frozen=True):
     voters: tuple[str, ...] = ()
     peers: dict[str, Peer] = {}
     troubles: tuple[dict[str, str | None], ...] = ()
+    groups: tuple[Replica, ...] = ()
     wall_ms: int | None = None
     clock_s: float | None = None
     """How far its clock is ahead of ours: for whoever heard it to say."""
@@ -67,7 +71,9 @@ class Report(msgspec.Struct, frozen=True):
         if not self.role:
             return None
         indexes = self.commit_index, self.applied_index
-        return Word(self.role, self.term, *indexes, voters, troubles_of(self.troubles), self.clock_s)
+        return Word(
+            self.role, self.term, *indexes, voters, troubles_of(self.troubles), self.clock_s, replicas=self.groups
+        )
 
 
 class Digest(msgspec.Struct, frozen=True):
@@ -75,6 +81,8 @@ class Digest(msgspec.Struct, frozen=True):
 
     index: int
     digest: str
+    id: int = HOME
+    groups: tuple[Digest, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +110,7 @@ class Look:
 
 
 class Happening(msgspec.Struct, frozen=True):
-    """``kind``: what a process became (running, paused, …), or leader, members, links, trouble, watch.
+    """``kind``: what a process became (running, paused, …), or leader, members, shards, links, trouble, watch.
 
     ``node``: "" for many.
     """
@@ -126,6 +134,7 @@ def happenings(before: Look | None, after: Look) -> list[Happening]:
     told += [Happening(at_s, f"{name} is no longer part of this cluster", "members", name) for name in gone]
     told += _of_voters(before, after)
     told += [Happening(at_s, text, "leader") for text in leader_changes(before.survey, now)]
+    told += [Happening(at_s, text, "shards") for text in new_decisions(before.survey, now)]
     told += [Happening(at_s, text, "trouble") for text in trouble_changes(before.survey, now)]
     if before.broken != after.broken:
         now_so, was_so = after.broken.sentences(), before.broken.sentences()

@@ -19,7 +19,7 @@ Key = TypeVar("Key")
 Buckets = Mapping[float, float]
 """Upper bound in seconds → how many durations were at or below it."""
 
-OPERATORS = frozenset({"/status", "/nodes", "/hashkv", "/metrics", "/livez", "/readyz", "/leader"})
+OPERATORS = frozenset({"/status", "/nodes", "/hashkv", "/metrics", "/livez", "/readyz", "/leader", "/v1/shards"})
 """Routes that the harness itself asks: no clients' traffic."""
 _LABEL = re.compile(r'(\w+)="([^"]*)"')
 _REQUESTS = "dkv_http_requests_total{"
@@ -78,7 +78,8 @@ def read(text: str, at_s: float) -> Meters:
             continue
         labels, count = dict(_LABEL.findall(line)), float(line.rpartition(" ")[2])
         if line.startswith(_COMMITS):
-            commits[float(labels["le"])] = count
+            bound_s = float(labels["le"])
+            commits[bound_s] = commits.get(bound_s, 0.0) + count  # The groups are added up.
         elif labels["route"] in OPERATORS:
             continue
         elif line.startswith(_REQUESTS):

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 import psutil
 
+from dkv_harness.cluster import shards
 from dkv_harness.cluster.exchange import ANONYMOUS, BODY_BYTES_MAX, Credentials
 from dkv_harness.cluster.process import watch
 from dkv_harness.cluster.waking import is_heard
@@ -66,7 +67,7 @@ class Line:
             self._busy.release()
 
 
-DUE_S = {"/status": 0.0, "/faults": 0.9, "/nodes": 1.9, "/hashkv": 1.9, "/metrics": 1.9}
+DUE_S = {"/status": 0.0, "/faults": 0.9, shards.PATH: 0.4, "/nodes": 1.9, "/hashkv": 1.9, "/metrics": 1.9}
 """Path → how old its last answer may get. A scrape costs a node 4 ms, the others well below one."""
 STANDS_S = 1.5
 """How long a node that has stopped answering is taken at its last word: a busy machine is no failure."""
@@ -78,6 +79,7 @@ class Post:
     def __init__(self, node: dict[str, Any], on_end: Callable[[], None], credentials: Credentials) -> None:
         self.pid: int | None = node["pid"]
         self.view: Any = None
+        self.table: shards.Table | None = None
         self.meters: Meters | None = None
         self.digest: Digest | None = None
         self.links: dict[str, Any] = {}
@@ -146,6 +148,8 @@ class Post:
             self.digest = msgspec.json.decode(body, type=Digest)
         elif path == "/metrics":
             self.meters = meters.read(body.decode(), now_s)
+        elif path == shards.PATH:
+            self.table = msgspec.json.decode(body, type=shards.Table)
         elif path == "/nodes":
             self.view = json.loads(body)
         else:

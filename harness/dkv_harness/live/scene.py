@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
+from dkv_harness.cluster.placement import Placement
 from dkv_harness.cluster.survey import Member, State, described, headline, health
 from dkv_harness.live.looks import Gap, Happening, Look, Reign
 from dkv_harness.live.meters import Pace, Traffic
@@ -68,6 +69,7 @@ class Scene(msgspec.Struct, frozen=True):
     gaps: tuple[Gap, ...] = ()
     happenings: tuple[Happening, ...] = ()
     disagreements: tuple[str, ...] = ()
+    placement: Placement | None = None
 
 
 def answer(look: Look, writes: Pace) -> str:
@@ -96,7 +98,7 @@ def _card(look: Look, member: Member) -> Card:
         name=member.name,
         rest=member.rest,
         state=member.state.value,
-        role=_role(member),
+        role=look.survey.role(member) or _silence(member),
         gossip=described(member.gossip),
         pid=member.pid,
         memory_bytes=member.memory_bytes,
@@ -116,9 +118,7 @@ def _card(look: Look, member: Member) -> Card:
     )
 
 
-def _role(member: Member) -> str:
-    if member.word is not None:
-        return member.word.role
+def _silence(member: Member) -> str:
     if member.state is State.DEAD:
         return f"exit code {member.exit_code}"
     return "no answer" if member.state is State.RUNNING else ""

@@ -19,7 +19,7 @@ from rich.console import Console, Group
 from rich.live import Live
 from rich.text import Text
 
-from dkv_harness.cluster import foreground
+from dkv_harness.cluster import foreground, placement
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.view import View
 from dkv_harness.errors import Refused, UsageError
@@ -68,7 +68,8 @@ def table(scene: Scene, width: int, rows_max: int) -> list[Text]:
     sizes = {title: max(map(cell_len, (title, *column))) for title, column in cells.items()}
     log = LOG if width >= WIDE else 0
     lane = max(LANE_MIN, width - sum(sizes.values()) - 2 * len(sizes) - (log + 2 if log else 0))
-    head = ["  ".join(_set(title, title, sizes) for title in cells), f"leader, {KEPT_S / 60:g} minutes"]
+    whose = "leader of group 1" if scene.placement else "leader"
+    head = ["  ".join(_set(title, title, sizes) for title in cells), f"{whose}, {KEPT_S / 60:g} minutes"]
     lines = [Text("  ".join([head[0], *([f"{'log':<{log}}"] if log else []), head[1]]), "dim")]
     for row, card in enumerate(shown):
         line = Text("  ".join(_set(title, column[row], sizes) for title, column in cells.items()))
@@ -159,6 +160,9 @@ KIND_STYLE = {
 ROUTES_MAX, OPINIONS_MAX, BROKEN_MIN = 4, 3, 2
 AROUND = 12
 """Rows that are kept for everything but the nodes."""
+BELOW_GROUPS = 10
+"""Rows that are kept for the head and legend of the groups and for what follows them."""
+MOVES_MAX = 2
 FOOT = "q ends · `dkv-harness ui` shows the same as a page, with controls"
 
 
@@ -172,6 +176,7 @@ def frame(scene: Scene, width: int, height: int) -> list[Text]:
     lines.append(Text())
     if scene.cards:
         lines += table(scene, width, max(1, height - AROUND))
+        lines += _groups(scene, max(1, height - len(lines) - BELOW_GROUPS))
         lines += [Text(), *_clients(scene), *_opinions(scene, width), Text()]
     lines = [*lines, *_feed(scene, width)][: height - 1]
     lines.append(Text(FOOT, DIM))
@@ -191,6 +196,21 @@ def folded(text: str, width: int) -> Iterator[str]:
         else:
             line = f"{line} · {part}" if line else part
     yield from wrap(line, width)
+
+
+def _groups(scene: Scene, rows_max: int) -> list[Text]:
+    """Where not all of them have room, those without a leader and the weakest are shown."""
+    if (shown := scene.placement) is None:
+        return []
+    head, *rows = placement.lines(shown, (card.name for card in scene.cards))
+    urgent = sorted(shown.groups, key=lambda group: (group.leader is not None, group.can_lose))[:rows_max]
+    lines = [Text(), Text(head, DIM)]
+    for group, row in zip(shown.groups, rows, strict=True):
+        if group in urgent:
+            lines.append(Text(row, "" if group.leader and group.can_lose >= 0 else "red"))
+    more = f"… and {counted(len(rows) - rows_max, 'group')} more · " if len(rows) > rows_max else ""
+    moving = [Text(sentence, "cyan") for sentence in shown.moving[:MOVES_MAX]]
+    return [*lines, Text(more + placement.legend(shown), DIM), *moving]
 
 
 def _clients(scene: Scene) -> list[Text]:

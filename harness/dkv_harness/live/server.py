@@ -53,7 +53,7 @@ def refusal(method: str, headers: Mapping[str, str], port: int, token: str) -> s
 # Pure. Law: what nodes say reaches the document as JSON, never as markup.
 
 
-SCRIPTS = ("document.js", "nodes.js", "links.js", "lanes.js", "news.js", "page.js")
+SCRIPTS = ("document.js", "nodes.js", "links.js", "groups.js", "lanes.js", "news.js", "page.js")
 """In this order: the last one begins."""
 ASSETS = ("page.html", "page.css", *SCRIPTS)
 LOGO = "logo.svg"
@@ -116,10 +116,11 @@ NODES = {
 
 
 class Deed(msgspec.Struct, frozen=True):
-    """``nodes``: their names."""
+    """``nodes``: their names. ``group`` says which leadership ``transfer`` is about."""
 
     verb: str
     nodes: tuple[str, ...] = ()
+    group: int | None = None
 
 
 class Told(msgspec.Struct, frozen=True):
@@ -131,7 +132,7 @@ class Told(msgspec.Struct, frozen=True):
 
 def check(deed: Deed, names: Collection[str]) -> None:
     """UsageError unless it is one of ours on nodes that exist: whatever is sent becomes no other command line."""
-    if len(deed.nodes) not in NODES.get(deed.verb, ()):
+    if len(deed.nodes) not in NODES.get(deed.verb, ()) or (deed.group is not None and deed.verb != "transfer"):
         raise UsageError(f"the page has no such deed: {deed.verb} {' '.join(deed.nodes)}")
     if strange := [name for name in deed.nodes if name not in names]:
         raise UsageError(f"no node is called {strange[0]}: there are {', '.join(names)}")
@@ -140,6 +141,8 @@ def check(deed: Deed, names: Collection[str]) -> None:
 async def do(run_dir: RunDir, deed: Deed) -> Told:
     """Run the verb, to its end."""
     command = [*module_command("dkv_harness"), "--dir", str(run_dir.path), "-o", "json", deed.verb, *deed.nodes]
+    if deed.group is not None:
+        command += ["--group", str(deed.group)]
     process = await asyncio.create_subprocess_exec(
         *command, stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE
     )

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from dkv_harness.cluster.placement import placement
 from dkv_harness.live.looks import KEPT_S, Digest, Happening, Look, Reign, gaps, happenings, reigned
 from dkv_harness.live.meters import Meters, Traffic, traffic
 from dkv_harness.live.scene import Scene, answer, cards, state, wires
@@ -61,12 +62,13 @@ def remembered(known: Digests, heard: Mapping[str, Digest]) -> dict[int, dict[st
     return {index: digests for index, digests in found.items() if index in latest or _differ(digests)}
 
 
-def damage(known: Digests) -> list[str]:
+def damage(known: Digests, where: str = "") -> list[str]:
     """The first index at which two nodes had other data."""
     for index, digests in sorted(known.items()):
         if _differ(digests):
             sides = sorted(",".join(sorted(n for n in digests if digests[n] == one)) for one in {*digests.values()})
-            return [f"DIFFERENT DATA at index {index}: {' / '.join(sides)}; keep the run directory, it is evidence"]
+            found = f"DIFFERENT DATA at index {index}{where}: {' / '.join(sides)}"
+            return [f"{found}; keep the run directory, it is evidence"]
     return []
 
 
@@ -88,7 +90,7 @@ class Story:
         self._meters: Mapping[str, Meters] = {}
         self._traffic = Traffic()
         self._opinions: dict[str, float] = {}
-        self._digests: Digests = {}
+        self._digests: dict[int, Digests] = {}
 
     def see(self, look: Look) -> Scene:
         """What is to be shown now."""
@@ -98,7 +100,7 @@ class Story:
         self._reigns = reigned(self._reigns, look)
         self._happenings = (*self._happenings, *happenings(self._last, look))[-HAPPENINGS_KEPT:]
         self._opinions = lasting(self._opinions, opinions(look), look.at_s)
-        self._digests = remembered(self._digests, look.digests)
+        self._remember(look)
         self._measure(look)
         self._last = look
         return Scene(
@@ -114,8 +116,24 @@ class Story:
             reigns=self._reigns,
             gaps=tuple(gap for gap in gaps(self._reigns, look.at_s) if gap.until_s > look.at_s - KEPT_S),
             happenings=self._happenings,
-            disagreements=(*damage(self._digests), *self._lasting(look.at_s)),
+            disagreements=(*self._damage(), *self._lasting(look.at_s)),
+            placement=placement(look.survey),
         )
+
+    def _remember(self, look: Look) -> None:
+        heard: dict[int, dict[str, Digest]] = {}
+        for name, told in look.digests.items():
+            for digest in told.groups or (told,):
+                heard.setdefault(digest.id, {})[name] = digest
+        for group, digests in heard.items():
+            self._digests[group] = remembered(self._digests.get(group, {}), digests)
+
+    def _damage(self) -> list[str]:
+        return [
+            told
+            for group, known in sorted(self._digests.items())
+            for told in damage(known, f" of group {group}" if len(self._digests) > 1 else "")
+        ]
 
     def _measure(self, look: Look) -> None:
         """Counters are read less often than looks are taken: the last difference stands meanwhile."""

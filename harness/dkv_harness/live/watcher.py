@@ -15,7 +15,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from dkv_harness.cluster import links, security
+from dkv_harness.cluster import links, security, shards
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.observe import state_of
 from dkv_harness.cluster.roster import NODES_MAX
@@ -119,15 +119,17 @@ class Watcher:
                 cpu_percent=posts[node["name"]].cpu_percent if node["name"] in posts else None,
                 gossip_rpc=node["gossip_rpc"],
                 gossip=seen.nodes.get(node["name"], {}),
+                zone=node.get("zone", ""),
             )
             for node in nodes
         )
         survey = Survey(members, broken.cuts, seen.strangers)
         if survey.leader is not None:
             survey = replace(survey, autopilot=decisions(views[survey.leader.name]))
+        table = shards.newest((posts[name].table for name in reports), survey.leader.name if survey.leader else None)
         return Look(
             now_s,
-            survey,
+            replace(survey, table=table),
             supervisor,
             reports,
             meters={name: post.meters for name, post in posts.items() if post.meters is not None},

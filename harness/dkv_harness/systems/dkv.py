@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from dkv.client import AsyncClient, CasMismatch, DkvError, Event, Outcome
 from dkv.client.watch_aio import AsyncWatch
-from dkv_harness.cluster import growth, observe, security, startup
+from dkv_harness.cluster import growth, moves, observe, security, shards, startup
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.exchange import (
     ANONYMOUS,
@@ -24,12 +24,13 @@ from dkv_harness.cluster.exchange import (
     exchange,
     exchange_all,
 )
+from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.links import documents
 from dkv_harness.cluster.roster import HERE, Place, Roster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import statuses
 from dkv_harness.errors import Undecided
-from dkv_harness.history.records import NodeSample
+from dkv_harness.history.records import NodeSample, ReplicaSample
 from dkv_harness.system import Ability, Change, Link, Mismatch, Network, NotApplied, Shape, Unknown, Version
 from dkv_harness.systems import crashes, network_kernel
 from dkv_harness.systems.fault_port import Call, FaultPorts
@@ -95,7 +96,8 @@ T = TypeVar("T")
 CHANGE_S = 15.0
 """For a change of members in the midst of other faults: a chaos run has no half minute to wait for one."""
 
-
+MOVE_S = 5.0
+"""A move that other faults hold up for longer goes on with nobody waiting for it."""
 ASKED_S = 2.0
 """For a node that was asked alone: it has done what it can long before."""
 
@@ -195,11 +197,12 @@ class DkvSystem(Supervised):
         port_offset: int = 0,
         tls: bool = False,
         tokens: bool = False,
+        layout: Layout = ONE_GROUP,
     ) -> None:
         super().__init__(run_dir, crashes.dkv_sign)
         self._count, self._node_command, self.port_offset = count, node_command, port_offset
         self._kernel = kernel
-        self.tls, self.tokens = tls, tokens
+        self.tls, self.tokens, self.layout = tls, tokens, layout
         self._kept = KeptConnections() if tls else None
         self.user = ANONYMOUS
         """The credentials of clients. Only the testbed's own looks and changes use the root token."""
@@ -224,15 +227,19 @@ class DkvSystem(Supervised):
             fault_ports=True,
             tls=self.tls,
             tokens=self.tokens,
+            layout=self.layout,
             places=self._place,
         )
         self._launch(plan.roster, plan.held)
 
         def wait(supervisor: subprocess.Popen[bytes]) -> None:
-            if startup.wait_serving(self.cluster, supervisor, began).all_voters_s is None:
+            serving = startup.wait_serving(self.cluster, supervisor, began)
+            if serving.all_voters_s is None:
                 raise Undecided(
                     "it serves, but not every node is a voter: the machine is too busy, or something is wrong"
                 )
+            if serving.settled_s is None:
+                raise Undecided(f"it serves, but its groups have not settled within {moves.SETTLE_S:g} s")
             self.user = security.client_credentials(self.run_dir, plan.roster)
 
         await self._serving(wait)
@@ -326,6 +333,24 @@ class DkvSystem(Supervised):
             for name, (facts, process) in processes.items()
         ]
 
+    # ---- faults.shards.Sharded
+
+    async def table(self, at: str) -> shards.Table | None:
+        """This node's copy; None if it does not answer."""
+        requests = [(self._facts[at]["rest"], "GET", shards.PATH, None)] if at in self._facts else []
+        replies = await asyncio.to_thread(exchange_all, requests, observe.STATUS_S, self.cluster.credentials)
+        return shards.table_of(_body(replies[0], node=at)) if replies else None
+
+    async def move(self, at: str, order: Mapping[str, Any]) -> None:
+        await self._command(at, "POST", moves.MOVES, order)
+
+    async def set_groups(self, at: str, groups: int) -> None:
+        await self._command(at, "PATCH", shards.PATH, {"groups": groups})
+
+    async def _command(self, at: str, method: str, path: str, body: Any) -> None:
+        address = self.roster.node(at).rest
+        await asyncio.to_thread(moves.command, address, method, path, body, MOVE_S, self.cluster.credentials)
+
     # ---- base.Gossip
 
     async def views(self) -> Mapping[str, Mapping[str, str]]:
@@ -404,6 +429,26 @@ def sample(name: str, process: str, status: Mapping[str, Any], digest: Mapping[s
         vote=status.get("vote") or "",
         settled=status.get("phase") == "idle",
         pid=status.get("pid", 0),
+        replicas=_replicas(status, digest),
+    )
+
+
+def _replicas(status: Mapping[str, Any], digest: Mapping[str, Any]) -> tuple[ReplicaSample, ...]:
+    digests = {each["id"]: each for each in digest.get("groups", ())}
+    return tuple(
+        ReplicaSample(
+            group=replica.id,
+            role=replica.role,
+            term=replica.term,
+            commit=replica.commit_index,
+            applied=digests.get(replica.id, {}).get("index", replica.applied_index),
+            last=replica.last_index,
+            voters=tuple(sorted(replica.voters)),
+            digest=digests.get(replica.id, {}).get("digest", ""),
+            slots=replica.slots,
+            prepared=replica.prepared,
+        )
+        for replica in shards.replicas_of(status)
     )
 
 

@@ -131,7 +131,10 @@ def _told(answer: Answer | DkvError) -> tuple[str, int] | None:
 
 
 def _whole(found: Sequence[tuple[str, int] | None]) -> Version:
-    """Of equal parts their value; else all of them, as no write has it."""
-    if all(each == found[0] for each in found):
+    """Of equal parts their value; else all of them, as no write has it.
+
+    The revision is the first part's: parts in different groups have different ones.
+    """
+    if len({each and each[0] for each in found}) == 1:
         return Version(None, 0) if found[0] is None else Version(*found[0])
     return Version("|".join("nothing" if each is None else each[0] for each in found), 0)

@@ -7,7 +7,7 @@ const DEEDS = [
   { verb: 'pause', name: 'pause', able: (card) => card.state === 'running' },
   { verb: 'resume', name: 'resume', able: (card) => card.state === 'paused' },
   { verb: 'isolate', name: 'isolate', able: (card, scene) => card.pid && scene.can_cut },
-  { verb: 'transfer', name: 'make it lead', able: (card) => card.role === 'follower' },
+  { verb: 'transfer', name: 'make it lead', able: (card, scene) => card.role === 'follower' && !scene.placement },
   { verb: 'heal', name: 'heal all', able: (_, scene) => scene.can_cut, ofAll: true },
 ];
 let selected = null;
@@ -31,7 +31,7 @@ function createCard(card) {
 
 function updateCard(element, card) {
   const [top, role, gossip, lag, usage, rest] = element.children;
-  element.className = `card ${card.state}${card.role === 'leader' ? ' leads' : ''}`;
+  element.className = `card ${card.state}${card.role.startsWith('lead') ? ' leads' : ''}`;
   element.setAttribute('aria-pressed', card.name === selected);
   top.classList.toggle('silent', card.term === null);
   top.style.backgroundColor = card.term === null ? '' : termColour(card.term);

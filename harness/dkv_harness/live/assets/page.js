@@ -6,21 +6,21 @@ let latest = first.scene;
 function show(scene) {
   latest = scene;
   document.body.classList.toggle('empty', !scene.cards.length);
-  for (const part of [showAnswer, showCards, showLogs, showLinks, showLanes, showClients, showFeed]) part(scene);
+  for (const part of [showAnswer, showCards, showGroups, showLogs, showLinks, showLanes, showClients, showFeed]) part(scene);
 }
 
 /** What a person would type for it. */
-function commandLine(verb, nodes) {
-  return ['dkv-harness', ...first.options, verb, ...nodes].join(' ');
+function commandLine(verb, nodes, group) {
+  return ['dkv-harness', ...first.options, verb, ...nodes, ...(group ? ['--group', group] : [])].join(' ');
 }
 
-async function act(verb, nodes) {
+async function act(verb, nodes, group) {
   const told = byId('told');
   told.className = 'dim';
-  write(told, `${commandLine(verb, nodes)} …`);
+  write(told, `${commandLine(verb, nodes, group)} …`);
   try {
     const headers = { 'Content-Type': 'application/json', 'X-DKV-Token': first.token };
-    const reply = await fetch('deeds', { method: 'POST', headers, body: JSON.stringify({ verb, nodes }) });
+    const reply = await fetch('deeds', { method: 'POST', headers, body: JSON.stringify({ verb, nodes, group }) });
     const answer = await reply.json();
     told.className = reply.ok ? '' : 'refused';
     write(told, answer.told.join(' · '));

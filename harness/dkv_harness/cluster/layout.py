@@ -1,0 +1,69 @@
+"""How the nodes of a local cluster are told to shard: groups, replicas and zones."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+from dkv_harness.errors import Refused, UsageError
+
+AUTO = "auto"
+GROUPS_MAX = 64
+"""The nodes' own limit."""
+_ZONE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]*")
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """What is None is left to the nodes. The nodes take the ``zones`` in turn, by their numbers."""
+
+    groups: int | str | None = None
+    replicas: int | None = None
+    zones: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        if self.groups not in (None, AUTO, *range(1, GROUPS_MAX + 1)):
+            raise UsageError(f"a cluster has 1 to {GROUPS_MAX} groups, or {AUTO}, not {self.groups!r}")
+        if self.replicas is not None and self.replicas < 1:
+            raise UsageError(f"a group has at least one replica, not {self.replicas}")
+        for zone in self.zones:
+            if not _ZONE.fullmatch(zone):
+                raise UsageError(f"{zone!r} is no name of a zone: write letters, digits, - and _, as in rack1,rack2")
+
+    @property
+    def groups_min(self) -> int:
+        """How many groups the cluster has at least once it has settled."""
+        return 2 if self.groups == AUTO else int(self.groups or 1)
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """One group is not asked for by a flag, which versions without sharding would refuse."""
+        return {"DKV_GROUPS": "1"} if self.groups == 1 else {}
+
+    def zone(self, node: str) -> str:
+        return self.zones[(int(node.removeprefix("n")) - 1) % len(self.zones)] if self.zones else ""
+
+    def flags(self, node: str) -> list[str]:
+        values = {"--groups": self.groups != 1 and self.groups, "--replicas": self.replicas, "--zone": self.zone(node)}
+        return [word for flag, value in values.items() if value for word in (flag, str(value))]
+
+    def changed_by(self, asked: Layout) -> Layout:
+        """The layout of a stopped cluster that is started with these options. Raises Refused for fewer groups."""
+        if isinstance(asked.groups, int) and asked.groups < self.groups_min:
+            raise Refused(
+                f"this cluster was started with --groups {self.groups}, and groups only grow: `dkv-harness up` starts "
+                "it as it was, `clean` deletes it"
+            )
+        return Layout(asked.groups or self.groups, asked.replicas or self.replicas, asked.zones or self.zones)
+
+
+ONE_GROUP = Layout(groups=1)
+UNSAID = Layout()
+
+
+def parse(groups: str | None, replicas: int | None, zones: str | None) -> Layout:
+    """The options as they are typed. Raises UsageError."""
+    names = () if zones is None else tuple(name.strip() for name in zones.split(","))
+    if len(names) == 1 and names[0].isdecimal():
+        raise UsageError(f"--zones takes names, as in a,b,c: {zones} would put every node into one zone of that name")
+    return Layout(int(groups) if groups and groups.isdecimal() else groups, replicas, names)

@@ -1,0 +1,120 @@
+"""Verbs that move slots, replicas and leaderships of a sharded cluster, by HTTP to the leader of group 1."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from dkv_harness.cluster import shards
+from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.exchange import Credentials, Unanswered, exchange
+from dkv_harness.cluster.shards import Table
+from dkv_harness.cluster.survey import Survey
+from dkv_harness.errors import Refused, Undecided
+
+MOVES = f"{shards.PATH}/moves"
+MOVE_S = 30.0
+"""A new replica catches up first, perhaps by a snapshot."""
+ANSWER_S = 2.0
+"""Beyond the time that the node is given, so that it says itself when a move goes on."""
+SETTLE_S = 120.0
+"""A new cluster settles in seconds. One that holds data has to copy it."""
+
+
+def move_slots(cluster: Cluster, slots: Sequence[int], group: int) -> list[str]:
+    survey, table = _sharded(cluster, group)
+    away = [slot for slot in slots if table.slots[slot] != group]
+    if not away:
+        return [f"group {group} has {shards.named(slots)} already"]
+    return _move(cluster, survey, {"slots": away, "group": group}, f"{shards.named(away)} to group {group}")
+
+
+def move_replica(cluster: Cluster, group: int, source: str, target: str) -> list[str]:
+    survey, _ = _sharded(cluster, group)
+    order = {"group": group, "from": survey.member(source).name, "to": survey.member(target).name}
+    return _move(cluster, survey, order, f"the replica of group {group} from {source} to {target}")
+
+
+def move_leader(cluster: Cluster, group: int, name: str | None) -> list[str]:
+    """Without a name it goes to the follower that has applied most."""
+    survey, _ = _sharded(cluster, group)
+    its = survey.groups[group]
+    able = [(m.word.applied, m.name) for m in its.members if m.word and m.name in its.voters and m is not its.leader]
+    if name is None and not able:
+        raise Refused(f"group {group} has no other voter that could lead")
+    target = survey.member(name or max(able)[1]).name
+    return _move(cluster, survey, {"group": group, "leader": target}, f"the leadership of group {group} to {target}")
+
+
+def _sharded(cluster: Cluster, group: int) -> tuple[Survey, Table]:
+    survey = cluster.survey_for("leader")
+    if survey.leader is None:
+        raise Refused("nobody leads group 1, which decides on moves; `dkv-harness status` tells why")
+    if survey.table is None or not survey.groups:
+        raise Refused("this cluster has one group, so nothing can move: `down` and then `up --groups 6` shard it")
+    if group not in survey.groups:
+        raise Refused(f"there is no group {group}: the groups are 1 to {len(survey.groups)}")
+    return survey, survey.table
+
+
+def _move(cluster: Cluster, survey: Survey, order: Mapping[str, Any], what: str) -> list[str]:
+    assert survey.leader is not None, "a move is asked for only while group 1 has a leader"
+    cluster.say(f"moving {what}")
+    began = time.monotonic()
+    table = command(survey.leader.rest, "POST", MOVES, order, MOVE_S, cluster.credentials)
+    told = [f"moved {what} in {time.monotonic() - began:.2f} s"]
+    if table.balance and not table.settled:
+        told.append("balancing is on, so the cluster now evens out by moving something else")
+    return told
+
+
+def command(address: str, method: str, path: str, body: Any, timeout_s: float, credentials: Credentials) -> Table:
+    """The table after an admin's request. Raises Refused if nothing was done, and else Undecided."""
+    headers = {"X-DKV-Timeout": f"{timeout_s:g}"}
+    try:
+        reply = exchange(address, method, path, body, timeout_s + ANSWER_S, headers, credentials)
+    except Unanswered as error:
+        if error.sent:
+            raise Undecided(f"no answer ({error}); it may go on, as `dkv-harness status` shows") from error
+        raise Refused(f"the leader of group 1 cannot be reached ({error}): nothing was moved") from error
+    if reply.status == 200 and (table := shards.table_of(reply.body)) is not None:
+        return table
+    if reply.status == 504 or (isinstance(reply.body, dict) and reply.body.get("outcome") == "unknown"):
+        raise Undecided(reply.error)
+    raise Refused(reply.error)
+
+
+def is_settled(survey: Survey, groups_min: int = 1) -> bool:
+    """The table has nothing left to do for all of today's voters, and each group has a leader."""
+    table = survey.table
+    if table is None:
+        return groups_min == 1
+    if not survey.groups:
+        return groups_min == 1 and table.settled
+    is_led = all(group.leader is not None for group in survey.groups.values())
+    is_current = set(table.groups[0].replicas) == set(survey.voters)
+    return table.settled and is_led and is_current and len(table.groups) >= groups_min
+
+
+def settle(cluster: Cluster, groups_min: int = 1, watched: Sequence[str] = ()) -> Survey:
+    """Wait until ``is_settled``, and say meanwhile what moves. Raises as ``Cluster.wait`` does."""
+
+    def is_done(survey: Survey) -> bool:
+        if survey.table is not None and (moving := survey.table.moving()):
+            cluster.say(f"waiting until the groups have settled: {moving[0]}")
+        return is_settled(survey, groups_min)
+
+    return cluster.wait(is_done, SETTLE_S, "the groups to settle", watched)
+
+
+def after_change(cluster: Cluster) -> list[str]:
+    """Wait until the groups have followed a change of members. With a node down that may never be, so nobody waits."""
+    began, survey = time.monotonic(), cluster.survey()
+    if not survey.groups or any(member.word is None for member in survey.members):
+        return []
+    try:
+        settle(cluster)
+    except Undecided:
+        return [f"WARNING: the groups have not settled within {SETTLE_S:g} s"]
+    return [f"the groups settled {time.monotonic() - began:.1f} s later"]

@@ -1,0 +1,111 @@
+"""Who holds and leads which group, as ``status``, ``top`` and the page show it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from dkv_harness.cluster.shards import Group
+from dkv_harness.cluster.survey import Member, Survey
+
+LEADER, FOLLOWER, ADDING, REMOVING, SILENT = "leader", "follower", "adding", "removing", "silent"
+MARKS = {LEADER: "L", FOLLOWER: "o", ADDING: "+", REMOVING: "-", SILENT: "x"}
+DECISIONS_SHOWN = 3
+
+
+class Row(msgspec.Struct, frozen=True):
+    """A group. ``seats`` says of each node with a replica what it is there. ``lag`` is that of the slowest one."""
+
+    id: int
+    leader: str | None
+    term: int
+    slots: int
+    keys: int | None
+    lag: int
+    can_lose: int
+    seats: dict[str, str]
+
+
+class Placement(msgspec.Struct, frozen=True):
+    """``slots`` has each slot's group. ``decisions`` are the balancer's last ones, oldest first."""
+
+    settled: bool
+    balance: bool
+    groups: tuple[Row, ...]
+    slots: tuple[int, ...]
+    moving_slots: tuple[int, ...]
+    moving: tuple[str, ...]
+    decisions: tuple[str, ...]
+    zones: dict[str, str]
+    summary: str
+
+
+def placement(survey: Survey) -> Placement | None:
+    """None unless the cluster is sharded."""
+    table = survey.table
+    if table is None or not survey.groups:
+        return None
+    return Placement(
+        settled=table.settled,
+        balance=table.balance,
+        groups=tuple(_row(survey, group) for group in table.groups),
+        slots=table.slots,
+        moving_slots=table.move.slots if table.move else (),
+        moving=tuple(table.moving()),
+        decisions=tuple(decision.sentence for decision in table.decisions[-DECISIONS_SHOWN:]),
+        zones={member.name: member.zone for member in survey.members if member.zone},
+        summary=("settled" if table.settled else "not settled") + ("" if table.balance else ", balancing is off"),
+    )
+
+
+def _row(survey: Survey, group: Group) -> Row:
+    its = survey.groups[group.id]
+    leader = its.leader
+    said = leader.word.replicas if leader and leader.word else ()
+    return Row(
+        id=group.id,
+        leader=leader.name if leader else None,
+        term=its.term,
+        slots=group.slots,
+        keys=next((replica.keys for replica in said if replica.id == group.id), None),
+        lag=max((its.lag(member) or 0 for member in its.members), default=0),
+        can_lose=its.can_lose,
+        seats={member.name: _seat(member, group, leader) for member in its.members},
+    )
+
+
+def _seat(member: Member, group: Group, leader: Member | None) -> str:
+    if member is leader:
+        return LEADER
+    if member.name in group.adding:
+        return ADDING
+    if member.word is None:
+        return SILENT
+    return REMOVING if member.name in group.removing else FOLLOWER
+
+
+def lines(shown: Placement, nodes: Iterable[str]) -> list[str]:
+    """A head and then a line for each group, with a column for each node."""
+    titles = {name: f"{name}/{shown.zones[name]}" if name in shown.zones else name for name in nodes}
+    table = [["group", "leader", "term", "slots", "keys", "lag", "can lose", *titles.values()]]
+    for row in shown.groups:
+        figures = (
+            row.id,
+            row.leader,
+            row.term,
+            row.slots,
+            row.keys,
+            row.lag,
+            None if row.can_lose < 0 else row.can_lose,
+        )
+        marks = (MARKS[row.seats[name]] if name in row.seats else "" for name in titles)
+        table.append([*("–" if figure is None else str(figure) for figure in figures), *marks])
+    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    return ["  ".join(map(str.rjust, cells, widths)).rstrip() for cells in table]
+
+
+def legend(shown: Placement) -> str:
+    """It explains only the marks that are used."""
+    used = {seat for row in shown.groups for seat in row.seats.values()}
+    return " · ".join([shown.summary, ", ".join(f"{mark} {seat}" for seat, mark in MARKS.items() if seat in used)])

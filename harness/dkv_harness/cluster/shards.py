@@ -1,0 +1,131 @@
+"""What nodes say of sharding, as values: the table of ``GET /v1/shards`` and their replicas in ``/status``. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from itertools import groupby
+from typing import Any
+
+import msgspec
+
+from dkv.slots import SLOTS
+from dkv_harness.errors import UsageError
+
+PATH = "/v1/shards"
+RANGES_SHOWN_MAX = 4
+
+
+class Replica(msgspec.Struct, frozen=True):
+    """A node's replica of the group ``id``."""
+
+    id: int
+    role: str
+    term: int = 0
+    commit_index: int = 0
+    applied_index: int = 0
+    last_index: int = 0
+    voters: tuple[str, ...] = ()
+    slots: int = 0
+    keys: int = 0
+    prepared: int = 0
+
+
+class Leader(msgspec.Struct, frozen=True):
+    id: str
+
+
+class Group(msgspec.Struct, frozen=True):
+    """``slots`` is their number."""
+
+    id: int
+    leader: Leader | None = None
+    replicas: tuple[str, ...] = ()
+    adding: tuple[str, ...] = ()
+    removing: tuple[str, ...] = ()
+    slots: int = 0
+
+
+class Move(msgspec.Struct, frozen=True):
+    """Slots on their way from one group to another."""
+
+    slots: tuple[int, ...]
+    source: int = msgspec.field(name="from")
+    target: int = msgspec.field(name="to")
+    reason: str = ""
+
+
+class Decision(msgspec.Struct, frozen=True):
+    at: str | float
+    decision: str
+    reason: str
+
+    @property
+    def sentence(self) -> str:
+        return f"{self.decision}, because {self.reason}"
+
+
+class Table(msgspec.Struct, frozen=True):
+    """The copy of ``node``. ``slots`` has each slot's group, and ``version`` is 0 until the cluster is sharded."""
+
+    version: int
+    settled: bool
+    node: str = ""
+    balance: bool = True
+    replicas: int = 0
+    slots: tuple[int, ...] = ()
+    epochs: tuple[int, ...] = ()
+    groups: tuple[Group, ...] = ()
+    move: Move | None = None
+    decisions: tuple[Decision, ...] = ()
+
+    def moving(self) -> list[str]:
+        """A sentence for each thing that is on its way."""
+        told = []
+        if move := self.move:
+            because = f", because {move.reason}" if move.reason else ""
+            told.append(f"moving {named(move.slots)} from group {move.source} to group {move.target}{because}")
+        for group in self.groups:
+            if group.adding:
+                told.append(f"adding a replica of group {group.id} on {', '.join(group.adding)}")
+            if group.removing:
+                told.append(f"removing the replica of group {group.id} from {', '.join(group.removing)}")
+        return told
+
+
+def table_of(body: Any) -> Table | None:
+    """None for what is no table, as the answer of a version without sharding."""
+    try:
+        return msgspec.convert(body, Table)
+    except msgspec.ValidationError:
+        return None
+
+
+def replicas_of(status: Any) -> tuple[Replica, ...]:
+    return msgspec.convert(status.get("groups", ()), tuple[Replica, ...])
+
+
+def newest(tables: Iterable[Table | None], leader: str | None) -> Table | None:
+    """Among equals it is that of group 1's leader, which decides and so knows the reasons."""
+    return max(filter(None, tables), key=lambda table: (table.version, table.node == leader), default=None)
+
+
+def named(slots: Iterable[int]) -> str:
+    """``slot 7``, ``slots 0-3,9``, or only how many they are if that would be long."""
+    ordered = sorted(slots)
+    runs = [[slot for _, slot in run] for _, run in groupby(enumerate(ordered), lambda pair: pair[1] - pair[0])]
+    if len(runs) > RANGES_SHOWN_MAX:
+        return f"{len(ordered)} slots"
+    ranges = ",".join(f"{run[0]}-{run[-1]}" if run[1:] else str(run[0]) for run in runs)
+    return f"slots {ranges}" if ordered[1:] else f"slot {ranges}"
+
+
+def parse_slots(text: str) -> list[int]:
+    """Reads ``7`` or ``0-3,9``. Raises UsageError."""
+    slots = set[int]()
+    for part in text.split(","):
+        match = re.fullmatch(r"([0-9]{1,3})(?:-([0-9]{1,3}))?", part.strip())
+        if match is None or not (first := int(match[1])) <= (last := int(match[2] or first)) < SLOTS:
+            raise UsageError(f"{part!r} names no slots: they are 0 to {SLOTS - 1}, written as 7 or 0-15,40")
+        slots.update(range(first, last + 1))
+    return sorted(slots)
