@@ -12,10 +12,12 @@ HEADER: Final = "X-DKV-Shards"
 """The version of the answering node's table, in each reply of a sharded cluster."""
 
 
+def tag_of(key: str) -> str:
+    """What stands between the first ``{`` and the next ``}``; empty if there is no such pair."""
+    tag, brace, _ = key.partition("{")[2].partition("}")
+    return tag if brace else ""
+
+
 def slot_of(key: str) -> int:
-    """What stands between the first ``{`` and the next ``}`` is hashed alone, unless it is empty."""
-    if "{" in key:
-        tag, brace, _ = key.partition("{")[2].partition("}")
-        if tag and brace:
-            key = tag
-    return crc32(key.encode()) % SLOTS
+    """A key's tag is hashed alone, so keys with one tag stay together."""
+    return crc32(((tag_of(key) or key) if "{" in key else key).encode()) % SLOTS
