@@ -222,6 +222,12 @@ class NoLeader(DkvError):
     code, status, retryable = "NO_LEADER", 503, True
 
 
+class SlotMoved(DkvError):
+    """A key is on its way to another group, or a transaction over several groups holds it."""
+
+    code, status, retryable = "SLOT_MOVED", 503, True
+
+
 class ShuttingDown(DkvError):
     """This node is about to stop; another one serves."""
 

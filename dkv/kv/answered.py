@@ -9,6 +9,7 @@ without copying.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterator
 from itertools import islice
@@ -134,6 +135,14 @@ class AnsweredIds:
         last_length = len(segments[-1]) if segments else 0
         return _walk(segments, first, last_length)
 
+    def behind(self, index: int) -> Iterator[tuple[Group, int]]:
+        """The groups of the entries behind ``index``, each with its bytes. Only while nobody writes."""
+        segments = list(self._segments)
+        for number in range(bisect_right(segments, index, key=lambda each: _index_of(each[-1])), len(segments)):
+            segment = segments[number]
+            for data in segment[bisect_right(segment, index, 0 if number else self._first, key=_index_of) :]:
+                yield _decode(data), len(data)
+
     def restore(self, groups: list[bytes]) -> None:
         """Add groups behind those already there. Raises ``commands.UNREADABLE`` for bytes that are none."""
         for data in groups:
@@ -148,6 +157,10 @@ class AnsweredIds:
             for _ in range(min(step, len(self._groups))):
                 self._groups.popitem()
             yield
+
+
+def _index_of(data: bytes) -> int:
+    return _decode(data).index
 
 
 def _walk(segments: list[list[bytes]], first: int, last_length: int) -> Iterator[bytes]:

@@ -17,6 +17,7 @@ import msgspec
 from dkv.kv import features
 from dkv.kv.commands import UNREADABLE
 from dkv.kv.locks import Lock, Locks, parts
+from dkv.kv.steps import Holding, Record
 
 FORMAT = 4
 """Rows may hold bytes and when their key was created, and changes follow: from feature level 2 on (``features``)."""
@@ -86,7 +87,16 @@ class LocksBlock(msgspec.Struct, frozen=True, array_like=True, tag=7, forbid_unk
     locks: list[tuple[str, Lock]]
 
 
-Block = Meta | DeletionsBlock | RowsBlock | IdsBlock | LocksBlock | HistoryBlock | End
+class ShardBlock(msgspec.Struct, frozen=True, array_like=True, tag=8, forbid_unknown_fields=True):
+    """A part of what a group of a sharded cluster knows (``shard``). The first one has ``holding``."""
+
+    holding: Holding | None = None
+    floors: dict[str, int] = {}
+    records: list[Record] = []
+    journal: list[tuple[str, int]] = []
+
+
+Block = Meta | ShardBlock | DeletionsBlock | RowsBlock | IdsBlock | LocksBlock | HistoryBlock | End
 
 
 def format_at(feature_level: int) -> int:

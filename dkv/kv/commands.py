@@ -29,6 +29,7 @@ TTL_MS_MAX = 100 * 365 * 86_400_000
 TIME_MS_MAX = REVISION_MAX = 2**53
 """Of a proposer's time and of a log index, for the same reason."""
 
+FINGERPRINT_BYTES = 8
 ANY_REVISION = -1
 """``Command.cas``: no condition. 0 means "only if absent"."""
 
@@ -49,7 +50,7 @@ class Op(IntEnum):
     ``DELETE_PREFIX`` has the prefix for its key, and an entry of its own (``deletions``).
 
     ``RENEW`` gives a key another time to live, and nothing else changes. The others are about locks (``locks``), whose
-    names are no keys."""
+    names are no keys. ``SHARD`` has a step between groups (``steps``) for its value."""
 
     SET = 0
     DELETE = 1
@@ -61,6 +62,7 @@ class Op(IntEnum):
     LOCK = 7
     RENEW_LOCK = 8
     UNLOCK = 9
+    SHARD = 10
 
 
 class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -79,10 +81,12 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """The payload of one Raft entry. ``time_ms``: as the proposer's ``LogClock`` has it; versions up to 0.1 wrote
-    their wall clock."""
+    their wall clock. ``lengths``: how many commands each request has, in a sharded cluster, where a group
+    may have to refuse one as a whole."""
 
     time_ms: Annotated[int, msgspec.Meta(ge=0, le=TIME_MS_MAX)]
     commands: list[Command]
+    lengths: list[int] | None = None
 
 
 class Code(IntEnum):
@@ -97,6 +101,8 @@ class Code(IntEnum):
     """Too much of what was asked for waits already; ask again. It is no answer that an id is remembered with."""
     LOCKED = 6
     LOCK_LOST = 7
+    ELSEWHERE = 8
+    """A key of the request is in another group, or a transaction over several groups holds it."""
 
 
 class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -158,8 +164,8 @@ class BadBatch(Exception):
 
 
 def encode_batch(batch: Batch) -> bytes:
-    """Batch → MessagePack arrays."""
-    return _encoder.encode(batch)
+    """Batch → MessagePack arrays. Versions without sharding refuse a third element."""
+    return _encoder.encode((batch.time_ms, batch.commands) if batch.lengths is None else batch)
 
 
 def decode_batch(payload: bytes) -> Batch:
@@ -173,7 +179,7 @@ def decode_batch(payload: bytes) -> Batch:
 def fingerprint(command: Command) -> bytes:
     """Eight bytes of what the command does, whatever its id: a repetition has the same ones."""
     what = (command.op, command.key, command.value, command.cas, command.ttl_ms)
-    return blake2b(_encoder.encode(what), digest_size=8).digest()
+    return blake2b(_encoder.encode(what), digest_size=FINGERPRINT_BYTES).digest()
 
 
 def size_bytes(command: Command) -> int:

@@ -7,6 +7,8 @@ reads such an entry has read the row before it.
 
 Level 2: transactions, locks, renewals of keys, deletions of prefixes, bytes as values, the revision at which a key was
 created, and the checkpoints that hold these.
+
+Level 3: several groups. It is written only when the cluster is sharded, so one that is not can go back to 0.4.
 """
 
 from __future__ import annotations
@@ -22,9 +24,11 @@ KEY: Final = SYSTEM_PREFIX + "feature-level"
 
 FIRST: Final = 1
 LATEST: Final = 2
+"""Where a cluster goes by itself."""
+SHARDED: Final = 3
 """What this version speaks, and all levels below it."""
 
-_SPOKEN_SINCE: Final = (((0, 3), 2),)
+_SPOKEN_SINCE: Final = (((0, 5), 3), ((0, 3), 2))
 """Version of dkv → the level that it speaks, newest first. Nodes tell their version in gossip and when they join."""
 
 _VERSION: Final = re.compile(r"(\d{1,6})\.(\d{1,6})")
@@ -48,5 +52,7 @@ def level_in(system: Mapping[str, Row]) -> int:
 
 
 def needed_by(command: Command) -> int:
-    """The least level at which it may be proposed."""
+    """The least level at which it may be proposed. A new group has no level until its first step is applied."""
+    if command.op is Op.SHARD:
+        return FIRST
     return LATEST if command.op >= Op.TXN or isinstance(command.value, bytes) else FIRST

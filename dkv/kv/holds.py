@@ -27,11 +27,12 @@ RELEASE_STEP = 2000
 
 class Hold:
     """``clock_ms``: the state's clock at its moment, by which keys had expired or not; ``deletions``: those that hid
-    rows then."""
+    rows then; ``visible``: as ``Shard.visible`` was."""
 
-    __slots__ = ("_deletions", "_names", "_notes", "clock_ms", "is_lost", "size_bytes")
+    __slots__ = ("_deletions", "_names", "_notes", "clock_ms", "is_lost", "size_bytes", "visible")
 
-    def __init__(self, clock_ms: int, deletions: tuple[Deletion, ...] = ()) -> None:
+    def __init__(self, clock_ms: int, deletions: tuple[Deletion, ...] = (), visible: bytes = b"") -> None:
+        self.visible = visible
         self.clock_ms = clock_ms
         self._deletions = deletions
         self.is_lost = False

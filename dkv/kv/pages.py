@@ -18,6 +18,7 @@ from dkv.kv.digest import DIGEST_BYTES
 from dkv.kv.holds import Hold
 from dkv.kv.key_order import end_of
 from dkv.kv.rows import Rows
+from dkv.slots import slot_of
 
 PAGE_KEYS_MAX = 1000
 """Some 2 ms with their answer, as long as a turn's largest entry."""
@@ -53,16 +54,19 @@ _row = msgspec.msgpack.Decoder(Row).decode
 _dates = msgspec.msgpack.Decoder(Dates).decode
 
 
-def read_page(query: Query, rows: Rows, clock_ms: int, hold: Hold | None = None) -> Page:
-    """Of the state as it is, or as it was when ``hold`` began."""
+def read_page(query: Query, rows: Rows, clock_ms: int, hold: Hold | None = None, visible: bytes = b"") -> Page:
+    """Of the state as it is, or as it was when ``hold`` began. ``visible``: see ``Shard``."""
     if hold is not None:
-        clock_ms = hold.clock_ms
+        clock_ms, visible = hold.clock_ms, hold.visible
     found: list[tuple[str, Row]] = []
     size_bytes, last = 0, query.after
     for looked, name in enumerate(_names(query, rows, hold)):
         if looked == PAGE_NAMES_MAX:
             return Page(found, last, clock_ms)
         if name == last:  # it went and came back
+            continue
+        if visible and not visible[slot_of(name)]:
+            last = name
             continue
         record = rows.record(name) if hold is None else hold.record(name, rows.record(name))
         row = None if record is None else _decode(record, keys_only=query.keys_only)

@@ -279,7 +279,11 @@ class Rows:
         """Remove up to ``count_max`` rows that expired."""
         keys = self.expiries.take(clock_ms, count_max)
         if keys:
-            self.history.expire([key for key in keys if self._unlist(key, self._sweep_away(key))])
+            self.expire(keys)
+
+    def expire(self, keys: list[str]) -> None:
+        """Remove rows that were taken from the calendar."""
+        self.history.expire([key for key in keys if self._unlist(key, self._sweep_away(key))])
 
     def _sweep_away(self, key: str) -> Record:
         record = self._delete(key)
@@ -299,6 +303,36 @@ class Rows:
         deletion = self._hidden_by(key, record) if self.deletions else None
         (self.order if deletion is None else deletion.order).lost.append(key)
         return deletion is None
+
+    # Rows on their way between groups. To watchers they do not change.
+
+    def adopt(self, key: str, row: Row) -> None:
+        """Keep a user's row as another group had it."""
+        if self._find(key) is None:
+            self.order.fresh.append(key)
+            self._note(key, None)
+        else:
+            self._clear(key)
+        data = _encoded(row.value, row.revision, row.expires_ms, row.created)
+        hashed = hash_row(key, data)
+        self._put_aside(key, hashed + data)
+        self.digest += number(hashed)
+        self.size_bytes += len(data) + utf8_bytes(key)
+        self.count += 1
+        if row.expires_ms:
+            self.expiries.add(key, row.expires_ms)
+
+    def disown(self, key: str) -> None:
+        """Remove the key's row, if it has one."""
+        if self._find(key) is not None:
+            self._unlist(key, self._clear(key))
+
+    def reprieve(self, key: str, expires_ms: int) -> None:
+        """A row that was taken from the calendar lives until then after all."""
+        record = self._find(key)
+        assert record is not None, f"the calendar of expiries named {key!r}, which has no row"
+        self.expiries.add(key, _expires_ms(record))
+        self.renew(key, expires_ms)
 
     # Deleted prefixes
 

@@ -23,9 +23,12 @@ from dkv.kv.answered import Answer, AnsweredIds
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.commands import (
     ANY_REVISION,
+    FINGERPRINT_BYTES,
     UNREADABLE,
     VALUE_BYTES_MAX,
+    VALUE_BYTES_MOST,
     BadBatch,
+    Batch,
     Code,
     Command,
     Op,
@@ -42,6 +45,8 @@ from dkv.kv.key_order import KeyOrder
 from dkv.kv.locks import Locks
 from dkv.kv.pages import Page, Query, read_page
 from dkv.kv.rows import MERGE_STEP, Rows, hash_row, rehashed
+from dkv.kv.shard import REFUSED, Shard
+from dkv.kv.votes import slotted_fingerprint
 
 SWEEP_ROWS_MAX = 1000
 """Two to three milliseconds."""
@@ -70,6 +75,8 @@ class KeyValue:
         "clock_ms",
         "feature_level",
         "locks",
+        "revision",
+        "shard",
         "value_bytes_max",
     )
 
@@ -79,6 +86,10 @@ class KeyValue:
     def __init__(self) -> None:
         self.applied_index = 0
         """The last entry that ``apply`` saw, 0 for none."""
+        self.revision = 0
+        """What that entry gave to the keys that it wrote: its index, or more once slots have arrived here."""
+        self.shard: Shard | None = None
+        """None as long as the cluster is not sharded, or this group is new."""
         self.clock_ms = 0
         self._rows = Rows()
         self._answered = AnsweredIds()
@@ -107,38 +118,67 @@ class KeyValue:
             raise FatalError(f"Log entry {index} holds no batch of commands ({error}): the log is corrupted.") from None
         self.applied_index = index
         if batch.time_ms > self.clock_ms:
+            if self.shard is not None:
+                self.shard.pass_time(self.clock_ms, batch.time_ms)
             self.clock_ms = batch.time_ms
-        rows, clock_ms = self._rows, self.clock_ms
-        rows.sweep(clock_ms, SWEEP_ROWS_MAX)
+        rows, clock_ms, shard = self._rows, self.clock_ms, self.shard
+        self.revision = index if shard is None else index + shard.handoff.holding.lift
+        known = len(rows.history.keys)
+        if shard is not None and shard.handoff.moving:
+            shard.handoff.sweep(clock_ms, SWEEP_ROWS_MAX)
+        else:
+            rows.sweep(clock_ms, SWEEP_ROWS_MAX)
         if self.locks.count:
             self.locks.sweep(index, clock_ms, SWEEP_ROWS_MAX)
         if rows.deletions:
             rows.clear(self.cleared_rows_max)
         rows.merge(MERGE_STEP + len(batch.commands))
-        self._set_results = answers = (Result(_OK, index, False), Result(_OK, index, True))
+        self._set_results = (Result(_OK, self.revision, False), Result(_OK, self.revision, True))
+        results = self._run(batch.commands) if shard is None else self._run_admitted(batch, shard)
+        if self.shard is not None:
+            self.shard.close(index, rows.history.keys[known:])
+        self._answered.close(index, clock_ms)
+        rows.history.close(self.revision, len(payload))
+        rows.order.settle(rows.all_of)
+        if shard is not None:
+            self.revision = index + shard.handoff.holding.lift
+        if self._system is not rows.system or shard is not self.shard:
+            self._follow_system()
+        return results
+
+    def _run(self, commands: list[Command]) -> list[Result]:
+        rows, revision, clock_ms, answers = self._rows, self.revision, self.clock_ms, self._set_results
         results = []
-        for command in batch.commands:
+        for command in commands:
             if command.op is not _SET or command.id:
-                results.append(self._execute(command))
+                results.append(self.execute(command))
             elif command.cas != ANY_REVISION or command.ttl_ms or rows.deletions:
                 results.append(self._set(command))
             else:  # Most commands come here, and the call of ``_set`` would be a tenth of their cost.
-                results.append(answers[rows.put(command.key, command.value, index, 0, clock_ms)])
-        self._answered.close(index, clock_ms)
-        rows.history.close(index, len(payload))
-        rows.order.settle(rows.all_of)
-        if self._system is not rows.system:
-            self._follow_system()
+                results.append(answers[rows.put(command.key, command.value, revision, 0, clock_ms)])
+        return results
+
+    def _run_admitted(self, batch: Batch, shard: Shard) -> list[Result]:
+        """Each request runs or is refused as a whole. A leader that did not know of the shard yet made them one."""
+        commands = batch.commands
+        if shard.admits_all(commands):
+            return self._run(commands)
+        results: list[Result] = []
+        for length in batch.lengths or [len(commands)]:
+            request = commands[len(results) : len(results) + length]
+            results += self._run(request) if shard.admits(request) else [REFUSED] * length
         return results
 
     def _follow_system(self) -> None:
         self._system = self._rows.system
-        self.feature_level = features.level_in(self._system)
+        self.feature_level = features.level_in(self._system) if self.shard is None else features.SHARDED
         self._rows.keeps_created = self.feature_level >= features.LATEST
-        self.value_bytes_max = settings.value_bytes_max(self._system)
+        # Only home has settings. Values for the other groups are checked against them before they are sent there.
+        is_home = self.shard is None or bool(self._system)
+        self.value_bytes_max = settings.value_bytes_max(self._system) if is_home else VALUE_BYTES_MOST
 
-    def _execute(self, command: Command) -> Result:
-        """Anything but a set without an id, which is what nearly all commands are."""
+    def execute(self, command: Command) -> Result:
+        """One command of the entry that is being applied."""
         if command.op is _GET:
             return self._get(command)
         if command.op is _CLOCK:
@@ -146,14 +186,14 @@ class KeyValue:
         return self._execute_once(command) if command.id else self._change(command)
 
     def _execute_once(self, command: Command) -> Result:
-        what = fingerprint(command)
+        what = fingerprint(command) if self.shard is None else slotted_fingerprint(command)
         answer = self._answered.find(command.id)
         if answer is None:
             result = self._change(command)
             if result.code is not _BUSY:
                 self._answered.record(Answer(command.id, what, transactions.remembered(result)))
             return result
-        if answer.fingerprint != what:
+        if answer.fingerprint[:FINGERPRINT_BYTES] != what[:FINGERPRINT_BYTES]:
             return Result(_ID_REUSED, 0, False)
         return transactions.repeated(answer.result, command, self.get)
 
@@ -165,20 +205,27 @@ class KeyValue:
         if command.op is Op.DELETE_PREFIX:
             return self._delete_prefix(command)
         if command.op >= Op.LOCK:
-            return self._lock(command)
+            return self._beside_keys(command)
         return self._transact(command) if command.op is Op.TXN else self._delete(command)
 
-    def _lock(self, command: Command) -> Result:
+    def _beside_keys(self, command: Command) -> Result:
         try:
+            if command.op is Op.SHARD:
+                return self._own_shard().take(command, self)
             return self.locks.execute(command, self.applied_index, self.clock_ms)
         except BadBatch as error:
             raise FatalError(f"Log entry {self.applied_index} holds {error}: the log is corrupted.") from None
 
+    def _own_shard(self) -> Shard:
+        if self.shard is None:
+            self.shard = Shard(self._rows, self._answered)
+        return self.shard
+
     def _delete_prefix(self, command: Command) -> Result:
         if len(self._rows.deletions) >= DELETIONS_MAX:
             return Result(Code.BUSY, 0, False)
-        count = self._rows.delete_prefix(command.key, self.applied_index, self.clock_ms, self.cleared_rows_max)
-        return Result(_OK, self.applied_index if count else 0, count > 0, count)
+        count = self._rows.delete_prefix(command.key, self.revision, self.clock_ms, self.cleared_rows_max)
+        return Result(_OK, self.revision if count else 0, count > 0, count)
 
     def _transact(self, command: Command) -> Result:
         try:
@@ -189,9 +236,8 @@ class KeyValue:
         branch = transaction.then if failed is None else transaction.otherwise
         if branch is None:
             assert failed is not None, "the branch of a transaction that holds is never missing"
-            row = self.get(transaction.compares[failed].key)
-            return Result(Code.TXN_FAILED, 0 if row is None else row.revision, row is not None, failed)
-        return Result(_OK, self.applied_index, failed is None, [self._execute(each) for each in branch])
+            return transactions.failure(failed, self.get(transaction.compares[failed].key))
+        return Result(_OK, self.revision, failed is None, [self.execute(each) for each in branch])
 
     def _set(self, command: Command) -> Result:
         if self._rows.deletions:
@@ -203,7 +249,7 @@ class KeyValue:
                 return Result(_CAS_MISMATCH, revision, row is not None)
         clock_ms = self.clock_ms
         expires_ms = clock_ms + command.ttl_ms if command.ttl_ms else 0
-        found = self._rows.put(command.key, command.value, self.applied_index, expires_ms, clock_ms)
+        found = self._rows.put(command.key, command.value, self.revision, expires_ms, clock_ms)
         return self._set_results[found]
 
     def _renew(self, command: Command) -> Result:
@@ -213,6 +259,8 @@ class KeyValue:
         if command.cas not in (ANY_REVISION, row.revision):
             return Result(_CAS_MISMATCH, row.revision, True)
         self._rows.renew(command.key, self.clock_ms + command.ttl_ms)
+        if self.shard is not None:
+            self.shard.handoff.note((command.key,))  # A renewal is in no history.
         return Result(_OK, row.revision, True)
 
     def _delete(self, command: Command) -> Result:
@@ -223,7 +271,7 @@ class KeyValue:
         if row is None:
             return Result(_NOT_FOUND, 0, False)
         self._rows.remove(command.key)
-        return Result(_OK, self.applied_index, True)
+        return Result(_OK, self.revision, True)
 
     def _get(self, command: Command) -> Result:
         row = self.get(command.key)
@@ -248,11 +296,11 @@ class KeyValue:
 
     def page(self, query: Query, hold: Hold | None = None) -> Page:
         """Keys in order, of the state as it is, or as it was when ``hold`` began, which must not be lost."""
-        return read_page(query, self._rows, self.clock_ms, hold)
+        return read_page(query, self._rows, self.clock_ms, hold, b"" if self.shard is None else self.shard.visible)
 
     def hold(self) -> Hold:
         """Keep the state as of this call for readers, until ``let_go``; see ``holds``."""
-        hold = Hold(self.clock_ms, tuple(self._rows.deletions))
+        hold = Hold(self.clock_ms, tuple(self._rows.deletions), b"" if self.shard is None else self.shard.visible)
         self._rows.holds.append(hold)
         return hold
 
@@ -306,13 +354,16 @@ class KeyValue:
 
     def _hash(self) -> int:
         parts = self._rows.digest + self._answered.digest + self.locks.digest + _hash_clock(self.clock_ms)
-        return parts + deletions.digest(self._rows.deletions)
+        return parts + self._hash_pending()
+
+    def _hash_pending(self) -> int:
+        return deletions.digest(self._rows.deletions) + (0 if self.shard is None else self.shard.digest())
 
     def recompute_digest(self) -> str:
         """The same from the parts themselves, slowly."""
         rows = sum(number(hash_row(key, record[DIGEST_BYTES:])) for key, record in self._rows.records())
         groups = sum(hash_part(group) for group in self._answered.groups())
-        others = self.locks.recompute_digest() + deletions.digest(self._rows.deletions)
+        others = self.locks.recompute_digest() + self._hash_pending()
         return digest_hex(rows + groups + others + _hash_clock(self.clock_ms))
 
     def tidy(self) -> bool:
@@ -345,6 +396,7 @@ class KeyValue:
         self._freezing = True
         content = chain(
             [blocks.encode(meta)],
+            [] if self.shard is None else self.shard.freeze(),
             [blocks.encode(blocks.DeletionsBlock(waiting))] if waiting else [],
             blocks.rows_blocks(records),
             blocks.ids_blocks(groups),
@@ -366,7 +418,7 @@ class KeyValue:
         if not isinstance(meta, blocks.Meta) or meta.format not in blocks.FORMATS:
             raise BadBlocks(f"The state does not begin as format {blocks.FORMAT} does, but with {meta!r:.100}.")
         machine.applied_index, machine.clock_ms = meta.index, meta.clock_ms
-        machine.history.begin_behind(meta.index)
+        machine._begin_at(meta.index)
         greater = 0
         for item in data:
             block = blocks.decode(item)
@@ -376,6 +428,9 @@ class KeyValue:
                     records, difference = rehashed(records)
                     greater += difference
                 machine._restore_rows(records)
+            elif isinstance(block, blocks.ShardBlock):
+                machine._own_shard().restore(block)
+                machine._begin_at(meta.index + machine._own_shard().handoff.holding.lift)
             elif isinstance(block, blocks.DeletionsBlock):
                 machine._restore_deletions(block)
             elif isinstance(block, blocks.IdsBlock):
@@ -393,6 +448,10 @@ class KeyValue:
             else:
                 raise BadBlocks("The state begins a second time.")
         raise BadBlocks("The state ends before its last block.")
+
+    def _begin_at(self, revision: int) -> None:
+        self.revision = revision
+        self.history.begin_behind(revision)
 
     def _restore_rows(self, records: dict[str, bytes]) -> None:
         try:

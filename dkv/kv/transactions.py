@@ -14,7 +14,19 @@ from typing import Any, Final
 import msgspec
 
 from dkv.errors import BadRequest, TooLarge
-from dkv.kv.commands import ANY_REVISION, UNREADABLE, BadBatch, Command, Op, Result, Row, Value, validate, validate_key
+from dkv.kv.commands import (
+    ANY_REVISION,
+    UNREADABLE,
+    BadBatch,
+    Code,
+    Command,
+    Op,
+    Result,
+    Row,
+    Value,
+    validate,
+    validate_key,
+)
 
 TXN_OPERATIONS_MAX: Final = 128
 """Of comparisons, and of commands in each branch: etcd's number. They are applied without a pause."""
@@ -88,6 +100,11 @@ def commands_in(command: Command) -> Sequence[Command]:
 def first_failure(compares: Sequence[Compare], get: Callable[[str], Row | None]) -> int | None:
     """The place of the first comparison that does not hold; None: all do."""
     return next((place for place, compare in enumerate(compares) if not _holds(compare, get(compare.key))), None)
+
+
+def failure(place: int, row: Row | None) -> Result:
+    """Of a transaction without an else, whose comparison at ``place`` met this row."""
+    return Result(Code.TXN_FAILED, 0 if row is None else row.revision, row is not None, place)
 
 
 def _holds(compare: Compare, row: Row | None) -> bool:

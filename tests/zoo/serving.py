@@ -214,9 +214,9 @@ DATA = (
                 KeyValue,
                 "_transact",
                 (
-                    "self._execute(each)",
+                    "self.execute(each)",
                     "Result(_OK, 0, self.get(each.key) is not None) "
-                    "if failed is not None and each.op is Op.DELETE else self._execute(each)",
+                    "if failed is not None and each.op is Op.DELETE else self.execute(each)",
                 ),
             ),
         ),

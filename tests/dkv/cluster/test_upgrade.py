@@ -28,7 +28,7 @@ def test_a_version_tells_its_level(version, level):
 
 
 def test_this_version_speaks_the_latest_level():
-    assert features.spoken_by(dkv.__version__) == features.LATEST
+    assert features.spoken_by(dkv.__version__) == features.SHARDED
 
 
 @pytest.mark.parametrize(
