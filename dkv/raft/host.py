@@ -1,4 +1,4 @@
-"""The turn: everything that Raft does on this node, for all of its groups, in one order.
+"""The turn: everything that Raft does on this node, for those of its groups that have work, in one order.
 
 deliver what came in → take what the sources hold → tick → send what promises nothing → *one* commit → send the rest →
 settle → again if need be. Law: no promise leaves before the commit returned; a leader's appends promise nothing, so all
@@ -47,6 +47,10 @@ COMMIT_S_MAX, SLOW_FOR_S = 0.1, 5.0
 BACKGROUND_THREADS = 2
 """One checkpoint being written and one snapshot being verified; more would only fight for the disk."""
 
+ALL_GROUPS: GroupId = -1
+COMPANY_S = 0.03
+"""When a timer rings, the groups that would be due within this time take part too, and so stay in step: an idle node
+then makes one turn, and one write to each peer, for all of them."""
 TIMER_SLACK_S = 0.001
 """uvloop's timers count in milliseconds and may ring one early."""
 
@@ -73,6 +77,24 @@ class Source(Protocol):
     def next_timer(self, replica: Replica[Any]) -> float:
         """When it wants a turn though nothing arrived: clock seconds, ``inf`` for never."""
         ...
+
+
+class Channel(Protocol):
+    """Who gets the frames of a number that is no Raft group's."""
+
+    def deliver(self, sender: NodeId, body: bytes) -> None: ...
+
+    def lost(self, node: NodeId) -> None: ...
+
+
+class _Seat:
+    """A group in the turn. It takes part in the next one if it ``has_work``, or its timer is ``due``."""
+
+    __slots__ = ("due", "has_work", "lacking_bytes", "replica", "source")
+
+    def __init__(self, replica: Replica[Any], source: Source) -> None:
+        self.replica, self.source = replica, source
+        self.due, self.has_work, self.lacking_bytes = float("-inf"), True, 0
 
 
 class Phase(StrEnum):
@@ -106,7 +128,12 @@ class Host:
         self._metrics = metrics
         self._die = die
         self._hit: Hit = pass_by if faults is None else faults.points.hit
-        self._replicas: dict[GroupId, tuple[Replica[Any], Source]] = {}
+        self._seats: dict[GroupId, _Seat] = {}
+        self._active: list[_Seat] = []
+        """Those that take part in the present turn."""
+        self._up: dict[NodeId, None] = {}
+        self._working: dict[GroupId, int] = {}
+        self.channels: dict[GroupId, Channel] = {}
         self._inbox: list[Callable[[], None]] = []
         self._inbox_bytes = 0
         self._again = False
@@ -129,27 +156,51 @@ class Host:
 
     def add(self, replica: Replica[Any], source: Source) -> None:
         """Take a group into the turn."""
-        assert replica.group not in self._replicas, f"group {replica.group} is already on this node"
-        self._replicas[replica.group] = (replica, source)
-        self.wake()
+        assert replica.group not in self._seats, f"group {replica.group} is already on this node"
+        self._seats[replica.group] = _Seat(replica, source)
+        self._inbox += [partial(replica.peer_up, node) for node in self._up]
+        self.wake(replica.group)
+
+    async def between_turns(self) -> None:
+        """Until the caller awaits anything else, all that the groups have recorded is on disk."""
+        while self._phase is not Phase.IDLE:  # noqa: ASYNC110 - rare, and only while the disk is slow or full
+            await asyncio.sleep(STALL_RETRY_S / 10)
+
+    async def remove(self, group: GroupId, error: DkvError) -> None:
+        """Take a group out, and give its readers ``error``. On return nothing touches its files any more."""
+        while True:
+            await self.between_turns()
+            self.wake(group)
+            self._turn()  # What has come for it must not be left in the inbox.
+            if self._phase is Phase.IDLE and not self._working.get(group):
+                break
+            await asyncio.sleep(STALL_RETRY_S)
+        seat = self._seats.pop(group)
+        seat.source.refuse(error)
+        for _ in seat.replica.close(error):
+            await asyncio.sleep(0)
 
     def deliver(self, sender: NodeId, group: GroupId, body: bytes) -> None:
         """A frame from a peer. What cannot be taken is dropped and counted: to Raft it is a lost message."""
+        if group in self.channels:
+            self.channels[group].deliver(sender, body)
+            return
         try:
             message = decode(body)
         except BadMessage as error:
             self._refuse_frame("bad_message", f"from {sender}: {error}")
             return
-        if group not in self._replicas:
-            self._refuse_frame("unknown_group", f"from {sender}: {group}")
+        seat = self._seats.get(group)
+        if seat is None:  # That is usual for a moment, while a replica moves.
+            self.refused_frames["unknown_group"] = self.refused_frames.get("unknown_group", 0) + 1
         elif self._inbox_bytes + len(body) > INBOX_BYTES_MAX:
             self._refuse_frame("inbox_full", f"from {sender}: {self._inbox_bytes} bytes wait for a turn")
         else:
             self._inbox_bytes += len(body)
-            replica = self._replicas[group][0]
+            replica, seat.has_work = seat.replica, True
             self._inbox.append(partial(self._receive, replica, sender, message))
             if not replica.can_wait(sender, message):
-                self.wake()
+                self._schedule()
 
     def _receive(self, replica: Replica[Any], sender: NodeId, message: Message) -> None:
         try:
@@ -164,23 +215,37 @@ class Host:
 
     def peer_up(self, node: NodeId) -> None:
         """Our sending link to ``node`` is established."""
-        for replica, _ in self._replicas.values():
-            self._call(partial(replica.peer_up, node))
+        self._up[node] = None
+        for seat in self._seats.values():
+            self._call(partial(seat.replica.peer_up, node))
 
     def peer_down(self, node: NodeId, *, reset: bool) -> None:
         """Our sending link to ``node`` ended; ``reset``: its process closed it."""
-        for replica, _ in self._replicas.values():
-            self._call(partial(replica.peer_down, node, reset=reset))
+        self._up.pop(node, None)
+        for seat in self._seats.values():
+            self._call(partial(seat.replica.peer_down, node, reset=reset))
+        for channel in self.channels.values():
+            channel.lost(node)
 
     def peer_lost(self, node: NodeId) -> None:
         """The process of ``node`` closed the link by which it sent to us."""
-        for replica, _ in self._replicas.values():
-            self._call(partial(replica.peer_lost, node))
+        for seat in self._seats.values():
+            self._call(partial(seat.replica.peer_lost, node))
+        for channel in self.channels.values():
+            channel.lost(node)
 
-    def background(self, work: Callable[[], T], done: Callable[[T | Exception], None]) -> None:
-        """Run ``work`` in a thread, then ``done`` with its result, or its exception, between two turns."""
+    def background(
+        self, work: Callable[[], T], done: Callable[[T | Exception], None], group: GroupId = ALL_GROUPS
+    ) -> None:
+        """Run ``work`` in a thread, then ``done`` with its result, or its exception, between two turns. The ``group``
+        whose work it is stays until then."""
+        self._working[group] = self._working.get(group, 0) + 1
         future = self._threads.submit(work)
-        future.add_done_callback(partial(self._worked, done))
+        future.add_done_callback(partial(self._worked, partial(self._done, group, done)))
+
+    def _done(self, group: GroupId, done: Callable[[Any], None], outcome: Any) -> None:
+        self._working[group] -= 1
+        done(outcome)
 
     def _worked(self, done: Callable[[Any], None], future: Future[Any]) -> None:
         # Runs in the worker's thread.
@@ -205,18 +270,18 @@ class Host:
 
     def begin_wait_applied(self, group: GroupId, index: int, deadline: float, ticket: Ticket) -> Waiter:
         """Read your writes: the ticket completes once ``index`` is applied here."""
-        call = partial(self._replicas[group][0].wait_applied, index)
+        call = partial(self._seats[group].replica.wait_applied, index)
         return self._begin(f"wait for index {index}", deadline, call, ticket, appends=False)
 
     async def add_voter(self, group: GroupId, node: NodeId, deadline: float) -> None:
-        await self._ask("addition of a voter", deadline, partial(self._replicas[group][0].add_voter, node))
+        await self._ask("addition of a voter", deadline, partial(self._seats[group].replica.add_voter, node))
 
     async def remove_voter(self, group: GroupId, node: NodeId, deadline: float) -> None:
-        await self._ask("removal of a voter", deadline, partial(self._replicas[group][0].remove_voter, node))
+        await self._ask("removal of a voter", deadline, partial(self._seats[group].replica.remove_voter, node))
 
     async def transfer(self, group: GroupId, target: NodeId | None, deadline: float) -> None:
         """Completes when another leader is known."""
-        call = partial(self._replicas[group][0].transfer, target)
+        call = partial(self._seats[group].replica.transfer, target)
         await self._ask("transfer of the leadership", deadline, call)
 
     async def _ask(self, what: str, deadline: float, ask: Callable[[Ticket], None]) -> Any:
@@ -247,15 +312,26 @@ class Host:
         """How long the last slow commit took, if that was lately; else 0."""
         return self._slow_commit_s if self._clock.now() < self._slow_until else 0.0
 
-    def wake(self) -> None:
-        """Let a turn follow soon."""
+    def wake(self, group: GroupId = ALL_GROUPS) -> None:
+        """Let a turn follow soon, in which ``group`` takes part."""
+        if group in self._seats:
+            self._seats[group].has_work = True
+        elif group == ALL_GROUPS:
+            for seat in self._seats.values():
+                seat.has_work = True
+        self._schedule()
+
+    def _schedule(self) -> None:
         if self._phase is not Phase.IDLE:
             self._again = True
         elif self._turn_handle is None:
             self._turn_handle = self._loop.call_soon(self._turn)
 
-    def wake_by(self, due: float) -> None:
+    def wake_by(self, due: float, group: GroupId) -> None:
         """Let a turn follow at ``due`` (clock seconds), unless one comes earlier."""
+        seat = self._seats.get(group)
+        if seat is not None and due < seat.due:
+            seat.due = due
         if self._phase is Phase.IDLE and self._turn_handle is None:
             self._arm(due)
 
@@ -274,9 +350,12 @@ class Host:
         inbox, self._inbox, self._inbox_bytes = self._inbox, [], 0
         for call in inbox:
             call()
-        for replica, source in self._replicas.values():
-            source.hand_over(replica)
-            replica.tick()
+        soon = self._clock.now() + TIMER_SLACK_S
+        self._active = [seat for seat in self._seats.values() if seat.has_work or seat.due <= soon]
+        for seat in self._active:
+            seat.has_work = False
+            seat.source.hand_over(seat.replica)
+            seat.replica.tick()
 
     def _commit(self) -> None:
         # On the loop's thread: handing it to another one and waking up again costs 6 to 10 % of the sets a second. Not
@@ -318,21 +397,28 @@ class Host:
         self._send_all(early=False)
         self._hit("answer.before")
         short_of_room = self.space.room() is not Room.ALL
-        for replica, _ in self._replicas.values():
-            replica.settle(short_of_room=short_of_room)
-        self.space.checkpoint_bytes = sum([replica.lacking_bytes for replica, _ in self._replicas.values()])
+        for seat in self._active:
+            seat.replica.settle(short_of_room=short_of_room)
+            seat.lacking_bytes = seat.replica.lacking_bytes
+        self.space.checkpoint_bytes = sum([seat.lacking_bytes for seat in self._seats.values()])
         for follow in self.after_turn:
             follow()
-        if self._again or any(replica.more_to_do() for replica, _ in self._replicas.values()):
+        for seat in self._active:
+            if seat.has_work or seat.replica.more_to_do():
+                seat.has_work = self._again = True
+            else:
+                seat.due = min(seat.replica.next_timer(), seat.source.next_timer(seat.replica))
+        if self._again:
             self._again = False
-            self.wake()
+            self._schedule()
         elif self._turn_handle is None:
             self._arm(self._next_timer())
 
     def _send_all(self, *, early: bool) -> None:
         # One write per peer: a system call costs more than all the rest of a small message.
         frames: dict[NodeId, list[tuple[GroupId, bytes]]] = {}
-        for replica, _ in self._replicas.values():
+        for seat in self._active:
+            replica = seat.replica
             for node, message in replica.take_early_messages() if early else replica.take_messages():
                 frames.setdefault(node, []).append((replica.group, encode(message)))
         for node, batch in frames.items():
@@ -347,9 +433,9 @@ class Host:
         if not self.space.full:
             log.error("the disk is full: this node neither sends nor answers until there is room (%s)", error)
         self._phase, self.space.full = Phase.STALLED, True
-        for replica, source in self._replicas.values():
-            replica.make_room()
-            source.refuse(no_space(Room.NONE))
+        for seat in self._seats.values():
+            seat.replica.make_room()
+            seat.source.refuse(no_space(Room.NONE))
         self._loop.call_later(STALL_RETRY_S, self._retry)
 
     def _retry(self) -> None:
@@ -368,8 +454,8 @@ class Host:
 
     def _next_timer(self) -> float:
         due = float("inf")
-        for replica, source in self._replicas.values():
-            due = min(due, replica.next_timer(), source.next_timer(replica))
+        for seat in self._seats.values():
+            due = min(due, seat.due)
         return due
 
     def _arm(self, due: float) -> None:
@@ -395,8 +481,10 @@ class Host:
         due = self._next_timer()
         if due > now + TIMER_SLACK_S:
             self._arm(due)
-        else:
-            self.wake()
+            return
+        for seat in self._seats.values():
+            seat.has_work = seat.has_work or seat.due <= now + COMPANY_S
+        self._schedule()
 
     # ---- the end
 
@@ -407,8 +495,8 @@ class Host:
             if handle is not None:
                 handle.cancel()
         stopping = ShuttingDown("This node is stopping; another one serves.")
-        for _, source in self._replicas.values():
-            source.refuse(stopping)
+        for seat in self._seats.values():
+            seat.source.refuse(stopping)
         self.waiters.fail_all(stopping)
         for threads in (self._threads, self._writer):
             await asyncio.to_thread(threads.shutdown, cancel_futures=True)

@@ -93,6 +93,10 @@ class Changes:
     def is_pending(self) -> bool:
         return self._change is not None
 
+    @property
+    def node(self) -> NodeId | None:
+        return None if self._change is None else self._change.node
+
     def begin(self, op: ChangeOp, node: NodeId, ticket: Ticket, now: float) -> None:
         """Start to "add" or "rem" ``node``; refuses a second change, the leader's own removal and the last voter's.
 

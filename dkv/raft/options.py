@@ -73,3 +73,13 @@ def staggered(options: Options, name: str) -> Options:
         return options
     share = (int.from_bytes(name.encode()) * 0x9E3779B9) % 2**32 / 2**32
     return replace(options, checkpoint_lag=share * CHECKPOINT_LAG_MAX)
+
+
+def shared(options: Options, groups: int) -> Options:
+    """For one of so many groups. Their logs are in memory, and together take what one log would."""
+    return replace(
+        options,
+        checkpoint_bytes=max(1, options.checkpoint_bytes // groups),
+        checkpoint_entries=max(min(options.checkpoint_entries, 1000), options.checkpoint_entries // groups),
+        keep_bytes=options.keep_bytes // groups,
+    )

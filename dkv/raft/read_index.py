@@ -242,6 +242,12 @@ class Readers:
         for reader in self._remote.take_all():
             self._rounds.begin(reader)
 
+    def abandon(self) -> list[Ticket]:
+        """Everybody who waits at this node, because its replica is closed."""
+        self.deposed(0.0)
+        awaiting, self._awaiting = self._awaiting, []
+        return [*self._remote.take_all(), *[ticket for _, _, ticket in awaiting]]
+
     def take_served(self, applied_index: int) -> list[tuple[Ticket, int]]:
         """(ticket, its index) of everybody whose index is applied."""
         served = []

@@ -445,6 +445,21 @@ class Replica(Generic[M]):
     def applied_index(self) -> int:
         return self._library.applied_index
 
+    @property
+    def voters(self) -> tuple[NodeId, ...]:
+        return self._log.voters
+
+    @property
+    def changing(self) -> NodeId | None:
+        """Whom this leader is adding or removing."""
+        return self._changes.node
+
+    def close(self, error: DkvError) -> Iterator[None]:
+        """No turn follows. Readers get ``error``; the steps that are returned take the state apart."""
+        for ticket in self._readers.abandon():
+            ticket.fail(error)
+        return self._state.close()
+
     def role(self) -> Role:
         if self._removed and self.me not in self._log.voters:
             return Role.REMOVED

@@ -290,6 +290,12 @@ class State(Generic[M]):
         """A snapshot is on its way in."""
         return self._receiver.is_busy
 
+    def close(self) -> Iterator[None]:
+        """See ``Replica``."""
+        self.make_room()
+        self._sender.close_idle(float("inf"))
+        return self.machine.retire()
+
     # ---- backups
 
     def want_checkpoint(self, index: int) -> None:

@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import accumulate
 from pathlib import Path
-from threading import Lock
+from threading import RLock
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import apsw
@@ -83,7 +83,7 @@ class Database:
             raise StartupError(f"{str(path)!a} is not UTF-8, which SQLite's paths must be: choose another --data-dir")
         self._path = path
         self._wal_pages = 0
-        self._one_at_a_time = Lock()
+        self._one_at_a_time = RLock()
         self.is_sparing = False
         """The WAL is copied before its file would have to grow: a small commit takes 16 KiB of it, and what is new in
         them is some 100 bytes of the database. On the last of a disk a few commits become thousands."""
@@ -108,8 +108,9 @@ class Database:
             raise
 
     def select(self, query: str, bindings: tuple[Binding, ...] = ()) -> list[tuple[Any, ...]]:
-        """All rows."""
-        return self.execute(query, bindings).fetchall()
+        """All rows. A group may be opened in a thread while the others go on."""
+        with self._one_at_a_time:
+            return self.execute(query, bindings).fetchall()
 
     def transact(self, write: Callable[[], T]) -> T:
         """What ``write`` executes is on disk on return. ``DiskFull``: nothing was written; ``FatalError``."""
@@ -180,7 +181,7 @@ __all__ = ["CommitStats", "DiskFull", "Storage"]
 
 FORMAT = 1
 """In which a new file begins."""
-FORMAT_MAX = 2
+FORMAT_MAX = 3
 """The tables are the same; their commands are not all known to who knows format 1 only (``raise_format``)."""
 APPLICATION_ID = int.from_bytes(b"dkv\x01", "big")
 
@@ -422,11 +423,11 @@ class Storage:
 
     def _read(self, group: GroupId, first_index: int, last_index: int) -> list[Entry]:
         entries: list[Entry] = []
-        rows = self._db.execute(
-            "SELECT key, term, crc, command FROM entries WHERE key BETWEEN ? AND ? ORDER BY key",
-            (_key(group, first_index), _key(group, last_index)),
-        )
         try:
+            rows = self._db.select(
+                "SELECT key, term, crc, command FROM entries WHERE key BETWEEN ? AND ? ORDER BY key",
+                (_key(group, first_index), _key(group, last_index)),
+            )
             for index, (key, term, crc, command) in enumerate(rows, first_index):
                 entry = Entry(command, index, term)
                 self._check(key == _key(group, index), f"entry {index} of group {group} (missing)")
@@ -434,7 +435,7 @@ class Storage:
                 self._check(sound, f"entry {index} of group {group} (checksum)")
                 entries.append(entry)
         except DatabaseError as error:
-            self._check(False, f"entry {first_index + len(entries)} of group {group} ({error})")
+            self._check(False, f"an entry of group {group} ({error})")
         self._check(len(entries) == last_index - first_index + 1, f"the end of the log of group {group} (missing)")
         return entries
 

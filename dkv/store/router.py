@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any
 
 from dkv.clock import Clock
 from dkv.directory import Directory
-from dkv.errors import Busy, DkvError, NoLeader, NotLeader, Outcome, Timeout, UpgradePending
+from dkv.errors import Busy, DkvError, NoLeader, NotLeader, Outcome, SlotMoved, Timeout, UpgradePending
 from dkv.kv import features
 from dkv.kv.batches import check_values, form_payloads, validate_request
-from dkv.kv.commands import SYSTEM_PREFIX, Batch, Command, Op, Result, encode_batch
+from dkv.kv.commands import SYSTEM_PREFIX, Batch, Code, Command, Op, Result, encode_batch
 from dkv.kv.log_clock import LogClock
 from dkv.kv.state_machine import KeyValue
 from dkv.levels import Level
@@ -44,6 +44,15 @@ some milliseconds, and whoever asks it for something else is to have a turn in b
 
 CLOCK_RETRY_S = 0.1
 """After a refused attempt to let keys expire: it must not be repeated in each turn."""
+
+
+def elsewhere() -> SlotMoved:
+    """In a sharded cluster this is mostly tried again within the node, and no client hears of it."""
+    text = "A key is on its way to another group, or a transaction holds it. Nothing was changed; try again."
+    return SlotMoved(text, retry_after_s=0.05)
+
+
+_ELSEWHERE = Code.ELSEWHERE
 
 
 class Write(Waiter):
@@ -130,6 +139,9 @@ class Read:
 
     def answer(self, machine: KeyValue, index: int) -> None:
         """``machine`` has applied ``index``, and is new enough."""
+        shard = machine.shard
+        if shard is not None and not (shard.owns(self.keys) if self.level is Level.NONE else shard.shows(self.keys)):
+            raise elsewhere()
         get = machine.get
         self.ticket.complete(ReadReply([get(key) for key in self.keys], index, self.level))
 
@@ -165,6 +177,10 @@ class LogRead:
         self._router, self._keys, self._ticket = router, keys, ticket
 
     def complete(self, value: list[Result]) -> None:
+        shard = self._router.machine.shard
+        if shard is not None and not shard.shows(self._keys):
+            self._ticket.fail(elsewhere())
+            return
         rows = [self._router.machine.get(key) for key in self._keys]
         self._ticket.complete(ReadReply(rows, self._router.applied_index, Level.STRONG))
 
@@ -186,7 +202,10 @@ class EntryTicket:
         start = 0
         for write in self._writes:
             end = start + len(write.commands)
-            write.complete(value[start:end])
+            if end > start and value[start].code is _ELSEWHERE:
+                write.fail(elsewhere())
+            else:
+                write.complete(value[start:end])
             start = end
         assert start == len(value), f"{len(value)} results for {start} commands of one entry"
         self._router.committed(self._writes, self._began)
@@ -406,9 +425,9 @@ class Router:
         self._writes.append(write)
         self._host.waiters.add(write)
         if self._is_gathering():
-            self._host.wake_by(self._gathering_until)
+            self._host.wake_by(self._gathering_until, self._group)
         else:
-            self._host.wake()
+            self._host.wake(self._group)
         return write
 
     def _within_quota(
@@ -488,7 +507,7 @@ class Router:
         reader = Waiter("read", deadline, ticket)
         self._readers.append(reader)
         self._host.waiters.add(reader)
-        self._host.wake()
+        self._host.wake(self._group)
         return reader
 
     def go_on(self, read: Read) -> None:
@@ -540,7 +559,7 @@ class Router:
         count = max(1, bisect_right(list(totals), TURN_COMMANDS_MAX))
         writes, self._writes = waiting[:count], waiting[count:]
         if self._writes:
-            self._host.wake()
+            self._host.wake(self._group)
         start, now = 0, self._clock.now()
         self._gathering_until = now + GATHERING_S
         for payload in form_payloads([(write.commands, write.size_bytes) for write in writes]):
@@ -549,7 +568,8 @@ class Router:
             for write in sharing:
                 write.appended = True
             self._entries_under_way += 1
-            batch = Batch(self._time_ms(replica, now), payload.commands)
+            lengths = None if replica.machine.shard is None else payload.lengths
+            batch = Batch(self._time_ms(replica, now), payload.commands, lengths)
             replica.propose(encode_batch(batch), EntryTicket(self, sharing, now))
 
     def refuse(self, error: DkvError) -> None:
@@ -563,7 +583,7 @@ class Router:
         """One of those under way was applied, or is lost to us: whoever gathered meanwhile may go."""
         self._entries_under_way -= 1
         if self._writes:
-            self._host.wake()
+            self._host.wake(self._group)
 
     def committed(self, writes: Sequence[Write], began: float) -> None:
         """One entry's writes were applied; ``began``: when it was proposed."""
