@@ -15,6 +15,8 @@ import msgspec
 
 from dkv.errors import BadRequest, Forbidden
 
+ROW_PREFIX: Final = "\0token/"
+"""Of the system rows that hold the tokens."""
 KEEPS_TOKEN: Final = "X-DKV-Keeps-Token"
 """With this header a client says that it sends its token along on a redirect, which most do not."""
 

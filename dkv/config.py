@@ -27,6 +27,7 @@ from dkv.gossip.wire.encryption import Keyring, KeyringError, key_from_text, key
 from dkv.kv.commands import VALUE_BYTES_MAX, VALUE_BYTES_MOST
 from dkv.memory import format_size, parse_size, share_of_memory
 from dkv.raft.options import PROPOSAL_BYTES_MAX, Options
+from dkv.shard.table import AUTO, GROUPS_MAX, REPLICAS_MAX
 
 T = TypeVar("T")
 
@@ -70,13 +71,17 @@ REMOVE_FAILED_AFTER_S: Final = 86_400.0
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AutopilotOptions:
     """``stabilization_s``: alive for so long without a break before a vote; None: what suits the gossip profile.
-    ``remove_failed_after_s``: so long without a sign of life, under one leader, before the vote goes."""
+    ``remove_failed_after_s``: so long without a sign of life, under one leader, before the vote goes.
+    ``replace_failed_after_s``: likewise before its replicas are made anew at other nodes; None: 30 s with the gossip
+    profile local, else 5 minutes."""
 
     stabilization_s: float | None = None
     remove_failed_after_s: float = REMOVE_FAILED_AFTER_S
+    replace_failed_after_s: float | None = None
 
     def __post_init__(self) -> None:
         assert self.stabilization_s is None or self.stabilization_s >= 0, "stabilization_s is 0 or more"
+        assert self.replace_failed_after_s != 0, "replace_failed_after_s is more than 0"
         assert self.remove_failed_after_s > 0, "remove_failed_after_s is more than 0"
 
 
@@ -139,11 +144,20 @@ class Config:
     probes: str = "open"
     """Whether ``/livez``, ``/readyz`` and ``/metrics`` ask for a token, where the others do."""
     state_bytes_max: int = field(default_factory=lambda: share_of_memory(STATE_SHARE))
+    groups: int | None = None
+    """0: as many as suit the cluster's size. None: as the cluster has."""
+    replicas: int | None = None
+    zone: str = ""
     log_level: str = "info"
     fault_port: int | None = None
     """Where tests tell this node what to suffer; None: nowhere."""
     raft_options: Options = field(default_factory=Options)
     autopilot: AutopilotOptions = field(default_factory=AutopilotOptions)
+
+    @property
+    def replace_failed_after_s(self) -> float:
+        """On real hosts it outlasts a reboot, which should not make the cluster copy a node's data."""
+        return self.autopilot.replace_failed_after_s or (30.0 if self.gossip_profile == "local" else 300.0)
 
     @property
     def stabilization_s(self) -> float:
@@ -276,6 +290,9 @@ class Config:
             "anonymous": self.anonymous,
             "probes": self.probes,
             "state_bytes_max": self.state_bytes_max,
+            "groups": "auto" if self.groups == AUTO else self.groups,
+            "replicas": self.replicas,
+            "zone": self.zone,
             "log_level": self.log_level,
             "fault_port": self.fault_port,
             "raft_options": dataclasses.asdict(self.raft_options),
@@ -416,6 +433,27 @@ def _value_bytes_max(where: str, value: Any) -> int:
             f"{VALUE_BYTES_MOST}, which one entry of the log holds."
         )
     return int(text)
+
+
+def _groups(where: str, value: Any) -> int:
+    text = str(value).strip()
+    if text not in ("auto", *map(str, range(1, GROUPS_MAX + 1))):
+        raise StartupError(f"{where} {text!r}: expected auto, or a number from 1 to {GROUPS_MAX}.")
+    return AUTO if text == "auto" else int(text)
+
+
+def _replicas(where: str, value: Any) -> int:
+    text = str(value).strip()
+    if text not in map(str, range(1, REPLICAS_MAX + 1)):
+        raise StartupError(f"{where} {text!r}: expected a number from 1 to {REPLICAS_MAX}; 3 and 5 are usual.")
+    return int(text)
+
+
+def _zone(where: str, value: Any) -> str:
+    text = str(value).strip()
+    if not re.fullmatch(r"[\w.:/-]{0,253}", text):
+        raise StartupError(f"{where} {text!r}: expected the name of a host, a rack or a site, without spaces.")
+    return text
 
 
 def _state_bytes_max(where: str, value: Any) -> int:
@@ -625,6 +663,9 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "anonymous": _one_of("allow", "refuse"),
     "probes": _one_of("open", "token"),
     "state_bytes_max": _state_bytes_max,
+    "groups": _groups,
+    "replicas": _replicas,
+    "zone": _zone,
     "log_level": _one_of("debug", "info", "warning", "error"),
     "fault_port": _port,
     "raft_options": _raft_options,

@@ -34,6 +34,7 @@ ENDPOINTS: Final = {
     "GET /v1/locks": "?prefix=TEXT: who holds which; GET /v1/locks/{lock}: this one",
     "GET /v1/watch": "?prefix=PREFIX ?from=TOKEN: every change from now on, or from there, as Server-Sent Events",
     "GET /v1/tokens": "who may do what; PUT|PATCH|DELETE /v1/tokens/{token} with {read, write, admin}",
+    "GET /v1/shards": "slots, groups and their leaders; PATCH {groups, replicas, balance}; POST /v1/shards/moves",
     "GET /livez": "this process is alive",
     "GET /readyz": "this node serves (?verbose: each check)",
     "GET /status": "this node: role, term, indices, peers",
@@ -142,7 +143,7 @@ class AdminRoutes:
     async def transfer(self, exchange: Exchange) -> Response:
         """``POST /leader``: answers with the new leader."""
         body = await exchange.body()
-        request = _decoded(_transfer, body, '{"target": "n2"}') if body else TransferRequest()
+        request = decoded(_transfer, body, '{"target": "n2"}') if body else TransferRequest()
         deadline = exchange.deadline(self._limits.admin_timeout_s)
         exchange.mutates = True
         return self._envelope.json(exchange, _shown(await self._operations.transfer(request.target, deadline)))
@@ -150,7 +151,7 @@ class AdminRoutes:
     async def join(self, exchange: Exchange) -> Response:
         """``POST /join``: from a node, not from a person."""
         example = '{"identity", "name", "rest", "raft", "version"}'
-        request = _decoded(_join, await exchange.body(), example)
+        request = decoded(_join, await exchange.body(), example)
         deadline = exchange.deadline(self._limits.admin_timeout_s)
         exchange.mutates = True
         return self._envelope.json(exchange, await self._operations.join(request, deadline))
@@ -182,7 +183,7 @@ def _shown(leader: LeaderHint) -> dict[str, str]:
     return {"id": leader.id, "rest": leader.rest}
 
 
-def _decoded(decoder: msgspec.json.Decoder[Any], body: bytes, example: str) -> Any:
+def decoded(decoder: msgspec.json.Decoder[Any], body: bytes, example: str) -> Any:
     try:
         return decoder.decode(body)
     except ValueError as error:  # msgspec's errors, and UnicodeDecodeError

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
+from dkv import slots
 from dkv.api.exchange import Exchange
 from dkv.api.response import JSON, Response
 from dkv.errors import DkvError, LeaderHint, NoLeader, NotLeader, Outcome, Unauthorized
@@ -41,6 +42,7 @@ class Envelope:
         self._view, self._cluster = view, cluster
         self._leader: LeaderHint | None = None
         self._term = -1
+        self._shards = 0
         self._origin = ""
         self._second = 0
         self._date = ""
@@ -59,7 +61,7 @@ class Envelope:
     ) -> Response:
         """``index``: of the state that the reply is about, else what this node has applied. ``extra``: header lines."""
         view = self._view()
-        if view.leader is not self._leader or view.term != self._term:
+        if view.leader is not self._leader or view.term != self._term or view.shards != self._shards:
             self._compose_origin(view)
         now = int(time.time())
         if now != self._second:
@@ -114,9 +116,11 @@ class Envelope:
         return leader is not None and leader.id != self._view().node
 
     def _compose_origin(self, view: View) -> None:
-        self._leader, self._term = view.leader, view.term
+        self._leader, self._term, self._shards = view.leader, view.term, view.shards
         leader = f"X-DKV-Leader: {view.leader.id}\r\n" if view.leader is not None else ""
         cluster = f"X-DKV-Cluster: {self._cluster()}\r\n" if self._cluster() else ""
+        if view.shards:
+            cluster += f"{slots.HEADER}: {view.shards}\r\n"
         self._origin = (
             f"X-DKV-Node: {view.node}\r\n{cluster}{leader}X-DKV-Term: {view.term}\r\nCache-Control: no-store\r\n"
         )

@@ -51,6 +51,7 @@ _PASSED_BACK: Final = (
     CLUSTER,
     "X-DKV-Leader",
     "X-DKV-Term",
+    "X-DKV-Shards",
     "X-DKV-Index",
     "X-DKV-Revision",
     "X-DKV-Effective-Level",

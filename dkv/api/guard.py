@@ -17,16 +17,14 @@ from typing import Final
 import msgspec
 
 from dkv import lineage
-from dkv.access import ANYBODY, ROOT, Grant, TokenRow, bearer, hash_of
+from dkv.access import ANYBODY, ROOT, ROW_PREFIX, Grant, TokenRow, bearer, hash_of
 from dkv.api.exchange import AUTHORIZATION, CLUSTER, Exchange
 from dkv.api.routes import Need
 from dkv.errors import Forbidden, TlsRequired, Unauthorized
-from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, Row
+from dkv.kv.commands import Command, Op, Row
 from dkv.levels import Level
 from dkv.metrics import Metrics
 from dkv.store.contract import Store
-
-ROW_PREFIX: Final = f"{SYSTEM_PREFIX}token/"
 
 HEADERS_KEPT_MAX: Final = 16_384
 """Headers of valid tokens whose hash need not be computed again: more than there can be tokens."""

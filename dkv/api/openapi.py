@@ -74,6 +74,7 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
     "after": ({"type": "string"}, "The page begins behind this key."),
     "cas": (_REVISION, "Take effect only if the key is at this revision; 0: only if it has no value."),
     "encoding": ({"const": "base64"}, "The value is, or comes as, base64: for bytes that are no text."),
+    "figures": (_FLAG, "Ask all nodes for their keys and load as well."),
     "forward": (_FLAG, "Let a follower ask the leader itself, in place of a redirect."),
     "freshness": ({"type": "string", "examples": ["500ms"]}, "With level=none: how old the node's state may be."),
     "id": ({"type": "string", "maxLength": ID_LENGTH_MAX}, "Whose the lock is: text that nobody else uses."),

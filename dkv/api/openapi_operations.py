@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from dkv.access import Rights
-from dkv.api import locks, scans, tokens, txn
+from dkv.api import locks, scans, shards, tokens, txn
 from dkv.api.admin import TransferRequest
 from dkv.api.bodies import CommandBody, DeleteBody, DetailedReply, PutBody
 from dkv.api.openapi import Operation
@@ -36,11 +36,14 @@ from dkv.errors import (
     PreconditionFailed,
     RouteNotFound,
     ShuttingDown,
+    SlotMoved,
     Timeout,
     TooLarge,
     TxnFailed,
     UpgradePending,
 )
+from dkv.shard.orders import MoveOrder, SettingsOrder
+from dkv.slots import SLOTS
 
 
 class TransactionReply(msgspec.Struct):
@@ -51,7 +54,7 @@ class TransactionReply(msgspec.Struct):
 
 
 ANY: Final = (BadRequest, Busy, InternalError, NotReady, ShuttingDown)
-READ: Final = (*ANY, NoLeader, NotLeader, Timeout)
+READ: Final = (*ANY, NoLeader, NotLeader, SlotMoved, Timeout)
 WRITE: Final = (*READ, TooLarge, IdReused, LeadershipLost, NoSpace)
 CHANGE: Final = (*READ, MembershipRefused, LeadershipLost, NoSpace)
 """Of the cluster."""
@@ -66,6 +69,19 @@ _DONE: Final = {"val": "hello", "revision": 10, "found": False}
 _FOUND: Final = {"val": "hello", "revision": 10, "found": True}
 _DELETED: Final = {"val": None, "revision": 11, "found": True}
 _LEADER: Final = {"id": "n1", "rest": "127.0.0.1:30001"}
+_SHARDS: Final = {
+    "node": "n1",
+    "version": 0,
+    "settled": True,
+    "balance": True,
+    "replicas": 5,
+    "can_lose": 0,
+    "slots": [1] * SLOTS,
+    "epochs": [0] * SLOTS,
+    "groups": [{"id": 1, "leader": _LEADER, "replicas": ["n1"], "adding": [], "removing": [], "slots": SLOTS}],
+    "move": None,
+    "decisions": [],
+}
 
 KEYS: Final[Mapping[str, Operation]] = {
     "POST /": Operation(
@@ -280,6 +296,37 @@ CLUSTER: Final[Mapping[str, Operation]] = {
         needs_body=False,
         answer=LeaderHint,
         answered={"n2 leads": {"id": "n2", "rest": "127.0.0.1:30002"}},
+        errors=CHANGE,
+    ),
+    "GET /v1/shards": Operation(
+        id="getShards",
+        tag="Cluster",
+        summary="Which group has each slot, and which nodes hold and lead each group",
+        detail="From this node's copy of the table. Version 0 is a cluster that is not sharded.",
+        parameters=shards.PARAMETERS,
+        answered={"one group": _SHARDS},
+        errors=(BadRequest, NotReady),
+    ),
+    "PATCH /v1/shards": Operation(
+        id="configureShards",
+        tag="Cluster",
+        summary="Set the number of groups and replicas, or switch balancing off and on",
+        detail="More than one group shards the cluster while it runs. That cannot be undone.",
+        headers=("X-DKV-Timeout",),
+        body=SettingsOrder,
+        sent={"balance": {"balance": True}},
+        answered={"the table": _SHARDS},
+        errors=(*CHANGE, UpgradePending),
+    ),
+    "POST /v1/shards/moves": Operation(
+        id="moveShards",
+        tag="Cluster",
+        summary="Move slots, a replica or a leadership",
+        detail="The answer comes when it is done.",
+        headers=("X-DKV-Timeout",),
+        body=MoveOrder,
+        sent={"slots": {"slots": [7], "group": 2}, "a replica": {"group": 2, "from": "n1", "to": "n4"}},
+        answered={"the table": _SHARDS},
         errors=CHANGE,
     ),
     "POST /join": Operation(

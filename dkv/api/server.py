@@ -49,6 +49,7 @@ from dkv.api.plans import COMMAND_TARGET
 from dkv.api.response import TEXT, Response, StreamedResponse
 from dkv.api.routes import Handler, Need, Resource, Route, Routes
 from dkv.api.scans import ScanRoutes
+from dkv.api.shards import ShardRoutes
 from dkv.api.tokens import TokenRoutes
 from dkv.api.txn import TxnRoutes
 from dkv.api.watches import WatchRoutes
@@ -194,6 +195,7 @@ class ApiServer:
         keys = [scans.resource(), self._kv.resource(), txn.resource()]
         keys.append(BackupRoutes(self._operations, self._envelope, self._limits).resource())
         served = [root, *keys, self._watches.resource(), *self._locks.resources(), *admin.resources()]
+        served += ShardRoutes(self._operations, self._envelope, self._limits).resources()
         served += TokenRoutes(self._store, self._envelope, self._limits).resources()
         return [*served, *DocsRoutes(self._envelope, served).resources()]
 

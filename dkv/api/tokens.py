@@ -8,10 +8,10 @@ from typing import Annotated, Final, TypeVar
 
 import msgspec
 
-from dkv.access import ANYBODY, PREFIXES_MAX, Rights, TokenRow, hash_of, new_token, validate_name
+from dkv.access import ANYBODY, PREFIXES_MAX, ROW_PREFIX, Rights, TokenRow, hash_of, new_token, validate_name
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
-from dkv.api.guard import ROW_PREFIX, token_rows
+from dkv.api.guard import token_rows
 from dkv.api.limits import Limits
 from dkv.api.parameters import parse_key
 from dkv.api.plans import why_no_json

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -22,7 +22,7 @@ from dkv.cluster.discovery import Gossip, Sighting, sightings
 from dkv.cluster.identity import replaces
 from dkv.cluster.upgrade import check_version, lagging
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, checked, encode, key_of, members_in, name_in
-from dkv.errors import DkvError, MembershipRefused, NotReady, RouteNotFound, Timeout, UnknownOutcome
+from dkv.errors import DkvError, MembershipRefused, NotReady, RouteNotFound, Timeout, UnknownOutcome, UpgradePending
 from dkv.gossip.wire.internal_queries import Status
 from dkv.kv import features, settings
 from dkv.kv.commands import Command, Op, Row
@@ -99,6 +99,8 @@ class Membership:
         self._value_bytes_max = value_bytes_max
         self._gives_way = False
         self._reminders = Reminders()
+        self.evacuate: Callable[[NodeId, float], Awaitable[None]] | None = None
+        """Moves a member's replicas of the other groups away, before it loses its vote in this one."""
 
     # ---- following what was decided
 
@@ -238,12 +240,12 @@ class Membership:
 
     # ---- upgrades
 
-    def lagging(self) -> Mapping[str, str]:
-        """Who keeps the cluster from the latest feature level: name → why. Empty once it is there."""
-        if self._replica.machine.feature_level >= features.LATEST:
+    def lagging(self, level: int = features.LATEST) -> Mapping[str, str]:
+        """Who keeps the cluster from that feature level: name → why. Empty once it is there."""
+        if self._replica.machine.feature_level >= level:
             return {}
         members = {member.identity for member in members_in(self._rows)}
-        return lagging(self._replica.me, {*members, *self._replica.status().voters}, self._sightings)
+        return lagging(self._replica.me, {*members, *self._replica.status().voters}, self._sightings, level)
 
     async def advance(self, deadline: float) -> None:
         """The leader goes on to the latest feature level, if all members speak it; and writes down what its own
@@ -254,10 +256,20 @@ class Membership:
         if self._replica.machine.feature_level >= features.LATEST or self.lagging():
             return
         async with self._one_change(deadline):  # or else an older node might just be let in
-            if not self.lagging():
+            if not self.lagging() and self._replica.machine.feature_level < features.LATEST:
                 level = Command(Op.SET, features.KEY, str(features.LATEST))
                 await self._router.write([level], deadline=deadline)
                 log.info("the cluster goes on to feature level %s", features.LATEST)
+
+    async def begin_sharding(self, commands: Sequence[Command], deadline: float) -> None:
+        """Write the first table, behind the feature level that it needs. Raises ``UpgradePending``."""
+        async with self._one_change(deadline):
+            if behind := self.lagging(features.SHARDED):
+                told = "; ".join(f"{name}: {why}" for name, why in behind.items())
+                raise UpgradePending(f"Sharding needs version 0.5 at every member ({told}). Nothing was changed.")
+            await self._router.write([Command(Op.SET, features.KEY, str(features.SHARDED))], deadline=deadline)
+            await self._router.write(commands, deadline=deadline)
+            log.info("the cluster is sharded from now on")
 
     # ---- going
 
@@ -312,6 +324,8 @@ class Membership:
             refusal = refusal_to_remove(identity, voters, self._live())
             if refusal is not None:
                 raise MembershipRefused(refusal)
+            if self.evacuate is not None:
+                await self.evacuate(identity, deadline)
             await self._host.remove_voter(self._group, identity, deadline)
         if self._directory.row(identity) is not None:
             await self._router.write([Command(Op.DELETE, key_of(identity))], deadline=deadline)

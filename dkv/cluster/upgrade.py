@@ -20,15 +20,17 @@ RETRY_TURNS = 1000
 """After an attempt that found the disk full."""
 
 
-def lagging(me: NodeId, members: Iterable[NodeId], sightings: Iterable[Sighting]) -> Mapping[str, str]:
-    """Who keeps the cluster from the latest level: name → why."""
+def lagging(
+    me: NodeId, members: Iterable[NodeId], sightings: Iterable[Sighting], level: int = features.LATEST
+) -> Mapping[str, str]:
+    """Who keeps the cluster from that level: name → why."""
     alive = {seen.member.identity: seen for seen in sightings if seen.is_alive}
     found: dict[str, str] = {}
     for member in sorted(set(members) - {me}):
         seen = alive.get(member)
         if seen is None:
             found[name_in(member)] = "gossip does not have it alive, so its version is unknown"
-        elif features.spoken_by(seen.version) < features.LATEST:
+        elif features.spoken_by(seen.version) < level:
             found[name_in(member)] = f"it runs version {seen.version or 'unknown'}"
     return found
 

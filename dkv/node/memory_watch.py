@@ -9,9 +9,8 @@ from typing import Final
 from dkv.clock import Clock
 from dkv.cluster.discovery import Gossip, sightings
 from dkv.directory import Directory
-from dkv.kv.state_machine import KeyValue
 from dkv.memory import format_size
-from dkv.store.quota import Limit, Quota, estimate_bytes
+from dkv.store.quota import Limit, Quota
 
 log = logging.getLogger(__name__)
 
@@ -25,13 +24,13 @@ class MemoryWatch:
     def __init__(
         self,
         quota: Quota,
-        machine: Callable[[], KeyValue],
+        used_bytes: Callable[[], int],
         directory: Directory,
         gossip: Gossip,
         clock: Clock,
         own_bytes: int,
     ) -> None:
-        self._quota, self._machine, self._clock = quota, machine, clock
+        self._quota, self._used_bytes, self._clock = quota, used_bytes, clock
         self._directory, self._gossip = directory, gossip
         self._own = self._limit = Limit(own_bytes, directory.me.name)
         self._due = float("-inf")
@@ -41,7 +40,7 @@ class MemoryWatch:
         if (now := self._clock.now()) >= self._due:
             self._limit, self._due = self._smallest_limit(), now + LIMITS_PERIOD_S
         quota, was_full = self._quota, self._quota.is_full
-        quota.follow(estimate_bytes(self._machine()), self._limit)
+        quota.follow(self._used_bytes(), self._limit)
         if quota.is_full != was_full:
             news = "is full, so sets are refused" if quota.is_full else "has room again"
             sizes = map(format_size, (quota.used_bytes, quota.limit.size_bytes))

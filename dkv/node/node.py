@@ -52,17 +52,19 @@ from dkv.node import set_aside
 from dkv.node.backups import Backups
 from dkv.node.credentials import Credentials
 from dkv.node.founding import Reunion
+from dkv.node.group_flags import apply_flags
 from dkv.node.history_search import HistorySearch
 from dkv.node.join import REMOVED, RETRY_S, Joiner
 from dkv.node.listeners import Listeners, listen
 from dkv.node.replacement import Herald, Lookout
 from dkv.node.set_aside import SetAside
 from dkv.node.status import Components, NodeOperations
-from dkv.node.wiring import DATA_GROUP, Wiring
+from dkv.node.wiring import Wiring
 from dkv.raft import messages
 from dkv.raft.contracts import DiskFull
 from dkv.raft.status import Role
 from dkv.raft.storage import Storage
+from dkv.slots import HOME
 from dkv.store.feed import Feed
 from dkv.store.gate import Gate
 
@@ -205,8 +207,8 @@ class Node:
             identity = self._found(me) if founded else await joiner.join()
             storage.write_identity(identities.encode(identity))
             gossip_agent.belong(identity.cluster)
-        if DATA_GROUP not in storage.groups:
-            storage.found_group(DATA_GROUP, (identity.founder,))
+        if HOME not in storage.groups:
+            storage.found_group(HOME, (identity.founder,))
         components = await self._wiring(gossip_agent).assemble(storage, identity, Directory(me, hints))
         lookout = Lookout(components, gossip_agent, self._calls.call, self._prove, self._clock)
         components.peers.on_caller = lookout.called_by
@@ -223,6 +225,7 @@ class Node:
         settled = asyncio.Event()
         self._spawn(joiner.reside(components, settled, self.stop_for_good))
         self._spawn(components.pilot.run())
+        self._spawn(apply_flags(self._config, components.sharding))
         if identity.alone:
             self._spawn(self._watch(reunion, components, founded))
         with suppress(TimeoutError):
@@ -307,6 +310,7 @@ class Node:
         self._operations.backups = Backups(components, self._config.data_dir, self._clock)
         self._gate.open(components.router, components.scans, components.locks, label)
         self._gate.open_feed(Feed(components.host, components.replica, components.router, components.cluster))
+        components.sharding.when_sharded(lambda: self._gate.open_switch(components.sharding.switch))
 
     def _announce(self, components: Components, gossip_agent: GossipAgent) -> None:
         me, leader = components.directory.me, self._operations.leader()
@@ -360,7 +364,7 @@ class Node:
             node=me.name,
             cluster=components.cluster,
             elder=elder.cluster,
-            keys=components.replica.machine.count,
+            keys=sum(local.replica.machine.count for local in components.sharding.groups()),
             at=datetime.fromtimestamp(self._wall_ms() / 1000, UTC).isoformat(timespec="seconds"),
         )
         while True:
@@ -436,7 +440,7 @@ class Node:
     async def _end(self) -> None:
         self._server.drain()
         components = self._components
-        if components is not None and components.replica.is_leader:
+        if components is not None:
             await self._hand_over(components)
         await self._server.stop()
         if self._gossip_agent is not None:
@@ -446,6 +450,7 @@ class Node:
         for task in self._tasks:
             task.cancel()
         if components is not None:
+            components.sharding.tasks.close()
             components.membership.close()
             with suppress(TimeoutError):
                 async with asyncio.timeout(CLOSE_S):
@@ -454,14 +459,16 @@ class Node:
 
     async def _drain(self, components: Components) -> None:
         give_up = self._clock.now() + DRAIN_S
-        while components.router.pending and self._clock.now() < give_up:  # noqa: ASYNC110 - bounded, and only once
+        routers = [local.router for local in components.sharding.groups()]
+        while any(router.pending for router in routers) and self._clock.now() < give_up:  # noqa: ASYNC110 - once
             await asyncio.sleep(0.005)
 
     async def _hand_over(self, components: Components) -> None:
         await self._drain(components)
-        if len(components.replica.status().voters) > 1:
+        await components.sharding.steward.resign(self._clock.now() + TRANSFER_S)
+        if components.replica.is_leader and len(components.replica.voters) > 1:
             try:
-                await components.host.transfer(DATA_GROUP, None, self._clock.now() + TRANSFER_S)
+                await components.host.transfer(HOME, None, self._clock.now() + TRANSFER_S)
             except DkvError as error:
                 log.warning("nobody took the leadership over: %s", error)
 

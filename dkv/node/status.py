@@ -26,6 +26,8 @@ from dkv.config import Config
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, name_in
 from dkv.errors import DkvError, LeaderHint, MembershipRefused, NoLeader, NotReady, Timeout
 from dkv.gossip.agent.views import MemberView
+from dkv.groups import overview
+from dkv.groups.sharding import Sharding
 from dkv.health import CODES, Certificate, Condition, Memory, Trouble, troubles
 from dkv.kv.state_machine import KeyValue
 from dkv.levels import Level
@@ -34,6 +36,7 @@ from dkv.node import set_aside
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
 from dkv.raft.status import ReplicaStatus
+from dkv.shard.orders import MoveOrder, SettingsOrder
 from dkv.store.locks import LockDesk
 from dkv.store.router import Router
 from dkv.store.scans import Scans
@@ -69,6 +72,7 @@ class Components:
     membership: Membership
     pilot: AutopilotRunner
     peers: Peers
+    sharding: Sharding
     wall_ms: Callable[[], int]
     disk: Disk
     certificates: Certificates | None = None
@@ -122,6 +126,10 @@ class NodeOperations:
             "node": self._config.id,
             "index": components.replica.applied_index,
             "digest": components.replica.machine.digest(),
+            "groups": [
+                {"id": local.id, "index": local.replica.applied_index, "digest": local.replica.machine.digest()}
+                for local in components.sharding.groups()
+            ],
         }
 
     def status(self) -> dict[str, Any]:
@@ -166,8 +174,7 @@ class NodeOperations:
             "checkpoint_index": status.checkpoint_index,
             "log_entries": status.last_index - status.first_index + 1,
             "log_bytes": status.log_bytes,
-            "keys": components.replica.machine.count,
-            "state_bytes": components.replica.machine.size_bytes,
+            **_holdings(components),
             **_resources(components),
             "versions": self._versions(components),
             "history": {"oldest": history.oldest, "changes": len(history)},
@@ -239,7 +246,6 @@ class NodeOperations:
         views = [] if self._gossip_agent is None else self._gossip_agent.members()
         seen = {each.member.identity: view for view in views if (each := sighting(view)) is not None}
         named = {seen[member.identity].name for member in shown if member.identity in seen}
-        voters = len(status.voters)
         return {
             "node": self._config.id,
             "cluster": components.cluster,
@@ -247,7 +253,7 @@ class NodeOperations:
             "members": [self._shown(components, status, member, seen.get(member.identity)) for member in shown],
             "others": [_other(view) for view in views if view.name not in named],
             "voters": [name_in(voter) for voter in status.voters],
-            "can_lose": (voters - 1) // 2,
+            "can_lose": overview.can_lose(components.sharding.atlas),
             "autopilot": components.pilot.decisions(),
         }
 
@@ -337,7 +343,16 @@ class NodeOperations:
     async def find_history(self, index: int, deadline: float) -> LeaderHint | None:
         return None if self.histories is None else await self.histories.find(index, deadline)
 
+    async def shards(self, *, figures: bool) -> dict[str, Any]:
+        sharding = self._inside().sharding
+        document = overview.shards(sharding.atlas)
+        return overview.with_figures(document, await sharding.balancer.reports()) if figures else document
+
     # ---- changing
+
+    async def place(self, order: SettingsOrder | MoveOrder, deadline: float) -> None:
+        balancer = self._inside().sharding.balancer
+        await (balancer.move(order, deadline) if isinstance(order, MoveOrder) else balancer.configure(order, deadline))
 
     async def transfer(self, target: str | None, deadline: float) -> LeaderHint:
         """Hand the leadership to the voter named ``target``, or to whoever is furthest."""
@@ -363,6 +378,12 @@ class NodeOperations:
         """When the cluster has let this node go, it stops."""
         await self._inside().membership.leave(deadline)
         self._stop("left the cluster")
+
+
+def _holdings(components: Components) -> dict[str, Any]:
+    """The part of ``/status`` about this node's replicas."""
+    groups = [overview.replica_status(local) for local in components.sharding.groups()]
+    return {name: sum(group[name] for group in groups) for name in ("keys", "state_bytes")} | {"groups": groups}
 
 
 def _resources(components: Components) -> dict[str, Any]:

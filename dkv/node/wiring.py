@@ -7,6 +7,7 @@ import random
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -24,6 +25,7 @@ from dkv.directory import Directory, HintsFile
 from dkv.errors import NoSpace, die
 from dkv.faults.points import with_apply_points
 from dkv.faults.state import Faults, files_of
+from dkv.groups.sharding import Sharding, Surroundings
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.state_machine import KeyValue
 from dkv.metrics import Metrics
@@ -34,15 +36,17 @@ from dkv.node.status import Components
 from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import CheckpointCorrupt, DiskFull, GroupId
 from dkv.raft.host import Host
-from dkv.raft.options import staggered
+from dkv.raft.options import shared, staggered
 from dkv.raft.replica import Replica
 from dkv.raft.storage import Storage
+from dkv.shard.table import Table
+from dkv.slots import HOME
 from dkv.store.locks import LockDesk
+from dkv.store.quota import estimate_bytes
 from dkv.store.router import Router
 from dkv.store.scans import Scans
 
-DATA_GROUP: GroupId = 1
-"""The only group today; 0 is kept for the placement of many."""
+DATA_GROUP: GroupId = HOME
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,14 +75,13 @@ class Wiring:
         host, peers = self._host_and_peers(storage, identity)
         # Recovery blocks: in a thread, so that /livez answers meanwhile.
         replica = await asyncio.to_thread(self._recover, storage, identity, host)
-        host.after_turn.append(LargePages(lambda: replica.machine.size_bytes, host.background, move_heap).follow)
         host.after_turn.append(FileFormat(lambda: replica.machine, storage.raise_format, host.background).follow)
         router = self._router(host, replica, directory)
         scans = Scans(
             router,
             self.clock,
             cluster=identity.cluster,
-            group=DATA_GROUP,
+            group=HOME,
             node=directory.me.name,
             first_number=self._wall_ms(),
         )
@@ -105,11 +108,12 @@ class Wiring:
         pilot = AutopilotRunner(
             membership, succession, replica, self._new_autopilot, clock=self.clock, wall_ms=self._wall_ms
         )
-        parts = (host, replica, router, scans, locks, directory, membership, pilot, peers)
+        sharding = self._sharding(storage, identity, host, peers, directory, membership, (replica, router, scans))
+        parts = (host, replica, router, scans, locks, directory, membership, pilot, peers, sharding)
         return Components(identity.cluster, *parts, self._wall_ms, storage, self.certificates)
 
     def _router(self, host: Host, replica: Replica[KeyValue], directory: Directory) -> Router:
-        router = Router(
+        return Router(
             host,
             replica,
             directory,
@@ -117,10 +121,59 @@ class Wiring:
             commit_duration=self.metrics.commit_duration,
             wall_ms=self._wall_ms,
         )
-        limit_bytes = self.config.state_bytes_max
-        watch = MemoryWatch(router.quota, lambda: replica.machine, directory, self.gossip, self.clock, limit_bytes)
-        host.after_turn.append(watch.follow)
-        return router
+
+    def _sharding(
+        self,
+        storage: Storage,
+        identity: Identity,
+        host: Host,
+        peers: Peers,
+        directory: Directory,
+        membership: Membership,
+        home: tuple[Replica[KeyValue], Router, Scans],
+    ) -> Sharding:
+        quota, options = home[1].quota, self.config.raft_options
+
+        async def recover(group: GroupId, table: Table) -> tuple[Replica[KeyValue], Router]:
+            await host.between_turns()
+            try:
+                if group not in storage.groups:
+                    storage.found_group(group, table.groups[group].founders)
+                replica = await asyncio.to_thread(self._recover, storage, identity, host, group, len(table.groups))
+            except DiskFull as error:
+                raise NoSpace(f"No replica is opened now: {error}.") from None
+            router = self._router(host, replica, directory)
+            router.quota = quota  # The memory is the node's.
+            return replica, router
+
+        around = Surroundings(
+            cluster=identity.cluster,
+            life=self.rng.getrandbits(63),
+            host=host,
+            links=peers,
+            directory=directory,
+            clock=self.clock,
+            wall_ms=self._wall_ms,
+            recover=recover,
+            enable=membership.begin_sharding,
+            die=die,
+            failed_after_s=self.config.replace_failed_after_s,
+            notice_s=options.election_timeout_max_s + options.check_quorum_s,
+            zone=self.config.zone,
+        )
+        sharding = Sharding(around, *home)
+        membership.evacuate = sharding.balancer.evacuate
+        groups = sharding.atlas.local.values()
+
+        def used_bytes() -> int:
+            return sum([estimate_bytes(local.replica.machine) for local in groups])
+
+        def size_bytes() -> int:
+            return sum([local.replica.machine.size_bytes for local in groups])
+
+        watch = MemoryWatch(quota, used_bytes, directory, self.gossip, self.clock, self.config.state_bytes_max)
+        host.after_turn += [watch.follow, LargePages(size_bytes, host.background, move_heap).follow]
+        return sharding
 
     @property
     def _wall_ms(self) -> Callable[[], int]:
@@ -156,7 +209,9 @@ class Wiring:
             self.faults.clock.on_change.append(host.clock_changed)
         return host, peers
 
-    def _recover(self, storage: Storage, identity: Identity, host: Host) -> Replica[KeyValue]:
+    def _recover(
+        self, storage: Storage, identity: Identity, host: Host, group: GroupId = HOME, groups: int = 1
+    ) -> Replica[KeyValue]:
         machine = KeyValue if self.faults is None else with_apply_points(KeyValue, self.faults.points)
 
         def load(blocks: Iterator[bytes]) -> KeyValue:
@@ -168,16 +223,16 @@ class Wiring:
 
         return Replica(
             cluster=identity.cluster,
-            group=DATA_GROUP,
+            group=group,
             me=identity.identity,
-            log=storage.group(DATA_GROUP),
-            checkpoints=FileCheckpoints(self.config.data_dir, identity.cluster, DATA_GROUP, faults=self.faults),
+            log=storage.group(group),
+            checkpoints=FileCheckpoints(self.config.data_dir, identity.cluster, group, faults=self.faults),
             new_machine=machine,
             load_machine=load,
             clock=self.clock,
             rng=self.rng,
-            options=staggered(self.config.raft_options, identity.name),
-            background=host.background,
+            options=staggered(shared(self.config.raft_options, groups), identity.name),
+            background=partial(host.background, group=group),
         )
 
 

@@ -18,6 +18,7 @@ from dkv.kv.pages import Page
 from dkv.kv.state_machine import KeyValue
 from dkv.levels import Level
 from dkv.raft.contracts import Ticket
+from dkv.shard.orders import MoveOrder, SettingsOrder
 from dkv.store.locks import LockDesk
 
 if TYPE_CHECKING:
@@ -36,6 +37,8 @@ class View(msgspec.Struct, frozen=True, gc=False):
     leader: LeaderHint | None
     term: int
     applied_index: int
+    shards: int = 0
+    """The version of its table of slots; 0 if the cluster is not sharded."""
 
 
 class ReadReply(msgspec.Struct, frozen=True, gc=False):
@@ -196,6 +199,12 @@ class Operations(Protocol):
         ...
 
     async def remove(self, name: str, deadline: float) -> None: ...
+    async def shards(self, *, figures: bool) -> dict[str, Any]: ...
+
+    async def place(self, order: SettingsOrder | MoveOrder, deadline: float) -> None:
+        """Change the number of groups or replicas, or move something by hand."""
+        ...
+
     async def backup(self, deadline: float) -> Backup:
         """The whole state of the cluster, as of now or later. Writing it down may take beyond ``deadline``."""
         ...

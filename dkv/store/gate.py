@@ -6,7 +6,7 @@ Until it is opened every request is refused (503), and so certainly not applied;
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from dkv.errors import NotReady
 from dkv.kv.commands import Result, Row
@@ -15,6 +15,9 @@ from dkv.store.feed import Feed
 from dkv.store.locks import LockDesk
 from dkv.store.router import Router
 from dkv.store.scans import Scans
+
+if TYPE_CHECKING:
+    from dkv.groups.switch import Switch
 
 
 async def _refuse(*arguments: Any, **options: Any) -> NoReturn:
@@ -79,6 +82,11 @@ class Gate:
             router.begin_write,
             router.begin_read,
         )
+
+    def open_switch(self, switch: Switch) -> None:
+        """The cluster is sharded: home's router keeps the locks and dkv's own rows, and keys go by the switch."""
+        self.write, self.read, self.look, self.scan = switch.write, switch.read, switch.look, switch.scan
+        self.begin_write, self.begin_read, self._view = switch.begin_write, switch.begin_read, switch.view
 
     def open_feed(self, feed: Feed) -> None:
         """From now on changes can be watched."""

@@ -54,7 +54,7 @@ def grows(command: Command, machine: KeyValue) -> bool:
     if command.op is Op.LOCK:  # Holders and waiters ask again to keep what they have.
         lock = machine.locks.get(command.key, machine.clock_ms)
         return lock is None or claimant(command) not in [claim.id for claim in (lock.holder, *lock.waiting)]
-    return command.op is Op.SET
+    return command.op in (Op.SET, Op.SHARD)
 
 
 class Quota:

@@ -17,7 +17,7 @@ from dkv.kv.state_machine import KeyValue
 from dkv.levels import Level
 from dkv.raft.contracts import GroupId
 from dkv.store.contract import Scan, ScanReply
-from dkv.store.router import Router
+from dkv.store.router import Router, elsewhere
 from dkv.store.tokens import Held, Position, Token, fingerprint, read_token, write_token
 
 HOLDS_MAX = 8
@@ -68,16 +68,26 @@ class HeldStates:
 
     def read(self, number: int, query: Query, machine: KeyValue, now: float) -> Page:
         """The next page; soon after the last one the state is let go. Raises ``Compacted``."""
+        page = self.read_part(number, query, machine, now)
+        if page.last is None:
+            self.finish(number, now)
+        return page
+
+    def finish(self, number: int, now: float) -> None:
+        """Its last page was read."""
+        if (reader := self._readers.get(number)) is not None:
+            reader.has_all, reader.idle_at = True, now + LINGERING_S
+
+    def read_part(self, number: int, query: Query, machine: KeyValue, now: float) -> Page:
+        """One group's share of a page, whose end says nothing of the scan's. Raises ``Compacted``."""
         reader = self._readers.get(number)
         if reader is None or reader.hold.is_lost or reader.machine is not machine:
             raise Compacted(
                 "The state that this scan reads is no longer kept: the node was started again or got a newer state as "
                 f"a whole, too much was written meanwhile, or nobody asked for a page within {IDLE_S_MAX:g} s. {AGAIN}"
             )
-        page = machine.page(query, reader.hold)
-        reader.has_all = page.last is None
-        reader.idle_at = now + (LINGERING_S if reader.has_all else IDLE_S_MAX)
-        return page
+        reader.has_all, reader.idle_at = False, now + IDLE_S_MAX
+        return machine.page(query, reader.hold)
 
     def tidy(self, now: float) -> None:
         """After each turn: let go of what is lost or nobody reads, a little at a time."""
@@ -124,13 +134,17 @@ class Scans:
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
         """As the store's."""
         token = None if scan.token is None else read_token(scan.token, self._cluster)
-        query = _query(scan, token)
+        query = query_of(scan, token)
         if token is not None and token.held is not None:
+            if not isinstance(token.held, Held):
+                raise elsewhere()  # This node has not heard yet that the cluster is sharded.
             return self._go_on(scan, query, token, token.held)
         floor = max([scan.min_index, *(position.index for position in token.positions)] if token else [scan.min_index])
         begun: list[int] = []
 
         def look(machine: KeyValue) -> Page:
+            if machine.shard is not None:
+                raise elsewhere()
             page = machine.page(query)
             if scan.held and page.last is not None:
                 begun.append(self._held.begin(machine, self._clock.now()))
@@ -165,7 +179,7 @@ class Scans:
         return ScanReply(page, more, write_token(Token(cluster, positions)), time_ms, index, level, query.prefix)
 
 
-def _query(scan: Scan, token: Token | None) -> Query:
+def query_of(scan: Scan, token: Token | None) -> Query:
     if token is None:
         return Query(scan.prefix or "", scan.after, scan.limit, scan.keys_only)
     if token.after is None:

@@ -39,13 +39,13 @@ class Held(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknow
 
 class Token(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown_fields=True):
     """``after``: the last key that a page came to, None where no page is meant; it begins with the scan's prefix, of
-    ``prefix_chars`` characters. ``held``: where all pages are of one state."""
+    ``prefix_chars`` characters. ``held``: where all pages are of one state; by group in a sharded cluster."""
 
     cluster: Natural
     positions: tuple[Position, ...]
     after: str | None = None
     prefix_chars: Natural = 0
-    held: Held | None = None
+    held: Held | Annotated[dict[int, Held], msgspec.Meta(min_length=1)] | None = None
 
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -77,6 +77,7 @@ def operations(inside: Inside) -> NodeOperations:
             nobody,
             nobody,
             nobody,
+            nobody,
             lambda: 0,
             inside.storage,
         )

@@ -1,0 +1,54 @@
+"""``/v1/shards``: where slots and replicas are, how many there should be, and moves by hand."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from dkv.api.admin import decoded
+from dkv.api.envelope import Envelope
+from dkv.api.exchange import Exchange
+from dkv.api.limits import Limits
+from dkv.api.response import Response
+from dkv.api.routes import Need, Resource
+from dkv.shard.orders import MoveOrder, SettingsOrder
+from dkv.store.contract import Operations
+
+PATH: Final = "/v1/shards"
+PARAMETERS: Final = frozenset({"figures"})
+
+_settings: Final = msgspec.json.Decoder(SettingsOrder)
+_move: Final = msgspec.json.Decoder(MoveOrder)
+
+
+class ShardRoutes:
+    """The handlers, over one ``Operations``."""
+
+    def __init__(self, operations: Operations, envelope: Envelope, limits: Limits) -> None:
+        self._operations, self._envelope, self._timeout_s = operations, envelope, limits.admin_timeout_s
+
+    def resources(self) -> list[Resource]:
+        return [
+            Resource(PATH, {"GET": self._get, "PATCH": self._configure}, always=True, need=Need.ADMIN_TO_CHANGE),
+            Resource(f"{PATH}/moves", {"POST": self._move}),
+        ]
+
+    async def _get(self, exchange: Exchange) -> Response:
+        exchange.parse_parameters(PARAMETERS)
+        return self._envelope.json(exchange, await self._operations.shards(figures=exchange.flag("figures")))
+
+    async def _configure(self, exchange: Exchange) -> Response:
+        example = '{"groups": 6, "replicas": 3, "balance": true}'
+        return await self._place(exchange, decoded(_settings, await exchange.body(), example))
+
+    async def _move(self, exchange: Exchange) -> Response:
+        example = '{"slots": [7], "group": 2}, {"group": 2, "from": "n1", "to": "n4"} or {"group": 2, "leader": "n3"}'
+        return await self._place(exchange, decoded(_move, await exchange.body(), example))
+
+    async def _place(self, exchange: Exchange, order: SettingsOrder | MoveOrder) -> Response:
+        exchange.parse_parameters(frozenset())
+        deadline = exchange.deadline(self._timeout_s)
+        exchange.mutates = True
+        await self._operations.place(order, deadline)
+        return self._envelope.json(exchange, await self._operations.shards(figures=False))

@@ -1,0 +1,1 @@
+"""Many Raft groups behind one store: routing, transactions, cuts, and the hands that move slots and replicas."""

@@ -1,0 +1,179 @@
+"""Requests over several groups, from the side of the node that was asked: prepare in all, then finish in all.
+
+The first attempt asks all groups at once and waits in none. If keys are taken, the next one asks the groups in their
+order and waits in each, which cannot deadlock. This node keeps nothing that matters: if it dies, the leader of any of
+the groups collects the votes and finishes (``settle``). ``dkv.kv.votes`` decides.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from typing import Final, NamedTuple, cast
+
+from dkv.directory import name_in
+from dkv.errors import DkvError, LeadershipLost, Outcome, TooLarge
+from dkv.groups.atlas import ATTEMPT_S, Atlas
+from dkv.groups.tasks import Tasks, outcomes, successes, values
+from dkv.groups.writes import Writes
+from dkv.kv.steps import Branch, Finish, Part, Placed, Prepare, Resolve, Stand, TxnId, Verdict, Vote
+from dkv.kv.votes import verdict_of
+from dkv.raft.contracts import GroupId
+from dkv.store.router import elsewhere
+
+FORGET_MAX: Final = 1024
+"""Finished transactions that wait for a prepare to carry the news. A group's leader sees to older ones itself."""
+_AGAINST: Final = Vote(Stand.BLOCKED)
+
+
+class Ended(NamedTuple):
+    """A transaction that was committed, or whose id had been answered before."""
+
+    verdict: Verdict
+    placed: Placed
+
+
+class _Ballot(NamedTuple):
+    """``votes``: of the groups that have given one. ``refusal``: why a group certainly never will."""
+
+    txn: TxnId
+    votes: dict[GroupId, Vote]
+    refusal: DkvError | None
+
+
+class Commits:
+    """``first_number`` should be above those of this node's earlier lives; where it is not, the groups say so."""
+
+    def __init__(self, atlas: Atlas, writes: Writes, tasks: Tasks, first_number: int) -> None:
+        self._atlas, self._writes, self._tasks = atlas, writes, tasks
+        self._number = first_number
+        self._preparing: dict[int, None] = {}
+        self._finished: dict[GroupId, deque[TxnId]] = defaultdict(lambda: deque(maxlen=FORGET_MAX))
+
+    async def commit(self, parts: Mapping[GroupId, Part], deadline: float, *, is_patient: bool) -> Ended:
+        """One attempt. Raises ``SlotMoved`` if it certainly had no effect and another one may succeed."""
+        ballot = await self._prepare(parts, deadline, is_patient)
+        verdict = verdict_of([ballot.votes.get(group, _AGAINST) for group in parts])
+        if verdict.branch is Branch.NONE:
+            self._release(ballot)
+            if verdict.answer is None:
+                raise ballot.refusal or elsewhere()
+            return Ended(verdict, [])
+        try:
+            placed = await self._finish(ballot.txn, ballot.votes, verdict, deadline)
+        except TooLarge:
+            raise
+        except DkvError as error:
+            raise _unknown() from error
+        if placed is None:
+            raise _unknown()
+        self._forget(ballot)
+        return Ended(verdict, placed)
+
+    @asynccontextmanager
+    async def holding(self, parts: Mapping[GroupId, Part], deadline: float) -> AsyncIterator[None]:
+        """Writers of the parts' held keys wait meanwhile. That is no promise: a hold that lasts long is taken away."""
+        ballot = await self._prepare(parts, deadline, is_patient=True)
+        try:
+            if ballot.refusal is not None:
+                raise ballot.refusal
+            yield
+        finally:
+            self._release(ballot)
+
+    async def settle(self, txn: TxnId, groups: list[GroupId], deadline: float) -> None:
+        """Finish anybody's transaction in all of its groups. One vote against frees the keys of those that answer."""
+        resolve = Resolve(txn, groups)
+        ends = await outcomes(
+            {group: self._writes.step(group, resolve, Vote, deadline - ATTEMPT_S) for group in groups}
+        )
+        votes: dict[GroupId, Vote] = successes(ends)
+        if len(votes) == len(groups) or any(vote.stand is not Stand.READY for vote in votes.values()):
+            await self._finish(txn, votes, verdict_of(votes.values()), deadline)
+        values(ends)
+
+    # ---- the two phases
+
+    async def _prepare(self, parts: Mapping[GroupId, Part], deadline: float, is_patient: bool) -> _Ballot:
+        self._number += 1
+        txn, groups = TxnId(name_in(self._atlas.me), self._number, self._atlas.calls.life), sorted(parts)
+        self._preparing[txn.number] = None
+        ends: dict[GroupId, Vote | DkvError] = {}
+        try:
+            for wave in [[group] for group in groups] if is_patient else [groups]:
+                steps = {
+                    group: Prepare(txn, groups, parts[group], is_patient, self._to_forget(group)) for group in wave
+                }
+                ends |= await outcomes({group: self._vote(group, step, deadline) for group, step in steps.items()})
+                if not all(isinstance(end, Vote) and end.stand is Stand.READY for end in ends.values()):
+                    break
+        finally:
+            del self._preparing[txn.number]
+        votes: dict[GroupId, Vote] = successes(ends)
+        self._number = max([self._number, *(vote.floor for vote in votes.values())])
+        errors = [end for end in ends.values() if isinstance(end, DkvError)]
+        refusal = next((error for error in errors if error.outcome is Outcome.NOT_APPLIED), None)
+        may_commit = len(ends) == len(groups) and all(vote.stand is Stand.READY for vote in votes.values())
+        if errors and refusal is None and may_commit:
+            raise errors[0]
+        return _Ballot(txn, votes, refusal)
+
+    async def _vote(self, group: GroupId, step: Prepare, deadline: float) -> Vote:
+        try:
+            return cast(Vote, await self._writes.step(group, step, Vote, deadline))
+        except DkvError as error:
+            if error.outcome is Outcome.NOT_APPLIED:
+                raise
+        with suppress(DkvError):
+            vote = cast(Vote, await self._writes.step(group, Resolve(step.txn, step.groups), Vote, deadline))
+            if vote.stand is not Stand.FORGOTTEN:
+                return vote
+        raise _unknown()
+
+    async def _finish(
+        self, txn: TxnId, votes: Mapping[GroupId, Vote], verdict: Verdict, deadline: float
+    ) -> Placed | None:
+        """None: it was finished long ago, and a group has forgotten its results."""
+        ready = [group for group, vote in votes.items() if vote.stand is Stand.READY]
+        last = [group for group in ready if votes[group].is_anchor and verdict.branch is not Branch.NONE]
+        placed: Placed = []
+        for wave in ([group for group in ready if group not in last], last):
+            step = Finish(txn, verdict, placed)
+            ends = await outcomes({group: self._writes.step(group, step, _RESULTS, deadline) for group in wave})
+            for results in values(ends).values():
+                if results is None:
+                    return None
+                placed = placed + results
+        return placed
+
+    def _release(self, ballot: _Ballot) -> None:
+        """Nobody waits for this, and it has time of its own, since the request may have none left."""
+
+        async def release() -> None:
+            await self._finish(ballot.txn, ballot.votes, Verdict(Branch.NONE), self._atlas.clock.now() + 2 * ATTEMPT_S)
+            self._forget(ballot)
+
+        self._tasks.spawn(release())
+
+    def _forget(self, ballot: _Ballot) -> None:
+        for group in ballot.votes:
+            self._finished[group].append(ballot.txn)
+
+    def _to_forget(self, group: GroupId) -> list[TxnId]:
+        """None above a transaction that still prepares, because the group's floor would shut that one out."""
+        finished, oldest, txns = self._finished[group], next(iter(self._preparing)), []
+        while finished and finished[0].number < oldest:
+            txns.append(finished.popleft())
+        return txns
+
+
+_RESULTS: Final = Placed | None
+
+
+def _unknown() -> LeadershipLost:
+    return LeadershipLost(
+        "One of the request's groups did not answer in time. It takes effect in all of them or in none; send it "
+        "again with the same id, or read the keys.",
+        retry_after_s=0.1,
+    )

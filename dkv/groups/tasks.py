@@ -1,0 +1,83 @@
+"""Work that runs beside a node's turns, and how it waits."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from dkv.errors import DkvError, Outcome, ShuttingDown
+from dkv.raft.contracts import Ticket
+
+K = TypeVar("K")
+T = TypeVar("T")
+
+
+class Tasks:
+    """A ``DkvError`` ends a task quietly. Any other error is a broken invariant, and ends the node by ``die``."""
+
+    def __init__(self, die: Callable[[BaseException], object]) -> None:
+        self._die = die
+        self._running: dict[asyncio.Task[Any], Ticket | None] = {}
+        self._is_closed = False
+
+    def spawn(self, work: Coroutine[Any, Any, T], ticket: Ticket | None = None) -> asyncio.Task[T]:
+        """The ticket hears how it ends."""
+        task = asyncio.get_running_loop().create_task(work)
+        self._running[task] = ticket
+        task.add_done_callback(self._ended)
+        if self._is_closed:
+            task.cancel()
+        return task
+
+    def _ended(self, task: asyncio.Task[Any]) -> None:
+        ticket = self._running.pop(task)
+        error = (
+            ShuttingDown("This node is stopping.", outcome=Outcome.UNKNOWN) if task.cancelled() else task.exception()
+        )
+        if error is not None and not isinstance(error, DkvError):
+            self._die(error)
+        elif ticket is not None:
+            ticket.complete(task.result()) if error is None else ticket.fail(error)
+
+    def close(self) -> None:
+        self._is_closed = True
+        for task in self._running:
+            task.cancel()
+
+
+class Bell:
+    """Wakes one loop before its time. A ring while nobody waits is kept."""
+
+    def __init__(self) -> None:
+        self._event = asyncio.Event()
+        self.ring = self._event.set
+
+    async def wait(self, timeout_s: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._event.wait()
+        self._event.clear()
+
+
+async def outcomes(works: Mapping[K, Awaitable[T]]) -> dict[K, T | DkvError]:
+    """All at once, and each to its end."""
+    ends: dict[K, T | DkvError] = {}
+    for key, end in zip(works, await asyncio.gather(*works.values(), return_exceptions=True), strict=True):
+        if isinstance(end, BaseException) and not isinstance(end, DkvError):
+            raise end
+        ends[key] = end
+    return ends
+
+
+def values(ends: Mapping[K, T | DkvError]) -> dict[K, T]:
+    """Raises the first error among them."""
+    for end in ends.values():
+        if isinstance(end, DkvError):
+            raise end
+    return successes(ends)
+
+
+def successes(ends: Mapping[K, T | DkvError]) -> dict[K, T]:
+    return {key: end for key, end in ends.items() if not isinstance(end, DkvError)}

@@ -1,0 +1,43 @@
+"""What ``--groups`` and ``--replicas`` do when their node leads home: shard the cluster, or add groups."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+from dkv.config import Config
+from dkv.errors import DkvError
+from dkv.groups.sharding import Sharding
+from dkv.logs import Reminders
+from dkv.shard.orders import SettingsOrder
+from dkv.shard.table import Table
+
+LOOK_S: Final = 0.1
+WRITE_S: Final = 5.0
+
+log = logging.getLogger(__name__)
+
+
+def order_of(groups: int | None, replicas: int | None, table: Table) -> SettingsOrder | None:
+    """Flags never undo what an operator has set since, or each new leader might change the cluster back."""
+    if groups is None or groups == 1:
+        return None
+    if not table.version:
+        return SettingsOrder(groups, replicas)
+    return SettingsOrder(groups) if groups > max(len(table.groups), table.settings.groups) else None
+
+
+async def apply_flags(config: Config, sharding: Sharding) -> None:
+    """Returns once the table is as the flags say, by whichever leader."""
+    atlas, reminders = sharding.atlas, Reminders()
+    while order_of(config.groups, config.replicas, atlas.table) is not None:
+        try:
+            if atlas.home.replica.can_serve_reads:
+                await atlas.confirm(atlas.clock.now() + WRITE_S)
+                if (order := order_of(config.groups, config.replicas, atlas.table)) is not None:
+                    await sharding.balancer.configure(order, atlas.clock.now() + WRITE_S)
+        except DkvError as error:
+            if reminders.is_due(error.message, atlas.clock.now()):
+                log.warning("--groups has to wait: %s", error)
+        await asyncio.sleep(LOOK_S)
