@@ -155,7 +155,7 @@ class AsyncClient(Forkable):
     async def batch(
         self, commands: Sequence[Command], level: str | None = None, *, idempotent: bool | None = None
     ) -> list[Answer | DkvError]:
-        """Commands (``{"cmd": "set", "key": …, "val": …}``) in one Raft entry; each one's answer, or its
+        """Commands (``{"cmd": "set", "key": …, "val": …}``) that show at one moment; each one's answer, or its
         error.
         """
         return await self._run(self._session.batch(commands, level, idempotent))
@@ -242,6 +242,37 @@ class AsyncClient(Forkable):
     async def transfer(self, name: str | None = None, *, timeout: float = CHANGE_TIMEOUT_S) -> Any:
         """Hand the leadership to the node of this name, or to the one that is furthest."""
         return await self._run(calls.transfer(name), None, timeout)
+
+    async def shards(self, *, figures: bool = False) -> dict[str, Any]:
+        """``/v1/shards``: slots, groups and their nodes. ``figures``: also keys and load, which asks every node."""
+        return await self._run(calls.shards(figures=figures))
+
+    async def set_shards(
+        self,
+        *,
+        groups: int | None = None,
+        replicas: int | None = None,
+        balance: bool | None = None,
+        timeout: float = CHANGE_TIMEOUT_S,
+    ) -> dict[str, Any]:
+        """Change what is given; the cluster follows in the background. ``groups`` only grows; 0 means auto."""
+        return await self._run(calls.set_shards(groups, replicas, balance), None, timeout)
+
+    async def move_slots(
+        self, slots: Iterable[int], group: int, *, timeout: float = CHANGE_TIMEOUT_S
+    ) -> dict[str, Any]:
+        """Move these slots (see ``dkv.slots.slot_of``) to the group, and wait until they are there."""
+        return await self._run(calls.move_slots(slots, group), None, timeout)
+
+    async def move_replica(
+        self, group: int, source: str, target: str, *, timeout: float = CHANGE_TIMEOUT_S
+    ) -> dict[str, Any]:
+        """Move the group's replica from the node named ``source`` to ``target``, and wait until it is there."""
+        return await self._run(calls.move_replica(group, source, target), None, timeout)
+
+    async def transfer_group(self, group: int, name: str, *, timeout: float = CHANGE_TIMEOUT_S) -> dict[str, Any]:
+        """Hand the group's leadership to the node of this name."""
+        return await self._run(calls.transfer_group(group, name), None, timeout)
 
     async def create_token(self, name: str, *, read: Prefixes = (), write: Prefixes = (), admin: bool = False) -> str:
         """A new token that may read and write what begins with these prefixes. The cluster keeps only its hash."""

@@ -7,14 +7,14 @@ into each command (``id``), so a batch may be sent again as freely as a single c
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeVar
 from urllib.parse import quote
 
 import msgspec
 
-from dkv.client import arguments
+from dkv.client import arguments, routes
 from dkv.client.protocol import (
     Answer,
     Reply,
@@ -48,6 +48,7 @@ class Call(Generic[T]):
     ``in_base64``: the same read, for a value that turns out to be bytes, which JSON cannot carry as they are.
     ``at_leader``: only the leader serves it. ``parse_refused``: the value that a refusal stands for, None if
     it is a true one. ``f key value cas`` describe it in a history; ``f`` is "" for what histories leave out.
+    ``routed_by``: the key that decides where it goes in a sharded cluster.
     """
 
     request: Request
@@ -61,6 +62,7 @@ class Call(Generic[T]):
     value: Any = None
     cas: int | None = None
     in_base64: Callable[[], Call[T]] | None = None
+    routed_by: str | None = None
 
 
 def get(key: str, level: str, *, meta: bool = False) -> Call[Answer]:
@@ -77,6 +79,7 @@ def _get(key: str, command: Command) -> Call[Answer]:
         parse_refused=parse_absence,
         f="get",
         key=key,
+        routed_by=key,
         # Most values are text, and the first release knows no encoding: it is asked for only where it is needed.
         in_base64=None if "encoding" in command else lambda: _get(key, {**command, "encoding": "base64"}),
     )
@@ -109,7 +112,7 @@ def delete(key: str, *, cas: int | None, id: str) -> Call[Answer]:
 
 
 def batch(commands: Sequence[Command], level: str, id: str) -> Call[list[Answer | DkvError]]:
-    """Commands in one Raft entry. Those without an id of their own get ``id`` and their place; "": none.
+    """Commands that show at one moment. Those without an id of their own get ``id`` and their place; "": none.
 
     ``level`` is for a batch that only reads: beside mutations, gets go through the log as these do.
     """
@@ -127,6 +130,7 @@ def batch(commands: Sequence[Command], level: str, id: str) -> Call[list[Answer 
         mutation=mutation,
         resendable=all(command.get("cmd") == "get" or "id" in command for command in sent),
         at_leader=mutation or leader_level,
+        routed_by=_first_key(sent),
         f="batch",
         value=sent,
         in_base64=None
@@ -153,6 +157,7 @@ def txn(
         mutation=True,
         resendable=bool(id),
         at_leader=True,
+        routed_by=_first_key(sent["then"] or sent["compare"] or ()),
         f="txn",
         value=sent,
     )
@@ -194,6 +199,33 @@ def transfer(name: str | None) -> Call[Any]:
     return _administration(_post("/leader", _slim({"target": target})))
 
 
+def shards(*, figures: bool) -> Call[dict[str, Any]]:
+    """``GET /v1/shards``."""
+    return Call(Request("GET", routes.PATH + ("?figures" if figures else "")), parse_document)
+
+
+def set_shards(groups: int | None, replicas: int | None, balance: bool | None) -> Call[dict[str, Any]]:
+    """``PATCH /v1/shards``."""
+    settings = _slim({"groups": groups, "replicas": replicas, "balance": balance})
+    return _administration(replace(_post(routes.PATH, settings), method="PATCH"))
+
+
+def move_slots(slots: Iterable[int], group: int) -> Call[dict[str, Any]]:
+    return _move({"slots": list(slots), "group": group})
+
+
+def move_replica(group: int, source: str, target: str) -> Call[dict[str, Any]]:
+    return _move({"group": group, "from": arguments.text("source", source), "to": arguments.text("target", target)})
+
+
+def transfer_group(group: int, name: str) -> Call[dict[str, Any]]:
+    return _move({"group": group, "leader": arguments.text("name", name)})
+
+
+def _move(move: Mapping[str, Any]) -> Call[dict[str, Any]]:
+    return _administration(_post(f"{routes.PATH}/moves", move))
+
+
 def _administration(request: Request) -> Call[Any]:
     """Changes of the cluster carry no idempotency id: once sent, they are never sent again on a guess."""
     return Call(request, parse_document, mutation=True, resendable=False, at_leader=True)
@@ -201,7 +233,20 @@ def _administration(request: Request) -> Call[Any]:
 
 def _mutation(command: Command, resendable: bool, **described: Any) -> Call[Answer]:
     request = _post("/", command)
-    return Call(request, parse_answer, mutation=True, resendable=resendable, at_leader=True, **described)
+    return Call(
+        request,
+        parse_answer,
+        mutation=True,
+        resendable=resendable,
+        at_leader=True,
+        routed_by=command["key"],
+        **described,
+    )
+
+
+def _first_key(commands: Sequence[Command]) -> str | None:
+    """Its leader serves all commands if they are of one group. If not, it coordinates with one part at hand."""
+    return commands[0].get("key") if commands else None
 
 
 def _identified(command: Command, id: str, place: int) -> Command:

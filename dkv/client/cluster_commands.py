@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from typing import Any
 
 import click
 
 from dkv.client.commands import Options, client_command, exit_code, print_line, rows_of
 from dkv.client.core import Retry
+from dkv.client.shard_commands import shard_commands
+from dkv.client.tolerance import ask_tolerance
 from dkv.errors import DkvError
 from dkv.memory import format_size
 
@@ -17,6 +20,7 @@ STATUS_COLUMNS = frozenset(
         "node",
         "id",
         "role",
+        "leads",
         "term",
         "gossip",
         "commit_index",
@@ -35,7 +39,7 @@ STATUS_COLUMNS = frozenset(
 
 def cluster_commands() -> list[click.Command]:
     """For ``dkv`` to attach."""
-    return [_status, _nodes, _leader, _leave, _remove, _transfer]
+    return [_status, _nodes, _leader, _leave, _remove, _transfer, *shard_commands()]
 
 
 def member_rows(nodes: Any) -> list[dict[str, Any]]:
@@ -47,7 +51,10 @@ def member_rows(nodes: Any) -> list[dict[str, Any]]:
 
 def status_rows(answers: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """``/status`` of several nodes: gossip as "4 alive, 1 failed"."""
-    return [_with_gossip(row, lambda gossip: _counted(gossip.get("members", {}))) | _memory(row) for row in answers]
+    return [
+        _with_gossip(row, lambda gossip: _counted(gossip.get("members", {}))) | _memory(row) | _leads(row)
+        for row in answers
+    ]
 
 
 def remarks(answers: Iterable[Mapping[str, Any]]) -> list[str]:
@@ -77,6 +84,13 @@ def _told(member: Mapping[str, Any]) -> dict[str, str]:
     return told
 
 
+def _leads(answer: Mapping[str, Any]) -> dict[str, str]:
+    """In a sharded cluster ``role`` is only that in the home group."""
+    if len(groups := answer.get("groups", ())) <= 1:
+        return {}
+    return {"leads": f"{sum(group['role'] == 'leader' for group in groups)} of {len(groups)}"}
+
+
 def _memory(answer: Mapping[str, Any]) -> dict[str, str]:
     if (memory := answer.get("memory")) is None:
         return {}
@@ -94,7 +108,7 @@ def _counted(members: Mapping[str, int]) -> str:
 
 @client_command("status")
 def _status(options: Options) -> None:
-    """Show each of --nodes as it sees itself: role, indices, memory, version, and below them its troubles.
+    """Show each of --nodes as it sees itself: role, indices, memory, version, troubles; and what the cluster can lose.
 
     \b
     Example:
@@ -113,6 +127,10 @@ def _status(options: Options) -> None:
     if not options.json:
         for line in remarks(rows):
             print_line(line)
+        if members := [row for row in rows if row.get("voters")]:
+            witness = max(members, key=lambda row: row.get("role") == "leader")["node"]
+            with replace(options, nodes=[witness]).client(retry=Retry(max_attempts=1)) as client:
+                print_line(ask_tolerance(client))
     if len(errors) == len(rows):
         raise click.exceptions.Exit(max(exit_code(error) for error in errors))
 
@@ -126,7 +144,10 @@ def _nodes(options: Options) -> None:
       dkv nodes -o json
     """
     with options.client() as client:
-        options.show(client.nodes(), rows=member_rows)
+        nodes = client.nodes()
+        options.show(nodes, rows=member_rows)
+        if not options.json and "voters" in nodes:
+            print_line(ask_tolerance(client))
 
 
 @client_command("leader")

@@ -41,7 +41,22 @@ from dkv.errors import ClientExit, DkvError, Timeout, UnknownOutcome, Unreachabl
 # Law: what users or nodes wrote never steers the terminal, and what was not written is never passed over in silence.
 
 
-FIRST_COLUMNS = ("node", "name", "id", "identity", "role", "status", "term", "leader", "rest", "raft")
+FIRST_COLUMNS = (
+    "key",
+    "slot",
+    "group",
+    "node",
+    "name",
+    "id",
+    "identity",
+    "role",
+    "leads",
+    "status",
+    "term",
+    "leader",
+    "rest",
+    "raft",
+)
 """What a person looks for comes first; the rest follows in the order of the answer."""
 
 SPARE_COLUMNS = ("pid", "uptime_s", "phase", "keys", "commit_index", "identity", "raft")
@@ -144,7 +159,8 @@ def print_rows(rows: Iterable[Mapping[str, Any]], *, color: bool, only: Collecti
     console.width = max(console.width, sum(widths[name] + gap for name in shown))
     table = Table(box=SIMPLE_HEAD, pad_edge=False, show_edge=False, padding=(0, gap - 1, 0, 0))
     for name in shown:
-        numbers = all(isinstance(row.get(name, 0), int | float) for row in flat)
+        numbers = all(isinstance(row.get(name), int | float | None) for row in flat)
+        numbers = numbers and any(row.get(name) is not None for row in flat)
         table.add_column(
             Text(visible(name)),
             justify="right" if numbers else "left",
@@ -357,7 +373,7 @@ _COMMON = (
     click.option(
         "--timeout",
         type=_Seconds(arguments.PATIENCE_S_MAX),
-        show_default=f"{TIMEOUT_S:g}; {CHANGE_TIMEOUT_S:g} for leave, remove and transfer",
+        show_default=f"{TIMEOUT_S:g}; {CHANGE_TIMEOUT_S:g} for changes of the cluster",
         metavar="SECONDS",
         help="For everything together, with all retries.",
     ),

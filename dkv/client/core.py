@@ -12,7 +12,8 @@ from dataclasses import dataclass, replace
 from enum import Enum, StrEnum
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from dkv.client import arguments
+from dkv import slots
+from dkv.client import arguments, routes
 from dkv.client.calls import Call
 from dkv.client.nodes import SHUN_S, Nodes
 from dkv.client.protocol import Garbage, Refusal, Reply, Request, garbled, last_index, parse_refusal
@@ -36,6 +37,9 @@ LAST_ATTEMPT_S = 0.15
 """With less time than this no further attempt is begun: its answer would come too late, and turn a plain refusal into
 "nobody knows". Some fifty times what a node takes, for machines that are busy.
 """
+
+TABLE_TIMEOUT_S = 0.25
+"""For a new copy of the table of slots. An operation can do without one, so it waits only briefly."""
 
 IDS_KEPT_S = 300.0
 """How long an idempotency id surely protects. Nodes keep ids for ten minutes, but a request may reach them late."""
@@ -142,6 +146,11 @@ _REACTIONS = {
 }
 """By code; every other retryable code pauses."""
 
+_OF_ONE_GROUP = frozenset({"NO_LEADER", "TIMEOUT"})
+"""Codes that say nothing of the node's other groups, whose keys must not wait because of them."""
+
+_SHARDS = slots.HEADER.lower()
+
 _SERVED = frozenset({200, 404, 409})
 """Statuses that tell something of a cluster's data."""
 
@@ -177,6 +186,7 @@ class Operation(Generic[T]):
         self._node: str | None = None
         self._attempts = self._hops = self._pauses = 0
         self._may_be_applied = False
+        self._awaits_table = False
         self._sent_at = 0.0
         self._least_s = 0.0
         """An attempt that has less time than this is not begun."""
@@ -188,10 +198,24 @@ class Operation(Generic[T]):
     def start(self, now: float) -> Step[T]:
         """The first step."""
         self._least_s = min(LAST_ATTEMPT_S, (self._deadline - now) / 8)
+        if self._slot is not None and self._least_s > 0 and (source := self._nodes.routes.take_source(now)):
+            self._awaits_table = True
+            headers = {**self._call.request.headers, **self._nodes.cluster_header()}
+            timeout_s = min(TABLE_TIMEOUT_S, (self._deadline - now) / 8)
+            return Send(source, Request("GET", routes.PATH, headers=headers), timeout_s)
         return self._send(self._choose(now), now)
+
+    @property
+    def _slot(self) -> int | None:
+        return self._nodes.slot(self._call.routed_by)
 
     def advance(self, event: Event, now: float) -> Step[T]:
         """The step after ``event``."""
+        if self._awaits_table:
+            self._awaits_table = False
+            if isinstance(event, Reply):
+                self._nodes.routes.adopt(event.body, self._nodes.known)
+            return self._send(self._choose(now), now)
         if event is None:
             self._hops = 0
             return self._send(self._choose(now), now)
@@ -203,6 +227,8 @@ class Operation(Generic[T]):
             except WrongCluster as error:  # What was written over there must not be written here as well.
                 error.outcome = Outcome.UNKNOWN
                 return self._on_refusal(Refusal(error, not self._call.mutation), now)
+        if self._only is None and _SHARDS in event.headers and event.status != WrongCluster.status:
+            self._nodes.routes.heard(self._asked(), event.headers[_SHARDS])
         if not 200 <= event.status < 300:
             refusal = parse_refusal(event)
             if self._call.in_base64 is not None and "encoding" in refusal.error.details:
@@ -218,13 +244,13 @@ class Operation(Generic[T]):
 
     def _done(self, value: T, reply: Reply) -> Done[T]:
         node = self._asked()
-        self._nodes.answered(node, at_leader=self._call.at_leader)
+        self._nodes.answered(node, at_leader=self._call.at_leader, slot=self._slot)
         return Done(value, node, last_index(reply))
 
     def _on_failure(self, failed: Failed, now: float) -> Step[T]:
         node = self._asked()
         self._nodes.shun(node, now)
-        self._nodes.disowned(node)
+        self._nodes.disowned(node, self._slot)
         self._remember(_as_error(failed, node, self._last_words))
         if failed.failure is not Failure.NOT_SENT and self._call.mutation:
             self._doubt()
@@ -257,9 +283,9 @@ class Operation(Generic[T]):
 
     def _follow(self, error: DkvError, now: float) -> Step[T]:
         """Go where the hint points, unless that node has just failed: then the hint is older than that."""
-        self._nodes.disowned(self._asked())
-        leader = self._nodes.learn(error.leader) if error.leader else None
-        if leader is None or leader == self._node or self._nodes.is_shunned(leader, now):
+        self._nodes.disowned(self._asked(), self._slot)
+        leader = self._nodes.learn(error.leader, self._slot) if error.leader else None
+        if leader is None or leader == self._node or self._nodes.is_shunned(leader, now, self._slot):
             return self._pause(now, error.retry_after_s)
         if self._only or self._hops >= HOPS_MAX:
             return self._pause(now, error.retry_after_s)
@@ -269,16 +295,17 @@ class Operation(Generic[T]):
     def _leave_alone(self, error: DkvError, now: float) -> Step[T]:
         """A busy leader still leads: the others would only send a write back to it."""
         node = self._asked()
-        busy_leader = error.code == "BUSY" and self._call.at_leader and self._nodes.leader == node
-        self._nodes.shun(node, now, SHUN_S if error.retry_after_s is None else error.retry_after_s)
+        busy_leader = error.code == "BUSY" and self._call.at_leader and self._nodes.leader_of(self._slot) == node
+        slot = self._slot if error.code in _OF_ONE_GROUP else None
+        self._nodes.shun(node, now, SHUN_S if error.retry_after_s is None else error.retry_after_s, slot)
         if busy_leader:
             return self._pause(now, error.retry_after_s)
-        self._nodes.disowned(node)
+        self._nodes.disowned(node, self._slot)
         return self._elsewhere(now, error.retry_after_s)
 
     def _elsewhere(self, now: float, retry_after_s: float | None) -> Step[T]:
         other = self._choose(now)
-        if other == self._node or self._nodes.is_shunned(other, now):
+        if other == self._node or self._nodes.is_shunned(other, now, self._slot):
             return self._pause(now, retry_after_s)
         return self._send(other, now)
 
@@ -313,7 +340,7 @@ class Operation(Generic[T]):
         return others and self._call.resendable and self._attempts < self._retry.max_attempts
 
     def _choose(self, now: float) -> str:
-        return self._only or self._nodes.choose(now, at_leader=self._call.at_leader)
+        return self._only or self._nodes.choose(now, at_leader=self._call.at_leader, slot=self._slot)
 
     def _asked(self) -> str:
         assert self._node is not None, "an event came in before anything was sent"

@@ -1,7 +1,8 @@
 """Which node to ask: the leader first where only it can serve, otherwise round robin; troubled nodes last.
 
 Pure, shared by all operations of one client. A node that failed is *shunned* for a while: it is still asked
-when nobody else is left, so being wrong about a node costs time, never an operation.
+when nobody else is left, so being wrong about a node costs time, never an operation. In a sharded cluster the
+leader is that of the key's slot, and the round leaves out nodes that have no replica of it.
 """
 
 from __future__ import annotations
@@ -13,7 +14,9 @@ from urllib.parse import urlsplit
 
 from dkv import lineage
 from dkv.client import arguments
+from dkv.client.routes import Routes
 from dkv.errors import LeaderHint
+from dkv.slots import slot_of
 
 if TYPE_CHECKING:
     import random
@@ -83,7 +86,8 @@ class Nodes:
         if not self._known:
             raise ValueError("a client needs the address of at least one node, such as 127.0.0.1:30001")
         self._turn = rng.randrange(len(self._known))
-        self._shunned_until: dict[str, float] = {}
+        self._shunned_until: dict[tuple[str, int | None], float] = {}
+        self.routes = Routes()
         self.leader: str | None = None
         self.cluster = ""
         """The label of the cluster that has served this client; see ``dkv.lineage``."""
@@ -96,26 +100,44 @@ class Nodes:
         """All addresses, the given ones first."""
         return tuple(self._known)
 
-    def choose(self, now: float, *, at_leader: bool) -> str:
+    def slot(self, key: str | None) -> int | None:
+        """What the other methods take as ``slot``. It is None unless the cluster is known to be sharded."""
+        return slot_of(key) if key is not None and self.routes.is_sharded else None
+
+    def leader_of(self, slot: int | None) -> str | None:
+        """Where writes go. If the slot's own leader is not known, that of the home group relays them."""
+        return self.leader if slot is None else self.routes.leaders.get(slot, self.leader)
+
+    def choose(self, now: float, *, at_leader: bool, slot: int | None = None) -> str:
         """The node to ask next; if all are shunned, the one whose time is up first."""
-        if at_leader and self.leader is not None and not self.is_shunned(self.leader, now):
-            return self.leader
-        self._turn = (self._turn + 1) % len(self._known)
-        ring = self._known[self._turn :] + self._known[: self._turn]
-        return min(ring, key=lambda node: max(self._shunned_until.get(node, now), now))
+        if at_leader and (leader := self._admit(self.leader_of(slot))) and not self.is_shunned(leader, now, slot):
+            return leader
+        self._turn += 1
+        nodes = self._known
+        if slot is not None and (without := self.routes.without_replica.get(slot)):
+            nodes = [node for node in nodes if node not in without and not self.is_shunned(node, now, slot)] or nodes
+        first = self._turn % len(nodes)
+        return min(nodes[first:] + nodes[:first], key=lambda node: self._free_at(node, now, slot))
 
-    def is_shunned(self, node: str, now: float) -> bool:
-        """Whether ``node`` had trouble a short while ago."""
-        return self._shunned_until.get(node, now) > now
+    def is_shunned(self, node: str, now: float, slot: int | None = None) -> bool:
+        """Whether ``node`` had trouble a short while ago, as a whole or with this slot."""
+        return self._free_at(node, now, slot) > now
 
-    def shun(self, node: str, now: float, seconds: float = SHUN_S) -> None:
-        """``node`` failed, or asked to be left alone."""
-        self._shunned_until[node] = now + seconds
+    def _free_at(self, node: str, now: float, slot: int | None) -> float:
+        return max(self._shunned_until.get((node, None), now), self._shunned_until.get((node, slot), now), now)
 
-    def answered(self, node: str, *, at_leader: bool) -> None:
+    def shun(self, node: str, now: float, seconds: float = SHUN_S, slot: int | None = None) -> None:
+        """``node`` failed, or asked to be left alone. With ``slot`` it is still asked for all other slots."""
+        self._shunned_until[node, slot] = now + seconds
+
+    def answered(self, node: str, *, at_leader: bool, slot: int | None = None) -> None:
         """``node`` served; if only the leader can serve such a request, it is the leader."""
-        self._shunned_until.pop(node, None)
-        if at_leader:
+        self._shunned_until.pop((node, None), None)
+        if slot is not None:
+            self._shunned_until.pop((node, slot), None)
+            if at_leader:
+                self.routes.leaders.setdefault(slot, node)  # It may only have relayed, so the table counts for more.
+        elif at_leader:
             self.leader = node
 
     def hold_on(self, headers: Mapping[str, str]) -> None:
@@ -125,26 +147,42 @@ class Nodes:
         met = headers.get(lineage.HEADER.lower(), lineage.UNNAMED if is_member else "")
         lineage.check(self.cluster, met)
         if met and met.isascii() and met.isprintable():
+            if self.cluster and met != self.cluster:
+                self.routes = Routes()  # A recovered cluster counts its versions anew.
             self.cluster = met
 
     def cluster_header(self) -> dict[str, str]:
         """For each request, so that a node of another cluster does nothing."""
         return {lineage.HEADER: self.cluster} if self.cluster else {}
 
-    def disowned(self, node: str) -> None:
+    def disowned(self, node: str, slot: int | None = None) -> None:
         """``node`` does not lead (any more), whatever was heard."""
-        if self.leader == node:
+        if self.leader == node and slot not in self.routes.leaders:
             self.leader = None
+        if slot is not None:
+            self.routes.forget(slot, node)
 
-    def learn(self, hint: LeaderHint) -> str | None:
+    def learn(self, hint: LeaderHint, slot: int | None = None) -> str | None:
         """Remember who leads. Returns its address, or None for a hint that names no address."""
+        leader = self._admit(hint.rest)
+        if leader is None:
+            return None
+        if slot is None:
+            self.leader = leader
+        else:
+            self.routes.leaders[slot] = leader
+        return leader
+
+    def _admit(self, told: str | None) -> str | None:
+        """The address that a node told, which is known from now on; None if it is none, or one too many."""
+        if told is None or told in self._known:
+            return told
         try:
-            leader = parse_address(hint.rest)
+            address = parse_address(told)
         except ValueError:
             return None
-        if leader not in self._known:
+        if address not in self._known:
             if len(self._known) >= NODES_MAX:
                 return None
-            self._known.append(leader)
-        self.leader = leader
-        return leader
+            self._known.append(address)
+        return address

@@ -77,7 +77,7 @@ Value = str | Any
 class Answer(msgspec.Struct, frozen=True):
     """What a node says about one command. ``val`` is None for a missing key and for deletes.
 
-    ``revision``: Raft index of the entry that last wrote the key. ``found``: whether the key had a value.
+    ``revision``: grows with each write of this key. ``found``: whether the key had a value.
     ``created`` and ``ttl``: only where they were asked for, see ``Row``. ``is_lost``: only of a transaction that was
     sent again because no reply had come: it read this value, which the key does not have any more.
     """

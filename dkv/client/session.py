@@ -36,7 +36,7 @@ PROCESSES_MAX = 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A key's value and revision (Raft index of the entry that wrote it: the token for ``cas``).
+    """A key's value and revision (the token for ``cas``; those of different keys cannot be compared).
 
     Only if it was asked for: ``created`` is the revision since which the key has had a value without a break, and
     ``ttl`` the seconds that it has to live, None for ever.
@@ -176,8 +176,11 @@ class Session:
 
     def observe(self, done: Done[Any]) -> None:
         """Remember how far the cluster has been seen to be."""
-        revision = done.value.revision if isinstance(done.value, Answer) else 0
-        self.index = max(self.index, done.index, revision)
+        self.index = max(self.index, done.index)
+        # A revision is an index of the log only where there is one log. Sharded nodes honour any index by a
+        # linearizable read.
+        if isinstance(done.value, Answer) and not self.nodes.routes.is_sharded:
+            self.index = max(self.index, done.value.revision)
 
     def _up_to_date(self, call: Call[T]) -> Call[T]:
         if not self._read_your_writes or not self.index:

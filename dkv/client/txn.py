@@ -49,7 +49,7 @@ class TxnResult:
 
 @dataclass(frozen=True, slots=True)
 class Txn(Generic[R]):
-    """Everything in one entry of the log, all or nothing. Made by a client's ``txn()``, sent by ``commit()``.
+    """Everything at one moment, all or nothing. Made by a client's ``txn()``, sent by ``commit()``.
 
     >>> done = (  # doctest: +SKIP
     ...     client.txn()

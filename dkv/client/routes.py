@@ -1,0 +1,91 @@
+"""A client's copy of ``/v1/shards``: who leads each slot, who has no replica of it, and when to ask again. Pure.
+
+The copy only saves hops. Nodes check who owns a slot, so an old copy costs a redirect and never a wrong answer.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection
+from typing import Annotated
+
+import msgspec
+
+from dkv.slots import SLOTS
+
+PATH = "/v1/shards"
+
+RENEW_S = 0.25
+"""A client asks at most this often, however many threads share it and however fast slots move."""
+
+
+class _Leader(msgspec.Struct, frozen=True):
+    id: str
+    rest: str
+
+
+class _Group(msgspec.Struct, frozen=True):
+    id: int
+    leader: _Leader | None
+    replicas: list[str]
+
+
+class _Table(msgspec.Struct, frozen=True):
+    version: int
+    slots: Annotated[list[int], msgspec.Meta(min_length=SLOTS, max_length=SLOTS)]
+    groups: list[_Group]
+
+
+class Routes:
+    """It stays empty, and nobody is asked for a copy, until a reply shows that the cluster is sharded."""
+
+    def __init__(self) -> None:
+        self.is_sharded = False
+        self.leaders: dict[int, str] = {}
+        """By slot, because a redirect does not say whether the slot has moved or its group has another leader."""
+        self.without_replica: dict[int, frozenset[str]] = {}
+        self._version = 0
+        self._is_doubted = False
+        self._source: str | None = None
+        self._asked_at = -math.inf
+
+    def heard(self, node: str, version: str) -> None:
+        """A reply of ``node`` had this ``X-DKV-Shards``."""
+        if version.isascii() and version.isdigit() and len(version) < 20:
+            self.is_sharded = True
+            if self._is_doubted or int(version) > self._version:
+                self._source = node
+
+    def forget(self, slot: int, node: str) -> None:
+        """``node`` did not serve the slot. Whoever answers next is asked for a copy, whatever its version."""
+        self._is_doubted = True
+        if self.leaders.get(slot) == node:
+            del self.leaders[slot]
+
+    def take_source(self, now: float) -> str | None:
+        """The node to ask for a new copy, if one is due. Only one caller is told."""
+        if self._source is None or now < self._asked_at + RENEW_S:
+            return None
+        source, self._source, self._asked_at = self._source, None, now
+        return source
+
+    def adopt(self, body: bytes, known: Collection[str]) -> None:
+        """Take a reply to ``GET /v1/shards``; anything that is no table changes nothing.
+
+        A client that knows none of the advertised addresses, not even from a redirect, stands behind a load balancer
+        or a forwarded port. It may be unable to reach them, so it stays with the addresses that it has.
+        """
+        try:
+            table = msgspec.json.decode(body, type=_Table)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return
+        leaders = {group.id: group.leader for group in table.groups if group.leader is not None}
+        self._version, self._source, self._is_doubted = table.version, None, len(leaders) < len(table.groups)
+        if not any(leader.rest in known for leader in leaders.values()):
+            leaders = {}
+        without = {
+            group.id: frozenset(node.rest for node in leaders.values() if node.id not in group.replicas)
+            for group in table.groups
+        }
+        self.leaders = {slot: leaders[group].rest for slot, group in enumerate(table.slots) if group in leaders}
+        self.without_replica = {slot: without[group] for slot, group in enumerate(table.slots) if without.get(group)}

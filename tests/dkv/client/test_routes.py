@@ -1,0 +1,165 @@
+"""Where a client's requests go in a sharded cluster, against a model of one."""
+
+from __future__ import annotations
+
+import json
+import random
+from typing import Any
+
+import pytest
+
+from dkv.client import calls
+from dkv.client.calls import Call
+from dkv.client.core import Event, Failed, Failure, Operation, Retry, Send, Wait
+from dkv.client.nodes import Nodes
+from dkv.client.protocol import Reply
+from dkv.client.routes import PATH, RENEW_S
+from dkv.client.tolerance import tolerance
+from dkv.slots import SLOTS, slot_of
+
+A, B, C = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
+KEYS = {group: [key for key in map(str, range(40)) if slot_of(key) % 3 + 1 == group] for group in (1, 2, 3)}
+ANSWER = {"val": "v", "revision": 7}
+
+
+class World:
+    """Three groups and one client. A leads the home group, and so relays."""
+
+    def __init__(self, *given: str) -> None:
+        self.version, self.now, self.relays = 1, 0.0, A
+        self.leaders: dict[int, str | None] = {1: A, 2: B, 3: C}
+        self.slots = [slot % 3 + 1 for slot in range(SLOTS)]
+        self.dead = ""
+        self.broken_table: Event = None
+        self.nodes = Nodes(given, random.Random(1))
+
+    def table(self) -> dict[str, Any]:
+        replicas = {1: [A, B, C], 2: [B, C], 3: [A, C]}
+        groups = [
+            {"id": group, "leader": leader and {"id": leader, "rest": leader}, "replicas": replicas[group]}
+            for group, leader in self.leaders.items()
+        ]
+        return {"version": self.version, "slots": self.slots, "groups": groups}
+
+    def reply(self, send: Send, call: Call[Any]) -> Event:
+        def told(status: int, **body: Any) -> Reply:
+            return Reply(status, {"x-dkv-shards": str(self.version)} if self.version else {}, json.dumps(body).encode())
+
+        if send.node == self.dead:
+            return Failed(Failure.NOT_SENT, "refused")
+        if send.request.path == PATH:
+            return self.broken_table or told(200, **self.table())
+        leader = self.leaders[self.slots[slot_of(call.routed_by or "")]]
+        if leader is None:
+            return told(503, error="", code="NO_LEADER")
+        if call.at_leader and send.node not in (leader, self.relays):
+            return told(307, error="", code="NOT_LEADER", leader={"id": leader, "rest": leader})
+        return told(200, **ANSWER)
+
+    def way(self, call: Call[Any], attempts: int = 4) -> list[str]:
+        operation = Operation(call, self.nodes, Retry(attempts), random.Random(1), deadline=self.now + 5)
+        step, way = operation.start(self.now), []
+        while isinstance(step, Send | Wait):
+            way.append("wait" if isinstance(step, Wait) else "table" if step.request.path == PATH else step.node)
+            step = operation.advance(None if isinstance(step, Wait) else self.reply(step, call), self.now)
+        return way
+
+    def set(self, key: str, attempts: int = 4) -> list[str]:
+        return self.way(calls.put(key, "v", cas=None, ttl_s=None, id=""), attempts)
+
+
+@pytest.fixture
+def world() -> World:
+    """Its client has the table."""
+    world = World(A)
+    assert [world.set(KEYS[group][0]) for group in (2, 2, 3)] == [[A], ["table", B], [C]]
+    world.now += RENEW_S
+    return world
+
+
+def test_each_write_goes_to_its_leader_at_once(world: World) -> None:
+    for group, keys in KEYS.items():
+        assert [world.set(key) for key in keys] == [[world.leaders[group]]] * len(keys)
+        commands = [{"cmd": "delete", "key": keys[0]}]
+        for call in (calls.batch(commands, "", ""), calls.txn([], commands, None, ""), calls.get(keys[0], "weak")):
+            assert world.way(call, attempts=1) == [world.leaders[group]]
+
+
+def test_reads_go_round_the_replicas(world: World) -> None:
+    assert sorted(world.way(calls.get(KEYS[2][0], "linearizable")) for _ in range(4)) == [[B], [B], [C], [C]]
+
+
+def test_one_group_costs_nothing() -> None:
+    world = World(A)
+    world.version = 0
+    assert [world.set("k") for _ in range(3)] == [[A]] * 3
+
+
+def test_a_redirect_mends_its_slot_and_renews_the_table(world: World) -> None:
+    first, second, *_ = KEYS[2]
+    world.leaders[2] = C
+    assert [world.set(first), world.set(second)] == [[B, C], ["table", C]]
+    world.leaders[2] = B
+    assert [world.set(first), world.set(first)] == [[C, B], [B]], "the table was asked for a moment ago"
+
+
+def test_a_higher_version_renews_the_table(world: World) -> None:
+    key = KEYS[1][0]
+    world.slots[slot_of(key)], world.version = 3, 2
+    assert [world.set(key), world.set(key)] == [[A], ["table", C]]
+
+
+def test_a_dead_leader_is_replaced(world: World) -> None:
+    world.dead, world.leaders[2] = B, C
+    assert world.set(KEYS[2][0])[0] == B
+    assert world.set(KEYS[2][1]) == ["table", C]
+
+
+def test_a_group_without_a_leader_does_not_hold_up_the_others(world: World) -> None:
+    world.leaders[2] = None
+    assert {A, B, C} <= set(world.set(KEYS[2][0]))
+    assert [world.set(KEYS[3][0]), world.set(KEYS[1][0])] == [["table", C], [A]]
+
+
+def test_a_client_behind_a_load_balancer_stays_there() -> None:
+    world = World(front := "127.0.0.1:80")
+    world.relays = front
+    assert [world.set(key) for key in KEYS[2][:3]] == [[front], ["table", front], [front]]
+
+
+@pytest.mark.parametrize(
+    "event",
+    [Failed(Failure.SILENT, ""), Reply(502, {}, b"\xff"), Reply(200, {}, b'{"version":1,"slots":[1],"groups":[]}')],
+)
+def test_a_write_needs_no_table_and_spends_no_attempt_on_it(event: Event) -> None:
+    world = World(A)
+    world.broken_table = event
+    assert [world.set(KEYS[2][0], attempts=1) for _ in range(3)] == [[A], ["table", A], [A]]
+
+
+def test_both_clients_route_and_take_no_revision_for_an_index(connect: Any, node: Any, other_node: Any) -> None:
+    world, scripted = World(A), type(node.script[0])
+    world.leaders = {1: node.address, 2: other_node.address}
+    done = scripted(200, ANSWER, {"X-DKV-Shards": "1", "X-DKV-Index": "3"})
+    node.script, other_node.script = [done, scripted(200, world.table())], [done]
+    client = connect(node.address, token="secret", session=True)
+    client("set", KEYS[2][0], "v")
+    assert client("get", KEYS[2][0], "weak") == "v"
+    assert (node.seen[1].path, node.seen[1].headers["authorization"]) == (PATH, "Bearer secret")
+    assert other_node.seen[0].headers["x-dkv-min-index"] == "3"
+
+
+@pytest.mark.parametrize(
+    ("lost", "replicas", "told"),
+    [
+        ("", [], "the cluster can lose 2 nodes"),
+        ("", ["abc", "cde"], "the cluster can lose 1 node"),
+        ("e", ["abc"], "a does not reach e: the cluster can lose 1 more node"),
+        ("e", ["abc", "cde"], "a does not reach e: the cluster can lose no more nodes"),
+        ("de", ["abc", "cde"], "a does not reach d, e: no majority is left in group 3"),
+        ("cde", [], "a does not reach c, d, e: no majority is left"),
+    ],
+)
+def test_the_weakest_group_says_what_can_be_lost(lost: str, replicas: list[str], told: str) -> None:
+    nodes = {"node": "a", "voters": "abcde", "members": [{"id": id, "reachable": id not in lost} for id in "abcde"]}
+    assert tolerance(nodes, {"groups": [{"id": id, "replicas": each} for id, each in enumerate(replicas, 2)]}) == told
