@@ -34,7 +34,7 @@ def test_the_smallest_member_limits_the_store_as_long_as_it_is_one(start: Start)
         eventually(node.voters, ["n1", "n2", "n3"])
         eventually(lambda node=node: node.ask("GET", "/status").json["memory"]["limited_by"], "n3")
     assert n1.ask("GET", "/status").json["versions"] == dict.fromkeys(("n1", "n2", "n3"), dkv.__version__)
-    assert printed(n1, "nodes").splitlines()[2].split()[-3:] == [dkv.__version__, "1.0", "MiB"]
+    assert printed(n1, "nodes").splitlines()[-2].split()[-3:] == [dkv.__version__, "1.0", "MiB"]
     eventually(lambda: "n1 leads in term" in n1.output(), True)
 
     with Client([n1.ready["rest"], n2.ready["rest"]], PATIENCE_S) as client:

@@ -69,7 +69,7 @@ def _section(timeline: Timeline) -> str:
 def _panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
     # The run had only a part of its first and last second, which would look like a drop of the rate.
     seconds = [(at, timeline.seconds.get(at, Second())) for at in axis.seconds[1:-1]]
-    return {
+    panels: dict[str, list[Line]] = {
         "Users": [("running", BLUE, timeline.users)],
         "Requests per second": [
             ("succeeded", GREEN, {at: each.succeeded for at, each in seconds}),
@@ -80,6 +80,15 @@ def _panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
             ("longest", AMBER, {at: each.longest_ms if each.succeeded else None for at, each in seconds}),
         ],
     }
+    if timeline.shares.seconds:
+        busiest = {at: _busiest_percent(timeline, at) for at, _ in seconds}
+        panels["Share of the requests, %"] = [("busiest node", AMBER, busiest)]
+    return panels
+
+
+def _busiest_percent(timeline: Timeline, at_s: int) -> float | None:
+    counts = timeline.shares.seconds.get(at_s)
+    return 100 * max(counts.values()) / counts.total() if counts else None
 
 
 def _panel(axis: Axis, top: int, title: str, lines: list[Line]) -> Iterator[str]:

@@ -8,7 +8,9 @@ import random
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache, partial
+from http.client import HTTPException
 from pathlib import Path
 from typing import Any
 
@@ -17,11 +19,12 @@ from gevent import GreenletExit, get_hub, sleep, spawn
 from locust import events as locust_events
 from locust.runners import WorkerRunner
 
+from dkv.client import routes
 from dkv_harness.bench.load import choices, conditions
 from dkv_harness.bench.load.chart import with_timeline
 from dkv_harness.bench.load.foreign import Foreign
 from dkv_harness.bench.load.latency import Latencies
-from dkv_harness.bench.load.targets import OPEN, NoCluster, find_access, find_nodes
+from dkv_harness.bench.load.targets import ASK_S, OPEN, NoCluster, find_access, find_nodes
 from dkv_harness.bench.load.timeline import Condition, Timeline
 from dkv_harness.bench.load.zipf import Zipf
 from dkv_harness.cluster.rundir import find
@@ -103,6 +106,12 @@ class Run:
             events.quit.add_listener(foreign.stop)
         self.environment.host = self._host = self.foreign.aim(self.environment.host, self.options.dkv_nodes)
 
+    def renew_routes(self) -> None:
+        """Fetch the table of slots if replies have shown that it is old. This is no request of the test."""
+        if source := self.nodes.routes.take_source(time.monotonic()):
+            with suppress(OSError, HTTPException):  # Redirects do its work until the next attempt.
+                self.nodes.routes.adopt(self.access.read(source, routes.PATH, ASK_S), self.nodes.known)
+
     def _refuse(self, error: Exception) -> None:
         """Told where people look, among the failures; and nothing is loaded instead of what they meant: the test ends
         with the greenlet that starts it. A worker's would take its whole process along; its master has looked."""
@@ -158,6 +167,7 @@ class Run:
         """A worker's figures since the last time, to the master."""
         self._measure()
         data["dkv"] = {**self.latencies.encode(), "share": self._share, "seconds": self.timeline.take()}
+        data["dkv"]["nodes"] = self.timeline.shares.take()
         self.latencies = Latencies()
 
     def receive(self, data: dict[str, Any], **_: Any) -> None:
@@ -165,6 +175,7 @@ class Run:
         if measured := data.get("dkv"):
             self.latencies.add(measured)
             self.timeline.add(measured.get("seconds", ()))
+            self.timeline.shares.add(measured.get("nodes", ()))
             self._worker_share = max(self._worker_share, measured["share"])
 
     def report(self, **_: Any) -> None:
@@ -176,6 +187,7 @@ class Run:
         lines = [
             f"\n{self.options.dkv_system}: {nodes} node{'s' * (nodes != 1)}, {self._seconds:.1f} s, closed loop",
             *self.latencies.lines(self._seconds),
+            *self.timeline.shares.lines(() if self.foreign else self.nodes.known),
             f"load generator: {share:.0%} of a core",
         ]
         if share > GENERATOR_SHARE_MAX:

@@ -39,13 +39,17 @@ class Access:
 
     def get(self, address: str, path: str, timeout_s: float) -> dict[str, Any]:
         """The JSON object of the reply, {} if it has none. Raises OSError or HTTPException."""
+        return document(self.read(address, path, timeout_s))
+
+    def read(self, address: str, path: str, timeout_s: float) -> bytes:
+        """The body of the reply. Raises as ``get`` does."""
         if self.tls is None:
             connection = http.client.HTTPConnection(address, timeout=timeout_s)
         else:
             connection = http.client.HTTPSConnection(address, timeout=timeout_s, context=self.tls)
         try:
             connection.request("GET", path, headers=credentials(self.token))
-            return document(connection.getresponse().read())
+            return connection.getresponse().read()
         finally:
             connection.close()
 

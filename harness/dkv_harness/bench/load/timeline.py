@@ -9,6 +9,8 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from dkv_harness.bench.load.shares import Shares
+
 
 class Second(NamedTuple):
     """The requests that ended within one second. Latencies are of those that succeeded."""
@@ -36,10 +38,11 @@ class Span:
 
 
 class Timeline:
-    """It grows by some 300 bytes a second, as Locust's own history does."""
+    """It grows by some 600 bytes a second, as Locust's own history does."""
 
     def __init__(self) -> None:
         self.seconds: dict[int, Second] = {}
+        self.shares = Shares()
         self.users: dict[int, int] = {}
         self.spans: list[Span] = []
         self._open: dict[Condition, Span] = {}

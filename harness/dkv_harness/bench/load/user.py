@@ -1,4 +1,4 @@
-"""One user: draws a key, chooses a node, follows the leader, and tells how it ended.
+"""One user: draws a key, chooses a node, follows that key's leader, and tells how it ended.
 
 A node's death is a failure with a code and a node that is left alone for a second, never an exception.
 """
@@ -14,7 +14,10 @@ from typing import Any
 from locust import FastHttpUser, tag
 from locust.exception import CatchResponseError, StopUser
 
+from dkv import slots
 from dkv.client.arguments import credentials
+from dkv.client.core import HOPS_MAX
+from dkv.client.nodes import Nodes
 from dkv.errors import LeaderHint
 from dkv_harness.bench.load.replies import document, failure
 from dkv_harness.bench.load.run import SEED
@@ -90,7 +93,7 @@ class KvUser(FastHttpUser):
         both = [first] if first == second else [first, second]
         sets = [{"cmd": "set", "key": key, "val": self.run_of.value} for key in both]
         document = {"compare": [{"key": first, "exists": True}], "then": sets, "else": sets[:1]}
-        self._ask("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True)
+        self._ask("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True, key=first)
 
     def _key(self) -> str:
         return f"load:{self.run_of.zipf.draw(self.rng):08d}"
@@ -98,7 +101,8 @@ class KvUser(FastHttpUser):
     def _do(self, command: dict[str, Any], *, at_leader: bool) -> bool:
         if self.run_of.foreign:
             return self._do_by_adapter(command)
-        return self._ask(command["cmd"], "POST", "/", command, at_leader=at_leader, mutates=command["cmd"] != "get")
+        name = command["cmd"]
+        return self._ask(name, "POST", "/", command, at_leader=at_leader, mutates=name != "get", key=command["key"])
 
     def _do_by_adapter(self, command: dict[str, Any]) -> bool:
         began_s = time.perf_counter()
@@ -113,19 +117,32 @@ class KvUser(FastHttpUser):
         )
         return code is None
 
-    def _ask(self, name: str, method: str, path: str, document: Any, *, at_leader: bool, mutates: bool) -> bool:
-        """Whether it succeeded. ``name``: as Locust counts it, behind ``kv:``."""
+    def _ask(
+        self,
+        name: str,
+        method: str,
+        path: str,
+        document: Any,
+        *,
+        at_leader: bool,
+        mutates: bool,
+        key: str | None = None,
+    ) -> bool:
+        """Whether it succeeded. ``name``: as Locust counts it, behind ``kv:``. ``key`` decides where it goes."""
         nodes = self.run_of.nodes
-        node = nodes.choose(time.monotonic(), at_leader=at_leader)
+        self.run_of.renew_routes()
+        node = nodes.choose(time.monotonic(), at_leader=at_leader, slot=nodes.slot(key))
         response = self._send(node, name, method, path, document)
-        if response.status_code == 307 and (leader := self._redirected(response)):
+        for _ in range(HOPS_MAX):
+            if response.status_code != 307 or not (leader := self._redirected(node, response, key)):
+                break
             first_ms = response.request_meta["response_time"]
             node, response = leader, self._send(leader, name, method, path, document)
             response.request_meta["response_time"] += first_ms
         with response:
             error = response.request_meta["exception"]
             code = failure(response.status_code, response.content, error, mutates=mutates)
-            self._learn(node, response.status_code, code, at_leader)
+            self._learn(node, response.status_code, code, at_leader, nodes.slot(key))
             if code is None:
                 response.success()
             else:
@@ -134,7 +151,7 @@ class KvUser(FastHttpUser):
 
     def _send(self, node: str, name: str, method: str, path: str, document: Any) -> Any:
         """Reported to Locust only when it is entered as a context."""
-        return self.client.request(
+        response = self.client.request(
             method,
             f"{self.run_of.access.scheme}://{node}{path}",
             name=f"kv:{name}",
@@ -142,17 +159,22 @@ class KvUser(FastHttpUser):
             headers=self._headers,
             catch_response=True,
         )
+        if response.headers is not None:
+            self.run_of.nodes.routes.heard(node, response.headers.get(slots.HEADER, ""))
+        return response
 
-    def _redirected(self, response: Any) -> str | None:
+    def _redirected(self, node: str, response: Any, key: str | None) -> str | None:
+        nodes: Nodes = self.run_of.nodes
+        nodes.disowned(node, nodes.slot(key))
         leader = document(response.content).get("leader") or {}
-        known: str | None = self.run_of.nodes.learn(LeaderHint(str(leader.get("id", "")), str(leader.get("rest", ""))))
-        return known
+        return nodes.learn(LeaderHint(str(leader.get("id", "")), str(leader.get("rest", ""))), nodes.slot(key))
 
-    def _learn(self, node: str, status: int, code: str | None, at_leader: bool) -> None:
+    def _learn(self, node: str, status: int, code: str | None, at_leader: bool, slot: int | None) -> None:
         nodes = self.run_of.nodes
         if code is None:
-            nodes.answered(node, at_leader=at_leader)
+            nodes.answered(node, at_leader=at_leader, slot=slot)
+            self.run_of.timeline.shares.answered(node, time.time())
             return
-        nodes.disowned(node)
+        nodes.disowned(node, slot)
         if status == 0:
             nodes.shun(node, time.monotonic())
