@@ -67,6 +67,12 @@ PARTS = {
     "thin-majority": ("loss", "some-messages", "kill"),
     "lone-witness": ("loss", "kill"),
     "slow-remove": ("delay", "remove"),
+    **dict.fromkeys(("move-slots", "move-leader", "add-group"), ("transfer",)),
+    "move-replica": ("add", "remove"),
+    "kill-group-leader": ("kill",),
+    "pause-group-leader": ("pause",),
+    "isolate-group-leader": ("isolate-leader",),
+    "kill-in-move": ("kill", "transfer"),
     "purge": ("partition-minority-leader", "remove"),
 }
 """Kinds that are not tried, and those that are made of the same means."""

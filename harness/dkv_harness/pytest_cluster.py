@@ -22,18 +22,20 @@ from pathlib import Path
 from typing import Self, TypeVar
 
 from dkv.client import AsyncClient, Client
+from dkv.slots import HOME, slot_of
 from dkv_harness.chaos import judge
 from dkv_harness.chaos.fault_blocks import DkvNodes, FaultBlock, FaultBlocks, ForeignNodes, Step
 from dkv_harness.chaos.files import CLUSTER, Manifest, RunFiles
-from dkv_harness.chaos.finale import BOUND_S, epilogue
+from dkv_harness.chaos.finale import BOUND_S, GROUPS_BOUND_S, epilogue
 from dkv_harness.chaos.judge import due, fired
 from dkv_harness.chaos.nemesis import Nemesis
 from dkv_harness.chaos.observer import Observer
 from dkv_harness.chaos.rig import abilities, build
 from dkv_harness.chaos.safety import Safety
 from dkv_harness.checker.checker import Checker, checks, explanations
-from dkv_harness.cluster import ports, roster, startup
+from dkv_harness.cluster import moves, ports, roster, startup
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.partitions import DELAY_S_MAX
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.waking import BEAT_S, WakingClock, beats
@@ -53,12 +55,14 @@ from dkv_harness.workloads.recorder import Recorder
 
 T = TypeVar("T")
 
+RECENT_EVENTS = 10
+"""Faults that move slots prefer those of the keys in so many last events."""
 CLIENT_S = 5.0
 LONGEST_S = 86_400.0
 """For faults, as of `dkv-harness chaos`: a day."""
 HEAL_S = 30.0
 """For faults to be taken back: a node that was killed starts again."""
-EPILOGUE_S = 3 * BOUND_S + HEAL_S
+EPILOGUE_S = 3 * BOUND_S + GROUPS_BOUND_S + HEAL_S
 """For what follows the test; each step of it has a bound of its own."""
 
 TOO_SHORT = "the test was over before any of its faults began: work `while cluster.tormented:` to meet them"
@@ -113,7 +117,11 @@ class ClusterUnderTest(ABC):
         port_offset: int = 0,
         force: bool = False,
         system: str | type[Adapter] = "dkv",
+        groups: int | str = 1,
+        replicas: int | None = None,
+        zones: Sequence[str] = (),
     ) -> None:
+        layout = Layout(groups, replicas, tuple(zones))
         roster.check_count(n)
         if not force:
             startup.check_room(n)
@@ -122,7 +130,7 @@ class ClusterUnderTest(ABC):
             startup.words_of(node_command)
         if not 0 < time_s <= LONGEST_S:  # nor is nan
             raise UsageError(f"time_s is the seconds in which there are faults, up to {LONGEST_S:g}, not {time_s:g}")
-        kinds, name = asked(faults, abilities(system, has_kernel=False), n), registry.name_of(system)
+        kinds, name = asked(faults, abilities(system, has_kernel=False), n, layout), registry.name_of(system)
         self._plan, _ = draw(
             seed=seed, duration_s=time_s, nodes=n, kinds=kinds, workload="register", clients=1, rate=1.0, system=name
         )
@@ -135,6 +143,7 @@ class ClusterUnderTest(ABC):
             port_offset=port_offset,
             node_command=node_command,
             settings=self._plan.settings,
+            layout=layout,
         )
         self.cluster = Cluster(RunDir(path / CLUSTER), random.Random(seed), lambda _: None)
         """Its verbs (kill, pause, start, …) by hand."""
@@ -163,6 +172,7 @@ class ClusterUnderTest(ABC):
         self._origin_s = self._now()
         self._witness = RecordedClient(self._now, self._origin_s, lambda address: names.get(address, address))
         world = self._rig.world(self._now)
+        world.busy_keys = lambda: [event.key for event in self._witness.events[-RECENT_EVENTS:] if event.key]
         self._observer = Observer(world, self._clock, self._files.sample, self._files.flush, self._safety)
         self._torment = self._thread.submit(lambda: self._runner.run(self._tormented(self._plan.faults)))
         self._blocks = FaultBlocks(
@@ -328,6 +338,15 @@ class PytestCluster(ClusterUnderTest):
     def async_client(self, timeout_s: float = CLIENT_S) -> AsyncClient:
         """One for any number of tasks, recorded as well."""
         return self._witness.async_client(self.addresses, timeout_s)
+
+    def group_of(self, key: str) -> int:
+        """The group that has this key now, as for the selector ``leader:GROUP``."""
+        table = self.cluster.survey().table
+        return table.slots[slot_of(key)] if table else HOME
+
+    def move(self, key: str, group: int) -> None:
+        """Move the slot of this key, and return when that group serves it. Raises HarnessError."""
+        moves.move_slots(self.cluster, [slot_of(key)], group)
 
     def _nodes(self) -> DkvNodes:
         return DkvNodes(self.cluster)

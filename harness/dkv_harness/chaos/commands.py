@@ -33,6 +33,7 @@ from dkv_harness.chaos.rig import Rig, abilities, adapter_for, build
 from dkv_harness.chaos.run import Glance, Run
 from dkv_harness.chaos.shrink import Outcome, Shrinker
 from dkv_harness.cluster import foreground
+from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.view import WIDE
 from dkv_harness.errors import NodeDied, Refused, Undecided, UsageError
@@ -185,7 +186,7 @@ def document(path: Path, verdict: Verdict, report: Path | None) -> dict[str, Any
 
 
 SEEDS = 2**31
-REPEATED = ("network", "node_command", "tls", "tokens", "backups")
+REPEATED = ("network", "node_command", "tls", "tokens", "backups", "groups", "replicas")
 """What must be equal beside the plan for two runs to be the same."""
 MEASURED = 3
 """Runs of the smallest plan at the end of a shrinking."""
@@ -205,6 +206,12 @@ class Setting:
     tls: bool = False
     tokens: bool = False
     backups: int = 0
+    groups: int = 1
+    replicas: int | None = None
+
+    @property
+    def layout(self) -> Layout:
+        return Layout(self.groups, self.replicas)
 
 
 def chaos(*, as_json: bool, **options: Any) -> int:
@@ -235,7 +242,9 @@ def chaos(*, as_json: bool, **options: Any) -> int:
 def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) -> Setting:
     """As ``former``, where nothing is asked for. Enters the kernel's network if it is wanted, or can be had."""
     system = former.system if former else options["system"]
-    if system != "dkv" and (flags := [f"--{name}" for name in ("tls", "tokens", "backups") if options[name]]):
+    if system != "dkv" and (
+        flags := [f"--{name}" for name in ("tls", "tokens", "backups", "groups", "replicas") if options[name]]
+    ):
         raise UsageError(f"{', '.join(flags)}: the testbed can do that with dkv only, not with {system}")
     if system != "dkv" and former is None:
         registry.find(system)
@@ -258,6 +267,8 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
         tls=options["tls"] or bool(former and former.tls),
         tokens=options["tokens"] or bool(former and former.tokens),
         backups=usual_backups if options["backups"] is None else options["backups"],
+        groups=former.groups if former else options["groups"] or 1,
+        replicas=former.replicas if former else options["replicas"],
     )
 
 
@@ -279,7 +290,7 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
         seed=options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(SEEDS),
         duration_s=options["duration_s"],
         nodes=nodes,
-        kinds=asked(options["faults"], abilities(system, has_kernel=setting.kernel is not None), nodes),
+        kinds=asked(options["faults"], abilities(system, has_kernel=setting.kernel is not None), nodes, setting.layout),
         workload=options["workload"],
         clients=options["clients"] or clients_for(options["rate"]),
         rate=options["rate"],
@@ -319,6 +330,8 @@ def execute(pair: Pair, out: Path, setting: Setting) -> Verdict:
         tls=setting.tls,
         tokens=setting.tokens,
         backups=setting.backups,
+        groups=setting.groups,
+        replicas=setting.replicas,
     )
     files = RunFiles(out, manifest, plan, operations)
     rig = build(
@@ -332,6 +345,7 @@ def execute(pair: Pair, out: Path, setting: Setting) -> Verdict:
         tokens=setting.tokens,
         settings=plan.settings,
         workload=plan.workload,
+        layout=setting.layout,
     )
     if not setting.as_json:
         print(opening(plan, out), file=sys.stderr, flush=True)

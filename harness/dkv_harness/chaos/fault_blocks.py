@@ -18,7 +18,7 @@ from typing import Any
 from dkv_harness.chaos.judge import healthy
 from dkv_harness.cluster.cluster import READY_S, Cluster
 from dkv_harness.cluster.selectors import asks_who_leads, select
-from dkv_harness.cluster.survey import Member, State, Survey, quorum
+from dkv_harness.cluster.survey import Member, State, Survey, electing, quorum
 from dkv_harness.cluster.waking import Patience
 from dkv_harness.errors import Refused, Undecided, UsageError
 from dkv_harness.faults.catalog import KINDS
@@ -131,7 +131,7 @@ class FaultBlocks:
     def _choose(self, selector: str, but: Names = ()) -> Names:
         seen = self.nodes.look(selector)
         free = [name for name in seen.running if name not in self.world.claims and name not in but]
-        return tuple(select(selector, seen.names, seen.leader, self.rng, free))
+        return tuple(select(selector, seen.names, seen.leader, self.rng, free, seen.group_leaders))
 
     def _hold(
         self, number: int, kind: str, names: Names, links: tuple[Link, ...], inject: Step, heal: Step
@@ -168,6 +168,7 @@ class Seen:
     names: Names
     running: Names
     leader: str | None
+    group_leaders: dict[int, str | None] | None = None
 
 
 @dataclass(frozen=True)
@@ -180,7 +181,7 @@ class DkvNodes:
         """Waits for an election if the selector depends on it."""
         survey = self.cluster.survey_for(selector)
         running = tuple(member.name for member in survey.members if member.state is State.RUNNING)
-        return Seen(tuple(survey.names), running, survey.leader.name if survey.leader else None)
+        return Seen(tuple(survey.names), running, survey.leader.name if survey.leader else None, survey.group_leaders)
 
     def wait_recovered(self, names: Names, kind: str, is_last: Callable[[], bool]) -> None:
         """Under other faults no more can be expected than that the nodes answer."""
@@ -189,7 +190,8 @@ class DkvNodes:
             running = [member for member in survey.members if member.state is State.RUNNING]
             if not is_last() or len(running) < quorum(len(survey.voters)):
                 return all(member.word is not None for member in running if member.name in names)
-            return survey.leader is not None and all(_serves(member, survey.term) for member in running)
+            is_led = survey.leader is not None and not any(map(electing, survey.groups.values()))
+            return is_led and all(_serves(member, survey.term) for member in running)
 
         self.cluster.wait(has_recovered, READY_S, f"the cluster to recover from {kind}")
 

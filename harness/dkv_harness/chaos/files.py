@@ -44,6 +44,8 @@ class Manifest:
     tls: bool = False
     tokens: bool = False
     backups: int = 0
+    groups: int = 1
+    replicas: int | None = None
 
 
 class RunFiles:

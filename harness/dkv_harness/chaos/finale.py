@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from dkv_harness.chaos import judge
+from dkv_harness.chaos import judge, shard_checks
 from dkv_harness.chaos.observer import Observer
 from dkv_harness.chaos.rig import Rig
 from dkv_harness.errors import HarnessError
@@ -82,13 +82,22 @@ SEEN_BOUND_S = 75.0
 """From healing until all see each other by gossip. Who was taken for dead hears of it and objects within a second or
 two. The slow ways of Serf's ``local`` profile come to 63 s, one after the other: who failed long ago is called every
 30 s, who does not answer is given up after 18 s, what somebody missed comes with an exchange of states, every 15 s."""
+GROUPS_BOUND_S = 60.0
+"""From healing until the groups are at rest. Replicas and leaderships move one after the other."""
 LEAST_S = 2.0
 """For each of these steps, though those before it took all the time."""
 POLL_S = 0.1
 COMPARE_S = 0.5
 """Between two comparisons, each of which reads all data of all nodes."""
 HEALED_KEY = "healed"
-MUTATIONS = {"register": "write", "store": "write", "append": "append", "set": "add", "counter": "increment"}
+MUTATIONS = {
+    "register": "write",
+    "store": "write",
+    "append": "append",
+    "set": "add",
+    "counter": "increment",
+    "bank": "transfer",
+}
 
 
 @dataclass
@@ -175,6 +184,24 @@ class Finale:
                 await asyncio.sleep(POLL_S)
         return left
 
+    async def settle_groups(self) -> list[Check]:
+        """The checks of a sharded cluster at rest, asked until all hold or their bound is reached."""
+        system, checks = self.rig.shards, list[Check]()
+        give_up = max(self._healing_s + GROUPS_BOUND_S, self.recorder.clock() + self.bound_s)
+        while system is not None and self.observer.safety.groups:
+            samples = await self.observer.look(digests=True)
+            table, now = await system.table(self.world.view.leader), self.recorder.clock()
+            if table is not None:
+                has_zones = bool(system.layout.zones)
+                checks = shard_checks.at_rest(table, samples, now - self._healing_s, has_zones=has_zones)
+                if all(check.validity is Validity.VALID for check in checks):
+                    break
+            if now > give_up:
+                silence = "no leader of group 1 showed its table after everything was healed"
+                return checks or [Check(name=shard_checks.PLACEMENT, validity=Validity.INVALID, sentence=silence)]
+            await asyncio.sleep(COMPARE_S)
+        return checks
+
     async def settle(self) -> Sequence[NodeSample]:
         """Samples with digests, all of one index unless the bound was reached."""
         give_up = self._give_up()
@@ -234,6 +261,7 @@ async def epilogue(
     if rig.members is None:  # A former primary may serve, until it is demoted, what is about to be lost.
         await finale.wait_healthy()
     unread = await finale.read_all(keys)
+    groups = await finale.settle_groups()
     last = await finale.settle()
     observer.safety.finish(last)
-    return [judge.progress(first_write_s, unread, finale.bound_s), *await finale.compare(last)]
+    return [judge.progress(first_write_s, unread, finale.bound_s), *await finale.compare(last), *groups]

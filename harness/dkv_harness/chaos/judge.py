@@ -178,7 +178,7 @@ def presence(
     events: Sequence[Event], finals: Sequence[Event], workload: str, leaders: Iterable[tuple[str, float]] = ()
 ) -> Check:
     """``finals``: completed reads after which nothing was written. ``leaders``: each, and when it was first seen."""
-    if workload in ("register", "store"):
+    if workload in ("register", "store", "bank"):
         return Check(name=NAME, validity=Validity.VALID, detail={"by": "final reads in the history"})
     keys = _done(events)
     judge = _counter if workload == "counter" else _list

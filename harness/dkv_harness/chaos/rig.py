@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.errors import UsageError
@@ -25,7 +26,7 @@ from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.workloads.listeners import Watch
 
 BY_CAS = ("append", "set", "counter")
-DKV_ONLY = ("txn", "store", "lock", "watch")
+DKV_ONLY = ("txn", "store", "bank", "lock", "watch")
 """Workloads that need more than a register of the system."""
 CONFIGURATION = "dkv.toml"
 
@@ -49,6 +50,7 @@ class Rig:
     watch: Watch | None = None
     backups: Backups | None = None
     certificates: Certificates | None = None
+    shards: DkvSystem | None = None
     log_indexes: bool = True
     ordered_tokens: bool = True
     digests: Callable[[], Awaitable[Mapping[str, str | None]]] | None = None
@@ -56,7 +58,7 @@ class Rig:
 
     def world(self, clock: Callable[[], float]) -> World:
         """What faults act upon."""
-        return World(self.system, Links(self.network), self.seams, self.members, clock=clock)
+        return World(self.system, Links(self.network), self.seams, self.members, clock=clock, shards=self.shards)
 
 
 def build(
@@ -71,6 +73,7 @@ def build(
     workload: str = "register",
     tls: bool = False,
     tokens: bool = False,
+    layout: Layout = ONE_GROUP,
 ) -> Rig:
     """A real one under ``path``, not started. ``kernel``: the network to live in, if any. Raises HarnessError.
 
@@ -80,10 +83,19 @@ def build(
     if system == "dkv":
         command = _configured(path, shlex.join(NODE_COMMAND) if node_command is None else node_command, settings or {})
         dkv = DkvSystem(
-            run_dir, nodes, kernel=kernel, node_command=command, port_offset=port_offset, tls=tls, tokens=tokens
+            run_dir,
+            nodes,
+            kernel=kernel,
+            node_command=command,
+            port_offset=port_offset,
+            tls=tls,
+            tokens=tokens,
+            layout=layout,
         )
         dkv.make_client = _maker(workload)
         return dkv_rig(dkv)
+    if layout != ONE_GROUP:
+        raise UsageError(f"groups, replicas and zones are for dkv, not for {registry.name_of(system)}")
     adapted = AdaptedSystem(
         registry.name_of(system),
         adapter_for(system, workload, node_command, settings),
@@ -117,7 +129,7 @@ def abilities(system: str | type[Adapter], *, has_kernel: bool) -> frozenset[Abi
 def _maker(workload: str) -> MakeClient:
     if workload == "lock":
         return partial(LockClient, Shelf())
-    return TxnClient if workload in ("txn", "store") else DkvClient
+    return TxnClient if workload in ("txn", "store", "bank") else DkvClient
 
 
 def _configured(path: Path, command: str, settings: Mapping[str, int]) -> str:
@@ -147,6 +159,7 @@ def dkv_rig(system: DkvSystem) -> Rig:
         watch=system.watch,
         backups=DkvBackups(system),
         certificates=system if system.tls else None,
+        shards=system,
     )
 
 

@@ -25,8 +25,10 @@ from dkv_harness.chaos.observer import Observer
 from dkv_harness.chaos.renewals import Renewals
 from dkv_harness.chaos.rig import Rig
 from dkv_harness.chaos.safety import Safety
+from dkv_harness.chaos.shard_audit import ShardAudit
 from dkv_harness.cluster.waking import WakingClock
 from dkv_harness.errors import HarnessError
+from dkv_harness.faults.shards import AddGroup
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import pair
 from dkv_harness.history.records import Assumption, Check, FaultRecord, NodeSample, Validity, Verdict
@@ -34,7 +36,7 @@ from dkv_harness.plan.operations import keys_of
 from dkv_harness.plan.plan import Operation, Plan
 from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.workloads.clients import Clients, News, NodeReads, press
-from dkv_harness.workloads.deeds import Known
+from dkv_harness.workloads.deeds import Known, stored_keys
 from dkv_harness.workloads.listeners import Listeners
 from dkv_harness.workloads.recorder import Order, Recorder
 
@@ -133,9 +135,21 @@ class Run:
             assert rig.watch is not None, "only a system that tells of changes is built for this workload"
             self._listeners = Listeners(rig.watch, self.clock)
         self._renewals = Renewals(rig.certificates, plan, self.clock) if rig.certificates else None
+        self._audit = self._sharded()
         self._backups: BackupTaker | None = None
         if backups and rig.backups is not None:
             self._backups = BackupTaker(rig.backups, self._world, plan, backups, files.path, self.clock)
+
+    def _sharded(self) -> ShardAudit | None:
+        """Prepare for a cluster that has several groups, or gets them by a fault."""
+        system, plan = self._rig.shards, self._plan
+        if system is None or (system.layout.groups == 1 and all(fault.kind != AddGroup.name for fault in plan.faults)):
+            return None
+        self._order.by_key = True
+        self._world.busy_keys = lambda: [
+            stored for key in [*self._recent][-WAKING_KEYS:] for stored in stored_keys(key, plan.workload)
+        ]
+        return ShardAudit(system, self._files.path, self.clock, plan.duration_s)
 
     def clock(self) -> float:
         """Seconds since the clients began."""
@@ -234,7 +248,7 @@ class Run:
             group.create_task(
                 self._watchers.keep_reading(lambda: system.nodes, lambda: [*self._recent], end_s, self._news)
             )
-            for chore in (self._renewals, self._backups):
+            for chore in (self._renewals, self._backups, self._audit):
                 if chore is not None:
                     group.create_task(chore.run())
             await self._clients.run(self._operations)
@@ -255,6 +269,10 @@ class Run:
         from_s = self.clock()
         unread = await finale.read_all([*self._recent])
         observing.cancel()
+        if self._audit is not None:
+            self._phase = "waiting until the groups are at rest"
+            await self._audit.finish()
+        groups = await finale.settle_groups()
         last = await finale.settle()
         self._observer.safety.finish(last)
         finals = [
@@ -266,7 +284,7 @@ class Run:
             judge.progress(first_write_s, unread, finale.bound_s),
             presence(self._events, finals, self._plan.model, self._observer.safety.leaders.values()),
         ]
-        checks += await finale.compare(last)
+        checks += await finale.compare(last) + groups
         if self._listeners is not None:
             self._phase = "waiting until all watchers have heard everything"
             checks.append(await self._hear_all(self._listeners))
@@ -312,6 +330,7 @@ class Run:
         checks = [
             *checks,
             *safety.checks(),
+            *(self._audit.checks() if self._audit else []),
             *([self._order.check()] if self._order.is_promised else []),
             judge.crashes(self._rig.system.crashes()),
             judge.acknowledged(self._recorder.counts[EventType.OK]),
@@ -372,7 +391,7 @@ class Run:
         self._files.flush()
         if self._observer.looks % CRASHES_EVERY == 0:
             self._crashed = self._crashed or bool(self._rig.system.crashes())
-        if self._observer.safety.violations or self._order.violation or self._crashed:
+        if self._violations() or self._crashed:
             self._violated()
         self._glance()
 
@@ -380,7 +399,8 @@ class Run:
         """What was found so far, in the history and beside it."""
         order = self._order.violation
         judged = [check for check in self._court.word.checks if check.validity is Validity.INVALID]
-        return [*judged, *self._observer.safety.violations.values(), *([order] if order else [])]
+        audited = self._audit.violations if self._audit else []
+        return [*judged, *audited, *self._observer.safety.violations.values(), *([order] if order else [])]
 
     def _glance(self) -> None:
         view, violations = self._world.view, self._violations()

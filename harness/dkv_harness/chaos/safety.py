@@ -7,13 +7,19 @@
 - it never shrinks: at the end every node has applied what anybody ever called committed;
 - what is on a disk stays there, through all lives of a node: its term never falls, it has one vote in a term, and its
   log never ends before what the node itself once called committed (Raft figure 2: persistent state).
+
+Each group of a sharded cluster is judged for itself. A node may close its replica of any group but the first and get a
+new one, so there its own commit index and log may begin again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
+import msgspec
+
+from dkv.slots import HOME
 from dkv_harness.history.records import Check, NodeSample, Validity
 
 ELECTION = "election safety"
@@ -44,12 +50,16 @@ class Safety:
     votes: dict[tuple[str, int], NodeSample] = field(default_factory=dict)
     committed: dict[str, NodeSample] = field(default_factory=dict)
     samples: int = 0
+    group: int = HOME
+    groups: dict[int, Safety] = field(default_factory=dict)
 
     def feed(self, sample: NodeSample, life: int) -> None:
         """``life``: which of the node's processes it was that said so."""
         if not sample.role:
             return
         self.samples += 1
+        for safety, replica in self._by_group(sample):
+            safety.feed(replica, life)
         self._see_leader(sample)
         if not self.log_indexes:
             return
@@ -66,6 +76,9 @@ class Safety:
         if self.furthest is None:
             return
         for sample in last:
+            for safety, replica in self._by_group(sample):
+                if replica.role == "leader":  # A new replica may be catching up at any time.
+                    safety.finish([replica])
             if sample.role and sample.applied < self.furthest.commit:
                 self._violated(
                     PRESERVED,
@@ -82,6 +95,14 @@ class Safety:
         sentence = "" if self.samples else "no node ever told how it stands"
         names = (*((ELECTION, COMPLETE, DURABLE) if self.exact_terms else ()), COMMIT, PREFIX, PRESERVED)
         return [self.violations.get(name, Check(name=name, validity=seen, sentence=sentence)) for name in names]
+
+    def _by_group(self, sample: NodeSample) -> Iterator[tuple[Safety, NodeSample]]:
+        for its in sample.replicas:
+            if its.group != HOME:
+                if its.group not in self.groups:
+                    self.groups[its.group] = Safety(violations=self.violations, group=its.group)
+                said = {name: getattr(its, name) for name in ("role", "term", "commit", "applied", "last", "digest")}
+                yield self.groups[its.group], msgspec.structs.replace(sample, **said, settled=False, replicas=())
 
     def _see_leader(self, sample: NodeSample) -> None:
         if sample.role != "leader":
@@ -124,7 +145,7 @@ class Safety:
 
     def _see_commit(self, sample: NodeSample, life: int) -> None:
         before = self.commits.get((sample.node, life))
-        if before is not None and sample.commit < before.commit:
+        if self.group == HOME and before is not None and sample.commit < before.commit:
             self._violated(
                 COMMIT,
                 f"the commit index of {sample.node} fell from {before.commit} (at {before.time_s:.2f} s) to "
@@ -175,4 +196,5 @@ class Safety:
         )
 
     def _violated(self, name: str, sentence: str, time_s: float) -> None:
+        sentence = sentence if self.group == HOME else f"in group {self.group}, {sentence}"
         self.violations.setdefault(name, Check(name=name, validity=Validity.INVALID, sentence=sentence, time_s=time_s))

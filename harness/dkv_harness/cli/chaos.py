@@ -11,11 +11,14 @@ import click
 from click.core import ParameterSource
 
 from dkv.errors import exit_codes
+from dkv_harness.cluster.layout import GROUPS_MAX
 from dkv_harness.cluster.ports import OFFSET_MAX
 from dkv_harness.exits import ended, wants_json
 
 PLANNED = (
     "nodes",
+    "groups",
+    "replicas",
     "duration_s",
     "seed",
     "seeds",
@@ -71,6 +74,12 @@ def _seeds(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int
 
 @click.command("chaos", epilog=exit_codes("dkv-harness chaos"))
 @click.option("--nodes", type=click.IntRange(1, 15), default=5, show_default=True)
+@click.option(
+    "--groups",
+    type=click.IntRange(1, GROUPS_MAX),
+    help="Shard dkv over so many Raft groups; `all` then has the family `shards` too. Default: 1.",
+)
+@click.option("--replicas", type=click.IntRange(1), help="Nodes that hold each group but the first. Default: 5.")
 @click.option("--time", "duration_s", type=Number(3.0, LONGEST_S), default=60.0, show_default=True, help="Seconds.")
 @click.option("--seed", type=int, help="Default: a new one; it is told.")
 @click.option("--seeds", callback=_seeds, metavar="1-200,305", help="A run for each, and a summary of all.")
@@ -88,12 +97,13 @@ def _seeds(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int
 @click.option("--faults", default="all", show_default=True, help="Families and kinds, with commas; see `doctor`.")
 @click.option(
     "--workload",
-    type=click.Choice(["register", "write", "txn", "store", "watch", "lock", "append", "set", "counter"]),
+    type=click.Choice(["register", "write", "txn", "store", "bank", "watch", "lock", "append", "set", "counter"]),
     default="register",
     show_default=True,
     help="write: hardly any reads; txn: each read and write as a transaction; "
     "store: transactions with compare, else and delete, pages and "
-    "prefix deletions; watch: with watchers beside the clients.",
+    "prefix deletions; bank: transfers between accounts, whose sum must hold; "
+    "watch: with watchers beside the clients.",
 )
 @click.option("--rate", type=Number(1.0, RATE_MAX), default=300.0, show_default=True, help="Operations a second.")
 @click.option(

@@ -10,6 +10,8 @@ from dkv_harness.errors import Refused, UsageError
 AUTO = "auto"
 GROUPS_MAX = 64
 """The nodes' own limit."""
+REPLICAS = 5
+"""The nodes' own default."""
 _ZONE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]*")
 
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
+from dkv_harness.cluster.layout import ONE_GROUP, REPLICAS, Layout
 from dkv_harness.errors import UsageError
-from dkv_harness.faults import clocks, disks, membership, partitions, power, process, shaping
+from dkv_harness.faults import clocks, disks, membership, partitions, power, process, shaping, shards
 from dkv_harness.faults.fault import Family, Kind
 from dkv_harness.faults.scenarios import (
     figure_eight,
@@ -77,6 +78,14 @@ _KINDS: tuple[type[Kind], ...] = (
     membership.Transfer,
     split_change.SplitChange,
     purge.Purge,
+    shards.MoveSlots,
+    shards.MoveReplica,
+    shards.MoveLeader,
+    shards.AddGroup,
+    shards.KillGroupLeader,
+    shards.PauseGroupLeader,
+    shards.IsolateGroupLeader,
+    shards.KillInMove,
 )
 KINDS: dict[str, Kind] = {kind.name: kind() for kind in _KINDS}
 ALL, NONE = "all", "none"
@@ -84,18 +93,22 @@ BY_NAME_ONLY = frozenset({process.KillFollower.name, process.KillLeader.name})
 """Special cases of another kind, which a family has already."""
 
 
-def asked(text: str, abilities: Collection[Ability], nodes: int) -> tuple[str, ...]:
+def asked(text: str, abilities: Collection[Ability], nodes: int, layout: Layout = ONE_GROUP) -> tuple[str, ...]:
     """``--faults`` as it is typed → what a system of so many nodes can suffer of it. UsageError for a word of which it
     can suffer nothing: whoever wrote it would believe that it was done."""
     words = [word for part in text.split(",") if (word := part.strip()) not in ("", NONE)]
+    if shards.AddGroup.name in words:  # Only who names it has a cluster with one group sharded.
+        layout = Layout(max(2, layout.groups_min), layout.replicas)
     for word in words:
         kinds = chosen([word])
-        if not possible(kinds, abilities, nodes):
+        if all(lacks := [_lack(kind, nodes, layout) for kind in kinds]):
+            raise UsageError(f"this cluster cannot suffer {word!r}: {lacks[0]}")
+        if not possible(kinds, abilities, nodes, layout):
             missing = sorted(frozenset[Ability]().union(*(KINDS[kind].needs for kind in kinds)) - set(abilities))
             least = min(KINDS[kind].nodes_min for kind in kinds)
             why = f"nothing here can do that to it ({', '.join(missing)})" if missing else f"it takes {least} nodes"
             raise UsageError(f"this cluster cannot suffer {word!r}: {why}")
-    return possible(chosen(words), abilities, nodes)
+    return possible(chosen(words), abilities, nodes, layout)
 
 
 def chosen(words: Iterable[str]) -> tuple[str, ...]:
@@ -111,6 +124,20 @@ def chosen(words: Iterable[str]) -> tuple[str, ...]:
     return tuple(name for name in KINDS if name in kinds)
 
 
-def possible(kinds: Iterable[str], abilities: Collection[Ability], nodes: int) -> tuple[str, ...]:
+def possible(
+    kinds: Iterable[str], abilities: Collection[Ability], nodes: int, layout: Layout = ONE_GROUP
+) -> tuple[str, ...]:
     """Those of ``kinds`` that a system of so many nodes can suffer."""
-    return tuple(name for name in kinds if KINDS[name].needs <= set(abilities) and KINDS[name].nodes_min <= nodes)
+    able = (name for name in kinds if KINDS[name].needs <= set(abilities) and KINDS[name].nodes_min <= nodes)
+    return tuple(name for name in able if not _lack(name, nodes, layout))
+
+
+def _lack(kind: str, nodes: int, layout: Layout) -> str:
+    """Why this layout has no room for the kind; "" if it has."""
+    if KINDS[kind].family is Family.SHARDS and layout.groups_min == 1:
+        return "it takes dkv with several groups (--groups)"
+    if kind == shards.MoveReplica.name and (layout.replicas or REPLICAS) >= nodes:
+        return "every node holds every group, so it takes fewer --replicas or more nodes"
+    if kind == shards.MoveLeader.name and layout.replicas == 1:
+        return "a group of one replica has no follower"
+    return ""

@@ -37,6 +37,7 @@ class Family(StrEnum):
     POWER = "power"
     POINTS = "points"
     MEMBERS = "members"
+    SHARDS = "shards"
 
 
 class Fault(msgspec.Struct, frozen=True, kw_only=True):

@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
+from dkv.slots import HOME
+from dkv_harness.cluster.shards import Table
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.faults.links import Links
 from dkv_harness.history.records import NodeSample
@@ -22,6 +24,9 @@ if TYPE_CHECKING:
 # Pure: (roles, view, taken, rng) → names. A role that nobody free holds just now (no leader is known, it is claimed
 # by another fault) falls to any free node, so that a plan does the same amount of harm in every run of it.
 
+GROUP_LEADER = "group-leader"
+"""The role of a node that leads any group but the first."""
+
 
 @dataclass(frozen=True, slots=True)
 class View:
@@ -35,6 +40,17 @@ class View:
     def leader(self) -> str:
         led = [(sample.term, name) for name, sample in self.samples.items() if sample.role == "leader"]
         return max(led)[1] if led else ""
+
+    @property
+    def group_leaders(self) -> dict[int, str]:
+        """The leader of the highest term in each group that has one."""
+        replicas = ((name, replica) for name, sample in self.samples.items() for replica in sample.replicas)
+        led = sorted((replica.term, replica.group, name) for name, replica in replicas if replica.role == "leader")
+        return {group: name for _, group, name in led}
+
+    @property
+    def answering(self) -> list[str]:
+        return [name for name, sample in self.samples.items() if sample.role]
 
     @property
     def term(self) -> int:
@@ -63,6 +79,7 @@ def _pick(role: str, able: Sequence[str], view: View, rng: random.Random) -> str
     wanted = {
         "leader": [name for name in able if name == view.leader],
         "follower": [name for name in able if name != view.leader],
+        GROUP_LEADER: [name for group, name in sorted(view.group_leaders.items()) if group != HOME and name in able],
     }.get(role, [name for name in able if name == role])
     return rng.choice(wanted or list(able))
 
@@ -88,6 +105,18 @@ class Seams(Protocol):
         ...
 
     async def heal(self, name: str) -> None: ...
+
+
+class Sharding(Protocol):
+    """``at`` is the node that is asked. A change raises Refused if nothing was done, and else Undecided."""
+
+    async def table(self, at: str) -> Table | None: ...
+
+    async def move(self, at: str, order: Mapping[str, Any]) -> None:
+        """Returns when it is done. ``order`` is the body of ``POST /v1/shards/moves``."""
+        ...
+
+    async def set_groups(self, at: str, groups: int) -> None: ...
 
 
 ReadAt = Callable[[Sequence[str]], Awaitable[None]]
@@ -130,6 +159,9 @@ class World:
     claims: dict[str, int] = field(default_factory=dict)
     lives: Counter[str] = field(default_factory=Counter)
     leaving: set[str] = field(default_factory=set)
+    shards: Sharding | None = None
+    busy_keys: Callable[[], Sequence[str]] = tuple
+    """The keys of the store that clients used last."""
 
     async def seen_since(self, time_s: float) -> View:
         """A view that was begun after ``time_s``, or the newest there is after SEEN_S."""
@@ -201,6 +233,12 @@ class World:
         """The members, for a fault that needs to change them."""
         assert self.members is not None, "a fault was planned for a system whose members cannot be changed"
         return self.members
+
+    @property
+    def sharding(self) -> Sharding:
+        """The groups, for a fault that moves something between them."""
+        assert self.shards is not None, "a fault was planned for a system that cannot be sharded"
+        return self.shards
 
     async def require(self, name: str, told: Callable[[str], Awaitable[None]]) -> None:
         """As ``tell``, of a node that must be there: it may be just starting. Raises Refused if it has no process."""

@@ -33,7 +33,14 @@ KEEP_SHARE = 0.65
 """Of a family's kinds, for one epoch."""
 EPOCH_S = (5.0, 9.0)
 """How long one mix lasts: a few faults of a kind may meet each other."""
-FAMILIES = {Family.KILL: 1.5, Family.PAUSE: 1.5, Family.PARTITION: 1.5, Family.POWER: 1.2, Family.CLOCK: 0.6}
+FAMILIES = {
+    Family.KILL: 1.5,
+    Family.PAUSE: 1.5,
+    Family.PARTITION: 1.5,
+    Family.POWER: 1.2,
+    Family.CLOCK: 0.6,
+    Family.SHARDS: 3.0,
+}
 """How often one family comes beside others (1.0): what tears a cluster apart more often than what annoys it."""
 GAP_S = (0.3, 1.6)
 """Mean time between the starts of two faults; drawn once a seed."""
@@ -77,7 +84,8 @@ def draw_mix(rng: random.Random, kinds: Sequence[str], end_s: float) -> Mix:
             family = waiting.pop()
             if family not in taken:
                 taken.append(family)
-        epochs.append(_weights(rng, kinds, sorted(taken)))
+        always = {Family.SHARDS}.intersection(families)  # What moves is to meet every other family.
+        epochs.append(_weights(rng, kinds, sorted({*taken, *always})))
     return Mix(gap_s, epoch_s, tuple(epochs))
 
 

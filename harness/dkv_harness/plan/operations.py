@@ -61,6 +61,7 @@ WORKLOADS: dict[str, Workload] = {
         keys=(3, 6),
         operations=(60, STORE_OPERATIONS_MAX),
     ),
+    "bank": Workload({"transfer": (0.4, 0.7), "read": (0.3, 0.5)}, keys=(3, 6), operations=(60, STORE_OPERATIONS_MAX)),
     "lock": Workload(
         {"read": (0.3, 0.5), "write": (0.1, 0.3), "cas": (0.3, 0.5), "delete": (0.02, 0.1)},
         keys=(2, 4),
@@ -145,7 +146,7 @@ def _take(rng: random.Random, slots: list[_Slot], fresh: Callable[[], _Slot]) ->
 def _value(f: str, number: int) -> str | int | None:
     if f == "increment":
         return 1 + number % 3
-    return f"v{number}" if f in ("write", "cas", "append", "add", "txn") else None
+    return f"v{number}" if f in ("write", "cas", "append", "add", "txn", "transfer") else None
 
 
 def clients_for(rate: float) -> int:

@@ -333,7 +333,7 @@ class DkvSystem(Supervised):
             for name, (facts, process) in processes.items()
         ]
 
-    # ---- faults.shards.Sharded
+    # ---- faults.world.Sharding
 
     async def table(self, at: str) -> shards.Table | None:
         """This node's copy; None if it does not answer."""

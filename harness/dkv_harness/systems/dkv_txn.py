@@ -17,6 +17,7 @@ from dkv_harness.history.requests import LOST
 from dkv_harness.system import Mismatch, Version
 from dkv_harness.systems.dkv import DkvClient
 
+ABSENT = Version(None, 0)
 PARTS = ("a", "b", "c")
 CAS_MISMATCH = "CAS_MISMATCH"
 PAGE_KEYS = 100
@@ -33,16 +34,26 @@ class TxnClient(DkvClient):
         self._turns = count()
 
     async def read(self, key: str) -> Version:
-        if next(self._turns) % 2:
-            answers = await self._do(self._client.batch([Get(each) for each in _parts(key)]))
-            return _whole([_told(answer) for answer in answers])
-        self.node = None  # a page does not tell who gave it
-        items = await self._do(self._scan(key))
-        found = [items.get(each) for each in _parts(key)]
-        return _whole([None if item is None else (str(item.value), item.revision) for item in found])
+        return _whole(await self.snapshot(f"{key}/", _parts(key)))
 
-    async def _scan(self, key: str) -> dict[str, Item]:
-        return {item.key: item async for item in self._client.scan(f"{key}/")}
+    async def snapshot(self, prefix: str, keys: Sequence[str]) -> list[Version]:
+        """Keys under one prefix as of one moment, in turn from a page and from a batch."""
+        if next(self._turns) % 2:
+            return await self.versions(keys)
+        self.node = None  # a page does not tell who gave it
+        items = await self._do(self._scan(prefix))
+        return [Version(str(items[key].value), items[key].revision) if key in items else ABSENT for key in keys]
+
+    async def versions(self, keys: Sequence[str]) -> list[Version]:
+        """From one batch."""
+
+        async def ask() -> list[Version]:
+            return [_told(answer) for answer in await self._client.batch([Get(key) for key in keys])]
+
+        return await self._do(ask())
+
+    async def _scan(self, prefix: str) -> dict[str, Item]:
+        return {item.key: item async for item in self._client.scan(prefix)}
 
     async def write(self, key: str, value: str) -> Version:
         done = await self._do(self._client.txn().then(*_sets(key, value)).commit())
@@ -124,17 +135,17 @@ def _sets(key: str, value: str) -> list[dict[str, Any]]:
     return [Set(part, value) for part in _parts(key)]
 
 
-def _told(answer: Answer | DkvError) -> tuple[str, int] | None:
+def _told(answer: Answer | DkvError) -> Version:
     if isinstance(answer, DkvError):
         raise answer
-    return None if answer.val is None else (str(answer.val), answer.revision)
+    return ABSENT if answer.val is None else Version(str(answer.val), answer.revision)
 
 
-def _whole(found: Sequence[tuple[str, int] | None]) -> Version:
+def _whole(found: Sequence[Version]) -> Version:
     """Of equal parts their value; else all of them, as no write has it.
 
     The revision is the first part's: parts in different groups have different ones.
     """
-    if len({each and each[0] for each in found}) == 1:
-        return Version(None, 0) if found[0] is None else Version(*found[0])
-    return Version("|".join("nothing" if each is None else each[0] for each in found), 0)
+    if len({each.value for each in found}) == 1:
+        return found[0]
+    return Version("|".join("nothing" if each.value is None else each.value for each in found), 0)

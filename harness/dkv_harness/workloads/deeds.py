@@ -13,8 +13,8 @@ from typing import Any
 from dkv_harness.history.events import EventType
 from dkv_harness.plan.plan import Operation
 from dkv_harness.system import Client, Mismatch, NotApplied, Unknown, Version
-from dkv_harness.systems.dkv_txn import TxnClient
-from dkv_harness.workloads import transactions
+from dkv_harness.systems.dkv_txn import PARTS, TxnClient
+from dkv_harness.workloads import bank, transactions
 from dkv_harness.workloads.recorder import Actor, Order
 
 ATTEMPTS_MAX = 20
@@ -53,6 +53,8 @@ async def perform(operation: Operation, workload: str, client: Client, actor: Ac
     f, key = operation.f, operation.key
     if workload == "store":
         f, deed = _wide_deed(operation, client, known)
+    elif workload == "bank":
+        deed = _bank_deed(operation, client)
     else:
         deed = _deed(operation, workload, client, known)
     actor.invoke(f, key, deed.invoked)
@@ -83,6 +85,20 @@ def _deed(operation: Operation, workload: str, client: Client, known: Known) -> 
     return Deed(value, lambda: _loop(client, key, value, change, known))
 
 
+def stored_keys(key: str, workload: str) -> list[str]:
+    """The keys of the store that a key of the plan stands for."""
+    names = {"txn": PARTS, "store": transactions.NAMES, "bank": bank.ACCOUNTS}.get(workload, ())
+    return [f"{key}/{name}" for name in names] or [key]
+
+
+def _bank_deed(operation: Operation, client: Client) -> Deed:
+    assert isinstance(client, TxnClient), "the bank workload is planned only for a system with transactions"
+    if operation.f == "read":
+        return Deed(None, lambda: bank.balances(client, operation.key), effect=False)
+    asked = bank.draw(operation)
+    return Deed(asked, lambda: bank.transfer(client, operation.key, asked))
+
+
 def _wide_deed(operation: Operation, client: Client, known: Known) -> tuple[str, Deed]:
     assert isinstance(client, TxnClient), "the store workload is planned only for a system with transactions"
     f, asked, revisions = transactions.draw(operation, known.versions)
@@ -94,12 +110,12 @@ def _wide_deed(operation: Operation, client: Client, known: Known) -> tuple[str,
         return [[key, version.value] for key, version in page]
 
     async def transact() -> Any:
-        before = known.order.newest
+        before = {key: known.order.before(key) for key in stored_keys(operation.key, "store")}
         answer, changed = await client.transact(asked, revisions)
         for key, version in changed.items():
             known.saw(key, version)
-        if revision := max((version.token for version in changed.values()), default=0):
-            known.order.acknowledged(before, operation.key, revision, client.node)
+            if version.token:
+                known.order.acknowledged(before[key], key, version.token, client.node)
         return answer
 
     if f == "scan":
@@ -114,7 +130,7 @@ async def _read(client: Client, key: str, workload: str, known: Known) -> Any:
 
 
 async def _write(client: Client, key: str, value: str, known: Known) -> Any:
-    before = known.order.newest
+    before = known.order.before(key)
     version = await client.write(key, value)
     known.order.acknowledged(before, key, version.token, client.node)
     known.saw(key, version)
@@ -122,7 +138,7 @@ async def _write(client: Client, key: str, value: str, known: Known) -> Any:
 
 
 async def _cas(client: Client, key: str, expected: Version, value: str, known: Known) -> Any:
-    before = known.order.newest
+    before = known.order.before(key)
     try:
         version = await client.cas(key, expected, value)
     except Mismatch:
@@ -149,7 +165,7 @@ async def _delete(client: Client, key: str, known: Known) -> Any:
 
 async def _loop(client: Client, key: str, value: Any, change: Callable[[str | None, Any], str], known: Known) -> Any:
     for _ in range(ATTEMPTS_MAX):
-        before = known.order.newest
+        before = known.order.before(key)
         try:
             version = await client.read(key)
         except Unknown as error:  # nothing was written yet

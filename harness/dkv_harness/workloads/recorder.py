@@ -95,17 +95,24 @@ NOTHING = Numbered(0, "", "", 0.0)
 class Order:
     """``newest``: the highest that was acknowledged. ``violation``: the first. ``clock``: the run's.
 
-    ``is_promised`` is false for a system whose tokens have no order.
+    ``is_promised`` is false for a system whose tokens have no order. With ``by_key`` only the revisions of one key
+    are compared, as in a sharded cluster.
     """
 
     clock: Callable[[], float] = lambda: 0.0
     is_promised: bool = True
+    by_key: bool = False
     newest: Numbered = NOTHING
     violation: Check | None = None
     writes: int = field(default=0, init=False)
+    _newest_of: dict[str, Numbered] = field(default_factory=dict, init=False)
+
+    def before(self, key: str) -> Numbered:
+        """What a write of this key that begins now has to exceed."""
+        return self._newest_of.get(key, NOTHING) if self.by_key else self.newest
 
     def acknowledged(self, before: Numbered, key: str, revision: int, node: str | None) -> None:
-        """``before``: what was ``newest`` when this write began."""
+        """``before``: what ``before`` gave when this write began."""
         self.writes += 1
         write = Numbered(revision, key, node or "", self.clock())
         if self.is_promised and self.violation is None and revision <= before.revision:
@@ -119,6 +126,8 @@ class Order:
             )
         if revision > self.newest.revision:
             self.newest = write
+        if self.by_key and revision > self.before(key).revision:
+            self._newest_of[key] = write
 
     def check(self) -> Check:
         """Of all writes so far."""

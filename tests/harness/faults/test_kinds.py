@@ -85,7 +85,7 @@ async def life(
     return fault, injection, fired, during
 
 
-@pytest.mark.parametrize("kind", list(KINDS))
+@pytest.mark.parametrize("kind", possible(KINDS, tuple(Ability), 5))
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_a_fault_from_draw_to_heal(kind: str, seed: int) -> None:
     system = FakeSystem(5, seed)

@@ -152,11 +152,11 @@ def test_each_seed_is_another_kind_of_day() -> None:
 def test_a_minute_may_have_every_family(seed: int) -> None:
     epochs = drawn(seed, duration_s=60.0)[0].mix["faults"]["epochs"]
     families = {KINDS[kind].family for epoch in epochs for kind in epoch}
-    assert families == set(Family)
+    assert families == set(Family) - {Family.SHARDS}
     assert all(len({KINDS[kind].family for kind in epoch}) == 5 for epoch in epochs)
 
 
-@pytest.mark.parametrize("family", list(Family))
+@pytest.mark.parametrize("family", [family for family in Family if family is not Family.SHARDS])
 def test_a_family_alone_makes_a_plan(family: Family) -> None:
     faults = [fault for seed in range(5) for fault in drawn(seed, words=family, duration_s=30.0)[0].faults]
     assert faults

@@ -53,7 +53,7 @@ def test_keys_in_the_order_of_first_use() -> None:
 
 def test_an_unknown_workload_is_refused() -> None:
     with pytest.raises(UsageError, match="no workload"):
-        workloads.draw_mix(random.Random(1), "bank")
+        workloads.draw_mix(random.Random(1), "casino")
 
 
 @pytest.mark.parametrize(("rate", "clients"), [(1.0, 10), (300.0, 10), (1500.0, 50), (100_000.0, 200)])

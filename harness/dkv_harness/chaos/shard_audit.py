@@ -1,0 +1,176 @@
+"""Beside the clients of a sharded run: looks at every node's table, and keys on all slots that are asked about again.
+
+A workload uses a few slots at a time, and repeats a write only within its time-out. So one more client writes a new
+key many times a second, each under an idempotency id and some with a time to live, and comes back to those whose slot
+has moved since.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from dkv.client import Answer, AsyncClient, DkvError, Get, Set
+from dkv.slots import slot_of
+from dkv_harness.chaos.shard_checks import Epochs
+from dkv_harness.history.records import Check, Validity
+from dkv_harness.systems.dkv import DkvSystem
+
+NAME, TABLES = "moved keys", "shards.jsonl"
+LOOK_S, WRITE_S = 0.3, 0.1
+PATIENCE_S = 2.0
+MORTAL_EVERY, TTL_S = 3, 3.0
+"""That is long enough for some of these keys to move alive."""
+REMEMBERED_S = 60.0
+"""dkv remembers ids for ten minutes of its own clock, which faults make run faster."""
+KEYS_MAX = 2000
+"""All of them are read at the end. In a longer run the oldest are forgotten."""
+BATCH = 100
+END_S = 20.0
+"""For all to be read, and for the last time to live to run out."""
+
+
+@dataclass(slots=True)
+class Marker:
+    """A key that is written once. ``epoch`` is its slot's when it was last asked about."""
+
+    key: str
+    is_mortal: bool
+    epoch: int = 0
+    revision: int = 0
+    written_s: float = 0.0
+    is_gone: bool = False
+
+    @property
+    def command(self) -> dict[str, Any]:
+        return {**Set(self.key, self.key, ttl=TTL_S if self.is_mortal else None), "id": self.key}
+
+    @property
+    def title(self) -> str:
+        return f"{self.key} (slot {slot_of(self.key)}), set at revision {self.revision} at {self.written_s:.2f} s,"
+
+    def read(self, value: object, revision: int) -> str:
+        """What is wrong with this answer to a get; "" if nothing is."""
+        if value is None:
+            self.is_gone = True
+            return "" if self.is_mortal else f"{self.title} is gone"
+        if self.is_gone:
+            return f"{self.title} had expired and is back"
+        if (value, revision) != (self.key, self.revision):
+            return f"{self.title} is now {value} at revision {revision}"
+        return ""
+
+    def repeated(self, revision: int) -> str:
+        """The same of the answer to its write, sent again."""
+        if revision == self.revision:
+            return ""
+        return f"{self.title} was sent again under the same idempotency id and got revision {revision}"
+
+
+@dataclass
+class ShardAudit:
+    """``path`` is the run's directory, and ``clock`` the run's. Nothing is written after ``end_s``."""
+
+    system: DkvSystem
+    path: Path
+    clock: Callable[[], float]
+    end_s: float
+    _epochs: Epochs = field(default_factory=Epochs)
+    _markers: list[Marker] = field(default_factory=list)
+    _flaw: Check | None = None
+    _repeats: int = 0
+
+    @property
+    def violations(self) -> list[Check]:
+        return [check for check in (self._epochs.violation, self._flaw) if check]
+
+    async def run(self) -> None:
+        async with self.system.session(self.system.nodes, PATIENCE_S) as client, asyncio.TaskGroup() as group:
+            group.create_task(self._write(client))
+            group.create_task(self._revisit(client))
+            for turn in itertools.count():
+                if self.clock() >= self.end_s:
+                    return
+                await self._look(self.system.nodes[turn % len(self.system.nodes)])
+                await asyncio.sleep(LOOK_S)
+
+    async def finish(self) -> None:
+        """Everything is healed: each key is as it was written, or has expired if it had a time to live."""
+        await self._look(self.system.nodes[0])
+        left, give_up = self._markers, self.clock() + END_S
+        async with self.system.session(self.system.nodes, END_S) as client:
+            while left and self.clock() < give_up:
+                part, left = left[:BATCH], left[BATCH:]
+                is_read = await self._read(client, part)
+                left += [marker for marker in part if not is_read or (marker.is_mortal and not marker.is_gone)]
+                await asyncio.sleep(WRITE_S)
+        if left:
+            why = f"has outlived its time to live of {TTL_S:g} s" if is_read else "cannot be read"
+            self._note(left[-1], f"{left[-1].title} {why} at {self.clock():.2f} s")
+
+    def checks(self) -> list[Check]:
+        detail = {"keys": len(self._markers), "repeated_after_a_move": self._repeats}
+        return [self._epochs.check(), self._flaw or Check(name=NAME, validity=Validity.VALID, detail=detail)]
+
+    async def _look(self, node: str) -> None:
+        if (table := await self.system.table(node)) is None:
+            return
+        if self._epochs.newest is None or table.version > self._epochs.newest.version:
+            with (self.path / TABLES).open("ab") as file:
+                file.write(msgspec.json.encode({"time_s": self.clock(), **msgspec.to_builtins(table)}) + b"\n")
+        self._epochs.feed(table, self.clock())
+
+    def _epoch(self, key: str) -> int:
+        return self._epochs.newest.epochs[slot_of(key)] if self._epochs.newest else 0
+
+    async def _write(self, client: AsyncClient) -> None:
+        for number in itertools.count():
+            await asyncio.sleep(WRITE_S)
+            if self.clock() >= self.end_s:
+                return
+            key = f"marker/{number}"
+            marker = Marker(key, number % MORTAL_EVERY == 0, self._epoch(key), written_s=self.clock())
+            for answer in await _answers(client, [marker.command]):
+                marker.revision = answer.revision
+                self._markers.append(marker)
+                del self._markers[:-KEYS_MAX]
+
+    async def _revisit(self, client: AsyncClient) -> None:
+        while self.clock() < self.end_s:
+            await asyncio.sleep(LOOK_S)
+            moved = [marker for marker in self._markers if self._epoch(marker.key) != marker.epoch][-BATCH:]
+            for marker in moved:
+                if self.clock() >= self.end_s or not await self._read(client, [marker]):
+                    break
+                marker.epoch = self._epoch(marker.key)
+                if self.clock() < marker.written_s + REMEMBERED_S:
+                    for answer in await _answers(client, [marker.command]):
+                        self._repeats += 1
+                        self._note(marker, marker.repeated(answer.revision))
+
+    async def _read(self, client: AsyncClient, markers: Sequence[Marker]) -> bool:
+        answers = await _answers(client, [Get(marker.key) for marker in markers])
+        for marker, answer in zip(markers, answers, strict=False):
+            self._note(marker, marker.read(answer.val, answer.revision))
+        return bool(answers)
+
+    def _note(self, marker: Marker, sentence: str) -> None:
+        if sentence and self._flaw is None:
+            self._flaw = Check(
+                name=NAME, validity=Validity.INVALID, sentence=sentence, key=marker.key, time_s=self.clock()
+            )
+
+
+async def _answers(client: AsyncClient, commands: Sequence[dict[str, Any]]) -> list[Answer]:
+    """An answer for each command, or none at all."""
+    try:
+        answers = [answer for answer in await client.batch(commands) if not isinstance(answer, DkvError)]
+    except DkvError:
+        return []
+    return answers if len(answers) == len(commands) else []

@@ -1,0 +1,129 @@
+"""What must hold of a sharded cluster: of its tables at any time, and of its groups when all is at rest. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from dkv.slots import HOME
+from dkv_harness.cluster.shards import Table
+from dkv_harness.history.records import Check, NodeSample, ReplicaSample, Validity
+from dkv_harness.terminal import counted
+
+EPOCHS, OWNERS, PLACEMENT = "slot epochs", "one owner a slot", "even placement"
+PREPARED, REPLICAS = "no transaction left", "equal replicas"
+SHOWN_MAX = 3
+
+Replicas = Mapping[int, Mapping[str, ReplicaSample]]
+"""By group and by node."""
+
+
+@dataclass
+class Epochs:
+    """In every copy of the table a slot has one group in an epoch, and no later version has a lower epoch."""
+
+    violation: Check | None = None
+    first: Table | None = None
+    newest: Table | None = None
+    _owners: dict[tuple[int, int], int] = field(default_factory=dict)
+
+    def feed(self, table: Table, time_s: float) -> None:
+        self.first = self.first or table
+        older, self.newest = sorted((self.newest or table, table), key=lambda each: each.version)
+        if self.violation is None and (sentence := next(self._flaws(table, older, self.newest), "")):
+            self.violation = Check(name=EPOCHS, validity=Validity.INVALID, sentence=sentence, time_s=time_s)
+
+    def _flaws(self, table: Table, older: Table, newer: Table) -> Iterator[str]:
+        for slot, (group, epoch) in enumerate(zip(table.slots, table.epochs, strict=True)):
+            if (owner := self._owners.setdefault((slot, epoch), group)) != group:
+                yield f"slot {slot} belongs to group {owner} and, says {table.node}, to group {group} in epoch {epoch}"
+        for slot, (was, now) in enumerate(zip(older.epochs, newer.epochs, strict=False)):
+            if now < was and older.version < newer.version:
+                yield f"the epoch of slot {slot} fell from {was} to {now} with version {newer.version} of the table"
+
+    def check(self) -> Check:
+        if self.first is None or self.newest is None:
+            return Check(name=EPOCHS, validity=Validity.UNKNOWN, sentence="no node ever showed its table")
+        detail = {"slots_moved": sum(self.newest.epochs) - sum(self.first.epochs)}
+        return self.violation or Check(name=EPOCHS, validity=Validity.VALID, detail=detail)
+
+
+def at_rest(table: Table, samples: Sequence[NodeSample], after_s: float, *, has_zones: bool = False) -> list[Check]:
+    """``after_s`` is the time since everything was healed. Zones go before an even spread over the nodes."""
+    replicas: dict[int, dict[str, ReplicaSample]] = {group.id: {} for group in table.groups}
+    for sample in samples:
+        for replica in sample.replicas:
+            replicas.setdefault(replica.group, {})[sample.node] = replica
+    found = {
+        PREPARED: _prepared(replicas),
+        OWNERS: _owners(table, replicas),
+        PLACEMENT: [*_misplaced(table, replicas)] or _uneven(table, replicas, has_zones=has_zones),
+        REPLICAS: _unequal(replicas),
+    }
+    return [_check(name, list(dict.fromkeys(flaws)), after_s) for name, flaws in found.items()]
+
+
+def _check(name: str, flaws: Sequence[str], after_s: float) -> Check:
+    if not flaws:
+        return Check(name=name, validity=Validity.VALID, detail={"after_s": round(after_s, 1)})
+    sentence = f"{after_s:.0f} s after everything was healed {'; '.join(flaws[:SHOWN_MAX])}"
+    return Check(name=name, validity=Validity.INVALID, sentence=sentence, detail={"all": list(flaws)})
+
+
+def _leaders(replicas: Replicas) -> Iterator[tuple[str, ReplicaSample]]:
+    return ((node, replica) for its in replicas.values() for node, replica in its.items() if replica.role == "leader")
+
+
+def _prepared(replicas: Replicas) -> Iterator[str]:
+    for _, leader in _leaders(replicas):
+        if leader.prepared:
+            yield f"group {leader.group} still holds keys for {counted(leader.prepared, 'prepared transaction')}"
+
+
+def _owners(table: Table, replicas: Replicas) -> Iterator[str]:
+    if table.move is not None:
+        return  # The placement is invalid then, and says what still moves.
+    for _, leader in _leaders(replicas):
+        if leader.slots != (given := table.slots.count(leader.group)):
+            yield f"group {leader.group} owns {counted(leader.slots, 'slot')}, and the table gives it {given}"
+
+
+def _misplaced(table: Table, replicas: Replicas) -> Iterator[str]:
+    if not table.settled:
+        yield f"the table is not settled ({', '.join(table.moving()) or 'nothing moves'})"
+    members = {name for group in table.groups if group.id == HOME for name in group.replicas}
+    for group in table.groups:
+        its, named = replicas[group.id], ", ".join(sorted(group.replicas))
+        leaders = [replica for replica in its.values() if replica.role == "leader"]
+        if len(leaders) != 1:
+            yield f"group {group.id} has {counted(len(leaders), 'leader')}"
+        elif set(leaders[0].voters) != set(group.replicas):
+            yield f"the voters of group {group.id} are {', '.join(leaders[0].voters)}, and the table names {named}"
+        if its.keys() & members != set(group.replicas):
+            yield f"group {group.id} is open at {', '.join(its) or 'no node'}, and the table names {named}"
+        if group.id != HOME and len(group.replicas) != (wanted := min(table.replicas, len(members))):
+            yield f"group {group.id} has {counted(len(group.replicas), 'replica')} and should have {wanted}"
+
+
+def _uneven(table: Table, replicas: Replicas, *, has_zones: bool) -> Iterator[str]:
+    if not table.balance:
+        return
+    held = Counter(name for group in table.groups for name in group.replicas)
+    led = Counter(node for node, _ in _leaders(replicas))
+    counts = {"slot": {f"group {group.id}": table.slots.count(group.id) for group in table.groups}}
+    if not has_zones:
+        counts |= {"replica": held, "leadership": {name: led[name] for name in held}}
+    for what, count in counts.items():
+        least, most = min(count, key=count.__getitem__), max(count, key=count.__getitem__)
+        if count[most] - count[least] > 1:
+            yield f"{most} has {counted(count[most], what)} and {least} has {count[least]}"
+
+
+def _unequal(replicas: Replicas) -> Iterator[str]:
+    for name, leader in _leaders(replicas):
+        for node, replica in replicas[leader.group].items():
+            if replica.applied != leader.applied or not replica.digest:
+                yield f"in group {leader.group} {node} is at index {replica.applied} and {name} at {leader.applied}"
+            elif replica.digest != leader.digest:
+                yield f"in group {leader.group} {node} and {name} hold different data at index {leader.applied}"

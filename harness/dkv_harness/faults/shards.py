@@ -1,0 +1,218 @@
+"""Faults of a sharded cluster: slots, replicas and leaderships move, and the leader of one group fails.
+
+No move is taken back. The cluster evens out by itself, which makes more moves beside the faults that follow.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import abstractmethod
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from dkv.slots import HOME, slot_of
+from dkv_harness.cluster.layout import GROUPS_MAX
+from dkv_harness.cluster.shards import Table, named
+from dkv_harness.errors import Refused, Undecided
+from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.membership import insist
+from dkv_harness.faults.partitions import IsolateLeader
+from dkv_harness.faults.process import DOWN_S, PAUSE_S, Kill, Pause
+from dkv_harness.faults.world import GROUP_LEADER, World
+from dkv_harness.system import Ability
+
+if TYPE_CHECKING:
+    import random
+
+MOVING_S = (0.5, 3.0)
+IDLE_SLOTS = (0, 1, 4, 16)
+"""How many other slots go along with one that is in use."""
+REST_S = 0.1
+"""Between two moves, so that clients write at the new owner."""
+UNDER_WAY_S = (0.005, 0.02, 0.05, 0.15)
+"""A move takes some rounds of Raft, of a millisecond each on an idle machine and of tens on a busy one."""
+
+
+class Order(NamedTuple):
+    """A move as it is sent and in words, and the groups that take part in it."""
+
+    body: dict[str, Any]
+    words: str
+    groups: tuple[int, ...]
+
+
+async def _table(world: World) -> Table:
+    """That of group 1's leader. Raises Refused."""
+    table = await world.sharding.table(world.view.leader)
+    if table is None:
+        raise Refused("no leader of group 1 answers")
+    return table
+
+
+async def _sharded_table(world: World) -> Table:
+    table = await _table(world)
+    if len(table.groups) < 2:
+        raise Refused("the cluster has one group as yet")
+    return table
+
+
+def _slots_order(world: World, table: Table, rng: random.Random) -> Order:
+    """A slot that clients are using: they use a handful of the 256 at a time, which chance would seldom hit."""
+    busy = rng.choice([slot_of(key) for key in world.busy_keys()] or range(len(table.slots)))
+    source = table.slots[busy]
+    others = [slot for slot, group in enumerate(table.slots) if group == source]
+    slots = sorted({busy, *rng.choices(others, k=rng.choice(IDLE_SLOTS))})
+    target = rng.choice([group.id for group in table.groups if group.id != source])
+    return Order({"slots": slots, "group": target}, f"{named(slots)} from group {source} to {target}", (source, target))
+
+
+class ShardsKind(Kind):
+    """Asked of the cluster as an operator would. It takes no voter away."""
+
+    family, needs, claims = Family.SHARDS, frozenset({Ability.MEMBERS}), False
+
+    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+        return Draft(milli(rng.uniform(*MOVING_S)))
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        return True  # The injection raises unless the cluster has said that it was done.
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        return None
+
+
+class Moves(ShardsKind):
+    """One move after the other for as long as it lasts, and at least one."""
+
+    @abstractmethod
+    def order(self, world: World, table: Table, rng: random.Random) -> Order:
+        """Raises Refused if there is nothing to move just now."""
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        async def move() -> str:
+            table = await _sharded_table(world)
+            order = self.order(world, table, rng)
+            await world.sharding.move(table.node, order.body)
+            return order.words
+
+        end = world.clock() + fault.duration_s
+        done = [await insist(world, move)]
+        while world.clock() + REST_S < end:
+            await world.sleep(REST_S)
+            with suppress(Refused, Undecided):
+                done.append(await move())
+        return Injection(detail="; ".join(done), at_s=world.clock())
+
+
+class MoveSlots(Moves):
+    """Slots go to other groups while they are read and written."""
+
+    name = "move-slots"
+
+    def order(self, world: World, table: Table, rng: random.Random) -> Order:
+        return _slots_order(world, table, rng)
+
+
+class MoveReplica(Moves):
+    """Replicas go to other nodes, also to those that had one of that group before."""
+
+    name = "move-replica"
+
+    def order(self, world: World, table: Table, rng: random.Random) -> Order:
+        group = rng.choice([group for group in table.groups if group.id != HOME])
+        free = [name for name in world.view.answering if name not in group.replicas]
+        if not free or not group.replicas:
+            raise Refused(f"every node that answers has a replica of group {group.id}")
+        source, target = rng.choice(group.replicas), rng.choice(free)
+        body = {"group": group.id, "from": source, "to": target}
+        return Order(body, f"group {group.id} from {source} to {target}", (group.id,))
+
+
+class MoveLeader(Moves):
+    """The leaderships of groups are handed over."""
+
+    name, nodes_min = "move-leader", 2
+
+    def order(self, world: World, table: Table, rng: random.Random) -> Order:
+        group = rng.choice(table.groups)
+        able = sorted(set(group.replicas) & set(world.view.answering) - {world.view.group_leaders.get(group.id)})
+        if not able:
+            raise Refused(f"no follower of group {group.id} answers")
+        target = rng.choice(able)
+        return Order({"group": group.id, "leader": target}, f"group {group.id} to {target}", (group.id,))
+
+
+class AddGroup(ShardsKind):
+    """One more group is founded and takes its share of the slots. A cluster with one group is sharded by that."""
+
+    name = "add-group"
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        async def add() -> int:
+            table = await _table(world)
+            groups = min(GROUPS_MAX, max(1, len(table.groups)) + 1)
+            await world.sharding.set_groups(table.node, groups)
+            return groups
+
+        return Injection(detail=f"{await insist(world, add)} groups", at_s=world.clock())
+
+
+class KillGroupLeader(Kill):
+    """The leader of a group other than the first dies."""
+
+    name, family = "kill-group-leader", Family.SHARDS
+
+    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+        return Draft(milli(rng.uniform(*DOWN_S)), (GROUP_LEADER,))
+
+
+class PauseGroupLeader(Pause):
+    """It wakes up when others lead its groups and may have given its slots away."""
+
+    name, family = "pause-group-leader", Family.SHARDS
+
+    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+        return Draft(milli(rng.uniform(*rng.choice(PAUSE_S))), (GROUP_LEADER,))
+
+
+class IsolateGroupLeader(IsolateLeader):
+    """Clients still reach it, and its table grows old."""
+
+    name, family, target = "isolate-group-leader", Family.SHARDS, GROUP_LEADER
+
+
+class KillInMove(Kill):
+    """While slots move, the leader of their source dies, or that of their target, or the node that moves them."""
+
+    name, family, needs = "kill-in-move", Family.SHARDS, frozenset({Ability.PROCESS, Ability.MEMBERS})
+
+    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+        after_s = milli(rng.choice(UNDER_WAY_S) * rng.uniform(0.5, 1.5))
+        return Draft(milli(rng.uniform(*DOWN_S)), (), {"after_s": after_s})
+
+    def lost(self, draft: Draft | Fault, terrain: Terrain) -> int:
+        return 1
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        async def choose() -> tuple[str, Order, str]:
+            table = await _sharded_table(world)
+            order = _slots_order(world, table, rng)
+            victim = world.view.group_leaders.get(rng.choice((HOME, *order.groups)))
+            if victim is None or victim in world.claims:
+                raise Refused("the leaders of the move are down or belong to other faults")
+            world.claims[victim] = fault.number
+            return table.node, order, victim
+
+        async def move() -> None:
+            with suppress(Refused, Undecided):
+                await world.sharding.move(at, order.body)
+
+        at, order, victim = await insist(world, choose)
+        moving = asyncio.create_task(move())
+        try:
+            await world.sleep(fault.parameters["after_s"])
+            when = "after" if moving.done() else "during"
+            await world.system.kill([victim])
+        finally:
+            moving.cancel()
+        return Injection((victim,), detail=f"{when} the request to move {order.words}", at_s=world.clock())

@@ -1,0 +1,57 @@
+"""The bank workload: each key of the plan is a bank, whose accounts are keys under it and so lie in several groups.
+
+An account that does not exist has the opening balance, so a bank needs no setting up that could fail.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping
+from typing import Any
+
+from dkv_harness.plan.plan import Operation
+from dkv_harness.system import NotApplied, Unknown, Version
+from dkv_harness.systems.dkv_txn import TxnClient
+
+ACCOUNTS = ("a", "b", "c", "d", "e")
+OPENING_BALANCE = 1000
+AMOUNT_MAX = 300
+"""Amounts that seldom repeat let a read tell which of the transfers with an unknown outcome happened."""
+ATTEMPTS_MAX = 3
+"""A transfer that loses so many races is given up."""
+
+
+def draw(operation: Operation) -> dict[str, Any]:
+    """A transfer as the history writes it. A replay draws the same."""
+    rng = random.Random(repr(operation))
+    source, target = rng.sample(ACCOUNTS, 2)
+    return {"from": source, "to": target, "amount": rng.randint(1, AMOUNT_MAX)}
+
+
+async def balances(client: TxnClient, bank: str) -> dict[str, int]:
+    found = await client.snapshot(f"{bank}/", [f"{bank}/{account}" for account in ACCOUNTS])
+    return dict(zip(ACCOUNTS, map(_balance, found), strict=True))
+
+
+async def transfer(client: TxnClient, bank: str, asked: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Read both accounts, and write both in one transaction if neither has changed."""
+    keys, amount = [f"{bank}/{asked['from']}", f"{bank}/{asked['to']}"], asked["amount"]
+    for _ in range(ATTEMPTS_MAX):
+        try:
+            source, target = await client.versions(keys)
+        except Unknown as error:  # Nothing was written yet.
+            raise NotApplied(error.code, error.node) from error
+        if _balance(source) < amount:
+            raise NotApplied("INSUFFICIENT_FUNDS", client.node)
+        writes = [["w", keys[0], str(_balance(source) - amount)], ["w", keys[1], str(_balance(target) + amount)]]
+        revisions = {keys[0]: source.token, keys[1]: target.token}
+        answer, _changed = await client.transact(
+            {"compare": [[key, "=", None] for key in keys], "then": writes}, revisions
+        )
+        if answer["succeeded"]:
+            return asked
+    raise NotApplied("CONTENTION", client.node)
+
+
+def _balance(version: Version) -> int:
+    return OPENING_BALANCE if version.value is None else int(version.value)

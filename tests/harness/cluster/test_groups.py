@@ -1,0 +1,114 @@
+"""How a sharded cluster is asked for, chosen from and shown."""
+
+from __future__ import annotations
+
+import dataclasses
+import random
+
+import pytest
+from dkv_harness.cluster import layout, placement, roster, shards
+from dkv_harness.cluster.layout import ONE_GROUP, UNSAID, Layout
+from dkv_harness.cluster.moves import is_settled
+from dkv_harness.cluster.selectors import select
+from dkv_harness.cluster.shards import Decision, Group, Move
+from dkv_harness.cluster.survey import changes, headline, serves
+from dkv_harness.errors import Refused, UsageError
+from dkv_harness.live.looks import Digest, Look
+from dkv_harness.live.screen import frame
+from dkv_harness.live.story import Story
+from msgspec.structs import replace
+
+from tests.harness.sharded import NODES, TABLE, survey
+
+
+@pytest.mark.parametrize(
+    ("dead", "said"),
+    [
+        ((), "HEALTHY · 4 groups · can lose 1 more of 5"),
+        (("n5",), "DEGRADED · 4 groups · can lose 0 more of 5"),
+        (("n2",), "NO LEADER · in group 2, with 64 of 256 slots · an election"),
+        (("n2", "n4"), "NO QUORUM · in groups 2, 4, with 128 of 256 slots · 1 of 5 voters must come back"),
+    ],
+)
+def test_the_weakest_group_decides_how_the_cluster_stands(dead: tuple[str, ...], said: str) -> None:
+    assert headline(survey(dead)).startswith(said)
+    assert serves(survey(dead)) is not said.startswith("NO")
+
+
+def test_a_group_that_is_being_founded_stops_no_key_and_is_waited_for() -> None:
+    growing = survey(table=replace(TABLE, groups=(*TABLE.groups, Group(5, replicas=("n1",)))))
+    assert (serves(growing), growing.can_lose, is_settled(growing)) == (True, 1, False)
+    assert (is_settled(survey(), 4), is_settled(survey(), 5)) == (True, False)
+
+
+def test_groups_are_a_table_with_a_column_for_each_node() -> None:
+    groups = (TABLE.groups[0], replace(TABLE.groups[1], adding=("n1",), removing=("n4",)), *TABLE.groups[2:])
+    table = replace(TABLE, settled=False, groups=groups, move=Move((3, 4, 5, 9), 1, 2, "group 1 is hot"))
+    shown = placement.placement(survey(["n5"], table))
+    assert shown is not None
+    assert placement.lines(shown, NODES)[:3] == [
+        "group  leader  term  slots  keys  lag  can lose  n1  n2  n3  n4  n5",
+        "    1      n1     1     64     3    0         1   L   o   o   o   x",
+        "    2      n2     1     64     3    0         1   +   L   o   -",
+    ]
+    assert shown.moving[0] == "moving slots 3-5,9 from group 1 to group 2, because group 1 is hot"
+
+
+def test_who_watches_hears_of_each_groups_leader_and_of_decisions() -> None:
+    after = survey(["n3"], replace(TABLE, decisions=(Decision("noon", "replace n3", "it failed"),)))
+    assert changes(survey(), after)[1:3] == [
+        "no leader of group 3 is known (it was n3)",
+        "replace n3, because it failed",
+    ]
+
+
+def test_a_small_screen_keeps_the_group_in_trouble() -> None:
+    lines = [line.plain for line in frame(Story().see(Look(1.0, survey(["n4"]))), 100, 18)]
+    assert any(line.split()[:2] == ["4", "–"] for line in lines)
+    assert any("3 groups more" in line for line in lines)
+
+
+def test_digests_are_compared_within_a_group() -> None:
+    def seen(digest: str) -> tuple[str, ...]:
+        told = {"n2": "b", "n3": digest}
+        digests = {node: Digest(7, "a", groups=(Digest(7, "a", 1), Digest(7, its, 2))) for node, its in told.items()}
+        return Story().see(Look(1.0, survey(), digests=digests)).disagreements
+
+    assert seen("b") == ()
+    assert seen("c")[0].startswith("DIFFERENT DATA at index 7 of group 2: n2 / n3")
+
+
+def test_the_leader_of_a_group_can_be_selected() -> None:
+    def chosen(selector: str) -> list[str]:
+        return select(selector, NODES, "n1", random.Random(0), None, survey(["n2"]).group_leaders)
+
+    assert chosen("leader:4,leader:1") == ["n1", "n4"]
+    with pytest.raises(Refused, match="nobody leads group 2"):
+        chosen("leader:2")
+    with pytest.raises(UsageError, match="there is no group 9"):
+        chosen("leader:9")
+
+
+@pytest.mark.parametrize("text", ["", "256", "5-3", "1,,2", "-1", "a", "²"])
+def test_what_names_no_slots_is_refused(text: str) -> None:
+    with pytest.raises(UsageError, match="0 to 255"):
+        shards.parse_slots(text)
+
+
+@pytest.mark.parametrize(("groups", "zones"), [("0", None), ("65", None), ("many", None), ("6", "a,"), ("6", "3")])
+def test_a_layout_that_cannot_be_is_refused(groups: str, zones: str | None) -> None:
+    with pytest.raises(UsageError):
+        layout.parse(groups, None, zones)
+
+
+def test_a_layout_outlives_a_restart_and_only_grows() -> None:
+    made = dataclasses.replace(roster.new_roster(3, 0, ("dkv",)), layout=layout.parse("6", 3, "a,b"))
+    kept = roster.decode(roster.encode(made)).layout.changed_by(UNSAID)
+    assert kept.flags("n3") == ["--groups", "6", "--replicas", "3", "--zone", "a"]
+    assert kept.changed_by(Layout(8)) == Layout(8, 3, ("a", "b"))
+    with pytest.raises(Refused, match="groups only grow"):
+        kept.changed_by(Layout(2))
+
+
+def test_one_group_needs_no_flag_that_an_older_node_lacks() -> None:
+    assert (ONE_GROUP.flags("n1"), ONE_GROUP.environment) == ([], {"DKV_GROUPS": "1"})
