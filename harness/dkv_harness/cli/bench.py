@@ -8,13 +8,14 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from dkv.errors import exit_codes
 from dkv_harness.cluster.ports import OFFSET_MAX
 from dkv_harness.errors import Refused
 from dkv_harness.exits import ended, wants_json
 
-MATRICES = ("quick", "full", "none")
+MATRICES = ("quick", "full", "shards", "none")
 LOADTESTS = Path(__file__).parent.parent / "bench" / "load" / "dkv_users.py"
 _OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
 
@@ -76,9 +77,14 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
     "set@leader 64c 16B 3n 1000keys": operation@target, connections, size of values, nodes, keys. Operations are set,
     get-linearizable, get-none, batch-100, mixed-95, mixed-50, ycsb-a, b, c, d, f; targets leader, follower, spread.
 
+    --matrix shards compares six groups with one, in about six minutes, with samples of 3 s. Its --only takes parts:
+    costs (sets and batches), placement (idle cost, evenness, a node joins), moves (64 slots under load), hot (skewed
+    keys before and after balancing), growth (3, 5 and 12 nodes). Its --build is a version to compare one group with.
+
     \b
     Examples:
       dkv-harness bench
+      dkv-harness bench --matrix shards --only moves --only hot
       dkv-harness bench --against etcd,zookeeper --matrix full --out results/evening
       dkv-harness bench --only "set 64c" --only "get* 64c" --rounds 9
       dkv-harness bench --matrix none --figures failover,first-write --against etcd,zookeeper
@@ -89,7 +95,13 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
     """
     from dkv_harness.bench import commands  # other verbs start nodes, which need the processor more than our imports do
 
-    ended(lambda as_json: commands.bench(as_json=as_json, **options), wants_json(context, output))
+    if options["matrix"] == "shards":
+        from dkv_harness.bench.shards import command
+
+        given = [name for name in options if context.get_parameter_source(name) is not ParameterSource.DEFAULT]
+        ended(lambda as_json: command.bench(given, as_json=as_json, **options), wants_json(context, output))
+    else:
+        ended(lambda as_json: commands.bench(as_json=as_json, **options), wants_json(context, output))
 
 
 @click.command("compare", epilog=exit_codes("dkv-harness compare"))

@@ -1,0 +1,1 @@
+"""What sharding costs and brings: ``dkv-harness bench --matrix shards``."""

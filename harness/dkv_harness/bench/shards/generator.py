@@ -1,0 +1,162 @@
+"""A closed loop that sends each key to its slot's leader, which wrk cannot do.
+
+It follows redirects as every HTTP client does, and retries nothing else: any other reply but 200 is a failure. All
+clients draw from one sequence of keys, so a slow node gets its full share and holds up the others, as in real use.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import cycle
+
+from dkv.client.core import HOPS_MAX
+from dkv.client.protocol import Reply, parse_refusal
+from dkv.slots import SLOTS, slot_of
+from dkv_harness.bench import openloop
+from dkv_harness.bench.dialects import DkvDialect
+from dkv_harness.bench.load.zipf import Zipf
+from dkv_harness.bench.traffic import key
+
+KEYS = 100 * SLOTS
+VALUE = "v" * 16
+BATCH = 100
+DRAWN = 200_000
+"""Sets that are drawn beforehand. The sequence then repeats."""
+
+Work = Sequence[tuple[int, bytes]]
+"""Requests as they are sent, each with the slot that decides where it goes."""
+
+
+def sets(rng: random.Random, zipf_exponent: float = 0.0) -> Work:
+    each = [(slot_of(name), DkvDialect().set(name, VALUE).encoded("dkv")) for name in map(key, range(KEYS))]
+    zipf = Zipf(KEYS, zipf_exponent)
+    return [each[zipf.draw(rng)] for _ in range(DRAWN)]
+
+
+def batches(rng: random.Random) -> Work:
+    pairs = [(key(number), VALUE) for number in rng.sample(range(KEYS), KEYS)]
+    chunks = (pairs[first : first + BATCH] for first in range(0, KEYS, BATCH))
+    return [(slot_of(chunk[0][0]), DkvDialect().batch(chunk).encoded("dkv")) for chunk in chunks]
+
+
+@dataclass(slots=True)
+class Tally:
+    """Of the requests that ended within some time. ``longest_s`` is by slot, ``failures`` by code."""
+
+    latencies_s: list[float] = field(default_factory=list)
+    longest_s: list[float] = field(default_factory=lambda: [0.0] * SLOTS)
+    answered_by: Counter[str] = field(default_factory=Counter)
+    failures: Counter[str] = field(default_factory=Counter)
+
+
+class Generator:
+    """``leaders`` has an address for each slot. Its owner may replace it, and ``tally``, at any time."""
+
+    def __init__(self, work: Work, leaders: list[str]) -> None:
+        self.leaders = leaders
+        self.tally = Tally()
+        self._work: Iterator[tuple[int, bytes]] = cycle(work)
+        self._idle: defaultdict[str, list[_Connection]] = defaultdict(list)
+        self._connections: set[_Connection] = set()
+        self._clients = 0
+        self._ended = asyncio.Event()
+
+    async def start(self, clients: int) -> None:
+        """Each client gets a connection to each leader first, so that dialling is not measured."""
+        for node in set(self.leaders):
+            for _ in range(clients):
+                connection = _Connection(self, node, b"")
+                self._connections.add(connection)
+                self._idle[node].append(connection)
+                await connection.dialling
+        self._clients = clients
+        for _ in range(clients):
+            self._next()
+
+    async def stop(self) -> None:
+        """Wait for the last replies, and close all connections. Idempotent."""
+        self._work = iter(())
+        try:
+            await asyncio.wait_for(self._ended.wait(), openloop.LAST_ANSWERS_S)
+        except TimeoutError:
+            self.tally.failures["TIMEOUT"] += self._clients
+        finally:
+            self._ended.set()
+            while self._connections:
+                self._connections.pop().close()
+
+    def _next(self) -> None:
+        if (drawn := next(self._work, None)) is not None:
+            self._send(*drawn, time.perf_counter(), 0)
+            return
+        self._clients -= 1
+        if not self._clients:
+            self._ended.set()
+
+    def _send(self, slot: int, request: bytes, began_s: float, hops: int) -> None:
+        node = self.leaders[slot]
+        if idle := self._idle[node]:
+            connection = idle.pop()
+            connection.link.send(request)
+        else:
+            connection = _Connection(self, node, request)
+            self._connections.add(connection)
+        connection.awaited = slot, request, began_s, hops
+
+    def on_reply(self, connection: _Connection, status: int, body: bytes) -> None:
+        """Status 0 means that the connection is lost, or never came about."""
+        awaited, connection.awaited = connection.awaited, None
+        idle, tally = self._idle[connection.node], self.tally
+        if status:
+            idle.append(connection)
+        else:
+            self._connections.discard(connection)
+            if connection in idle:
+                idle.remove(connection)
+        if awaited is None:
+            return
+        slot, request, began_s, hops = awaited
+        if status == 200:
+            took_s = time.perf_counter() - began_s
+            tally.latencies_s.append(took_s)
+            tally.answered_by[connection.node] += 1
+            if took_s > tally.longest_s[slot]:
+                tally.longest_s[slot] = took_s
+        else:
+            error = parse_refusal(Reply(status, {}, body)).error
+            if status == 307 and error.leader is not None and hops < HOPS_MAX:
+                self.leaders[slot] = error.leader.rest
+                self._send(slot, request, began_s, hops + 1)
+                return
+            tally.failures[error.code if status else "UNREACHABLE"] += 1
+        self._next()
+
+
+class _Connection:
+    """It carries one request at a time. ``request`` is sent as soon as it is connected, if a reply is awaited."""
+
+    link: openloop.Link
+
+    def __init__(self, generator: Generator, node: str, request: bytes) -> None:
+        self.node = node
+        self.awaited: tuple[int, bytes, float, int] | None = None
+        self.dialling = asyncio.create_task(self._dial(partial(generator.on_reply, self), request))
+
+    async def _dial(self, on_reply: openloop.OnReply, request: bytes) -> None:
+        try:
+            self.link = await openloop.connect(self.node, on_reply, keep_bodies=True)
+        except OSError:
+            on_reply(0, b"")
+        if self.awaited is not None:
+            self.link.send(request)
+
+    def close(self) -> None:
+        self.awaited = None
+        if not self.dialling.cancel():
+            self.link.close()

@@ -1,0 +1,132 @@
+"""A cluster that begins with one group, is sharded by its API, and is measured under the routing generator."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+
+import psutil
+
+from dkv.client import Client, DkvError
+from dkv.slots import SLOTS
+from dkv_harness.bench.shards.generator import Generator, Tally, Work
+from dkv_harness.bench.shards.placement import Table
+from dkv_harness.bench.systems.dkv_nodes import DkvNodes
+from dkv_harness.cluster import growth
+from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.errors import HarnessError, Undecided
+
+SETTLE_S = 90.0
+"""For replicas and leaderships to find their places, on a machine with fewer cores than nodes."""
+LOOK_S = 0.25
+"""Between two looks at the table: as often as the Python client looks while slots move."""
+WARM_S = 0.3
+"""Load before anything is counted, in which nodes accept the connections and their queues fill."""
+
+
+@dataclass(frozen=True, slots=True)
+class Block:
+    """Some time under load. ``cpu_s`` is by node."""
+
+    tally: Tally
+    duration_s: float
+    cpu_s: dict[str, float]
+    generator_cpu_s: float
+
+    @property
+    def count(self) -> int:
+        """Of requests that succeeded; at least one."""
+        return len(self.tally.latencies_s)
+
+
+class ShardedNodes(DkvNodes):
+    """Its methods raise HarnessError."""
+
+    _is_sharded = False
+
+    async def ask(self, question: Callable[[Client], Table]) -> Table:
+        def ask() -> Table:
+            with Client(map(self.address, self.nodes)) as client:
+                return question(client)
+
+        try:
+            return await asyncio.to_thread(ask)
+        except DkvError as error:
+            raise HarnessError(f"{self.name}: {error.message} Its logs are in {self.run_dir.path}") from error
+
+    async def shard(self, groups: int, replicas: int) -> Table:
+        await self.ask(lambda client: client.set_shards(groups=groups, replicas=replicas))
+        self._is_sharded = True
+        return await self.wait_placed()
+
+    async def balance(self, *, is_on: bool) -> None:
+        await self.ask(lambda client: client.set_shards(balance=is_on))
+
+    async def grow(self) -> Table:
+        await asyncio.to_thread(growth.add, Cluster(self.run_dir, random.Random(), lambda _: None))
+        await self.refresh()
+        return await self.wait_placed()
+
+    async def wait_placed(self) -> Table:
+        """Until two looks in a row show the same settled table, with a leader for each group."""
+        deadline, last = time.monotonic() + SETTLE_S, None
+        while time.monotonic() < deadline:
+            table = await self.ask(Client.shards)
+            groups = table["groups"] if table["version"] and table["settled"] else None
+            if groups and groups == last and all(group["leader"] for group in groups):
+                return table
+            last = groups
+            await asyncio.sleep(LOOK_S)
+        raise Undecided(f"{self.name} has not settled within {SETTLE_S:g} s; its logs are in {self.run_dir.path}")
+
+    @asynccontextmanager
+    async def loaded(self, work: Work, clients: int) -> AsyncIterator[Generator]:
+        if self._is_sharded:
+            leaders = _leaders(await self.wait_placed())
+        else:
+            leaders = [self.address((await self.leader() or await self.wait_settled()).name)] * SLOTS
+        generator = Generator(work, leaders)
+        await generator.start(clients)
+        following = asyncio.create_task(self._follow(generator))
+        try:
+            await asyncio.sleep(WARM_S)
+            yield generator
+        finally:
+            following.cancel()
+            await generator.stop()
+
+    async def _follow(self, generator: Generator) -> None:
+        """Redirects are not enough, because the leader of the home group relays instead."""
+        while self._is_sharded:
+            await asyncio.sleep(LOOK_S)
+            with suppress(HarnessError):  # The generator counts the failures of a cluster that does not answer.
+                table = await self.ask(Client.shards)
+                if all(group["leader"] for group in table["groups"]):
+                    generator.leaders = _leaders(table)
+
+    def cpu_s(self) -> dict[str, float]:
+        """It looks for no children of the nodes: that search would hold up the generator for milliseconds."""
+        try:
+            return {name: sum(psutil.Process(self.pid(name)).cpu_times()[:2]) for name in self.nodes}
+        except psutil.NoSuchProcess as error:
+            raise HarnessError(f"a node of {self.name} has ended; its log is in {self.run_dir.path}") from error
+
+    async def measure(self, generator: Generator, meanwhile: Awaitable[object]) -> Block:
+        """Count until ``meanwhile`` is done. The load ends then, so that no slow request is left out."""
+        before_s, own_s, began_s = self.cpu_s(), time.process_time(), time.monotonic()
+        tally = generator.tally = Tally(failures=generator.tally.failures)
+        await meanwhile
+        await generator.stop()
+        duration_s, own_s = time.monotonic() - began_s, time.process_time() - own_s
+        if not tally.latencies_s:
+            raise HarnessError(f"{self.name} acknowledged no write in {duration_s:.1f} s: {dict(tally.failures)}")
+        return Block(tally, duration_s, {name: now_s - before_s[name] for name, now_s in self.cpu_s().items()}, own_s)
+
+
+def _leaders(table: Table) -> list[str]:
+    leaders = {group["id"]: group["leader"]["rest"] for group in table["groups"]}
+    return [leaders[group] for group in table["slots"]]

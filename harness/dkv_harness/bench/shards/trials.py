@@ -1,0 +1,197 @@
+"""The parts of the benchmark. Each starts clusters of its own, and leaves figures for ``page`` to judge."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+
+from dkv.client import Client
+from dkv.slots import SLOTS
+from dkv_harness.bench.shards import generator, placement
+from dkv_harness.bench.shards.generator import Work
+from dkv_harness.bench.shards.nodes import Block, ShardedNodes
+from dkv_harness.bench.traffic import Values
+from dkv_harness.bench.workbench import Workbench, in_turn
+from dkv_harness.errors import HarnessError
+
+BEFORE, ONE, THREES, FIVES, AUTO = "before", "1 group", "6 groups of 3", "6 groups of 5", "groups of 3"
+SHAPES = {THREES: (6, 3), FIVES: (6, 5)}
+"""Groups and replicas."""
+NODES = 5
+CLIENTS, MANY_CLIENTS = 64, 256
+MOVED = range(0, SLOTS, 4)
+ZIPF = 1.2
+"""The hottest key then has a fifth of all sets, which is just what one node of five should carry."""
+BALANCING_BLOCKS = 11
+"""With blocks of 3 s, a cluster looks for hot slots three times in so many."""
+SIZES = (3, 5, 12)
+CLIENTS_PER_NODE = 32
+
+
+def percentile_ms(latencies_s: Iterable[float], percent: int) -> float:
+    """By nearest rank, of at least one value."""
+    ordered = sorted(latencies_s)
+    return 1e3 * ordered[math.ceil(len(ordered) * percent / 100) - 1]
+
+
+class Trials:
+    """``block_s`` is the length of one measurement. All parts raise HarnessError."""
+
+    def __init__(self, bench: Workbench, systems: Sequence[str], rounds: int, block_s: float) -> None:
+        self._bench, self._systems, self._block_s = bench, systems, block_s
+        self._rounds = range(1, rounds + 1)
+        self._sets = generator.sets(random.Random(bench.seed))
+
+    async def costs(self) -> None:
+        """Sets and batches, at each cluster in turn while the others stand still."""
+        batches = generator.batches(random.Random(self._bench.seed))
+        async with AsyncExitStack() as stack:
+            clusters = []
+            for system in self._systems:
+                clusters.append(await stack.enter_async_context(self._up(system, "costs")))
+                await clusters[-1].pause_all()
+            for number in self._rounds:
+                for nodes in in_turn(clusters, number):
+                    await nodes.resume_all()
+                    await self._costs_of_sets(nodes, number, CLIENTS, self._block_s)
+                    if nodes.name != BEFORE:
+                        await self._costs_of_sets(nodes, number, MANY_CLIENTS, self._block_s / 2)
+                        block = await self._block(nodes, batches, 1, self._block_s / 4)
+                        self._note(nodes, "batch", percentile_ms(block.tally.latencies_s, 50), "ms", number)
+                    await nodes.pause_all()
+
+    async def _costs_of_sets(self, nodes: ShardedNodes, number: int, clients: int, duration_s: float) -> None:
+        block = await self._block(nodes, self._sets, clients, duration_s)
+        note = partial(self._note, nodes, number=number)
+        note(f"rate-{clients}", block.count / block.duration_s, "sets/s")
+        note(f"cpu-{clients}", 1e6 * sum(block.cpu_s.values()) / block.count, "µs")
+        note(f"p99-{clients}", percentile_ms(block.tally.latencies_s, 99), "ms")
+        note(f"generator-{clients}", block.generator_cpu_s / block.duration_s, "cores")
+        if clients == CLIENTS and number == 1:
+            self._note_shares(nodes, "uniform", block)
+
+    async def placement(self) -> None:
+        """A cluster at rest, and then with one node more."""
+        for system in SHAPES:
+            async with self._up(system, "placement") as nodes:
+                before = await nodes.wait_placed()
+                for what, difference in placement.unevenness(before, nodes.nodes).items():
+                    self._note(nodes, f"uneven-{what}", difference)
+                used_s, began_s = sum(nodes.cpu_s().values()), time.monotonic()
+                await asyncio.sleep(2 * self._block_s)
+                cores = (sum(nodes.cpu_s().values()) - used_s) / (time.monotonic() - began_s)
+                self._note(nodes, "idle", 100 * cores / NODES, "%")
+                after = await nodes.grow()
+                for what, count in placement.moves(before, after, nodes.nodes[-1]).items():
+                    self._note(nodes, f"join-{what}", count)
+                self._note(nodes, "join-uneven", max(placement.unevenness(after, nodes.nodes).values()))
+
+    async def moves(self) -> None:
+        """Full load, in turn as usual and while a quarter of the slots move."""
+        async with self._up(THREES, "moves") as nodes:
+            await nodes.balance(is_on=False)
+            pauses_s = []
+            for number in self._rounds:
+                usual = await self._block(nodes, self._sets, CLIENTS, self._block_s / 2)
+                async with nodes.loaded(self._sets, CLIENTS) as load:
+                    moving = await nodes.measure(load, _move_on(nodes))
+                self._tell_failures(nodes, "while slots moved", moving)
+                pauses_s += [moving.tally.longest_s[slot] for slot in MOVED if moving.tally.longest_s[slot]]
+                note = partial(self._note, nodes, number=number)
+                note("usual-p99", percentile_ms(usual.tally.latencies_s, 99), "ms")
+                note("moving-p99", percentile_ms(moving.tally.latencies_s, 99), "ms")
+                note("moving-errors", moving.tally.failures.total())
+                note("moving-time", moving.duration_s, "s")
+            if pauses_s:
+                self._note(nodes, "pause", percentile_ms(pauses_s, 99), "ms")
+
+    async def hot(self) -> None:
+        """Skewed keys, before and after the cluster has had time to balance them."""
+        work = generator.sets(random.Random(self._bench.seed), ZIPF)
+        async with self._up(THREES, "hot") as nodes:
+            await nodes.balance(is_on=False)
+            before = await nodes.wait_placed()
+            self._note_shares(nodes, "unbalanced", await self._block(nodes, work, CLIENTS, self._block_s))
+            async with nodes.loaded(work, CLIENTS) as load:
+                await nodes.balance(is_on=True)
+                await asyncio.sleep(BALANCING_BLOCKS * self._block_s)
+                block = await nodes.measure(load, asyncio.sleep(self._block_s))
+            self._tell_failures(nodes, "while hot slots were balanced", block)
+            self._note_shares(nodes, "balanced", block)
+            after = await nodes.ask(Client.shards)
+            self._note(nodes, "hot-slots", len(placement.moved_slots(before, after)))
+            for name, table in (("unbalanced-group", before), ("balanced-group", after)):
+                by_group = Counter(table["slots"][slot] for slot, _ in work)
+                self._note(nodes, name, 100 * max(by_group.values()) / len(work), "%")
+
+    async def growth(self) -> None:
+        """Sets for each second of the busiest node's processor time: the rate if each node had a core of its own."""
+        for size in SIZES:
+            async with self._up(ONE, "growth", size) as nodes:
+                for system in (ONE, AUTO):
+                    if system == AUTO:
+                        await nodes.shard(groups=0, replicas=3)
+                    block = await self._block(nodes, self._sets, CLIENTS_PER_NODE * size, self._block_s)
+                    for name, value, unit in (
+                        ("growth-rate", block.count / block.duration_s, "sets/s"),
+                        ("growth-cpu", 1e6 * sum(block.cpu_s.values()) / block.count, "µs"),
+                        ("projected-rate", block.count / max(block.cpu_s.values()), "sets/s"),
+                    ):
+                        self._bench.figure(system, name, 1, value, unit, nodes=size)
+
+    @asynccontextmanager
+    async def _up(self, system: str, what: str, size: int = NODES) -> AsyncIterator[ShardedNodes]:
+        self._bench.watch.say(f"starting {size} nodes: {system}")
+        async with self._bench.up(system, size, what) as nodes:
+            assert isinstance(nodes, ShardedNodes), f"the workbench made {type(nodes).__name__}"
+            await nodes.fill(generator.KEYS, Values(len(generator.VALUE), random.Random(self._bench.seed)))
+            if system in SHAPES:
+                await nodes.shard(*SHAPES[system])
+            yield nodes
+
+    async def _block(self, nodes: ShardedNodes, work: Work, clients: int, duration_s: float) -> Block:
+        async def measure() -> Block:
+            async with nodes.loaded(work, clients) as load:
+                return await nodes.measure(load, asyncio.sleep(duration_s))
+
+        block = await self._bench.steadily(nodes.name, measure)
+        self._tell_failures(nodes, "under steady load", block)
+        return block
+
+    def _tell_failures(self, nodes: ShardedNodes, when: str, block: Block) -> None:
+        for code, count in block.tally.failures.items():
+            self._bench.remark(f"{nodes.name}, {nodes.count} nodes, {when}: {count} × {code}, {block.count} succeeded")
+
+    def _note_shares(self, nodes: ShardedNodes, load: str, block: Block) -> None:
+        for name in nodes.nodes:
+            self._note(nodes, f"{load}-{name}", 100 * block.tally.answered_by[nodes.address(name)] / block.count, "%")
+
+    def _note(self, nodes: ShardedNodes, name: str, value: float, unit: str = "", number: int = 1) -> None:
+        self._bench.figure(nodes.name, name, number, value, unit, nodes=NODES)
+
+
+async def _move_on(nodes: ShardedNodes) -> None:
+    """Each of MOVED goes to the next group, so that every group gives and takes."""
+    after = before = await nodes.ask(Client.shards)
+    groups = sorted(set(before["slots"]))
+    for source, target in zip(groups, in_turn(groups, 1), strict=True):
+        if slots := [slot for slot in MOVED if before["slots"][slot] == source]:
+            after = await nodes.ask(partial(Client.move_slots, slots=slots, group=target))
+    if (moved := placement.moved_slots(before, after)) != list(MOVED):
+        raise HarnessError(f"{len(MOVED)} slots were to move, but the table shows {len(moved)} that have")
+
+
+PARTS: Mapping[str, tuple[Callable[[Trials], Awaitable[None]], float]] = {
+    "costs": (Trials.costs, 170),
+    "placement": (Trials.placement, 35),
+    "moves": (Trials.moves, 30),
+    "hot": (Trials.hot, 45),
+    "growth": (Trials.growth, 60),
+}
+"""Each with about the seconds that it takes by default."""

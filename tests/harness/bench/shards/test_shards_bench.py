@@ -1,0 +1,74 @@
+"""The benchmark of sharding counts what happened, and its targets can be missed."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+from dkv_harness.bench import index, recording
+from dkv_harness.bench.measurements import Figure
+from dkv_harness.bench.shards import placement
+from dkv_harness.bench.shards.command import write_page
+from dkv_harness.bench.shards.generator import Generator
+from dkv_harness.bench.shards.trials import ONE, THREES, percentile_ms
+
+from tests.dkv.client.conftest import Answer, ScriptedNode
+
+
+@pytest.mark.asyncio
+async def test_the_generator_follows_redirects_and_counts_all_else_as_failures() -> None:
+    old, new = ScriptedNode(), ScriptedNode()
+    old.script = [Answer(307, {"error": "", "code": "NOT_LEADER", "leader": {"id": "n2", "rest": new.address}})]
+    new.script = [Answer(), Answer(503, {"error": "", "code": "BUSY"}), Answer(cut_to=0), Answer()]
+    generator = Generator([(1, b"GET / HTTP/1.1\r\n\r\n")], [old.address] * 2)
+    await generator.start(1)
+    try:
+        await asyncio.to_thread(new.wait_for_requests, 5)
+    finally:
+        await generator.stop()
+        await asyncio.gather(asyncio.to_thread(old.stop), asyncio.to_thread(new.stop))
+    tally = generator.tally
+    assert len(old.seen) == 1
+    assert tally.failures == {"BUSY": 1, "UNREACHABLE": 1}
+    assert tally.answered_by == {new.address: len(new.seen) - 2}
+    assert tally.longest_s[:2] == [0, max(tally.latencies_s)]
+
+
+def table(*groups: str, epoch: int = 1) -> dict[str, Any]:
+    """Each letter is a replica, and the first one leads."""
+    rows = [{"id": id, "replicas": each, "leader": {"id": each[0]}, "slots": id} for id, each in enumerate(groups, 1)]
+    return {"groups": rows, "epochs": [1, epoch]}
+
+
+def test_a_node_that_has_nothing_counts_as_uneven() -> None:
+    assert placement.unevenness(table("abc", "ab", "ab"), "abc") == {"slots": 2, "replicas": 2, "leaderships": 3}
+
+
+def test_needless_moves_are_told_from_a_newcomers_share() -> None:
+    before = table("abc", "ab", "bc")
+    assert placement.moves(before, table("abcd", "da", "bc"), "d") == {"replicas": 1, "leaderships": 1, "others": 0}
+    assert placement.moves(before, table("abcd", "da", "ac", epoch=2), "d")["others"] == 3
+
+
+def test_percentiles_round_up() -> None:
+    assert [percentile_ms(range(1, count + 1), 99) for count in (1, 64, 200)] == [1e3, 64e3, 198e3]
+
+
+def test_the_page_judges_ratios_by_their_median_and_errors_by_the_worst_round(tmp_path: Path) -> None:
+    manifest = {**recording.part(["x"]), "ended": "interrupted", "rounds": 3, "seconds": 1, "versions": {"dkv": "1"}}
+    files = recording.RunFiles(tmp_path / "run", manifest)
+    for system, name, values in (
+        (ONE, "cpu-64", (100, 200, 100)),
+        (THREES, "cpu-64", (50, 120, 90, 1)),
+        (ONE, "rate-64", (10,)),
+        (THREES, "rate-64", (10,)),
+        (THREES, "moving-errors", (0, 0, 1)),
+    ):
+        for number, value in enumerate(values):
+            files.figure(Figure(system=system, name=name, round=number, value=value, unit="", nodes=5))
+    write_page(files.path)
+    assert "| ≤ 0.65 | 0.600 (0.500–0.900) | met |" in (files.path / "summary.md").read_text()
+    assert "19 not measured, 1 met, 2 missed" in index.index(tmp_path)
+    assert THREES in (files.path / "plots" / "cpu.svg").read_text()
