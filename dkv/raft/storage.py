@@ -308,14 +308,15 @@ class Storage:
         state = GroupState(last.term, None, last.index, header.voters, previous.index, last.index)
 
         def write() -> None:
-            self._delete(_key(group, 0), _key(group + 1, 0) - 1)
+            self._db.execute("DELETE FROM entries")
+            self._db.execute("DELETE FROM groups")
             self._insert(group, (previous, last))
             self._put_state(group, state)
             self._put_identity(identity)
             self._put_format(file_format)
 
         self._db.transact(write)
-        self._logs[group] = self._buffer(group, state)
+        self._logs = {group: self._buffer(group, state)}
 
     # ---- the groups
 
