@@ -179,7 +179,7 @@ def _pace(recording: Recording) -> str:
     if found is None or makes is None:
         return ""
     return (
-        f"This machine makes {number(makes)} × the machine on which the absolute targets were set: a bare HTTP server "
+        f"This machine makes {number(makes)} × the reference machine: a bare HTTP server "
         f"under the same load answered {wording.spread(found, '/s')} here, {number(machine.THERE_PER_S)}/s there."
     )
 

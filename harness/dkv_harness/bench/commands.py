@@ -245,7 +245,7 @@ def _manifest(options: Mapping[str, Any], seed: int, systems: Sequence[str], mis
         "figures": options["figures"],
         "rounds": options["rounds"],
         "seconds": options["seconds"],
-        "interleaving": "each round every system in turn, the others stopped (SIGSTOP); one warm-up for each cell",
+        "interleaving": "each round every system in turn, the others stopped (SIGSTOP); warm-ups, longer for a JVM",
     }
 
 

@@ -15,7 +15,7 @@ import time
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -25,7 +25,7 @@ from dkv_harness.bench.dialects import Dialect
 from dkv_harness.bench.generator_process import Counted
 from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.traffic import Traffic, Values
-from dkv_harness.cluster import ports, roster, startup
+from dkv_harness.cluster import startup
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.waking import Patience
@@ -74,19 +74,17 @@ class Contender(Supervised):
     """
 
     name: str
-    durability: ClassVar[str]
+    durability: str
     dialect: Dialect
-    two_peer_ports: ClassVar[bool] = False
-    """Whether a node needs another port for its peers: it gets the one that is a fault port's elsewhere."""
     batch_max: ClassVar[int]
     """Most sets in one request, where many keys are loaded."""
 
-    def __init__(self, path: Path, count: int, command: tuple[str, ...], sign: Sign, port_offset: int = 0) -> None:
+    def __init__(self, path: Path, count: int, sign: Sign, port_offset: int = 0) -> None:
         super().__init__(RunDir(path), sign)
         self.count = count
         self.first_write_s = 0.0
         """From the start of the supervisor to the first acknowledged write."""
-        self._command, self._port_offset = command, port_offset
+        self._port_offset = port_offset
         self._began = 0.0
 
     # ---- what each system has its own way of
@@ -121,16 +119,9 @@ class Contender(Supervised):
 
     # ---- processes
 
+    @abstractmethod
     async def start(self) -> None:
         """From nothing to a write that was acknowledged through every node. Raises HarnessError."""
-        self._fresh()
-        held = ports.take(range(1, self.count + 1), self._port_offset)
-        nodes = roster.new_roster(
-            self.count, held.offset, self._command, system=self.name, fault_ports=self.two_peer_ports
-        )
-        self._began = time.monotonic()
-        self._launch(replace(nodes, founded=True), held)  # all at once: none of these waits for a founder
-        await self._serving(self._wait_serving)
 
     def _wait_serving(self, supervisor: subprocess.Popen[bytes]) -> None:
         """All nodes are tried beside each other: one that holds an attempt back must not hide who would answer."""

@@ -73,10 +73,7 @@ class Pauses:
         self._path.unlink(missing_ok=True)
 
 
-# This machine beside the one on which absolute targets were set, by a server that does nothing. Pure.
-#
-# A rate that was asked for as such says as much of a machine as of dkv. The verdict stays that of the figure; this is
-# what stands beside it.
+# This machine beside a reference machine, by a server that does nothing: a rate says as much of it as of dkv. Pure.
 
 
 FIELD = "bare_http_per_s"

@@ -63,6 +63,8 @@ def quick() -> tuple[Cell, ...]:
         _get("follower", BUSY),
         _get("follower", BUSY, NONE),
         _batch(16),
+        _scan("leader", BUSY),
+        _txn(BUSY),
     )
 
 

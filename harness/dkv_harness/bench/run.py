@@ -14,6 +14,8 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
+import msgspec
+
 from dkv_harness.bench import machine, matrix, traffic
 from dkv_harness.bench.contenders import Contender, Leader, Unmeasurable
 from dkv_harness.bench.generator_process import Counted
@@ -86,7 +88,11 @@ def sample(system: str, cell: Cell, number: int, generator: str, started_s: floa
 
 WARM_UP = 0
 WARM_UP_S_MAX = 2.0
-"""Longest warm-up of one cell: connections, caches, code that a JIT has not seen yet."""
+"""Longest warm-up of one cell: connections, caches."""
+WITH_JIT = frozenset({"zookeeper"})
+JIT_FIRST_S, JIT_LATER_S = 40.0, 6.0
+"""Their warm-ups, of the first cell and of each other. A JVM interprets until code was called often enough, and its
+compilers share the cores with it: ZooKeeper's rate of sets still doubled after ten seconds."""
 AROUND_S = 1.6
 """Measured around a block: resuming, finding the leader, trying a request, making and reading the load."""
 START_S = 4.0
@@ -179,7 +185,17 @@ def _turns(cell: Cell, systems: Sequence[str], rounds: Iterable[int]) -> Iterabl
 
 def block_s(block: Block, seconds: float) -> float:
     """How long its load goes on."""
-    return seconds if block.counts else min(seconds, WARM_UP_S_MAX)
+    if block.counts:
+        return seconds
+    return JIT_LATER_S if block.system in WITH_JIT else min(seconds, WARM_UP_S_MAX)
+
+
+def load_of(block: Block, seconds: float, *, is_first: bool) -> tuple[Cell, float]:
+    """What is sent, and for how long. ``is_first``: of this system since its start."""
+    if block.counts or block.system not in WITH_JIT:
+        return block.cell, block_s(block, seconds)
+    busy = msgspec.structs.replace(block.cell, connections=max(block.cell.connections, matrix.BUSY))
+    return busy, JIT_FIRST_S if is_first else JIT_LATER_S
 
 
 def estimate_s(stages: Iterable[MatrixStage], seconds: float) -> float:
@@ -187,6 +203,7 @@ def estimate_s(stages: Iterable[MatrixStage], seconds: float) -> float:
     total = 0.0
     for stage in stages:
         total += len(stage.systems) * (START_S + stage.keys / LOAD_PER_S)
+        total += len(WITH_JIT.intersection(stage.systems)) * (JIT_FIRST_S - JIT_LATER_S)
         total += blocks_s(stage.blocks, seconds) + CALIBRATION_S * len({block.cell for block in stage.blocks})
     return total
 
@@ -275,9 +292,10 @@ class MatrixRun:
                     await self._block(contenders[block.system], block)
 
     async def _block(self, contender: Contender, block: Block) -> None:
-        seconds, prepare = block_s(block, self._seconds), partial(self._fill, contender, block.cell)
+        cell, seconds = load_of(block, self._seconds, is_first=contender.name not in self._value_bytes)
+        prepare = partial(self._fill, contender, block.cell)
         try:
-            measured, started_s = await load_settled(self._bench, contender, block.cell, block.round, seconds, prepare)
+            measured, started_s = await load_settled(self._bench, contender, cell, block.round, seconds, prepare)
         except Unmeasurable as refusal:
             self._bench.remark(f"{_described(block)}: left out: {refusal}")
             self._unmeasurable.add((block.system, block.cell))

@@ -10,7 +10,6 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from dkv_harness.bench import machine as machine_module
 from dkv_harness.bench import statistics
 from dkv_harness.bench.measurements import Cell, Figure, Sample
 from dkv_harness.bench.recording import Recording
@@ -35,14 +34,16 @@ class Of(StrEnum):
     RATE = "rate"
     P50 = "p50"
     P99 = "p99"
+    CPU = "cpu"
 
 
 QUANTITIES: Mapping[Of, Callable[[Sample], float]] = {
     Of.RATE: statistics.rate,
     Of.P50: statistics.p50,
     Of.P99: statistics.p99,
+    Of.CPU: statistics.cpu_us,
 }
-UNITS: Mapping[Of, str] = {Of.RATE: "/s", Of.P50: "ms", Of.P99: "ms"}
+UNITS: Mapping[Of, str] = {Of.RATE: "/s", Of.P50: "ms", Of.P99: "ms", Of.CPU: "µs"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,14 +71,6 @@ class Beside:
 
 
 @dataclass(frozen=True, slots=True)
-class Alone:
-    """Ours, in the first of ``cells`` that was measured."""
-
-    cells: tuple[Cell, ...]
-    of: Of = Of.RATE
-
-
-@dataclass(frozen=True, slots=True)
 class Once:
     """Our figure; with ``peer``, over the peer's. ``nodes`` and ``keys`` of 0: whatever they were."""
 
@@ -98,7 +91,7 @@ class Grown:
     usual: int
 
 
-Measure = Beside | Alone | Once | Grown
+Measure = Beside | Once | Grown
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,18 +108,10 @@ class Target:
         """``≥ 2.5 × etcd``, ``≤ 400 B``."""
         sign, measure = "≥" if self.at_least else "≤", self.measure
         if isinstance(measure, Beside) or (isinstance(measure, Once) and measure.peer):
-            return f"{sign} {self.limit:.1f} × {look(measure.peer).label}"
+            return f"{sign} {float(self.limit)} × {look(measure.peer).label}"
         if isinstance(measure, Grown):
-            return f"{sign} {self.limit:.1f} × that with {measure.usual:,}"
-        return f"{sign} {self.limit:,g} {measure.unit if isinstance(measure, Once) else UNITS[measure.of]}".strip()
-
-    @property
-    def is_of_a_machine(self) -> bool:
-        """A rate as such, and beside nobody's: it was set on some machine, and says as much of that."""
-        measure = self.measure
-        if isinstance(measure, Once):
-            return measure.unit == UNITS[Of.RATE] and not measure.peer
-        return isinstance(measure, Alone) and measure.of is Of.RATE
+            return f"{sign} {float(self.limit)} × that with {measure.usual:,}"
+        return f"{sign} {self.limit:,g} {measure.unit}".strip()
 
     def meets(self, value: float) -> bool:
         """Whether this median would do."""
@@ -141,6 +126,8 @@ SET_1, SET_64, SET_256 = _cells("set", (1, 64, 256))
 GET_64 = _cells("get", (64,), level="linearizable")
 GET_FOLLOWER_64 = _cells("get", (64,), "follower", "linearizable")
 STALE_64 = _cells("get", (64,), "follower", "none") + _cells("get", (64,), "leader", "none")
+GET_1 = _cells("get", (1,), level="linearizable")
+SCAN, TXN = _cells("scan-100", (64,), level="linearizable"), _cells("txn-2", (64,))
 BATCH = _cells("batch-100", (64, 16, 256))
 
 SEED_SETS, SEED_GETS = Elsewhere(16_075, "etcd", 7_134), Elsewhere(65_298, "etcd", 18_106)
@@ -148,24 +135,27 @@ SEED_SETS, SEED_GETS = Elsewhere(16_075, "etcd", 7_134), Elsewhere(65_298, "etcd
 medians. Sets at the leader; gets from a node's own state. The seed keeps everything in memory and flushes nothing."""
 
 TARGETS: tuple[Target, ...] = (
-    Target("set at the leader, 64 connections", Beside((SET_64,), "etcd"), 2.5),
+    Target("set at the leader, 64 connections", Beside((SET_64,), "etcd"), 5.0),
     Target("set at the leader, 256 connections", Beside((SET_256,), "etcd"), 2.5),
-    Target("set at the leader, 64 connections", Beside((SET_64,), "zookeeper"), 1.0),
+    Target("set at the leader, 64 connections", Beside((SET_64,), "zookeeper"), 2.3),
+    Target("set at the leader, 256 connections", Beside((SET_256,), "zookeeper"), 1.8),
+    Target("set at the leader, 64 connections: processor time", Beside((SET_64,), "etcd", Of.CPU), 0.2, at_least=False),
     Target("set at the leader, 64 connections", Beside((SET_64,), "seed", elsewhere=SEED_SETS), 1.0),
     Target("set at the leader, 64 connections: p99", Beside((SET_64,), "etcd", Of.P99), 1.0, at_least=False),
     Target("set at the leader, 256 connections: p99", Beside((SET_256,), "etcd", Of.P99), 1.0, at_least=False),
-    Target("set at the leader, 1 connection: p50", Beside((SET_1,), "etcd", Of.P50), 1.0, at_least=False),
+    Target("set at the leader, 1 connection: p50", Beside((SET_1,), "etcd", Of.P50), 0.85, at_least=False),
     Target("linearizable get at the leader, 64 connections", Beside(GET_64, "etcd"), 2.5),
-    Target("linearizable get at the leader, 64 connections, when nothing else runs", Alone(GET_64), 36_000),
+    Target("linearizable get at the leader, 64 connections", Beside(GET_64, "zookeeper"), 1.2),
+    Target("linearizable get at the leader, 1 connection", Beside(GET_1, "zookeeper"), 0.7),
     Target("linearizable get at the leader, 64 connections: p99", Beside(GET_64, "etcd", Of.P99), 1.0, at_least=False),
     Target("linearizable get at a follower, 64 connections", Beside(GET_FOLLOWER_64, "etcd"), 2.0),
     Target("get `level=none`, 64 connections", Beside(STALE_64, "seed", elsewhere=SEED_GETS), 0.8),
-    Target("Raft and log path in process, 64 outstanding", Once("log-path-rate", "/s"), 40_000),
-    Target(
-        "Raft and log path over 60 s, checkpoints of 1e6 keys included", Once("log-path-sustained-rate", "/s"), 30_000
-    ),
+    Target("get `level=none`, 64 connections", Beside(STALE_64, "zookeeper"), 1.05),
+    Target("batches of 100 sets", Beside(BATCH, "zookeeper"), 1.4),
+    Target("page of 100 keys, 64 connections", Beside(SCAN, "etcd"), 2.5),
+    Target("transaction of a comparison and two sets, 64 connections", Beside(TXN, "etcd"), 2.5),
+    Target("set → its event at the last of 100 watchers", Once("watch-delay", "ms", peer="etcd"), 0.4, at_least=False),
     Target("Raft and log path over 60 s: p99", Once("log-path-p99", "ms"), 15, at_least=False),
-    Target("batches of 100 sets: sets", Alone(BATCH), 100_000),
     Target("leader killed → next acknowledged write", Once("failover", "s"), 0.4, at_least=False),
     Target("leader killed → next acknowledged write", Once("failover", "s", peer="zookeeper"), 1.0, at_least=False),
     Target("false elections in 10 minutes under full load", Once("false-elections", ""), 0, at_least=False),
@@ -210,8 +200,6 @@ class Reading:
     """Of the run, in which it was measured."""
     by_way: Elsewhere | None = None
     """What stands for a peer that was not measured here."""
-    pace: float | None = None
-    """This machine beside the one on which the target was set, where that is what a reader must know."""
 
     @property
     def remark(self) -> str:
@@ -225,8 +213,6 @@ class Reading:
             said.append("not all measured in one part of the run")
         if self.interval.says_something and self.interval.low < self.target.limit < self.interval.high:
             said.append("the interval holds the target")
-        if self.pace is not None:
-            said.append(f"this machine makes {number(self.pace)} × the one on which the target was set")
         return "; ".join(said)
 
     def _indirect(self, way: Elsewhere) -> str:
@@ -240,12 +226,7 @@ class Reading:
 def readings(recording: Recording, rng: Random, targets: Sequence[Target] = TARGETS) -> tuple[Reading, ...]:
     """One for each target, in their order."""
     cells, figures = statistics.by_cell(recording.samples), statistics.by_figure(recording.figures)
-    found = (_read(target, cells, figures, rng) for target in targets)
-    makes = machine_module.pace(recording)
-    return tuple(
-        replace(reading, pace=makes) if reading.value is not None and reading.target.is_of_a_machine else reading
-        for reading in found
-    )
+    return tuple(_read(target, cells, figures, rng) for target in targets)
 
 
 Cells = Mapping[Cell, Mapping[str, Sequence[Sample]]]
@@ -256,9 +237,6 @@ def _read(target: Target, cells: Cells, figures: Figures, rng: Random) -> Readin
     match target.measure:
         case Beside() as beside:
             return _beside(target, beside, cells, rng)
-        case Alone(wanted, of):
-            samples = next((cells[cell][OURS] for cell in wanted if OURS in cells.get(cell, {})), ())
-            return _alone(target, [QUANTITIES[of](sample) for sample in samples], _parts(samples), rng)
         case Once() as once:
             return _once(target, once, figures, rng)
         case Grown() as grown:

@@ -50,8 +50,11 @@ class _Watcher:
 async def delays(bench: Workbench, systems: Sequence[str], rounds: int) -> None:
     """Figure ``watch-delay``. Raises HarnessError."""
     async with bench.all_up(systems, NODES, "watches") as contenders:
+        able = [system for system in systems if hasattr(contenders[system].dialect, "watch")]
+        for system in sorted({*systems} - {*able}):
+            bench.remark(f"watchers of {system}: left out, since the benchmark cannot watch it")
         for number in range(1, rounds + 1):
-            for system in in_turn(systems, number):
+            for system in in_turn(able, number):
                 round_of = partial(_round, contenders[system])
                 found = await bench.steadily(f"watchers of {system}, round {number}", round_of)
                 bench.figure(system, "watch-delay", number, found, "ms", nodes=NODES)

@@ -25,7 +25,8 @@ _OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), h
     "--against",
     default="etcd",
     show_default=True,
-    help="Peers, with commas: etcd, zookeeper, pysyncobj; none for dkv alone.",
+    help="Peers, with commas: etcd, zookeeper, redis, pysyncobj, an installed adapter, package.module:Class; "
+    "none for dkv alone.",
 )
 @click.option(
     "--build",

@@ -81,7 +81,7 @@ def test_a_slower_machine_is_told_over_all_parts() -> None:
     later = {machine.FIELD: [machine.THERE_PER_S / 2, machine.THERE_PER_S / 10]}
     (_, found, _) = told(*rounds(), **{machine.FIELD: [machine.THERE_PER_S / 4]}, continued=[later])
     assert found == (
-        "This machine makes 0.250 × the machine on which the absolute targets were set: a bare HTTP server under the "
+        "This machine makes 0.250 × the reference machine: a bare HTTP server under the "
         "same load answered 7,550/s (3,020–15,100) here, 30,200/s there."
     )
 

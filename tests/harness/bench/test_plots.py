@@ -91,7 +91,7 @@ def test_ratios_have_every_cell_and_the_targets_that_were_set(drawn: dict[str, C
         "set at the leader · 64 conn.",
         "linearizable get at the leader · 64 conn.",
     ]
-    assert [row.target for row in forest.rows[:3]] == [None, 2.5, 2.5]
+    assert [row.target for row in forest.rows[:3]] == [None, 5.0, 2.5]
     assert forest.finding.startswith("dkv is ahead of etcd (JSON) in ")
 
 

@@ -416,6 +416,23 @@ def test_warm_ups_do_not_count_and_are_short() -> None:
     assert (run.block_s(warm_up, 60.0), run.block_s(counted, 60.0)) == (2.0, 60.0)
 
 
+@pytest.mark.parametrize(
+    ("system", "number", "is_first", "wanted"),
+    [
+        ("zookeeper", 0, True, (64, 40.0)),
+        ("zookeeper", 0, False, (64, 6.0)),
+        ("zookeeper", 1, False, (1, 3.0)),
+        ("etcd", 0, True, (1, 2.0)),
+    ],
+)
+def test_a_jvm_is_warmed_up_longer_and_with_many_calls(
+    system: str, number: int, is_first: bool, wanted: tuple[int, float]
+) -> None:
+    block = run.Block(system, Cell(operation="set", target="leader", connections=1), number)
+    cell, seconds = run.load_of(block, 3.0, is_first=is_first)
+    assert (cell.connections, seconds) == wanted
+
+
 def test_the_quick_matrix_beside_etcd_takes_at_most_twelve_minutes_as_it_comes() -> None:
     stages = run.stages(matrix.quick(), ("dkv", "etcd"), 5, matrix.is_able)
     assert 300.0 < run.estimate_s(stages, 4.0) <= 720.0

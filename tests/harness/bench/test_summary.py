@@ -227,12 +227,15 @@ def test_a_bar_in_a_cell_does_not_end_it() -> None:
 
 
 def test_targets_without_anything_to_tell_are_named_below_the_table() -> None:
-    asked = [targets.Target("sets", targets.Alone((synthetic.set_cell(many),)), 1.0) for many in (64, 256)]
+    asked = [targets.Target("sets", targets.Beside((synthetic.set_cell(many),), "etcd"), 1.0) for many in (64, 256)]
     samples = synthetic.samples(Random(1), 5, ("dkv",), [synthetic.set_cell(64)])
     for measured, rows in ((samples, 3), ([], 0)):
         run = recording.Recording("run", {}, tuple(measured), ())
         table, _, rest = summary.targets_table(readings(run, Random(1), asked)).rpartition("Not measured in this run: ")
-        assert (len(table.splitlines()) - (rows > 0), rest.count("sets (≥ 1 /s)")) == (rows, 1 if rows else 2)
+        assert (len(table.splitlines()) - (rows > 0), rest.count("sets (≥ 1.0 × etcd (JSON))")) == (
+            rows,
+            1 if rows else 2,
+        )
 
 
 def test_beside_another_build_the_ratio_is_the_answer() -> None:

@@ -8,11 +8,10 @@ from typing import Any
 
 import msgspec
 import pytest
-from dkv_harness.bench import machine, matrix, targets, wording
+from dkv_harness.bench import matrix, targets, wording
 from dkv_harness.bench.measurements import Cell, Figure, Sample
 from dkv_harness.bench.recording import Recording
 from dkv_harness.bench.targets import (
-    Alone,
     Beside,
     Elsewhere,
     Grown,
@@ -100,10 +99,11 @@ def test_a_system_that_answered_nothing_is_not_the_faster_one() -> None:
     assert read(target, run).outcome is TargetOutcome.MISSED
 
 
-def test_a_rate_of_our_own() -> None:
-    run = recording(block("dkv", [100.0] * 5))
-    assert read(Target("sets", Alone((CELL,)), 90), run).outcome is TargetOutcome.MET
-    assert read(Target("sets", Alone((OTHER,)), 90), run).outcome is TargetOutcome.NOT_MEASURED
+def test_processor_time_is_that_of_one_operation() -> None:
+    target = Target("cost", Beside((CELL,), "etcd", Of.CPU), 0.25, at_least=False)
+    run = recording(block("dkv", [400.0] * 5, server_cores=1.0) + block("etcd", [100.0] * 5, server_cores=2.0))
+    found = read(target, run)
+    assert (found.outcome, found.value, target.wanted) == (TargetOutcome.MET, 0.125, "≤ 0.25 × etcd (JSON)")
 
 
 def test_many_keys_against_few_of_the_same_round() -> None:
@@ -137,21 +137,6 @@ def test_who_is_not_at_hand_is_judged_by_way_of_one_who_is_and_it_is_said() -> N
     direct = read(target, recording(run + seed))
     assert (direct.outcome, direct.by_way) == (TargetOutcome.MISSED, None), "what was measured counts for more"
     assert read(target, recording(block("dkv", [600.0] * 5))).outcome is TargetOutcome.NOT_MEASURED
-
-
-def test_a_rate_as_such_is_told_with_the_machine_and_judged_without() -> None:
-    half = {machine.FIELD: [machine.THERE_PER_S / 2] * 3}
-    run = Recording("run", half, tuple(block("dkv", [100.0] * 5) + block("etcd", [100.0] * 5)), ())
-    alone = read(Target("sets", Alone((CELL,)), 150), run)
-    assert (alone.outcome, alone.value) == (TargetOutcome.MISSED, 100.0)
-    assert alone.remark == "this machine makes 0.500 × the one on which the target was set"
-    assert read(TWICE, run).remark == "", "a ratio is the same on both"
-    assert [target.what for target in targets.TARGETS if target.is_of_a_machine] == [
-        "linearizable get at the leader, 64 connections, when nothing else runs",
-        "Raft and log path in process, 64 outstanding",
-        "Raft and log path over 60 s, checkpoints of 1e6 keys included",
-        "batches of 100 sets: sets",
-    ]
 
 
 def test_what_was_not_measured_in_one_part_says_so() -> None:
@@ -214,7 +199,7 @@ def test_every_figure_that_a_target_asks_for_has_a_name_and_the_same_direction()
 @pytest.mark.parametrize("target", targets.TARGETS, ids=lambda target: f"{target.what} {target.wanted}")
 def test_the_full_matrix_has_what_the_targets_ask_for(target: Target) -> None:
     measure = target.measure
-    if isinstance(measure, Beside | Alone):
+    if isinstance(measure, Beside):
         assert set(matrix.full()) & set(measure.cells)
     peer = getattr(measure, "peer", "")
     assert not peer or peer in wording.SYSTEMS
@@ -222,5 +207,5 @@ def test_the_full_matrix_has_what_the_targets_ask_for(target: Target) -> None:
 
 def test_the_quick_matrix_is_what_the_speed_table_asks_for() -> None:
     quick = set(matrix.quick())
-    asked = [target.measure for target in targets.TARGETS if isinstance(target.measure, Beside | Alone)]
+    asked = [target.measure for target in targets.TARGETS if isinstance(target.measure, Beside)]
     assert [measure for measure in asked if not quick & set(measure.cells)] == []

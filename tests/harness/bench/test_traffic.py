@@ -37,7 +37,7 @@ def test_of_a_million_keys_a_sample_is_drawn_from_all_over() -> None:
 
 @pytest.mark.parametrize("dialect", [DKV, ETCD, ZooKeeperDialect()], ids=lambda dialect: type(dialect).__name__)
 def test_the_same_seed_makes_the_same_load(dialect: Dialect) -> None:
-    for cell in matrix.quick():
+    for cell in (cell for cell in matrix.quick() if hasattr(dialect, matrix.kind(cell.operation))):
         assert generate(cell, dialect, random.Random(3)) == generate(cell, dialect, random.Random(3))
 
 

@@ -35,11 +35,10 @@ class AdaptedNodes(Contender):
     dialect: Dialect = adapted_load.AdapterDialect()
 
     def __init__(self, name: str, adapter: Adapter, path: Path, count: int, port_offset: int = 0) -> None:
-        super().__init__(path, count, (), adapter.crash, port_offset)
+        super().__init__(path, count, adapter.crash, port_offset)
         self.name, self._adapter = name, adapter
         self._layout: tuple[Node, ...] = ()
-
-    durability = property(lambda self: self._adapter.durability)
+        self.durability = adapter.durability
 
     async def start(self) -> None:
         """From nothing to a write that was acknowledged through every node. Raises HarnessError."""

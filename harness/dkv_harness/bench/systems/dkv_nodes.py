@@ -96,7 +96,7 @@ class DkvNodes(HttpContender):
     dialect = DkvDialect()
 
     def __init__(self, path: Path, count: int, build: Build, port_offset: int = 0) -> None:
-        super().__init__(path, count, (), crashes.dkv_sign, port_offset)
+        super().__init__(path, count, crashes.dkv_sign, port_offset)
         self.name, self._build = build.name, build
 
     def version(self) -> str:
