@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final, cast
 
@@ -59,9 +59,10 @@ class Pacer:
             step()
 
 
-class TlsLayer(asyncio.Transport, asyncio.Protocol):
+class TlsLayer(asyncio.Protocol):
     """The protocol of the socket's transport, and the transport of ``protocol``.
 
+    Like uvloop's transports it has the methods of ``asyncio.Transport`` and not its type.
     With ``takes_plain`` the other side may begin without TLS, and its bytes then pass as they are.
     ``on_refusal`` is told the other side's host and why the handshake failed.
     """
@@ -78,6 +79,11 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         self._protocol, self._on_refusal, self._takes_plain, self._pacer = protocol, on_refusal, takes_plain, pacer
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, context.protocol is ssl.PROTOCOL_TLS_SERVER)
+        # SSLObject's read and write are Python functions that only pass the call on.
+        inner = getattr(self._tls, "_sslobj", self._tls)
+        self._decrypt: Callable[[int], bytes] = inner.read
+        self._encrypt: Callable[[bytes | bytearray | memoryview], int] = inner.write
+        self._feed, self._drain = self._incoming.write, self._outgoing.read
         self._has_heard = self._is_secure = self._is_plain = self._is_given_up = False
         self._early = b""
         self._error: Exception | None = None
@@ -87,19 +93,19 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._raw = cast(asyncio.Transport, transport)
         self._host = (transport.get_extra_info("peername") or ("an unknown address",))[0]
-        self._protocol.connection_made(self)
+        self._protocol.connection_made(cast(asyncio.Transport, self))
         if not self._tls.server_side:
             self._shake_hands()
 
     def data_received(self, data: bytes) -> None:
         if self._is_secure:
-            self._incoming.write(data)
+            self._feed(data)
             self._read()
         elif self._is_plain:
             self._protocol.data_received(data)
         elif self._has_heard or data.startswith(HELLO) or not self._tls.server_side:
             self._has_heard = True
-            self._incoming.write(data)
+            self._feed(data)
             if self._pacer is None:
                 self._shake_hands()
             else:
@@ -158,8 +164,8 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         data, has_ended = b"", False
         try:
             while self._incoming.pending and not has_ended:
-                record = self._tls.read(RECORD_BYTES)
-                data += record
+                record = self._decrypt(RECORD_BYTES)
+                data = data + record if data else record
                 has_ended = not record
         except ssl.SSLWantReadError:  # The rest of a record is still on its way.
             self._flush()
@@ -174,7 +180,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
     def _flush(self) -> None:
         if self._outgoing.pending and not self._raw.is_closing():
             with suppress(RuntimeError):  # After ``write_eof`` TLS cannot have a last word.
-                self._raw.write(self._outgoing.read())
+                self._raw.write(self._drain())
 
     def _refuse(self, error: TlsRefused) -> None:
         self._error = error
@@ -192,8 +198,8 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         elif not self._is_secure:
             self._early += data
         elif len(data) <= SLICE_BYTES:
-            self._tls.write(data)
-            self._raw.write(self._outgoing.read())
+            self._encrypt(data)
+            self._raw.write(self._drain())
         else:
             whole = memoryview(data)
             for start in range(0, len(whole), SLICE_BYTES):
@@ -239,6 +245,9 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         self._raw.set_write_buffer_limits(high, low)
+
+    def writelines(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
+        self.write(b"".join(parts))
 
     def get_write_buffer_size(self) -> int:
         return self._raw.get_write_buffer_size()

@@ -132,8 +132,9 @@ class Heads:
 
     def read(self, raw: bytes) -> Head | None:
         """``raw`` ends with the empty line."""
-        if raw in self._kept:
-            return self._kept[raw]
+        head = self._kept.get(raw)
+        if head is not None or raw in self._kept:
+            return head
         head = _parse(raw)
         if len(raw) <= KEPT_HEAD_BYTES_MAX and (head is None or _UNIQUE.isdisjoint(head.headers)):
             if len(self._kept) >= KEPT_HEADS_MAX:

@@ -11,21 +11,23 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable
+from typing import Final
 from zlib import crc32
 
 Frame = tuple[int, bytes]
 """Group id and body."""
 
-FRAME_BYTES_MAX = 9 * 1024 * 1024
+FRAME_BYTES_MAX: Final = 9 * 1024 * 1024
 """Of a whole frame: an append of up to 4 MiB, plus the one entry (up to ~3 MiB) that may exceed it, plus slack."""
 
-LINK_GROUP = 0xFFFF_FFFF
+LINK_GROUP: Final = 0xFFFF_FFFF
 """No group of data: frames of the link itself (an empty one asks for an acknowledgement)."""
 
-_HEADER = struct.Struct(">III")
-_GROUP = struct.Struct(">I")
-_GROUP_OFFSET = 8
-BODY_BYTES_MAX = FRAME_BYTES_MAX - _HEADER.size
+_HEADER: Final = struct.Struct(">III")
+_HEADER_BYTES: Final = _HEADER.size
+_GROUP: Final = struct.Struct(">I")
+_GROUP_OFFSET: Final = 8
+BODY_BYTES_MAX: Final = FRAME_BYTES_MAX - _HEADER_BYTES
 
 
 class FrameError(Exception):
@@ -48,7 +50,7 @@ class FrameDecoder:
 
     def __init__(self) -> None:
         self._tail = bytearray()
-        self._needed_bytes = _HEADER.size
+        self._needed_bytes = _HEADER_BYTES
         self._broken: str | None = None
 
     @property
@@ -65,7 +67,8 @@ class FrameDecoder:
             raise FrameError(self._broken)
         if not self._tail:
             frames, offset = self._cut(data)
-            self._tail += memoryview(data)[offset:]
+            if offset < len(data):
+                self._tail += memoryview(data)[offset:]
             return frames
         self._tail += data
         if len(self._tail) < self._needed_bytes:
@@ -78,19 +81,19 @@ class FrameDecoder:
         """The complete frames in ``data``, and where the incomplete one begins."""
         frames: list[Frame] = []
         offset, size = 0, len(data)
-        self._needed_bytes = _HEADER.size
+        self._needed_bytes = _HEADER_BYTES
         with memoryview(data) as view:
-            while size - offset >= _HEADER.size:
+            while size - offset >= _HEADER_BYTES:
                 length, checksum, group = _HEADER.unpack_from(view, offset)
                 if length > BODY_BYTES_MAX:
                     self._break(f"a frame that claims {length} bytes, the limit is {BODY_BYTES_MAX}")
-                end = offset + _HEADER.size + length
+                end = offset + _HEADER_BYTES + length
                 if end > size:
                     self._needed_bytes = end - offset
                     break
                 if crc32(view[offset + _GROUP_OFFSET : end]) != checksum:
                     self._break(f"a frame of {length} bytes for group {group} with a wrong checksum")
-                frames.append((group, bytes(view[offset + _HEADER.size : end])))
+                frames.append((group, bytes(view[offset + _HEADER_BYTES : end])))
                 offset = end
         return frames, offset
 

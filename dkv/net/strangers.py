@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import socket
-from typing import Any
+from typing import Any, cast
 
 from dkv.certificates import Certificates
 from dkv.net.door import LISTEN_BACKLOG
@@ -91,4 +91,6 @@ async def _open(
     loop, reader = asyncio.get_running_loop(), asyncio.StreamReader()
     protocol = asyncio.StreamReaderProtocol(reader)
     raw, outer = await loop.create_connection(lambda: between_nodes(protocol, tls, dials=dials), **where)
-    return reader, asyncio.StreamWriter(outer if isinstance(outer, asyncio.Transport) else raw, protocol, reader, loop)
+    return reader, asyncio.StreamWriter(
+        raw if outer is protocol else cast(asyncio.Transport, outer), protocol, reader, loop
+    )

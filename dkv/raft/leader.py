@@ -71,7 +71,7 @@ class Leader:
 
     def on_append_reply(self, sender: NodeId, reply: AppendReply) -> None:
         """Count what this leadership's audience has."""
-        audience = {*self._log.voters, *self._learners.all()}.intersection(self._up)
+        audience = [node for node in self._up if node in self._log.voters or node in self._learners]
         if not self._library.is_leader or not self._guard.accepts_reply(reply, sender, self._library.term, audience):
             return
         self._replied_at[sender] = self._clock.now()

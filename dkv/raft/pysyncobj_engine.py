@@ -13,7 +13,8 @@ import os
 import zlib
 from collections.abc import Callable, Collection
 from functools import lru_cache
-from typing import Any
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any
 
 import pysyncobj.syncobj as engine
 from pysyncobj import FAIL_REASON as FAIL_REASON
@@ -103,6 +104,10 @@ def to_library(message: LibraryMessage) -> dict[str, Any]:
 
 NEVER_S = 1e8
 """The library's own election and compaction timers are switched off by setting them to three years."""
+
+REST_S = 0.002
+"""With all entries applied and nothing new, a tick could only find a timer due. So the turns that serve reads leave it
+out if the last one was this recent."""
 
 LEADER = 2
 _PINNED_VERSION = "0.3.17"
@@ -306,6 +311,9 @@ class Library:
         self.is_leader = False
         """Kept, because everybody asks: the library reports each change of its state at once."""
         self._role_changed = role_changed
+        self._clock, self._ticked_at = clock, clock.now()
+        self._is_stirred = True
+        """Whether the library was told anything since its last tick."""
         self._journal = _LogJournal(log)
         self._dumps = _NoDumps(self._journal, me)
         self._seam = _Seam(self)
@@ -328,17 +336,14 @@ class Library:
         node = self._engine._getLeader()
         return None if node is None else str(node.id)
 
-    @property
-    def term(self) -> int:
-        return int(self._engine.raftCurrentTerm)
-
-    @property
-    def commit_index(self) -> int:
-        return int(self._engine.raftCommitIndex)
-
-    @property
-    def applied_index(self) -> int:
-        return int(self._engine.raftLastApplied)
+    if TYPE_CHECKING:
+        term: int
+        commit_index: int
+        applied_index: int
+    else:  # A turn asks dozens of times, and through the public properties each would be two calls in Python.
+        term = property(attrgetter("_engine._SyncObj__raftCurrentTerm"))
+        commit_index = property(attrgetter("_engine._SyncObj__raftCommitIndex"))
+        applied_index = property(attrgetter("_engine._SyncObj__raftLastApplied"))
 
     @property
     def others(self) -> Collection[NodeId]:
@@ -353,7 +358,10 @@ class Library:
 
     def tick(self) -> None:
         """Elections decided outside, commits, applies, appends what was proposed, heartbeats."""
-        self._engine.doTick(0)
+        now, last_index = self._clock.now(), self._journal.log.last_index
+        if self._is_stirred or self.applied_index < last_index or not 0 <= now - self._ticked_at < REST_S:
+            self._is_stirred, self._ticked_at = False, now
+            self._engine.doTick(0)
 
     def replicate(self) -> None:
         """Leader: send everybody what they lack, or else the commit index."""
@@ -364,24 +372,25 @@ class Library:
         assert len(command) < self._engine.conf.appendEntriesBatchSizeBytes, (
             f"a command of {len(command)} bytes would be fragmented"
         )
+        self._is_stirred = True
         self._engine._applyCommand(command, done, None)
 
     def connected(self, node: NodeId, *, learner: bool = False) -> None:
-        peer = Peer(node)
+        peer, self._is_stirred = Peer(node), True
         self._seam._onReadonlyNodeConnected(peer) if learner else self._seam._onNodeConnected(peer)
 
     def disconnected(self, node: NodeId, *, learner: bool = False) -> None:
-        peer = Peer(node)
+        peer, self._is_stirred = Peer(node), True
         self._seam._onReadonlyNodeDisconnected(peer) if learner else self._seam._onNodeDisconnected(peer)
 
     def campaign(self) -> None:
         """Start an election in the next tick: the library's own TimeoutNow, as if from the leader (None is fine)."""
-        self._seam._onMessageReceived(self._engine._getLeader(), {"type": "timeout_now", "term": self.term})
+        self._tell(self._engine._getLeader(), {"type": "timeout_now", "term": self.term})
 
     def adopt_term(self, node: NodeId, term: int) -> None:
         """Learn that ``term`` exists: a vote request that nobody can grant (its log ends in term -1)."""
         impossible = {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": -1}
-        self._seam._onMessageReceived(Peer(node), impossible)
+        self._tell(Peer(node), impossible)
 
     def transfer(self, target: NodeId | None) -> bool:
         """Send TimeoutNow to ``target`` (None: whoever is furthest); False if none is level with us."""
@@ -399,13 +408,17 @@ class Library:
             "commit_index": header.last.index,
             "serialized": True,
         }
-        self._seam._onMessageReceived(Peer(leader), message)
+        self._tell(Peer(leader), message)
         if self._journal.snapshot is not None or self.applied_index != header.last.index:
             raise FatalError(f"the snapshot at {header.last.index} was not installed")
 
     def deliver(self, sender: NodeId, message: LibraryMessage) -> None:
         """One judged message."""
-        self._seam._onMessageReceived(Peer(sender), to_library(message))
+        self._tell(Peer(sender), to_library(message))
+
+    def _tell(self, sender: Node | None, message: dict[str, Any]) -> None:
+        self._is_stirred = True
+        self._seam._onMessageReceived(sender, message)
 
     def outgoing(self, node: NodeId, message: dict[str, Any]) -> None:
         """One of the library's own messages, as it asks for it to be sent."""

@@ -31,17 +31,21 @@ class Waiter:
         self.deadline = deadline
         self.appended = False
         self.done = False
-        self._ticket = ticket
+        self._ticket: Ticket | None = ticket
 
     def complete(self, value: Any) -> None:
         if not self.done:
-            self.done = True
-            self._ticket.complete(value)
+            self._end().complete(value)
 
     def fail(self, error: DkvError) -> None:
         if not self.done:
-            self.done = True
-            self._ticket.fail(error)
+            self._end().fail(error)
+
+    def _end(self) -> Ticket:
+        """The request is let go at once. Until the next sweep hundreds would pile up and fill the processor's cache."""
+        ticket, self._ticket, self.done = self._ticket, None, True
+        assert ticket is not None, "a waiter that had ended was opened again"
+        return ticket
 
     def expire(self) -> None:
         """The deadline passed."""
