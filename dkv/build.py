@@ -26,15 +26,16 @@ setup(
     script_args=["--quiet", "build_ext", "--inplace"],
     packages=[],
     ext_modules=mypycify(
-        ["--ignore-missing-imports", *{files!r}],
-        group_name="dkv.hot",
+        ["--ignore-missing-imports", "--cache-dir=cache/{package}", *{files!r}],
+        group_name="{package}.hot",
+        target_dir="build/{package}",
         opt_level="2",
         debug_level="0",
         strip_asserts=False,
     ),
 )
 """
-"""Assertions stay, since they guard the data. One library for all modules lets them call each other directly."""
+"""Assertions stay, since they guard the data. One library for a package lets its modules call each other directly."""
 
 
 class Compile(BuildHookInterface):
@@ -55,12 +56,20 @@ class Compile(BuildHookInterface):
             return
         self._scratch = tempfile.TemporaryDirectory()  # It lasts as long as the build.
         scratch = Path(self._scratch.name)
-        shutil.copytree(Path(self.root, "dkv"), scratch / "dkv")
+        packages = [Path(self.root, each) for each in self.build_config.packages]
+        for package in packages:
+            shutil.copytree(package, scratch / package.name)
         files = [f"{module.replace('.', '/')}.py" for module in self.config["modules"]]
         self.app.display_waiting(f"Compiling {len(files)} modules, which takes some minutes.")
-        if subprocess.run([sys.executable, "-c", SETUP.format(files=files)], cwd=scratch).returncode:
+        compilers = [
+            subprocess.Popen([sys.executable, "-c", SETUP.format(package=package.name, files=own)], cwd=scratch)
+            for package in packages
+            if (own := [file for file in files if file.startswith(f"{package.name}/")])
+        ]
+        if {compiler.wait() for compiler in compilers} != {0}:
             raise RuntimeError("dkv could not be compiled; DKV_COMPILE=0 builds the plain form, which does the same.")
-        made = {str(path): str(path.relative_to(scratch)) for path in (scratch / "dkv").rglob("*.so")}
+        libraries = [path for package in packages for path in (scratch / package.name).rglob("*.so")]
+        made = {str(path): str(path.relative_to(scratch)) for path in libraries}
         build_data["force_include"] |= made
         build_data |= {"pure_python": False, "infer_tag": True}
 

@@ -8,10 +8,10 @@ looked without being told what it saw, becomes no action: it constrains nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from dkv_harness.history.edn import freeze
 from dkv_harness.history.events import EventType
@@ -32,20 +32,31 @@ class Kind(IntEnum):
     STEPS = 5
 
 
-OBSERVERS = (Kind.SEES, Kind.SEES_NOT)
-CHANGES = (Kind.SETS, Kind.SWAPS, Kind.ENDS)
+SEES: Final = Kind.SEES
+SEES_NOT: Final = Kind.SEES_NOT
+SETS: Final = Kind.SETS
+SWAPS: Final = Kind.SWAPS
+ENDS: Final = Kind.ENDS
+STEPS: Final = Kind.STEPS
+OBSERVERS: Final = frozenset({SEES, SEES_NOT})
+CHANGES: Final = frozenset({SETS, SWAPS, ENDS})
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, init=False)
 class Action:
     """``need``: the state it must find (SEES, SWAPS) or must not find (SEES_NOT, ENDS). ``gives``: the state after it
     (SETS, SWAPS, ENDS) or what it adds (STEPS). ``known``: it certainly happened."""
 
     operation: Operation
     kind: Kind
-    need: Any = None
-    gives: Any = None
-    known: bool = True
+    need: Any
+    gives: Any
+    known: bool
+
+    def __init__(
+        self, operation: Operation, kind: Kind, need: Any = None, gives: Any = None, known: bool = True
+    ) -> None:
+        self.operation, self.kind, self.need, self.gives, self.known = operation, kind, need, gives, known
 
 
 Translate = Callable[[Operation], Action | None]
@@ -82,9 +93,7 @@ class Model:
 
     def actions(self, operations: Iterable[Operation]) -> list[Action]:
         """Of one key, in the order of invocation. Raises HistoryError for an ``f`` that the model does not have."""
-        return list(self._actions(operations))
-
-    def _actions(self, operations: Iterable[Operation]) -> Iterator[Action]:
+        found = []
         for operation in operations:
             translate = self.translate.get(operation.f)
             if translate is None:
@@ -95,7 +104,8 @@ class Model:
                 continue
             action = translate(operation)
             if action is not None:
-                yield action
+                found.append(action)
+        return found
 
 
 def value_of(value: Any) -> Any:

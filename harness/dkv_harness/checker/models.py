@@ -51,7 +51,9 @@ def _step(shape: Callable[[Any], Any] = value_of) -> Translate:
 
 def _unchanged(operation: Operation) -> None:
     """A completion that names another value than the invocation means something that we do not understand."""
-    if operation.known and operation.result is not None and freeze(operation.result) != freeze(operation.value):
+    if not operation.known or operation.result is None or operation.result == operation.value:
+        return
+    if freeze(operation.result) != freeze(operation.value):
         raise HistoryError(
             f"a {operation.f} of {operation.value!r:.60} was answered with {operation.result!r:.60}: "
             "what that means is not known here"
@@ -60,7 +62,7 @@ def _unchanged(operation: Operation) -> None:
 
 def _cas(operation: Operation) -> Action | None:
     value = operation.value
-    if not isinstance(value, list | tuple) or len(value) != 2:
+    if not isinstance(value, (list, tuple)) or len(value) != 2:
         raise HistoryError(f"a cas needs [expected, new], not {value!r:.60}")
     expected, new = value_of(value[0]), value_of(value[1])
     if operation.type is EventType.FAIL:
@@ -177,7 +179,8 @@ def _is_elles(operation: Operation) -> bool:
     if operation.f != "txn" or isinstance(operation.value, dict):
         return False
     commands = operation.value if isinstance(operation.value, list | tuple) else ()
-    return not any(isinstance(each, list | tuple) and each and each[0] in ("d", "delete", *WIDE) for each in commands)
+    beyond = ["d", "delete", *WIDE]
+    return not any(isinstance(each, list | tuple) and each and each[0] in beyond for each in commands)
 
 
 def infer(operations: Sequence[Operation]) -> Model:

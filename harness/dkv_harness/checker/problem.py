@@ -9,9 +9,9 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
-from typing import Any
+from typing import Any, Final
 
-from dkv_harness.checker.actions import CHANGES, Action, Kind, Model
+from dkv_harness.checker.actions import CHANGES, ENDS, SEES, SEES_NOT, SETS, STEPS, SWAPS, Action, Kind, Model
 from dkv_harness.checker.models import COUNTER, KV, RISING
 from dkv_harness.history.operations import NEVER, Operation
 
@@ -25,15 +25,15 @@ from dkv_harness.history.operations import NEVER, Operation
 # ``happened``: actions of unknown outcome that took effect, since somebody found what they alone bring about.
 
 
-WITNESSES_MAX = 50
+WITNESSES_MAX: Final = 50
 """Looked at for each mismatch; who is not found among the first is hardly ever there."""
-BEGINNING = -1
+BEGINNING: Final = -1
 
 
 def idle_actions(actions: Sequence[Action], initial: Collection[Any], used: Collection[Operation]) -> set[Action]:
     """The SEES_NOT that may be left out. ``initial``: the states there may be at first; ``used``: what had taken effect
     before that. ``actions`` in the order of invocation."""
-    mismatches = [action for action in actions if action.kind is Kind.SEES_NOT]
+    mismatches = [action for action in actions if action.kind is SEES_NOT]
     if not mismatches:
         return set()
     makers: dict[Any, list[Operation]] = {}
@@ -61,11 +61,11 @@ def idle_actions(actions: Sequence[Action], initial: Collection[Any], used: Coll
 
 def _apart(witness: Action, state: Any) -> bool:
     """Whether another state was there when the witness took effect, or directly before or after it."""
-    if witness.kind is Kind.SEES:
+    if witness.kind is SEES:
         return bool(witness.need != state)
-    if witness.kind is Kind.SETS:
+    if witness.kind is SETS:
         return bool(witness.gives != state)
-    return witness.kind in (Kind.SWAPS, Kind.ENDS)
+    return witness.kind in (SWAPS, ENDS)
 
 
 def happened(actions: Sequence[Action], there: Collection[Any]) -> dict[Operation, int]:
@@ -75,7 +75,7 @@ def happened(actions: Sequence[Action], there: Collection[Any]) -> dict[Operatio
         if action.kind in CHANGES:
             makers.setdefault(action.gives, []).append(action)
     found: dict[Operation, int] = {}
-    finds = [action for action in actions if action.known and action.kind in (Kind.SEES, Kind.SWAPS)]
+    finds = [action for action in actions if action.known and action.kind in (SEES, SWAPS)]
     finds.sort(key=lambda action: action.operation.returned)
     for action in finds:  # grows
         made_by = makers.get(action.need, [])
@@ -84,7 +84,7 @@ def happened(actions: Sequence[Action], there: Collection[Any]) -> dict[Operatio
         maker = made_by[0]
         if not maker.known and maker.operation not in found:
             found[maker.operation] = found.get(action.operation, action.operation.returned)
-            if maker.kind is Kind.SWAPS:
+            if maker.kind is SWAPS:
                 finds.append(maker)
     return found
 
@@ -96,7 +96,7 @@ def happened(actions: Sequence[Action], there: Collection[Any]) -> dict[Operatio
 # the value comes. (Gibbons and Korach's zones, looked at from within a search that also has values which come twice.)
 
 
-NONE = -1
+NONE: Final = -1
 
 
 class Stays:
@@ -108,12 +108,12 @@ class Stays:
 
     def __init__(
         self,
-        kinds: Sequence[Kind],
-        known: Sequence[bool],
-        needs: Sequence[int],
-        gives: Sequence[int],
-        spans: Sequence[tuple[int, int]],
-        single: Sequence[bool],
+        kinds: list[Kind],
+        known: list[bool],
+        needs: list[int],
+        gives: list[int],
+        spans: list[tuple[int, int]],
+        single: list[bool],
     ) -> None:
         """``spans``: invocation and return; ``known``: happened within what is looked at. ``single``: states that one
         action brings about, once."""
@@ -123,11 +123,11 @@ class Stays:
         following: dict[int, int] = {}
         forked: set[int] = set()
         for kind, certain, need, given, (invoked, _) in zip(kinds, known, needs, gives, spans, strict=True):
-            if certain and kind in (Kind.SEES, Kind.SWAPS) and single[need]:
+            if certain and kind in (SEES, SWAPS) and single[need]:
                 self.until[need] = max(self.until[need], invoked)
-                if kind is Kind.SWAPS and (need in following or not single[given]):
+                if kind is SWAPS and (need in following or not single[given]):
                     forked.add(need)
-                elif kind is Kind.SWAPS:
+                elif kind is SWAPS:
                     following[need] = given
         self._chain(following, [state for state in range(len(single)) if single[state]])
         self.member = [
@@ -136,7 +136,7 @@ class Stays:
         self._expect(kinds, known, spans)
         self.blocks: dict[int, list[int]] = {}
         for index, member in enumerate(self.member):
-            if member != NONE and known[index] and kinds[index] is not Kind.SEES_NOT:
+            if member != NONE and known[index] and kinds[index] is not SEES_NOT:
                 self.blocks.setdefault(member, []).append(index)
         for state in forked:
             self.blocks.pop(self.cluster[state], None)
@@ -144,7 +144,7 @@ class Stays:
             self.cluster[need] for need, certain in zip(needs, known, strict=True) if need >= 0 and not certain
         }
 
-    def _chain(self, following: dict[int, int], states: Sequence[int]) -> None:
+    def _chain(self, following: dict[int, int], states: list[int]) -> None:
         later = set(following.values())
         for root in (*(state for state in states if state not in later), *states):
             chain, state = [], root
@@ -157,14 +157,14 @@ class Stays:
                 until = self.until[state] = max(until, self.until[state])
 
     def _cluster_of(self, kind: Kind, need: int, given: int) -> int:
-        found = self.cluster[need] if kind in (Kind.SEES, Kind.SWAPS) else NONE
+        found = self.cluster[need] if kind in (SEES, SWAPS) else NONE
         return self.cluster[given] if found == NONE and kind in CHANGES else found
 
-    def _expect(self, kinds: Sequence[Kind], known: Sequence[bool], spans: Sequence[tuple[int, int]]) -> None:
+    def _expect(self, kinds: list[Kind], known: list[bool], spans: list[tuple[int, int]]) -> None:
         ended = sorted(
             (returned, invoked, member)
             for kind, certain, (invoked, returned), member in zip(kinds, known, spans, self.member, strict=True)
-            if certain and kind is not Kind.SEES_NOT
+            if certain and kind is not SEES_NOT
         )
         ends = [returned for returned, _, _ in ended]
         first, second = (NONE, NONE), (NONE, NONE)  # the latest invocation, and the latest of another cluster
@@ -181,13 +181,13 @@ class Stays:
                 self.not_before[state] = (first if first[1] != self.cluster[state] else second)[0]
 
 
-def singles(kinds: Sequence[Kind], gives: Sequence[int], states: int, initial: set[int]) -> list[bool]:
+def singles(kinds: list[Kind], gives: list[int], states: int, initial: set[int]) -> list[bool]:
     """Which states one action alone brings about, and were not there from the start."""
     makers = Counter(given for kind, given in zip(kinds, gives, strict=True) if kind in CHANGES)
     return [makers[state] == 1 and state not in initial for state in range(states)]
 
 
-DEAD = 0
+DEAD: Final = 0
 """Any state that no remaining action can tell from any other such state."""
 Start = tuple[Any, frozenset[Operation]]
 """A state, and the open operations that have already taken effect there (they are among the actions)."""
@@ -206,7 +206,7 @@ class Problem:
         initial: Iterable[Start] | None = None,
         horizon: int = NEVER,
     ) -> None:
-        steps = [action.gives for action in actions if action.kind is Kind.STEPS]
+        steps = [action.gives for action in actions if action.kind is STEPS]
         if model is COUNTER and all(step >= 0 for step in steps):
             model = RISING
         self.model, self.horizon, self.final = model, horizon, horizon == NEVER
@@ -214,7 +214,7 @@ class Problem:
         self.grows = model.precedes is not None
         self.values: list[Any] = [None]
         self._ids: dict[Any, int] = {}
-        self._observed = list(dict.fromkeys(action.need for action in actions if action.kind is Kind.SEES))
+        self._observed = list(dict.fromkeys(action.need for action in actions if action.kind is SEES))
         self._sorted = sorted(self._observed) if model is KV or model is RISING else None
         initial = [(model.initial, frozenset[Operation]())] if initial is None else list(initial)
         self.actions = self._useful(self._telling(actions, initial))
@@ -227,9 +227,9 @@ class Problem:
         ]
         self.stays = None if self.stepped else self._stays(initial)
         self.due = self._due()
-        self.absent = next((need for need, kind in zip(self.need, self.kind, strict=True) if kind is Kind.ENDS), -1)
-        self.next_overwrite = self._foresee(Kind.SETS)
-        self.next_ending = self._foresee(Kind.SETS, Kind.ENDS)
+        self.absent = next((need for need, kind in zip(self.need, self.kind, strict=True) if kind is ENDS), -1)
+        self.next_overwrite = self._foresee(SETS)
+        self.next_ending = self._foresee(SETS, ENDS)
         self._steps: dict[tuple[int, int], int] = {}
 
     def _telling(self, actions: Sequence[Action], initial: Sequence[Start]) -> Sequence[Action]:
@@ -264,11 +264,11 @@ class Problem:
         """Without actions of unknown outcome that give a register a state which nobody can tell: in any order that
         contains one, it can be left out, since whoever finds the state after it (another change: nobody looks) finds
         the state before it just as well. Not so where something is only said not to have been there."""
-        if not self.final or self.stepped or any(action.kind in (Kind.SEES_NOT, Kind.ENDS) for action in actions):
+        if not self.final or self.stepped or any(action.kind in (SEES_NOT, ENDS) for action in actions):
             return list(actions)
         kept = list(actions)
         while True:
-            named = {action.need for action in kept if action.kind in (Kind.SEES, Kind.SWAPS)}
+            named = {action.need for action in kept if action.kind in (SEES, SWAPS)}
             fewer = [action for action in kept if action.known or action.gives in named]
             if len(fewer) == len(kept):
                 return kept
@@ -279,24 +279,18 @@ class Problem:
         register = not self.stepped
         if register:  # every state that is named anywhere is kept apart; those that are not are DEAD from the start
             for action in actions:
-                if action.kind not in (Kind.SETS, Kind.STEPS):
+                if action.kind not in (SETS, STEPS):
                     self._keep(action.need)
-                if not self.final and action.kind in (Kind.SETS, Kind.SWAPS, Kind.ENDS):
+                if not self.final and action.kind in (SETS, SWAPS, ENDS):
                     self._keep(action.gives)
         self.kind = [action.kind for action in actions]
         self.known = [action.known or action.operation in self._seen for action in actions]
-        self.need = [
-            self.state(action.need) if action.kind not in (Kind.SETS, Kind.STEPS) else -1 for action in actions
-        ]
-        self.gives = [
-            self.state(action.gives) if action.kind in (Kind.SETS, Kind.SWAPS, Kind.ENDS) else -1 for action in actions
-        ]
+        self.need = [self.state(action.need) if action.kind not in (SETS, STEPS) else -1 for action in actions]
+        self.gives = [self.state(action.gives) if action.kind in (SETS, SWAPS, ENDS) else -1 for action in actions]
         self.deadline = [self._seen.get(action.operation, action.operation.returned) for action in actions]
         classes: dict[Any, int] = {}
         self.alike = [
-            classes.setdefault(
-                (action.kind, need, gives, action.gives if action.kind is Kind.STEPS else None), len(classes)
-            )
+            classes.setdefault((action.kind, need, gives, action.gives if action.kind is STEPS else None), len(classes))
             for action, need, gives in zip(actions, self.need, self.gives, strict=True)
         ]
         marks = [(action.operation.invoked, index + 1) for index, action in enumerate(actions)]
@@ -313,7 +307,7 @@ class Problem:
         due = list(self.deadline)
         if self.stays is not None:
             for index, kind in enumerate(self.kind):
-                if kind is Kind.SETS and self.known[index]:
+                if kind is SETS and self.known[index]:
                     block = self.stays.blocks.get(self.gives[index], ())
                     due[index] = min([due[index], *(self.deadline[member] for member in block)])
         return due
@@ -373,9 +367,6 @@ class Problem:
 # What is still to come of a key's history, and what is open: who waits for which state, who brings it about.
 #
 # Kept up to date event by event by the search; a configuration's mask says which of the open actions are done in it.
-
-
-SEES, SEES_NOT, SETS, SWAPS, ENDS, STEPS = Kind
 
 
 class Prospects:

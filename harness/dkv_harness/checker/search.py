@@ -31,10 +31,9 @@ What keeps the sets small; each is an exchange: whoever has a linearization has 
 from __future__ import annotations
 
 from bisect import insort
-from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from dkv_harness.checker.actions import OBSERVERS, Kind
+from dkv_harness.checker.actions import ENDS, OBSERVERS, SEES, SEES_NOT, SETS, STEPS, SWAPS
 from dkv_harness.checker.problem import DEAD, Problem, Prospects, Start
 from dkv_harness.checker.verdicts import Outcome
 from dkv_harness.history.operations import NEVER
@@ -45,8 +44,7 @@ from dkv_harness.history.operations import NEVER
 # begun.
 
 
-SEES, SEES_NOT, SETS, SWAPS, ENDS, STEPS = Kind
-NOTHING = -1
+NOTHING: Final = -1
 
 
 class Hideable(NamedTuple):
@@ -67,9 +65,9 @@ class Hiding:
     def __init__(
         self,
         problem: Problem,
-        open_: Sequence[tuple[int, int]],
-        bits: Sequence[int],
-        now: Sequence[int],
+        open_: list[tuple[int, int]],
+        bits: list[int],
+        now: list[int],
         position: int,
         negatives: int,
     ) -> None:
@@ -103,7 +101,7 @@ class Hiding:
         self.over.sort()
 
 
-def _block(problem: Problem, bits: Sequence[int], moment: int, given: int) -> int:
+def _block(problem: Problem, bits: list[int], moment: int, given: int) -> int:
     """The mask of a write of this value with all who must see it or what grew out of it; 0 if some have not begun."""
     stays = problem.stays
     if stays is None or not problem.final or stays.until[given] > moment:
@@ -123,11 +121,11 @@ def _block(problem: Problem, bits: Sequence[int], moment: int, given: int) -> in
 Move = tuple[int, int, int]
 """State after, mask after; and who may see the state after and still leave it unseen: the mask of those who are hidden
 with it, or ANYBODY: then it may be overwritten at once."""
-ANYBODY = -1
+ANYBODY: Final = -1
 Row = tuple[int, int, int, int, bool, int]
 """Of an action in some state: its bit, its twins (those alike that go first), its index, the state after it, whether it
 is known, and who must be placed by then (see ``stays``)."""
-NOBODY_CAN = -1
+NOBODY_CAN: Final = -1
 """A mask that no configuration has placed."""
 
 
@@ -139,10 +137,10 @@ class Moves:
         self,
         problem: Problem,
         prospects: Prospects,
-        open_: Sequence[tuple[int, int]],
-        looks: Sequence[int],
-        bits: Sequence[int],
-        now: Sequence[int],
+        open_: list[tuple[int, int]],
+        looks: list[int],
+        bits: list[int],
+        now: list[int],
         goal: int,
         hiding: Hiding,
     ) -> None:
@@ -275,7 +273,7 @@ Configuration = tuple[int, int]
 WIDTH_MAX = 200_000
 """Configurations held at once before giving up: some 70 MB."""
 
-COMPARED = 100
+COMPARED: Final = 100
 """Comparisons that take as long as a step."""
 
 

@@ -70,10 +70,10 @@ class Judgement:
 
 def overlap(operations: list[Operation]) -> int:
     """The most operations open at once, those of unknown outcome for ever."""
-    marks = [(operation.invoked, 1) for operation in operations]
-    marks += [(operation.returned, -1) for operation in operations]
-    most = open_ = 0
-    for _, change in sorted(marks):
-        open_ += change
-        most = max(most, open_)
+    ends = sorted([operation.returned for operation in operations])
+    most = ended = 0
+    for begun, invoked in enumerate(sorted([operation.invoked for operation in operations]), 1):
+        while ended < len(ends) and ends[ended] <= invoked:
+            ended += 1
+        most = max(most, begun - ended)
     return most

@@ -148,7 +148,10 @@ def as_edn(value: Any, line: int) -> Any:
     if isinstance(value, list):
         return tuple(as_edn(item, line) for item in value)
     if isinstance(value, dict):
-        row = Map((key, as_edn(item, line)) for key, item in value.items())
+        row = Map(value)
+        for key, item in value.items():
+            if isinstance(item, (list, dict)):
+                row[key] = as_edn(item, line)
         row.line = line
         return row
     return value

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from dkv_harness.history.events import Event, EventType
 
-NEVER = 1 << 60
+NEVER: Final = 1 << 60
 """The position of a return that never came: after everything."""
-MISMATCH = "CAS_MISMATCH"
+MISMATCH: Final = "CAS_MISMATCH"
 """The error of a failed cas that is an observation: the expected value was not there."""
 
 
@@ -23,7 +23,7 @@ class HistoryError(Exception):
     """The history cannot be understood, so that no verdict can be given. ``str``: where and why."""
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, init=False)
 class Operation:
     """``invoked`` and ``returned``: positions in the order of events (``NEVER``: of unknown outcome).
 
@@ -36,12 +36,32 @@ class Operation:
     value: Any
     invoked: int
     invoke_s: float
-    type: EventType = EventType.INFO
-    result: Any = None
-    returned: int = NEVER
-    return_s: float | None = None
-    node: str | None = None
-    error: str | None = None
+    type: EventType
+    result: Any
+    returned: int
+    return_s: float | None
+    node: str | None
+    error: str | None
+
+    def __init__(
+        self,
+        process: int,
+        f: str,
+        key: str | None,
+        value: Any,
+        invoked: int,
+        invoke_s: float,
+        type: EventType = EventType.INFO,
+        result: Any = None,
+        returned: int = NEVER,
+        return_s: float | None = None,
+        node: str | None = None,
+        error: str | None = None,
+    ) -> None:
+        # The one that a dataclass makes would stay interpreted in the compiled form.
+        self.process, self.f, self.key, self.value = process, f, key, value
+        self.invoked, self.invoke_s, self.returned, self.return_s = invoked, invoke_s, returned, return_s
+        self.type, self.result, self.node, self.error = type, result, node, error
 
     @property
     def known(self) -> bool:
@@ -82,24 +102,25 @@ class Pairing:
         HistoryError."""
         position = self.events
         self.events += 1
-        if event.type is EventType.INVOKE:
+        kind = event.type
+        if kind is EventType.INVOKE:
             return self._begin(event, position)
         operation = self._open.pop(event.process, None)
         if operation is None:
-            if event.type is EventType.INFO:
+            if kind is EventType.INFO:
                 return None  # a remark of one who is not a client
             raise HistoryError(f"event {position + 1}: process {event.process} ends an operation that it never began")
         if event.f != operation.f:
             raise HistoryError(
                 f"event {position + 1}: process {event.process} ends a {event.f} but had begun a {operation.f}"
             )
-        operation.type = event.type
+        operation.type = kind
         operation.return_s = event.time_s
         operation.error = event.error
         operation.node = event.node or operation.node
-        if event.type is not EventType.INFO:
+        if kind is not EventType.INFO:
             operation.returned = position
-        if event.type is EventType.OK:
+        if kind is EventType.OK:
             operation.result = event.value
         return operation
 
