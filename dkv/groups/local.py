@@ -48,6 +48,7 @@ class LocalGroup:
         self._line: dict[Place, None] = {}
         self._is_due = False
         self._followed = (0, False)
+        self._bytes_before_moves = 0
 
     @property
     def holding(self) -> Holding:
@@ -102,6 +103,16 @@ class LocalGroup:
             self.send_away(self.router.not_leader)
         elif index != self.replica.applied_index:
             self._soon()
+            self._mind_checkpoint()
+
+    def _mind_checkpoint(self) -> None:
+        """Slots leave with little log. Without this, each start and each new replica would go on loading them."""
+        phase, size_bytes = self.holding.phase, self.replica.machine.size_bytes
+        if phase is Phase.LEAVING:
+            self._bytes_before_moves = max(self._bytes_before_moves, size_bytes)
+        elif phase is Phase.DONE and size_bytes < self._bytes_before_moves // 2:
+            self._bytes_before_moves = 0
+            self.replica.want_checkpoint(self.replica.applied_index)
 
     def send_away(self, why: Callable[[], DkvError]) -> None:
         for place in self._line:

@@ -47,6 +47,8 @@ class Picture:
     members: Sequence[str]
     able: Sequence[str]
     groups: Mapping[int, GroupReport]
+    late: Collection[str] = ()
+    """Able nodes whose report has missed this look."""
     failed: Collection[str] = ()
     leaving: Collection[str] = ()
     zones: Mapping[str, str] = field(default_factory=dict)
@@ -59,6 +61,12 @@ class Picture:
 
     def must_go(self, node: str) -> bool:
         return node in self.leaving or node not in self.members
+
+    @property
+    def is_level(self) -> bool:
+        """All voters that are able keep up with their leaders."""
+        behind = [set(report.voters) - {report.leader, *report.heirs} for report in self.groups.values()]
+        return all(nodes.isdisjoint(self.able) for nodes in behind)
 
     @property
     def is_calm(self) -> bool:
@@ -99,6 +107,7 @@ class Roll:
         return Picture(
             members=tuple(self._heard),
             able=[node for node in fit if node not in leaving],
+            late=[node for node in fit if node not in reports],
             groups=newest(reports.values()),
             failed=[node for node, (at, _) in self._heard.items() if now - at >= self._failed_after_s],
             leaving=list(leaving),

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from dkv.shard import replicas, shares
-from dkv.shard.picture import GroupReport, Picture
+from dkv.shard.picture import Picture
 from dkv.shard.replicas import Shift
 from dkv.shard.table import Decision, Move, Placement, Table
 from dkv.slots import HOME
@@ -48,16 +48,12 @@ def plan(
         table = with_handover(table, handover, picture)
     else:
         handover = None
-    is_settled = not is_busy and all(_is_level(report, picture) for report in picture.groups.values())
+    is_settled = not is_busy and picture.is_level
     return Plan(replace(table, settled_for=tuple(picture.members) if is_settled else ()), handover)
 
 
 def _is_changing(table: Table) -> bool:
     return any(placement.is_changing for placement in table.groups.values())
-
-
-def _is_level(report: GroupReport, picture: Picture) -> bool:
-    return all(node in (report.leader, *report.heirs) for node in report.voters if node in picture.able)
 
 
 def _observe(table: Table, picture: Picture) -> Table:
@@ -77,7 +73,7 @@ def _observe(table: Table, picture: Picture) -> Table:
 def _observed(table: Table, group: int, picture: Picture) -> Placement:
     placement, report = table.groups[group], picture.groups.get(group)
     if report is None:
-        return placement if placement.leader in picture.able else replace(placement, leader=None)
+        return placement if placement.leader in picture.late else replace(placement, leader=None)
     placement = replace(placement, leader=report.leader)
     if group == HOME:
         return replace(placement, replicas=tuple(picture.members))

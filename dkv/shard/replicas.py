@@ -63,7 +63,20 @@ def spread(table: Table, picture: Picture) -> Shift | None:
                 return Shift(group, node, best, f"the group has several replicas in zone {picture.zone(node)}")
             equals = [each for each in picture.able if each not in replicas and _crowd(picture, each, others) == crowd]
             shifts += [Shift(group, node, each, "replicas are evened out") for each in equals]
-    return _evening(picture.able, _replica_counts(table).__getitem__, shifts)
+    return _evening(picture.able, _replica_counts(table).__getitem__, shifts) or _for_leading(table, picture, shifts)
+
+
+def _for_leading(table: Table, picture: Picture, shifts: Sequence[Shift]) -> Shift | None:
+    """Where no handovers can even the leaderships out, a node that leads too little needs a replica of another group.
+    It takes that from a node with more, so the replicas stay even."""
+    led, held = Counter(report.leader for report in picture.groups.values()), _replica_counts(table)
+    if not picture.is_level or handover(table, picture):
+        return None
+    for shift in shifts:
+        leader, source, target = picture.groups[shift.group].leader, shift.source or "", shift.target or ""
+        if led[leader] >= led[target] + 2 and held[source] > held[target]:
+            return shift._replace(reason="that node leads too few groups")
+    return None
 
 
 def handover(table: Table, picture: Picture) -> Shift | None:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dkv.client import Client
-from tests.system.processes import PATIENCE_S, Process, Start, eventually
+from tests.system.processes import PATIENCE_S, Process, Start, eventually, leading
 
 WHEEL = Path(__file__).parents[3] / "shared" / "released" / "dkv-0.1.0-py3-none-any.whl"
 TXN = {"compare": [], "then": [{"cmd": "set", "key": "by", "val": "txn"}]}
@@ -60,6 +60,8 @@ def test_a_node_may_come_back_old_until_all_were_new_together(start: Start, star
     assert old.get("by") == "new"
     eventually(lambda: len({node.ask("GET", "/hashkv").json["digest"] for node in (old, *new)}), 1)
     assert [level(node) for node in new] == [1, 1]
+    leader = leading([old, *new])
+    assert leader.ask("PATCH", "/v1/shards", {"groups": 2}).status == (404 if leader is old else 501)
 
     assert old.end() == 0
     upgraded = start("n1")

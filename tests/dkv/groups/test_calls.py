@@ -1,0 +1,82 @@
+"""Requests between two nodes, over a link that repeats each frame or loses it."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from dkv.clock import MonotonicClock
+from dkv.errors import LeaderHint, LeadershipLost, NoLeader, NotLeader, Outcome, Timeout, TooLarge, Unimplemented
+from dkv.groups.calls import ANSWER_BYTES_MAX, Calls, Request
+from dkv.groups.tasks import Tasks
+from dkv.raft.waiters import Waiters
+
+pytestmark = pytest.mark.asyncio
+
+
+class Zeros(Request, frozen=True):
+    count: int
+
+
+class Pair:
+    def __init__(self):
+        self.clock, self.copies, self.up, self.served = MonotonicClock(), 2, True, []
+        waiters = Waiters(self.clock, asyncio.get_running_loop())
+        self.nodes = {
+            name: Calls(name, ord(name), self, waiters, Tasks(self.served.append), self.clock) for name in "ab"
+        }
+        self.nodes["b"].serve(Zeros, self.zeros)
+
+    async def zeros(self, request, deadline):
+        self.served.append(request.count)
+        if request.count < 0:
+            raise NotLeader("Not here.", leader=LeaderHint("c", "c:1"))
+        return bytes(request.count)
+
+    def is_up(self, node):
+        return self.up
+
+    def send(self, node, frames):
+        for _, body in frames[::-1] * self.copies:
+            self.nodes[node].deliver("a" if node == "b" else "b", body)
+
+    def ask(self, request, within_s=60):
+        return self.nodes["a"].ask("b", request, bytes, self.clock.now() + within_s)
+
+
+async def test_each_is_served_once_and_gets_its_own_answer():
+    pair = Pair()
+    assert await asyncio.gather(*(pair.ask(Zeros(count)) for count in range(3))) == [b"", b"\0", b"\0\0"]
+    assert pair.served == [2, 1, 0]
+
+
+async def test_an_error_arrives_as_it_was_raised():
+    with pytest.raises(NotLeader, match="Not here") as caught:
+        await Pair().ask(Zeros(-1))
+    assert (caught.value.leader, caught.value.outcome) == (LeaderHint("c", "c:1"), Outcome.NOT_APPLIED)
+
+
+async def test_what_cannot_be_served_is_refused_and_ends_no_node():
+    pair = Pair()
+    pair.nodes["b"].deliver("a", b"\xc1garbage")
+    with pytest.raises(Unimplemented):
+        await pair.ask(Request())
+    with pytest.raises(TooLarge):
+        await pair.ask(Zeros(ANSWER_BYTES_MAX))
+    assert pair.served == [ANSWER_BYTES_MAX]
+
+
+async def test_the_outcome_is_unknown_once_it_has_left():
+    pair = Pair()
+    pair.copies = 0
+    waiting = asyncio.ensure_future(pair.ask(Zeros(1)))
+    with pytest.raises(Timeout) as late:
+        await pair.ask(Zeros(1), within_s=0)
+    pair.up = False
+    pair.nodes["a"].lost("b")
+    with pytest.raises(LeadershipLost) as cut:
+        await waiting
+    with pytest.raises(NoLeader) as unsent:
+        await pair.ask(Zeros(1))
+    assert [each.value.outcome for each in (late, cut, unsent)] == ["unknown", "unknown", "not_applied"]

@@ -1,0 +1,254 @@
+"""The placement, in a cluster that does at once whatever the table says."""
+
+from __future__ import annotations
+
+import random
+import zlib
+from collections import Counter
+
+import pytest
+from msgspec.structs import replace
+
+from dkv.errors import BadRequest, MembershipRefused
+from dkv.node.group_flags import order_of
+from dkv.shard import orders, placement, shares
+from dkv.shard import table as tables
+from dkv.shard.orders import MoveOrder, SettingsOrder
+from dkv.shard.picture import DRAIN_S, GroupReport, NodeReport, Picture, Roll
+from dkv.shard.table import AUTO, Settings
+from dkv.slots import HOME, SLOTS, slot_of
+
+
+class Cluster:
+    def __init__(self, nodes, groups=6, replicas=3, zones=0):
+        self.members, self.zones = [f"n{number}" for number in range(1, nodes + 1)], zones
+        self.table = replace(tables.unsharded(self.members, "n1"), settings=Settings(groups, replicas), version=1)
+        self.leaders, self.failed, self.silent, self.leaving = {}, [], [], []
+        self.load, self.keys = [0.0] * SLOTS, 0
+        self.settle()
+
+    def picture(self, **instead):
+        table, away, reports = self.table, self.failed + self.silent, {}
+        for group, each in table.groups.items():
+            voters = tuple(self.members) if group == HOME else each.replicas
+            alive = [node for node in voters if node not in away]
+            leader = self.leaders[group] = self.leaders[group] if self.leaders.get(group) in alive else alive[0]
+            heirs, epoch = tuple(node for node in alive if node != leader), table.move.epoch if table.move else 0
+            reports[group] = replace(
+                GroupReport(leader, 1, voters, True, heirs, table.version, epoch, self.keys), **instead
+            )
+        return Picture(
+            members=self.members,
+            able=[node for node in self.members if node not in away + self.leaving],
+            groups=reports,
+            failed=self.failed,
+            leaving=self.leaving,
+            zones={node: f"z{int(node[1:]) % self.zones}" for node in self.members if self.zones},
+            load=self.load,
+        )
+
+    def settle(self, **flags):
+        """→ the decisions on the way."""
+        made = []
+        for _ in range(1000):
+            before = replace(self.table, decisions=())
+            table, handover = placement.plan(before, self.picture(), **flags)
+            if table == before:
+                return made
+            made += [each.decision for each in table.decisions]
+            self.table = replace(table, version=table.version + 1)
+            if handover:
+                self.leaders[handover.group] = handover.target
+        raise AssertionError(f"it never comes to rest: {made[-6:]}")
+
+    def replicas(self):
+        return Counter(node for group, each in self.table.groups.items() if group != HOME for node in each.replicas)
+
+    def assert_even(self):
+        nodes = self.picture().able
+        assert self.table.settled_for == tuple(self.members)
+        assert spread(Counter(self.table.slots), self.table.groups) <= 1
+        assert spread(self.replicas(), nodes) <= 1
+        assert spread(Counter(self.leaders.values()), nodes) <= 1
+
+    def rates(self):
+        return [sum(self.load[slot] for slot in self.table.slots_of(group)) for group in self.table.groups]
+
+
+def spread(counts, among):
+    return max(counts[each] for each in among) - min(counts[each] for each in among)
+
+
+@pytest.mark.parametrize(
+    ("key", "hashed"),
+    [("{a}x", "a"), ("x{a}{b}", "a"), ("{{a}}", "{a"), ("{}{a}", "{}{a}"), ("}a{", "}a{"), ("ü{ß}", "ß")],
+)
+def test_a_tag_is_hashed_alone(key, hashed):
+    assert slot_of(key) == zlib.crc32(hashed.encode()) % 256
+
+
+def test_a_keys_slot_never_changes():
+    assert slot_of("123456789") == 0x26  # The check value of CRC-32 is 0xCBF43926.
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_it_is_even_whoever_comes_and_goes(seed):
+    rng = random.Random(seed)
+    cluster = Cluster(rng.randint(1, 8), rng.choice([AUTO, 2, 6, 9]), rng.choice([3, 5]))
+    for number in range(20, 26):
+        cluster.assert_even()
+        if len(cluster.members) > 3 and rng.random() < 0.5:
+            node = rng.choice(cluster.members)
+            cluster.leaving = [node]
+            cluster.settle()
+            assert not cluster.replicas()[node]
+            cluster.members.remove(node)
+        else:
+            cluster.members.append(f"n{number}")
+        cluster.settle()
+        wanted = min(cluster.table.settings.replicas, len(cluster.members))
+        assert {len(each.replicas) for group, each in cluster.table.groups.items() if group != HOME} == {wanted}
+    assert tables.decode(tables.encode(cluster.table)) == cluster.table
+
+
+@pytest.mark.parametrize(("replicas", "share"), [(3, 2), (5, 4)])
+def test_a_sixth_node_gets_its_share_and_nothing_else_moves(replicas, share):
+    cluster = Cluster(5, replicas=replicas)
+    cluster.members.append("n6")
+    moved = [each for each in cluster.settle() if "leadership" not in each]
+    assert len(moved) == share
+    assert all(each.endswith(" to n6") for each in moved)
+
+
+def test_more_groups_take_only_their_share_of_slots():
+    cluster = Cluster(6, AUTO)
+    before = cluster.table.slots
+    cluster.members.append("n7")
+    cluster.settle()
+    assert len(cluster.table.groups) == 12
+    assert all(old == new or new > 6 for old, new in zip(before, cluster.table.slots, strict=True))
+
+
+def test_a_silent_node_keeps_its_replicas_and_a_failed_one_only_if_nobody_can_take_them():
+    cluster, full = Cluster(5), Cluster(5, replicas=5)
+    cluster.silent = full.failed = ["n3"]
+    cluster.settle(), full.settle()
+    assert (cluster.replicas()["n3"], cluster.table.settled_for, full.replicas()["n3"]) == (3, (), 5)
+    cluster.silent, cluster.failed = [], ["n3"]
+    cluster.settle()
+    assert not cluster.replicas()["n3"]
+    cluster.assert_even()
+
+
+@pytest.mark.parametrize("nodes", range(3, 10))
+def test_replicas_go_to_different_zones(nodes):
+    cluster = Cluster(nodes)
+    cluster.zones = 3
+    cluster.settle()
+    for group in range(2, 7):
+        assert len({*map(cluster.picture().zone, cluster.table.groups[group].replicas)}) == 3
+
+
+def begin_a_move(cluster):
+    old = cluster.table.groups[2].replicas
+    new = next(node for node in cluster.members if node not in old)
+    shift = orders.shift_of(cluster.table, cluster.picture(), MoveOrder(2, source=old[0], target=new))
+    table = placement.with_shift(cluster.table, shift, cluster.picture())
+    cluster.table = replace(table, version=table.version + 1)
+    return old, new
+
+
+def test_a_node_stays_in_the_table_until_it_has_surely_lost_its_vote():
+    cluster = Cluster(5)
+    old, new = begin_a_move(cluster)
+    for doubt in ({"is_steady": False}, {"version": 1}, {"voters": (*old, new)}):
+        assert old[0] in placement.plan(cluster.table, cluster.picture(**doubt)).table.groups[2].hosts
+    cluster.settle()
+    assert cluster.table.groups[2].hosts == (*old[1:], new), "others are moved to even it out"
+    cluster.assert_even()
+
+
+def test_a_move_to_a_node_that_dies_is_taken_back():
+    cluster = Cluster(5)
+    old, new = begin_a_move(cluster)
+    cluster.failed = [new]
+    after = placement.plan(cluster.table, cluster.picture(voters=old)).table.groups[2]
+    assert (after.replicas, after.adding, after.removing) == (old, (), (new,))
+
+
+def test_a_slot_that_was_moved_by_hand_stays():
+    cluster = Cluster(5)
+    cluster.table = replace(cluster.table, move=shares.move_of(cluster.table, cluster.picture(), [0], 2, ""))
+    cluster.settle()
+    assert cluster.table.slots[0] == 2
+    cluster.assert_even()
+
+
+def test_large_slots_move_a_few_at_a_time():
+    cluster = Cluster(5)
+    cluster.keys = 43 * shares.MOVE_KEYS_MAX // 4
+    assert len(shares.move_of(cluster.table, cluster.picture(), cluster.table.slots_of(1), 2, "").slots) == 4
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_hot_slots_are_spread_and_then_rest(seed):
+    cluster, rng = Cluster(5), random.Random(seed)
+    for rank in range(1, 2000):
+        cluster.load[rng.randrange(SLOTS)] += 1000 / rank
+    before = max(cluster.rates())
+    cluster.settle(minds_load=True)
+    cluster.assert_even()
+    least = max(cluster.load) + sum(sorted(cluster.load)[: SLOTS // 6])  # One slot cannot be divided.
+    assert max(cluster.rates()) <= min(before, 1.25 * max(least, sum(cluster.load) / 6))
+
+
+def test_one_hot_key_is_not_passed_around():
+    cluster = Cluster(5)
+    cluster.load[7] = 10_000
+    assert cluster.settle(minds_load=True) == []
+
+
+def test_without_balance_a_new_node_gets_nothing():
+    cluster = Cluster(5)
+    cluster.table = replace(cluster.table, settings=Settings(6, 3, balance=False))
+    cluster.members.append("n6")
+    assert cluster.settle() == []
+
+
+def test_the_roll_tells_silent_failed_and_leaving_nodes_apart():
+    roll, well, members = Roll(30), NodeReport("", True, {}, {}), ["a", "b", "c"]
+    roll.drain("c", 0)
+    roll.picture(members, dict.fromkeys(members, well), 0, 0)
+    seen = [roll.picture(members, {"a": well, "c": well}, now, 0) for now in (1, 5, 31, DRAIN_S + 1)]
+    assert [("".join(each.able), each.failed, each.is_calm) for each in seen] == [
+        ("ab", [], True),
+        ("a", [], False),
+        ("a", ["b"], True),
+        ("ac", ["b"], True),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("order", "error", "words"),
+    [
+        (MoveOrder(2), BadRequest, "one of"),
+        (MoveOrder(2, source="n1"), BadRequest, "one of"),
+        (MoveOrder(7, [1]), BadRequest, "no group 7"),
+        (MoveOrder(1, source="n1", target="n2"), BadRequest, "Every node"),
+        (MoveOrder(2, leader="n9"), BadRequest, "No voter"),
+        (MoveOrder(2, leader="n5"), MembershipRefused, "n5 has no replica"),
+        (MoveOrder(2, source="n1", target="n2"), MembershipRefused, "already"),
+    ],
+)
+def test_orders_that_cannot_be_carried_out(order, error, words):
+    cluster = Cluster(5)
+    with pytest.raises(error, match=words):
+        orders.check(cluster.table, order) or orders.shift_of(cluster.table, cluster.picture(), order)
+
+
+def test_groups_only_grow_and_flags_undo_nothing():
+    table = Cluster(3).table
+    with pytest.raises(BadRequest, match="only grows"):
+        orders.settings_after(table, SettingsOrder(groups=5))
+    assert [order_of(groups, 5, table) for groups in (None, 1, AUTO, 6, 7)] == [None] * 4 + [SettingsOrder(7)]
+    assert order_of(AUTO, 3, tables.unsharded(["n1"], "n1")) == SettingsOrder(AUTO, 3)
