@@ -1,6 +1,8 @@
 """The bytes of a backup, which nodes write and clients check. Pure.
 
-    "dkv-back" | format:u32 | length:u32 | CRC-32 of these 16 bytes | manifest (JSON) | checkpoint | SHA-256 of all that
+    "dkv-back" | format:u32 | length:u32 | CRC-32 of these 16 bytes | manifest (JSON) | ...
+    format 1:  ... checkpoint | SHA-256 of all before
+    format 2:  ... CRC-32 of the manifest | the records of each part | XXH3-128 of all before
 
 Numbers are little-endian. The first 20 bytes are the same in every format, so a newer backup is told from a damaged
 one. Every format that was released stays readable: ``tests/system/kept-data`` holds a backup of each.
@@ -11,24 +13,24 @@ from __future__ import annotations
 import hashlib
 import struct
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
 from datetime import UTC, datetime
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
+from xxhash import xxh3_128
 
 MAGIC: Final = b"dkv-back"
-FORMAT: Final = 1
-DIGEST_BYTES: Final = 32
+FORMAT: Final = 2
 
 MANIFEST_BYTES_MAX: Final = 64 * 1024
-"""A manifest has some 200 bytes. A greater length than this is refused before memory is taken for it."""
+"""A manifest has some 300 bytes, and 100 more for each group. A longer one is refused before it takes memory."""
 
-CHUNK_BYTES: Final = 256 * 1024
+CHUNK_BYTES: Final = 512 * 1024
 """How much of a backup is in memory at a time. To encrypt it for TLS holds a node's loop for under a millisecond."""
 
 PREPARE_S_MAX: Final = 600.0
-"""How long a node may take to write its state down before the first byte. A million keys take seconds."""
+"""How long a node may take to write its state down first, where it has to. A million keys take seconds."""
 
 _PROLOGUE: Final = struct.Struct("<8sII")
 _CRC: Final = struct.Struct("<I")
@@ -38,6 +40,16 @@ Count = Annotated[int, msgspec.Meta(ge=0, le=2**47)]
 
 class BadBackup(Exception):
     """The bytes are not one whole backup that this version reads. The text is a clause about "it"."""
+
+
+class Part(msgspec.Struct, frozen=True):
+    """The state of one Raft group at ``index``: so many blocks of a checkpoint, then so many entries of the log."""
+
+    group: Count
+    index: Count
+    blocks: Count
+    entries: Count
+    digest: str
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,6 +63,11 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     keys: Count
     feature_level: Count
     checkpoint_bytes: Count
+    # Format 1 has none of the following.
+    log_bytes: Count = 0
+    term: Count = 0
+    fencing_token: Count = 0
+    parts: tuple[Part, ...] = ()
 
     @property
     def created(self) -> str:
@@ -59,29 +76,29 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Checked(NamedTuple):
-    """A backup of which every byte was read and found right. Its checkpoint begins at the offset ``checkpoint_at``."""
+    """A backup of which every byte was read and found right."""
 
     manifest: Manifest
-    checkpoint_at: int
+    format: int
     size_bytes: int
 
     def document(self) -> dict[str, Any]:
         """For ``-o json``."""
-        told = msgspec.structs.asdict(self.manifest)
-        return {**told, "created": self.manifest.created, "format": FORMAT, "size_bytes": self.size_bytes}
+        told = msgspec.to_builtins(self.manifest)
+        return {**told, "created": self.manifest.created, "format": self.format, "size_bytes": self.size_bytes}
 
 
 def size_of(manifest: Manifest) -> int:
     """The length of the whole backup, in bytes."""
-    return len(_head(manifest)) + manifest.checkpoint_bytes + DIGEST_BYTES
+    return len(_head(manifest)) + manifest.checkpoint_bytes + manifest.log_bytes + xxh3_128().digest_size
 
 
-def encode(manifest: Manifest, checkpoint: Iterable[bytes]) -> Iterator[bytes]:
-    """The backup, piece by piece, around the pieces of a checkpoint."""
+async def encode(manifest: Manifest, body: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
+    """The backup, piece by piece, around the pieces of its parts."""
     head = _head(manifest)
-    digest = hashlib.sha256(head)
+    digest = xxh3_128(head)
     yield head
-    for chunk in checkpoint:
+    async for chunk in body:
         digest.update(chunk)
         yield chunk
     yield digest.digest()
@@ -90,30 +107,49 @@ def encode(manifest: Manifest, checkpoint: Iterable[bytes]) -> Iterator[bytes]:
 def _head(manifest: Manifest) -> bytes:
     text = msgspec.json.encode(manifest)
     prologue = _PROLOGUE.pack(MAGIC, FORMAT, len(text))
-    return prologue + _CRC.pack(zlib.crc32(prologue)) + text
+    return prologue + _crc(prologue) + text + _crc(text)
 
 
-def check(read: Callable[[int], bytes], progress: Callable[[int, int], None] = lambda done, total: None) -> Checked:
-    """Read a backup to its end. ``read(size)`` returns fewer bytes only there. Raises ``BadBackup``."""
-    manifest, head = _read_head(read)
-    digest, done = hashlib.sha256(head), len(head)
-    digest_at = done + manifest.checkpoint_bytes
-    total = digest_at + DIGEST_BYTES
-    while done < digest_at and (chunk := read(min(CHUNK_BYTES, digest_at - done))):
-        digest.update(chunk)
-        done += len(chunk)
-        progress(done, total)
-    written = read(DIGEST_BYTES)
-    if done + len(written) < total:
-        raise BadBackup(f"it is cut short: it has {done + len(written):,} of {total:,} bytes")
-    if written != digest.digest():
-        raise BadBackup("it is damaged: its checksum does not match")
-    if read(1):
-        raise BadBackup(f"it is damaged: it goes on behind its {total:,} bytes")
-    return Checked(manifest, len(head), total)
+def _crc(data: bytes) -> bytes:
+    return _CRC.pack(zlib.crc32(data))
 
 
-def _read_head(read: Callable[[int], bytes]) -> tuple[Manifest, bytes]:
+class Reader:
+    """Reads a backup once, from its first byte to its last. The constructor and ``body`` raise ``BadBackup``."""
+
+    def __init__(self, read: Callable[[int], bytes]) -> None:
+        """``read(size)`` returns fewer bytes only at the end."""
+        self._read = read
+        self.format, self.manifest, head = _read_head(read)
+        self._digest = hashlib.sha256(head) if self.format == 1 else xxh3_128(head)
+        self.body_at = len(head)
+        self._digest_at = self.body_at + self.manifest.checkpoint_bytes + self.manifest.log_bytes
+        self.size_bytes = self._digest_at + self._digest.digest_size
+
+    def body(self, progress: Callable[[int, int], None]) -> Iterator[bytes]:
+        """No chunk may be believed before the iterator has ended."""
+        read, digest, done, total = self._read, self._digest, self.body_at, self.size_bytes
+        while done < self._digest_at and (chunk := read(min(CHUNK_BYTES, self._digest_at - done))):
+            digest.update(chunk)
+            done += len(chunk)
+            progress(done, total)
+            yield chunk
+        written = read(digest.digest_size)
+        if done + len(written) < total:
+            raise BadBackup(f"it is cut short: it has {done + len(written):,} of {total:,} bytes")
+        if written != digest.digest():
+            raise BadBackup("it is damaged: its checksum does not match")
+        if read(1):
+            raise BadBackup(f"it is damaged: it goes on behind its {total:,} bytes")
+
+    def check(self, progress: Callable[[int, int], None] = lambda done, total: None) -> Checked:
+        """Read the rest and keep none of it."""
+        for _ in self.body(progress):
+            pass
+        return Checked(self.manifest, self.format, self.size_bytes)
+
+
+def _read_head(read: Callable[[int], bytes]) -> tuple[int, Manifest, bytes]:
     prologue, crc = read(_PROLOGUE.size), read(_CRC.size)
     if not prologue:
         raise BadBackup("it is empty")
@@ -122,15 +158,19 @@ def _read_head(read: Callable[[int], bytes]) -> tuple[Manifest, bytes]:
     if len(crc) < _CRC.size:
         raise BadBackup("it is cut short within its first bytes")
     _, version, length = _PROLOGUE.unpack(prologue)
-    is_sound = crc == _CRC.pack(zlib.crc32(prologue))
+    is_sound = crc == _crc(prologue)
     if is_sound and version > FORMAT:
         raise BadBackup(f"it needs a newer dkv: it has format {version}, and this one reads up to {FORMAT}")
-    if not is_sound or version != FORMAT or length > MANIFEST_BYTES_MAX:
+    if not is_sound or not version or length > MANIFEST_BYTES_MAX:
         raise BadBackup("it is damaged within its first bytes")
-    text = read(length)
-    if len(text) < length:
+    crc_bytes = 0 if version == 1 else _CRC.size
+    rest = read(length + crc_bytes)
+    if len(rest) < length + crc_bytes:
         raise BadBackup("it is cut short within its manifest")
+    text = rest[:length]
+    if crc_bytes and rest[length:] != _crc(text):
+        raise BadBackup("it is damaged within its manifest")
     try:
-        return msgspec.json.decode(text, type=Manifest), prologue + crc + text
+        return version, msgspec.json.decode(text, type=Manifest), prologue + crc + rest
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise BadBackup(f"it is damaged: its manifest cannot be read ({error})") from None

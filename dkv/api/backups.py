@@ -11,7 +11,7 @@ from dkv.api.exchange import Exchange
 from dkv.api.limits import Limits
 from dkv.api.response import BYTES, Response, StreamedResponse
 from dkv.api.routes import Resource
-from dkv.errors import Busy
+from dkv.errors import Busy, DkvError
 from dkv.store.contract import Backup, Operations
 
 BACKUPS_MAX: Final = 4
@@ -51,16 +51,17 @@ class Download(asyncio.Protocol):
         self._writable.set()
 
     async def send(self, backup: Backup) -> None:
-        """Raises ``OSError``, of which ``TimeoutError`` is one. The connection ends either way."""
+        """Raises ``DkvError``, or ``OSError``, of which ``TimeoutError`` is one. The connection ends either way."""
         await asyncio.wait_for(self._writable.wait(), HAND_OVER_S)
         transport = self._transport
         assert transport is not None, "writable without a connection"
         try:
-            while chunk := await asyncio.to_thread(next, backup.chunks, b""):
+            async for chunk in backup.chunks:
                 if transport.is_closing():
                     raise ConnectionResetError("the reader hung up")
                 transport.write(chunk)
-                await asyncio.wait_for(self._writable.wait(), self._patience_s)
+                async with asyncio.timeout(self._patience_s):
+                    await self._writable.wait()
         except BaseException:
             transport.abort()
             raise
@@ -80,7 +81,7 @@ class BackupRoutes:
 
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(frozenset())
-        if exchange.method == "HEAD":  # The length is not worth a checkpoint, and may be left out (RFC 9110 §9.3.2).
+        if exchange.method == "HEAD":  # The length is not worth a backup, and may be left out (RFC 9110 §9.3.2).
             reply = self._envelope.reply(exchange, b"", content_type=BYTES)
             return Response(reply.status, reply.head.replace(_NO_LENGTH, ""), b"")
         if self._preparing + len(self._sending) >= BACKUPS_MAX:
@@ -103,7 +104,7 @@ async def _send(download: Download, backup: Backup, reader: str) -> None:
     try:
         await download.send(backup)
         log.info("sent a backup of revision %d (%d bytes) to %s", backup.index, backup.size_bytes, reader)
-    except OSError as error:
+    except (OSError, DkvError) as error:
         log.warning("the backup for %s was cut short: %s", reader, str(error) or "the reader took nothing for too long")
     finally:
         backup.close()

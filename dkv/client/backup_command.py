@@ -89,7 +89,7 @@ def _backup(options: Options, file: Path, check: bool, direct: bool) -> None:
 def _check(file: Path) -> Checked:
     try:
         with working() as line, file.open("rb") as source:
-            return backup_format.check(source.read, partial(line.count, "checking"))
+            return backup_format.Reader(source.read).check(partial(line.count, "checking"))
     except OSError as error:
         complain(f"{file} cannot be read: {error.strerror}.")
     except BadBackup as error:
@@ -109,7 +109,7 @@ def _save(options: Options, file: Path, direct: bool) -> Checked:
         with working() as line:
             return Download(
                 options,
-                waiting=lambda node: line.say(f"{node} writes its state down"),
+                waiting=lambda node: line.say(f"{node} prepares the backup"),
                 progress=partial(line.count, "receiving"),
                 failed=failed,
             ).save(Path(os.path.realpath(file)), direct=direct)

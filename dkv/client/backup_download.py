@@ -50,7 +50,7 @@ class Unsaved(Exception):
 
 
 def candidates(given: list[str], nodes: Any) -> list[str]:
-    """Whom to ask, by the answer of ``/nodes``. Followers come first, because a checkpoint slows a leader's writes."""
+    """Whom to ask, by the answer of ``/nodes``. Followers come first, because sending slows a leader's writes."""
     members = [row for row in rows_of(nodes) if isinstance(row.get("rest"), str)]
     followers = [row["rest"] for row in members if row.get("reachable") and not row.get("leader")]
     leaders = [row["rest"] for row in members if row.get("leader")]
@@ -121,7 +121,7 @@ class Download:
         try:
             with dial(node, self._left_s(CONNECT_TIMEOUT_S), self._options.tls) as sock:
                 response = self._ask(node, sock)
-                checked = backup_format.check(read, self._progress)
+                checked = backup_format.Reader(read).check(self._progress)
         except (OSError, HTTPException, UnicodeError) as error:
             raise Unreachable(f"{node} sent no whole backup: {explain(error)}. Nothing was saved.") from None
         except BadBackup as error:

@@ -191,7 +191,7 @@ def _explained(outcome: str) -> Iterator[None]:
         yield
         return
     except BadBackup as error:
-        complain(f"{outcome}, because {error}. Nothing was written.")
+        complain(f"{outcome}, because {error}. Nothing was kept of it.")
     except (StartupError, CheckpointCorrupt, BadBlocks) as error:
         complain(f"{outcome}: {error}")
     except DiskFull:

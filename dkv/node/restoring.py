@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -12,18 +12,17 @@ from typing import Final, NamedTuple
 from dkv import backup_format
 from dkv.backup_format import BadBackup
 from dkv.cluster import identity as identities
-from dkv.cluster import lost
 from dkv.cluster.identity import Identity
-from dkv.directory import KEY_PREFIX as MEMBER_PREFIX
 from dkv.errors import StartupError
 from dkv.files import OS_FILES
 from dkv.kv import copies, features
+from dkv.node import seeds
 from dkv.node.stopped import LOG_FILES, Progress, counted, stopped_node
-from dkv.node.wiring import DATA_GROUP
-from dkv.raft.checkpoint import FileCheckpoints, OpenCheckpoint
+from dkv.raft.checkpoint import FORMAT, FORMAT_OF_SEED, FileCheckpoints, OpenCheckpoint
 from dkv.raft.contracts import NO_OP, CheckpointHeader, Entry
 from dkv.raft.data_directory import open_directory
 from dkv.raft.storage import INDEX_BITS, Storage
+from dkv.slots import HOME
 
 REVISION_GAP: Final = 10**9
 """The old cluster went on after the state was taken, and clients hold its revisions and fencing tokens. The new one
@@ -52,10 +51,13 @@ class Founded(NamedTuple):
 
 class _Source(NamedTuple):
     cluster: str
-    last: Entry
+    revision: int
+    term: int
     survey: copies.Survey
     taken_ms: int
-    blocks: Iterable[bytes]
+    blocks: Callable[[int], Iterable[bytes]]
+    """Of the first checkpoint of a cluster that begins at this revision."""
+    file_format: int = FORMAT
 
 
 def first_revision(greatest: int, age_ms: int, above: int) -> int:
@@ -69,12 +71,14 @@ def first_revision(greatest: int, age_ms: int, above: int) -> int:
 def first_header(identity: Identity, revision: int, term: int) -> CheckpointHeader:
     """The header of a new cluster's first checkpoint, in which its founder is the only voter."""
     previous, last = Entry(NO_OP, revision - 1, term), Entry(NO_OP, revision, term)
-    return CheckpointHeader(identity.cluster, DATA_GROUP, previous, last, (identity.identity,))
+    return CheckpointHeader(identity.cluster, HOME, previous, last, (identity.identity,))
 
 
-def write_checkpoint(directory: Path, header: CheckpointHeader, blocks: Iterable[bytes]) -> None:
+def write_checkpoint(
+    directory: Path, header: CheckpointHeader, blocks: Iterable[bytes], file_format: int = FORMAT
+) -> None:
     """It is durable on return, and nothing is left of it after an error."""
-    writer = FileCheckpoints(directory, header.cluster, header.group).create(header)
+    writer = FileCheckpoints(directory, header.cluster, header.group).create(header, file_format)
     try:
         for block in blocks:
             writer.add(block)
@@ -84,32 +88,56 @@ def write_checkpoint(directory: Path, header: CheckpointHeader, blocks: Iterable
 
 
 def restore(source: Path, directory: Path, name: str, *, above: int, wall_ms: int, progress: Progress) -> Founded:
-    """All of ``source`` is checked before anything is written, and after an error nothing is left."""
+    """The checkpoint gets its name when all of ``source`` was checked, and after an error nothing is left."""
     _require_empty(directory)
     with (_from_directory if source.is_dir() else _from_backup)(source, progress) as state:
         identity = identities.restoring(name, state.cluster, wall_ms)
-        revision = first_revision(max(state.last.index, state.survey.token), wall_ms - state.taken_ms, above)
-        header = first_header(identity, revision, state.last.term + 1)
+        revision = first_revision(max(state.revision, state.survey.token), wall_ms - state.taken_ms, above)
+        header = first_header(identity, revision, state.term + 1)
         with _new_storage(directory) as storage:
             # The log comes first. After a kill a node then misses its checkpoint and refuses to start, where it would
             # have founded an empty cluster.
             storage.begin_anew(identities.encode(identity), header, state.survey.feature_level)
-            write_checkpoint(directory, header, copies.copy(state.blocks, revision, (MEMBER_PREFIX, lost.KEY)))
-    return Founded(name, identity.cluster, revision, state.survey.keys, state.cluster, state.last.index)
+            write_checkpoint(directory, header, state.blocks(revision), state.file_format)
+    return Founded(name, identity.cluster, revision, state.survey.keys, state.cluster, state.revision)
 
 
 @contextmanager
 def _from_backup(path: Path, progress: Progress) -> Iterator[_Source]:
-    if path.exists() and not path.is_file():
-        raise BadBackup("it is no ordinary file, and has to be read twice: save it first")
     with path.open("rb") as source:
-        manifest, checkpoint_at, _ = backup_format.check(source.read, partial(progress, "checking"))
-    if manifest.feature_level > features.LATEST:
-        raise BadBackup(f"it needs a newer dkv: version {manifest.version} made it, with features that this one lacks")
-    with closing(OpenCheckpoint(path, within=(checkpoint_at, manifest.checkpoint_bytes))) as file:
+        reader = backup_format.Reader(source.read)
+        manifest = reader.manifest
+        if reader.format == 1:
+            with _from_format_1(path, reader, progress) as state:
+                yield state
+            return
+        if manifest.feature_level > features.LATEST:
+            raise BadBackup(
+                f"it needs a newer dkv: version {manifest.version} made it, with features that this one lacks"
+            )
+
+        def blocks(revision: int) -> Iterator[bytes]:
+            return seeds.blocks(seeds.Seed(revision, manifest.parts), reader.body(partial(progress, "restoring")))
+
+        survey = copies.Survey(manifest.keys, manifest.fencing_token, manifest.feature_level)
+        yield _Source(
+            manifest.cluster, manifest.revision, manifest.term, survey, manifest.created_ms, blocks, FORMAT_OF_SEED
+        )
+
+
+@contextmanager
+def _from_format_1(path: Path, reader: backup_format.Reader, progress: Progress) -> Iterator[_Source]:
+    if not path.is_file():
+        raise BadBackup("it is no ordinary file, and its format has to be read more than once: save it first")
+    manifest = reader.check(partial(progress, "checking")).manifest
+    with closing(OpenCheckpoint(path, within=(reader.body_at, manifest.checkpoint_bytes))) as file:
         survey = copies.survey(counted(file.blocks(), "reading", file.size_bytes, progress))
-        blocks = counted(file.blocks(), "writing", file.size_bytes, progress)
-        yield _Source(file.header.cluster, file.header.last, survey, manifest.created_ms, blocks)
+        blocks = _copy(counted(file.blocks(), "writing", file.size_bytes, progress))
+        yield _Source(manifest.cluster, manifest.revision, file.header.last.term, survey, manifest.created_ms, blocks)
+
+
+def _copy(blocks: Iterable[bytes]) -> Callable[[int], Iterable[bytes]]:
+    return lambda revision: copies.copy(blocks, revision, seeds.LEFT_BEHIND)
 
 
 @contextmanager
@@ -118,7 +146,9 @@ def _from_directory(path: Path, progress: Progress) -> Iterator[_Source]:
         machine = node.machine
         survey = copies.Survey(machine.count, machine.locks.token, machine.feature_level)
         blocks = counted(machine.freeze(), "writing", machine.size_bytes, progress)
-        yield _Source(node.identity.cluster, node.last, survey, int(node.written_s * 1000), blocks)
+        yield _Source(
+            node.identity.cluster, node.last.index, node.last.term, survey, int(node.written_s * 1000), _copy(blocks)
+        )
 
 
 def _require_empty(directory: Path) -> None:

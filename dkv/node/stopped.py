@@ -14,14 +14,14 @@ from dkv.cluster.identity import Identity
 from dkv.directory import MemberInfo, load_hints, members_in
 from dkv.errors import StartupError
 from dkv.kv.state_machine import KeyValue
-from dkv.node import set_aside
-from dkv.node.wiring import DATA_GROUP
+from dkv.node import seeds, set_aside
 from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.configuration import fold
 from dkv.raft.contracts import Entry, NodeId
 from dkv.raft.messages import REGULAR
 from dkv.raft.recovery import recovery_point
 from dkv.raft.storage import Storage
+from dkv.slots import HOME
 
 LOG_FILES: Final = ("log.db", "log.db-wal")
 
@@ -69,15 +69,15 @@ def stopped_node(directory: Path, progress: Progress) -> Iterator[Stopped]:
 
 
 def _read(directory: Path, storage: Storage, written_s: float, progress: Progress) -> Stopped:
-    if storage.identity is None or DATA_GROUP not in storage.groups:
+    if storage.identity is None or HOME not in storage.groups:
         raise StartupError(f"the node of {directory} never became a member of a cluster, so it has no data")
     identity = identities.read(storage.identity, directory)
-    logged = storage.group(DATA_GROUP).load()
-    checkpoints = FileCheckpoints(directory, identity.cluster, DATA_GROUP)
+    logged = storage.group(HOME).load()
+    checkpoints = FileCheckpoints(directory, identity.cluster, HOME)
     start, machine = recovery_point(logged, checkpoints.headers()), KeyValue()
     if start.checkpoint is not None:
         with closing(checkpoints.open(start.applied_index)) as file:
-            machine = KeyValue.load(counted(file.blocks(), "loading", file.size_bytes, progress))
+            machine = seeds.load(counted(file.blocks(), "loading", file.size_bytes, progress))
     for done, entry in enumerate(logged.entries):
         if entry.index > start.applied_index and entry.command[0] == REGULAR:
             machine.apply(entry.index, entry.command[1:])

@@ -30,6 +30,7 @@ from dkv.kv.blocks import BadBlocks
 from dkv.kv.state_machine import KeyValue
 from dkv.metrics import Metrics
 from dkv.net.peers import Peers
+from dkv.node import seeds
 from dkv.node.large_pages import LargePages, move_heap
 from dkv.node.memory_watch import MemoryWatch
 from dkv.node.status import Components
@@ -217,7 +218,7 @@ class Wiring:
         def load(blocks: Iterator[bytes]) -> KeyValue:
             # kv and raft are strangers: each has its own word for a state that cannot be read.
             try:
-                return machine.load(blocks)
+                return seeds.load(blocks, machine)
             except BadBlocks as error:
                 raise CheckpointCorrupt(str(error)) from error
 

@@ -16,13 +16,14 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import msgspec
+from xxhash import xxh3_128
 
 from dkv.errors import StartupError
 from dkv.faults.points import Hit, pass_by
 from dkv.faults.state import Faults, files_of
 from dkv.files import OS_FILES, Files
 from dkv.raft.configuration import decode_change, is_change
-from dkv.raft.contracts import CheckpointCorrupt, CheckpointHeader, GroupId
+from dkv.raft.contracts import CheckpointCorrupt, CheckpointFile, CheckpointHeader, GroupId
 from dkv.raft.data_directory import disk_errors, passing
 
 # The bytes of a checkpoint: prologue, header, blocks, footer.
@@ -36,6 +37,9 @@ from dkv.raft.data_directory import disk_errors, passing
 
 MAGIC = b"dkv-ckpt"
 FORMAT = 1
+FORMAT_OF_SEED = 2
+"""The first checkpoint of a restored cluster, whose blocks older versions cannot load. It has XXH3 in the place of
+BLAKE2b, which would take as long as all the rest of a restore."""
 RECORD_BYTES_MAX = 16 * 1024 * 1024
 """Blocks are meant to be of 128 KiB, a header holds two entries of at most 4 MiB: four times as much is
 garbage, and is refused before memory is set aside for it."""
@@ -63,10 +67,10 @@ class Footer(msgspec.Struct, frozen=True):
 
 
 class Digest:
-    """BLAKE2b and length of what was written or read so far."""
+    """Hash and length of what was written or read so far."""
 
-    def __init__(self) -> None:
-        self._hash = hashlib.blake2b(digest_size=32)
+    def __init__(self, file_format: int) -> None:
+        self._hash = hashlib.blake2b(digest_size=32) if file_format == FORMAT else xxh3_128()
         self.size_bytes = 0
         self.block_count = 0
 
@@ -83,7 +87,7 @@ class Digest:
 
     def footer(self) -> Footer:
         """What the footer of a file that ends here must say."""
-        return Footer(self.block_count, self.size_bytes + FOOTER_BYTES, self._hash.digest())
+        return Footer(self.block_count, self.size_bytes + FOOTER_BYTES, self._hash.digest().ljust(32, b"\0"))
 
 
 def encode_record_head(data: bytes) -> bytes:
@@ -104,27 +108,57 @@ def decode_record_head(head: bytes) -> tuple[int, int] | None:
     return length, crc
 
 
-def check_record(data: bytes, length: int, crc: int) -> None:
+def check_record(data: bytes | memoryview, length: int, crc: int) -> None:
     """Raises ``CheckpointCorrupt`` unless ``data`` is what was written."""
     if len(data) != length or zlib.crc32(data) != crc:
         raise CheckpointCorrupt(f"a block of {length} bytes has another checksum")
 
 
-def encode_start(header: CheckpointHeader) -> bytes:
+class Records:
+    """Finds and checks the records in bytes that come in chunks of any size. ``count`` is of those found so far."""
+
+    def __init__(self) -> None:
+        self._pending = b""
+        self.count = 0
+
+    @property
+    def pending_bytes(self) -> int:
+        """Of a record that has begun."""
+        return len(self._pending)
+
+    def feed(self, chunk: bytes) -> list[memoryview]:
+        """The records that end in ``chunk``. Raises ``CheckpointCorrupt``."""
+        data, offset, found = memoryview(self._pending + chunk), 0, []
+        while (start := offset + RECORD.size) <= len(data):
+            length, crc = RECORD.unpack_from(data, offset)
+            if not 0 < length <= RECORD_BYTES_MAX:  # Zeros would pass for empty records with the right checksum.
+                raise CheckpointCorrupt(f"a block of {length} bytes")
+            if start + length > len(data):
+                break
+            offset = start + length
+            found.append(data[start:offset])
+            check_record(found[-1], length, crc)
+        self._pending = bytes(data[offset:])
+        self.count += len(found)
+        return found
+
+
+def encode_start(header: CheckpointHeader, file_format: int = FORMAT) -> bytes:
     """Prologue and header record."""
     data = msgspec.msgpack.encode(header)
-    return PROLOGUE.pack(MAGIC, FORMAT) + encode_record_head(data) + data
+    return PROLOGUE.pack(MAGIC, file_format) + encode_record_head(data) + data
 
 
-def check_prologue(data: bytes) -> None:
-    """Raises ``CheckpointCorrupt``, or its kind ``NewerFormat``."""
+def check_prologue(data: bytes) -> int:
+    """The format. Raises ``CheckpointCorrupt``, or its kind ``NewerFormat``."""
     if len(data) < PROLOGUE.size or data[: len(MAGIC)] != MAGIC:
         raise CheckpointCorrupt("it is no checkpoint at all")
-    version = PROLOGUE.unpack(data[: PROLOGUE.size])[1]
-    if version > FORMAT:
-        raise NewerFormat(f"it was written by a newer dkv (format {version}, this one knows {FORMAT})")
-    if version != FORMAT:
+    version: int = PROLOGUE.unpack(data[: PROLOGUE.size])[1]
+    if version > FORMAT_OF_SEED:
+        raise NewerFormat(f"it was written by a newer dkv (format {version}, this one knows {FORMAT_OF_SEED})")
+    if version < FORMAT:
         raise CheckpointCorrupt(f"there is no format {version}")
+    return version
 
 
 def decode_header(data: bytes) -> CheckpointHeader:
@@ -159,6 +193,19 @@ def decode_footer(data: bytes, size_bytes: int) -> Footer:
     if mark != _FOOTER_MARK or written_bytes != size_bytes:
         raise CheckpointCorrupt(f"it is {size_bytes} bytes long instead of {written_bytes}")
     return Footer(block_count, written_bytes, digest)
+
+
+def is_seed(file: CheckpointFile) -> bool:
+    """Whether ``dkv restore`` wrote it, with a backup for its blocks."""
+    return check_prologue(file.read(0, PROLOGUE.size)) == FORMAT_OF_SEED
+
+
+def blocks_span(file: CheckpointFile) -> tuple[int, int, int]:
+    """Where the records of the blocks begin and end, and how many they are."""
+    header_bytes, _ = RECORD.unpack(file.read(PROLOGUE.size, RECORD.size))
+    footer_at = file.size_bytes - FOOTER_BYTES
+    footer = decode_footer(file.read(footer_at, FOOTER_BYTES), file.size_bytes)
+    return PROLOGUE.size + RECORD.size + header_bytes, footer_at, footer.block_count
 
 
 # A file in the making: written under a name that nobody looks for, until it is complete and durable.
@@ -254,10 +301,10 @@ class FileCheckpoints:
             raise CheckpointCorrupt(f"{self._path(index)} is a checkpoint at {file.header.last.index}")
         return file
 
-    def create(self, header: CheckpointHeader) -> PartialCheckpoint:
+    def create(self, header: CheckpointHeader, file_format: int = FORMAT) -> PartialCheckpoint:
         """Begin to write one. ``DiskFull``."""
         assert (header.cluster, header.group) == (self._cluster, self._group), f"not of this store: {header}"
-        return PartialCheckpoint(self._begin_part(), header, self._path(header.last.index), self._hit)
+        return PartialCheckpoint(self._begin_part(), header, self._path(header.last.index), self._hit, file_format)
 
     def receive(self) -> ReceivedCheckpoint:
         """Begin to receive one. ``DiskFull``."""
@@ -307,7 +354,7 @@ class OpenCheckpoint:
         self._start, self.size_bytes = within or (0, self._file.size_bytes)
         try:
             with _naming(path):
-                check_prologue(self.read(0, PROLOGUE.size))
+                self._format = check_prologue(self.read(0, PROLOGUE.size))
                 head, header = self._record(PROLOGUE.size) or (b"", b"")
                 self.header = decode_header(header)
                 self._blocks_at = PROLOGUE.size + len(head) + len(header)
@@ -323,7 +370,7 @@ class OpenCheckpoint:
 
     def blocks(self) -> Iterator[bytes]:
         """Every block, checked before it is handed out; the file as a whole is checked at the end."""
-        digest = Digest()
+        digest = Digest(self._format)
         with _naming(self._path):
             digest.add(self.read(0, self._blocks_at))
             while record := self._record(digest.size_bytes):
@@ -349,10 +396,10 @@ class OpenCheckpoint:
 class PartialCheckpoint:
     """A checkpoint in the making; a ``contracts.CheckpointWriter``. After any error it is aborted."""
 
-    def __init__(self, part: PartFile, header: CheckpointHeader, path: Path, hit: Hit) -> None:
+    def __init__(self, part: PartFile, header: CheckpointHeader, path: Path, hit: Hit, file_format: int) -> None:
         self._part, self._path, self._hit = part, path, hit
-        self._digest = Digest()
-        start = encode_start(header)
+        self._digest = Digest(file_format)
+        start = encode_start(header, file_format)
         self._digest.add(start)
         part.write(start)
 

@@ -16,7 +16,7 @@ from dkv.clock import Clock
 from dkv.errors import DkvError, NotLeader
 from dkv.raft import messages as m
 from dkv.raft.configuration import ChangeOp, decode_change
-from dkv.raft.contracts import CheckpointFile, CheckpointStore, GroupId, GroupLog, NodeId, StateMachine, Ticket
+from dkv.raft.contracts import CheckpointFile, CheckpointStore, Entry, GroupId, GroupLog, NodeId, StateMachine, Ticket
 from dkv.raft.election import Candidate, Elections
 from dkv.raft.follower import Follower
 from dkv.raft.guard import Guard
@@ -331,6 +331,11 @@ class Replica(Generic[M]):
     def open_checkpoint(self) -> CheckpointFile:
         """The newest durable one, which the caller closes."""
         return self._state.open_checkpoint()
+
+    def applied_since(self, index: int) -> list[Entry] | None:
+        """The applied entries behind ``index``, or None if the log does not reach back to them."""
+        first = self._log.first_index
+        return self._log.entries[index + 1 - first : self.applied_index + 1 - first] if index >= first else None
 
     def make_room(self) -> None:
         """The commit found the disk full: give back what unfinished files take of it."""

@@ -6,7 +6,7 @@ clock's time (``time.monotonic``); whoever is given one answers or raises ``Time
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
@@ -95,7 +95,7 @@ class Backup(msgspec.Struct, frozen=True):
 
     index: int
     size_bytes: int
-    chunks: Iterator[bytes]
+    chunks: AsyncIterator[bytes]
     close: Callable[[], None]
 
 

@@ -1,5 +1,6 @@
 """The bytes of a backup: whatever is cut or changed is refused."""
 
+import asyncio
 import io
 import zlib
 
@@ -11,35 +12,47 @@ from dkv.backup_format import BadBackup, Manifest
 MANIFEST = Manifest(
     cluster="c1", node="n2", version="1", created_ms=0, revision=7, keys=2, feature_level=2, checkpoint_bytes=10
 )
-BACKUP = b"".join(backup_format.encode(MANIFEST, [b"check", b"point"]))
+
+
+async def one_by_one(chunks):
+    for chunk in chunks:
+        yield chunk
+
+
+async def encoded(manifest, chunks):
+    return b"".join([chunk async for chunk in backup_format.encode(manifest, one_by_one(chunks))])
+
+
+@pytest.fixture
+def backup():
+    return asyncio.run(encoded(MANIFEST, [b"check", b"point"]))
 
 
 def check(data):
-    return backup_format.check(io.BytesIO(data).read)
+    return backup_format.Reader(io.BytesIO(data).read).check()
 
 
-def test_what_was_written_is_read():
-    manifest, checkpoint_at, size_bytes = check(BACKUP)
-    assert manifest == MANIFEST
-    assert BACKUP[checkpoint_at:].startswith(b"checkpoint")
-    assert size_bytes == len(BACKUP) == backup_format.size_of(MANIFEST)
+def test_what_was_written_is_read(backup):
+    assert check(backup) == (MANIFEST, backup_format.FORMAT, len(backup))
+    assert list(backup_format.Reader(io.BytesIO(backup).read).body(lambda *told: None)) == [b"checkpoint"]
+    assert len(backup) == backup_format.size_of(MANIFEST)
 
 
-def test_every_cut_is_refused():
-    for length in range(len(BACKUP)):
+def test_every_cut_is_refused(backup):
+    for length in range(len(backup)):
         with pytest.raises(BadBackup, match="cut short" if length else "empty"):
-            check(BACKUP[:length])
+            check(backup[:length])
 
 
-def test_every_changed_bit_is_refused_and_none_is_taken_for_a_newer_format():
-    for bit in range(8 * len(BACKUP)):
+def test_every_changed_bit_is_refused_and_none_is_taken_for_a_newer_format(backup):
+    for bit in range(8 * len(backup)):
         with pytest.raises(BadBackup, match=r"damaged|cut short|does not begin"):
-            check((int.from_bytes(BACKUP) ^ 1 << bit).to_bytes(len(BACKUP)))
+            check((int.from_bytes(backup) ^ 1 << bit).to_bytes(len(backup)))
 
 
-def test_nothing_may_follow():
+def test_nothing_may_follow(backup):
     with pytest.raises(BadBackup, match="goes on"):
-        check(BACKUP + b"\n")
+        check(backup + b"\n")
 
 
 def test_a_newer_format_is_named():

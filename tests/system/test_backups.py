@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import os
 import signal
 import socket
 from contextlib import ExitStack, closing
@@ -72,9 +73,13 @@ def test_a_backup_of_each_format_is_restored(file, start, tmp_path):
     assert file.exists(), "python -m tests.system.kept_backup makes it"
     want = json.loads(file.with_suffix(".json").read_text())
     dkv("restore", file, "--data-dir", tmp_path / "n1")
-    with client_of(start("n1")) as client:
+    node = start("n1")
+    with client_of(node) as client:
         assert found(client) == want["keys"]
         assert client.lock_state("held").holder.token == want["locks"]["held"]
+    dkv("backup", tmp_path / "again", "-n", node.ready["rest"])
+    dkv("restore", tmp_path / "again", "--data-dir", tmp_path / "n2")
+    assert answer("recover", "--data-dir", tmp_path / "n2", "--dry-run")["survivor"]["keys"] == len(want["keys"])
 
 
 def test_readers_that_stand_still_hold_nothing_up(start, tmp_path):
@@ -91,20 +96,34 @@ def test_readers_that_stand_still_hold_nothing_up(start, tmp_path):
             readers.append(stack.enter_context(reader.getresponse()))
             assert int(readers[-1].headers["X-DKV-Index"]) >= revision
         assert node.ask("GET", "/v1/backup").status == 429
-        eventually(lambda: len(list((tmp_path / "n1").glob("checkpoint-*"))), 1)
         (tmp_path / "slow").write_bytes(readers[0].read())
         assert answer("backup", "--check", tmp_path / "slow")["revision"] == int(readers[0].headers["X-DKV-Index"])
         readers[1].close()
         eventually(lambda: "cut short" in node.output(), True)
         dkv("backup", tmp_path / "next", "-n", node.ready["rest"])
 
-        [checkpoint] = (tmp_path / "n1").glob("checkpoint-*")
-        with checkpoint.open("r+b") as file:
-            file.seek(5_000_000)
-            file.write(b"rot")
-        assert "its own checkpoint" in node.ask("GET", "/v1/backup").json["error"]
         assert node.end() == 0
     assert "Traceback" not in node.output()
+
+
+def test_a_checkpoint_is_written_only_to_save_bytes_or_to_replace_a_damaged_one(start, tmp_path):
+    node = start("n1")
+    command = ("backup", tmp_path / "file", "-n", node.ready["rest"])
+    node.put("large", "x" * 1_000_000)
+    assert answer(*command)["checkpoint_bytes"] == 0
+    for letter in "abcd":
+        node.put("large", letter * 1_000_000)
+    assert answer(*command)["size_bytes"] < 3_100_000
+
+    [checkpoint] = (tmp_path / "n1").glob("checkpoint-*")
+    with checkpoint.open("r+b") as file:
+        file.seek(-500_000, os.SEEK_END)
+        file.write(b"rot")
+    with pytest.raises((http.client.IncompleteRead, ConnectionResetError)):
+        node.ask("GET", "/v1/backup")
+    assert "its own checkpoint" in node.ask("GET", "/v1/backup").json["error"]
+    node.put("small", "1")
+    assert answer(*command)["keys"] == 2
 
 
 def test_a_backup_takes_tls_and_an_admin_and_keeps_the_tokens(start, tmp_path):
@@ -128,10 +147,10 @@ def test_a_backup_does_not_take_the_last_room_of_a_disk(start, tmp_path):
     node = start("n1", "--fault-port", "0", wait=False)
     port = json.loads(node.child.stdout.readline())["port"]
     node.wait_ready()
-    for number in range(4):
-        node.put(f"large/{number}", "x" * 1_000_000)
+    for number in range(12):
+        node.put(f"large/{number % 4}", "x" * 1_000_000)
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as faults:
         faults.request("PUT", "/faults/disk", json.dumps({"free_bytes": default_reserve_bytes(tmp_path) + 3_000_000}))
         assert faults.getresponse().status == 200
-    assert node.ask("GET", "/v1/backup").status == 507
+    assert answer("backup", tmp_path / "file", "-n", node.ready["rest"])["checkpoint_bytes"] == 0
     node.put("small", "1")

@@ -3,35 +3,55 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+import io
+from collections.abc import AsyncIterator, Iterator
+from contextlib import closing
 from typing import Any
-from unittest import mock
 
 from msgspec.structs import replace
 
+from dkv import backup_format
+from dkv.backup_format import Manifest, Part
 from dkv.kv import blocks
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, number
 from dkv.kv.state_machine import KeyValue
+from dkv.node import seeds
 from dkv.node.backups import Backups
+from dkv.raft.checkpoint import encode_record_head
+from dkv.slots import HOME
+from dkv.store.contract import Backup
 from tests.zoo.mutant import Mutant, edit, wrap
 
 APART_S = 0.5
 """Between the two halves of a torn backup. A large state would take so long to be read."""
 
 
-def _in_two_halves(write_checkpoint: Any) -> Any:
-    async def torn(self: Backups, index: int) -> None:
-        replica, freeze = self._components.replica, KeyValue.freeze
-        await write_checkpoint(self, index)
-        file = replica.open_checkpoint()
-        found = [block for block in map(blocks.decode, file.blocks()) if isinstance(block, blocks.RowsBlock)]
-        file.close()
+def _in_two_halves(begin: Any) -> Any:
+    async def state(self: Backups, deadline: float) -> tuple[Manifest, KeyValue]:
+        with closing(await begin(self, deadline)) as backup:
+            reader = backup_format.Reader(io.BytesIO(b"".join([chunk async for chunk in backup.chunks])).read)
+        seed = seeds.Seed(reader.manifest.revision + 1, reader.manifest.parts)
+        return reader.manifest, seeds.load(seeds.blocks(seed, reader.body(lambda done, total: None)))
+
+    async def torn(self: Backups, deadline: float) -> Backup:
+        _, machine = await state(self, deadline)
+        found = [block for block in map(blocks.decode, machine.freeze()) if isinstance(block, blocks.RowsBlock)]
         early = dict(sorted(item for block in found for item in block.records.items())[::2])
         await asyncio.sleep(APART_S)
-        with mock.patch.object(KeyValue, "freeze", lambda machine: _with_rows(freeze(machine), early)):
-            await write_checkpoint(self, replica.applied_index)
+        manifest, machine = await state(self, deadline)
+        return _backup_of(KeyValue.load(_with_rows(machine.freeze(), early)), manifest)
 
     return torn
+
+
+def _backup_of(machine: KeyValue, manifest: Manifest) -> Backup:
+    async def body() -> AsyncIterator[bytes]:
+        yield b"".join(records)
+
+    records = [encode_record_head(block) + block for block in machine.freeze()]
+    part = Part(HOME, machine.applied_index, len(records), 0, machine.digest())
+    manifest = replace(manifest, checkpoint_bytes=sum(map(len, records)), log_bytes=0, parts=(part,))
+    return Backup(part.index, backup_format.size_of(manifest), backup_format.encode(manifest, body()), lambda: None)
 
 
 def _with_rows(frozen: Iterator[bytes], early: dict[str, bytes]) -> Iterator[bytes]:
@@ -60,9 +80,8 @@ BACKUPS = (
     Mutant(
         "torn-backup",
         "Half of a backup's keys are read later than the others: it restores a state that the cluster never had.",
-        (wrap(Backups, "_write_checkpoint", _in_two_halves),),
+        (wrap(Backups, "begin", _in_two_halves),),
         faults="none",
-        settings=("keep_entries=100000",),
         time_s_max=40.0,
     ),
 )

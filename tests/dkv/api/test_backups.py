@@ -8,13 +8,14 @@ import pytest
 from dkv.api.backups import Download
 from dkv.backup_format import CHUNK_BYTES
 from dkv.store.contract import Backup
+from tests.dkv.test_backup_format import one_by_one
 
 pytestmark = pytest.mark.asyncio
 
 
 async def test_a_reader_who_takes_nothing_is_cut_off_and_nothing_piles_up_for_it():
     ours, theirs = socket.socketpair()
-    chunks = iter([bytes(CHUNK_BYTES)] * 100)
+    chunks = one_by_one([bytes(CHUNK_BYTES)] * 100)
     with theirs:
         ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
         transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, sock=ours)
@@ -23,4 +24,4 @@ async def test_a_reader_who_takes_nothing_is_cut_off_and_nothing_piles_up_for_it
         with pytest.raises(TimeoutError):
             await download.send(Backup(1, 100 * CHUNK_BYTES, chunks, lambda: None))
         assert transport.is_closing()
-        assert len(list(chunks)) == 99
+        assert len([chunk async for chunk in chunks]) == 99

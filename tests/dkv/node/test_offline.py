@@ -114,13 +114,14 @@ def test_what_is_no_whole_data_directory_is_refused(survivor, tmp_path):
 
 
 @pytest.mark.parametrize("place", [0, 9, 30, 500, -100, -1])
-def test_a_cut_or_changed_backup_leaves_nothing(place, tmp_path):
-    data = bytearray(NEWEST.read_bytes())
+@pytest.mark.parametrize("file", sorted(NEWEST.parent.glob("*.backup")), ids=lambda path: path.name)
+def test_a_cut_or_changed_backup_leaves_nothing(file, place, tmp_path):
+    data = bytearray(file.read_bytes())
     data[place] ^= 1
     for bad in (data, data[:place]):
         (tmp_path / "bad").write_bytes(bad)
         dkv("backup", "--check", tmp_path / "bad", code=1)
-        assert "Nothing was written" in dkv("restore", tmp_path / "bad", "--data-dir", tmp_path / "a/b", code=1).stderr
+        assert "Nothing was kept" in dkv("restore", tmp_path / "bad", "--data-dir", tmp_path / "a/b", code=1).stderr
         assert os.listdir(tmp_path) == ["bad"]
 
 

@@ -244,7 +244,7 @@ def test_a_newer_format_is_named(store, tmp_path):
     write(store, 50)
     path = tmp_path / "checkpoint-1-50"
     data = bytearray(path.read_bytes())
-    data[8] = 2
+    data[8] = 99
     path.write_bytes(data)
     with pytest.raises(StartupError, match="newer dkv"):
         store.headers()

@@ -1,0 +1,63 @@
+"""A replica's state in the form in which it is at hand: the newest checkpoint, and the applied entries behind it.
+
+Its bytes are records as a checkpoint has them: first the checkpoint's blocks, then the command of each entry. Nothing
+is decoded to make them. The file stays readable when a newer checkpoint replaces it, and entries never change, so an
+excerpt holds up nothing for however long it is kept.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from operator import itemgetter
+from typing import Final
+
+from dkv.raft.checkpoint import RECORD, Records, blocks_span, encode_record_head
+from dkv.raft.contracts import CheckpointCorrupt, CheckpointFile, Entry
+
+CHUNK_ENTRIES_MAX: Final = 2000
+"""To frame so many takes about a millisecond."""
+
+
+class Excerpt:
+    """It is read once: ``read`` and ``check`` in turn while ``has_blocks``, then ``log``. ``close`` is owed."""
+
+    def __init__(self, file: CheckpointFile | None, entries: list[Entry]) -> None:
+        """Without a ``file`` the entries begin behind ``GENESIS``. Raises ``CheckpointCorrupt`` or ``OSError``."""
+        self._file, self._entries = file, entries
+        self._offset, self._end, self.block_count = (0, 0, 0) if file is None else blocks_span(file)
+        self._records = Records()
+        self.entry_count = len(entries)
+        self.checkpoint_bytes = self._end - self._offset
+        self.log_bytes = sum(map(len, map(itemgetter(0), entries))) + RECORD.size * len(entries)
+
+    @property
+    def has_blocks(self) -> bool:
+        return self._offset < self._end
+
+    def read(self, size_bytes: int) -> bytes:
+        """The next bytes of the checkpoint. This waits for the disk, and may run in a thread."""
+        assert self._file is not None, "there are no blocks without a file"
+        return self._file.read(self._offset, min(size_bytes, self._end - self._offset))
+
+    def check(self, chunk: bytes) -> None:
+        """Go on behind what ``read`` returned. Raises ``CheckpointCorrupt`` if the disk has changed it."""
+        self._records.feed(chunk)
+        self._offset += len(chunk)
+        is_whole = self._records.count == self.block_count and not self._records.pending_bytes
+        if not chunk or not (self.has_blocks or is_whole):
+            raise CheckpointCorrupt("its blocks are not those that were written")
+
+    def log(self, size_bytes: int) -> Iterator[bytes]:
+        """The entries, in chunks of at most ``size_bytes``."""
+        pending = bytearray()
+        for number, entry in enumerate(self._entries, 1):
+            pending += encode_record_head(entry.command)
+            pending += entry.command
+            is_due = number % CHUNK_ENTRIES_MAX == 0 or number == self.entry_count
+            while len(pending) >= size_bytes or (pending and is_due):
+                yield bytes(pending[:size_bytes])
+                del pending[:size_bytes]
+
+    def close(self) -> None:
+        if self._file is not None:
+            self._file.close()
