@@ -72,13 +72,13 @@ class Commits:
         return Ended(verdict, placed)
 
     @asynccontextmanager
-    async def holding(self, parts: Mapping[GroupId, Part], deadline: float) -> AsyncIterator[None]:
+    async def holding(self, parts: Mapping[GroupId, Part], deadline: float) -> AsyncIterator[TxnId]:
         """Writers of the parts' held keys wait meanwhile. That is no promise: a hold that lasts long is taken away."""
         ballot = await self._prepare(parts, deadline, is_patient=True)
         try:
             if ballot.refusal is not None:
                 raise ballot.refusal
-            yield
+            yield ballot.txn
         finally:
             self._release(ballot)
 

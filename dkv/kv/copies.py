@@ -66,6 +66,8 @@ def copy(data: Iterable[bytes], index: int, without: tuple[str, ...]) -> Iterato
     dropped: list[bytes] = []
     for item in data:
         block = blocks.decode(item)
+        if isinstance(block, blocks.ShardBlock):
+            raise BadBlocks("The state is that of one group among several, and lacks the keys of the others.")
         if isinstance(block, blocks.Meta):
             assert index >= block.index, f"a state at {block.index} cannot go back to {index}"
             yield blocks.encode(replace(block, index=index))

@@ -1,148 +1,159 @@
-"""Makes a backup while the node runs.
+"""Makes a backup while the node runs: an excerpt of each group, from this node's replica where it has one.
 
-A backup is the applied state at or behind the index of a linearizable read, so it is one state and holds all that was
-acknowledged before it was asked for. It is sent as the checkpoint and the log that the node has anyway.
+Each excerpt is pinned behind a linearizable read, so it holds all that was acknowledged before. Several groups are
+pinned while one transaction holds all of their keys, and each shows in its own state that the hold still stood. So no
+transaction is half done, and no clock is trusted. Home goes first, because its locks and tokens are under no hold: the
+backup is the cluster's state at that moment.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
-from collections.abc import AsyncIterator
-from contextlib import ExitStack, closing
-from pathlib import Path
+from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import ExitStack, suppress
+from itertools import count
 from typing import Final
 
 import dkv
 from dkv import backup_format
-from dkv.backup_format import CHUNK_BYTES, PREPARE_S_MAX, Manifest, Part
-from dkv.clock import Clock
-from dkv.errors import Busy, InternalError, NoSpace, ShuttingDown, Timeout
-from dkv.levels import Level
+from dkv.backup_format import PREPARE_S_MAX, Manifest
+from dkv.errors import DkvError, LeadershipLost, NoLeader, Outcome, SlotMoved, Timeout
+from dkv.groups.excerpts import (
+    ASK_ANOTHER,
+    LEASE_S,
+    BackupId,
+    Excerpts,
+    FetchExcerpt,
+    KeepExcerpts,
+    PinExcerpt,
+    Pinned,
+    ReadyExcerpt,
+)
+from dkv.groups.tasks import outcomes, values
+from dkv.kv import merging, steps
 from dkv.node.status import Components
-from dkv.raft.checkpoint import is_seed
-from dkv.raft.contracts import GENESIS, CheckpointCorrupt, DiskFull
-from dkv.raft.excerpt import Excerpt
-from dkv.raft.host import Phase
+from dkv.raft.contracts import GroupId, NodeId
+from dkv.slots import HOME
 from dkv.store.contract import Backup
+from dkv.store.router import elsewhere
 
-LOOK_S: Final = 0.02
-"""Between two looks at a checkpoint that is being written."""
-
-ROW_BYTES: Final = 20
-ID_BYTES: Final = 60
-"""About what a checkpoint takes for a row beside its key and value, and for an answered id."""
-
-SLACK_BYTES: Final = 1024 * 1024
-"""A backup may have twice the size of the state and so much more. Beyond that a checkpoint is written first."""
-
-_ELSEWHERE: Final = "No backup was made; ask another node."
-
-log = logging.getLogger(__name__)
+LOOK_S: Final = 0.05
+"""Between two looks at a checkpoint that is being written, and between two attempts, which lets writers in."""
+ATTEMPTS_MAX: Final = 10
+"""An attempt fails if a move ends between two of its pins, or if its hold was taken for an orphan."""
+FETCH_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0)
+"""For a chunk from another node. A lost frame is asked for again soon, and a slow link still gets its time."""
+RENEW_S: Final = LEASE_S / 6
 
 
 class Backups:
-    """The backups that this node makes."""
+    """The backups that this node makes, and its part in those of others."""
 
-    def __init__(self, components: Components, data_dir: Path, clock: Clock) -> None:
-        self._components, self._data_dir, self._clock = components, data_dir, clock
-        self._damaged_index = -1
+    def __init__(self, components: Components) -> None:
+        self._components, sharding = components, components.sharding
+        self._atlas, self._commits, self._tasks = sharding.atlas, sharding.commits, sharding.tasks
+        self._calls, self._clock = sharding.calls, sharding.atlas.clock
+        self._numbers = count()
+        Excerpts(self._atlas, components.host, self._tasks).replace_seed()
 
     async def begin(self, deadline: float) -> Backup:
-        """``deadline`` is for the leader's word. A checkpoint, if needed, takes as long as the state is large."""
-        read = await self._components.router.read([], Level.LINEARIZABLE, deadline=deadline)
-        await self._prepare()
-        replica = self._components.replica
-        machine, index, excerpt = replica.machine, replica.applied_index, self._open()
-        if excerpt is None:
-            raise Busy(f"This node is just replacing its state. {_ELSEWHERE}")
-        assert index >= read.index, f"a backup at {index} lacks what came up to {read.index}"
-        manifest = Manifest(
+        """Each step has as long as there is until ``deadline``, but a checkpoint takes what it needs."""
+        step_s = deadline - self._clock.now()
+        for _ in range(ATTEMPTS_MAX):
+            try:
+                return await self._attempt(step_s)
+            except SlotMoved:
+                await asyncio.sleep(LOOK_S)
+            except DkvError as error:
+                error.outcome = Outcome.NOT_APPLIED
+                raise
+        text = f"The groups could not be held at one moment in {ATTEMPTS_MAX} attempts. {ASK_ANOTHER}"
+        raise Timeout(text, outcome=Outcome.NOT_APPLIED)
+
+    async def _attempt(self, step_s: float) -> Backup:
+        # All groups have answered before any is held, so one without a leader does not stall the writers of the others.
+        nodes = {group: await self._ready(group, step_s) for group in sorted(self._atlas.table.groups)}
+        backup, keepers = (self._calls.life, next(self._numbers)), set(nodes.values())
+        with ExitStack() as stack:
+            stack.callback(lambda: self._tasks.spawn(self._tell(keepers, KeepExcerpts(backup, is_needed=False))))
+            stack.callback(self._tasks.spawn(self._renew(backup, keepers)).cancel)
+            pins = await self._cut(backup, nodes, self._clock.now() + step_s)
+            manifest = self._describe(pins)
+            chunks = backup_format.encode(manifest, self._chunks(backup, nodes, pins))
+            return Backup(manifest.revision, backup_format.size_of(manifest), chunks, stack.pop_all().close)
+
+    async def _ready(self, group: GroupId, step_s: float) -> NodeId:
+        """The node whose replica of the group goes into the backup."""
+        now, answer = self._clock.now, tuple[NodeId, int]
+        give_up = now() + PREPARE_S_MAX
+        if group == HOME:
+            node, index = await self._calls.ask(self._atlas.me, ReadyExcerpt(group), answer, now() + step_s)
+        else:
+            node, index = await self._atlas.ask(ReadyExcerpt(group), answer, now() + step_s, repeats=True, nearby=True)
+        while index:
+            if now() > give_up:
+                raise Timeout(f"Group {group} was not written down within {PREPARE_S_MAX:g} s. {ASK_ANOTHER}")
+            await asyncio.sleep(LOOK_S)
+            _, index = await self._calls.ask(node, ReadyExcerpt(group, index), answer, now() + step_s)
+        return node
+
+    async def _cut(self, backup: BackupId, nodes: Mapping[GroupId, NodeId], deadline: float) -> dict[GroupId, Pinned]:
+        """Raises ``SlotMoved`` unless the pins are one state of all keys."""
+
+        async def pin(group: GroupId, hold: steps.TxnId | None) -> Pinned:
+            return await self._calls.ask(nodes[group], PinExcerpt(group, backup, hold), Pinned, deadline)
+
+        if not self._atlas.table.version:
+            return {HOME: await pin(HOME, None)}
+        async with self._commits.holding(dict.fromkeys(nodes, steps.Part(held_prefix="")), deadline) as hold:
+            pins = {HOME: await pin(HOME, hold)}
+            pins |= values(await outcomes({group: pin(group, hold) for group in nodes if group != HOME}))
+        await self._atlas.confirm(deadline)  # A group that was founded meanwhile was not held.
+        holdings = {group: each.holding for group, each in pins.items()}
+        if self._atlas.table.groups.keys() != pins.keys() or not merging.has_each_slot_once(holdings):
+            raise elsewhere()
+        return pins
+
+    def _describe(self, pins: Mapping[GroupId, Pinned]) -> Manifest:
+        return Manifest(
             cluster=self._components.cluster,
             node=self._components.directory.me.name,
             version=dkv.__version__,
             created_ms=self._components.wall_ms(),
-            revision=index,
-            keys=machine.count,
-            feature_level=machine.feature_level,
-            checkpoint_bytes=excerpt.checkpoint_bytes,
-            log_bytes=excerpt.log_bytes,
-            term=replica.term,
-            fencing_token=machine.locks.token,
-            parts=(Part(replica.group, index, excerpt.block_count, excerpt.entry_count, machine.digest()),),
+            revision=max(each.revision for each in pins.values()),
+            keys=sum(each.keys for each in pins.values()),
+            feature_level=pins[HOME].feature_level,
+            checkpoint_bytes=sum(each.checkpoint_bytes for each in pins.values()),
+            log_bytes=sum(each.log_bytes for each in pins.values()),
+            term=pins[HOME].term,
+            fencing_token=pins[HOME].fencing_token,
+            parts=tuple(each.part for each in pins.values()),
         )
-        chunks = backup_format.encode(manifest, self._chunks(excerpt, index - excerpt.entry_count))
-        return Backup(index, backup_format.size_of(manifest), chunks, excerpt.close)
 
-    async def _prepare(self) -> None:
-        replica, excerpt = self._components.replica, self._open()
-        if excerpt is not None:
-            excerpt.close()
-            machine = replica.machine
-            state_bytes = machine.size_bytes + ROW_BYTES * machine.count + ID_BYTES * machine.ids_count
-            if excerpt.checkpoint_bytes + excerpt.log_bytes <= 2 * state_bytes + SLACK_BYTES:
-                return
-        if not await self._write_checkpoint(replica.applied_index) and excerpt is None:
-            raise NoSpace(f"This node's disk has no room for another checkpoint. {_ELSEWHERE}")
-        if replica.status().checkpoint_index == self._damaged_index:
-            raise InternalError(f"This node cannot read its own checkpoint; see its log. {_ELSEWHERE}")
-
-    def _open(self) -> Excerpt | None:
-        """The state as it is applied now, or None if that takes a newer checkpoint."""
-        replica = self._components.replica
-        index = replica.status().checkpoint_index
-        entries = replica.applied_since(index or GENESIS[-1].index)
-        if entries is None or index == self._damaged_index:
-            return None
-        try:
-            with ExitStack() as stack:
-                file = stack.enter_context(closing(replica.open_checkpoint())) if index else None
-                if file is not None and is_seed(file):
-                    return None
-                excerpt = Excerpt(file, entries)
-                stack.pop_all()
-                return excerpt
-        except DiskFull:
-            raise Busy(f"This node has as many files open as it may. {_ELSEWHERE}") from None
-        except (CheckpointCorrupt, OSError) as error:
-            self._found_damaged(index, error)
-            return None
-
-    async def _write_checkpoint(self, index: int) -> bool:
-        """Whether there was room for it."""
-        host, replica = self._components.host, self._components.replica
-        give_up = self._clock.now() + PREPARE_S_MAX
-        # A checkpoint that finds no room makes the node refuse sets, and a backup must not be the cause of that.
-        fits = host.space.fits(replica.machine.size_bytes)
-        while replica.status().checkpoint_index < index:
-            if not fits or replica.lacking_bytes or host.space.full:
-                return False
-            if host.phase is Phase.ENDED:
-                raise ShuttingDown(f"This node is stopping. {_ELSEWHERE}")
-            if self._clock.now() > give_up:
-                raise Timeout(f"This node did not write its state down within {PREPARE_S_MAX:g} s. {_ELSEWHERE}")
-            replica.want_checkpoint(index)
-            host.wake()
-            await asyncio.sleep(LOOK_S)
-        return True
-
-    async def _chunks(self, excerpt: Excerpt, checkpoint_index: int) -> AsyncIterator[bytes]:
-        """What the disk has damaged never gets the backup's own checksum."""
-        try:
-            while excerpt.has_blocks:
-                chunk = await asyncio.to_thread(excerpt.read, CHUNK_BYTES)
-                excerpt.check(chunk)  # In the thread it would wait for the interpreter's lock after each block.
+    async def _chunks(
+        self, backup: BackupId, nodes: Mapping[GroupId, NodeId], pins: Mapping[GroupId, Pinned]
+    ) -> AsyncIterator[bytes]:
+        for group, pinned in pins.items():
+            offset, size_bytes = 0, pinned.checkpoint_bytes + pinned.log_bytes
+            while offset < size_bytes and (
+                chunk := await self._fetch(nodes[group], FetchExcerpt(group, backup, offset))
+            ):
+                offset += len(chunk)
                 yield chunk
-        except (CheckpointCorrupt, OSError) as error:
-            self._found_damaged(checkpoint_index, error)
-            raise InternalError(f"This node cannot read its own checkpoint. {_ELSEWHERE}") from None
-        for chunk in excerpt.log(CHUNK_BYTES):
-            yield chunk
-            await asyncio.sleep(0)
+            assert offset == size_bytes, f"the excerpt of group {group} has {offset} bytes instead of {size_bytes}"
 
-    def _found_damaged(self, index: int, error: Exception) -> None:
-        log.error(
-            "the checkpoint in %s cannot be read, and is replaced after the next write: %s", self._data_dir, error
-        )
-        self._damaged_index = index
-        self._components.replica.want_checkpoint(index + 1)
+    async def _fetch(self, node: NodeId, request: FetchExcerpt) -> bytes:
+        for timeout_s in FETCH_TIMEOUTS_S[:-1]:
+            with suppress(Timeout, LeadershipLost, NoLeader):
+                return await self._calls.ask(node, request, bytes, self._clock.now() + timeout_s)
+            await asyncio.sleep(timeout_s / 4)  # A link that has ended is dialled again meanwhile.
+        return await self._calls.ask(node, request, bytes, self._clock.now() + FETCH_TIMEOUTS_S[-1])
+
+    async def _renew(self, backup: BackupId, nodes: Collection[NodeId]) -> None:
+        while True:
+            await asyncio.sleep(RENEW_S)
+            await self._tell(nodes, KeepExcerpts(backup, is_needed=True))
+
+    async def _tell(self, nodes: Collection[NodeId], request: KeepExcerpts) -> None:
+        deadline = self._clock.now() + RENEW_S
+        await outcomes({node: self._calls.ask(node, request, type(None), deadline) for node in nodes})

@@ -307,7 +307,7 @@ class Node:
         components.host.after_turn.append(self._operations.follow)
         self._operations.open(components)
         self._operations.histories = HistorySearch(components.directory, self._calls.call, self._clock)
-        self._operations.backups = Backups(components, self._config.data_dir, self._clock)
+        self._operations.backups = Backups(components)
         self._gate.open(components.router, components.scans, components.locks, label)
         self._gate.open_feed(Feed(components.host, components.replica, components.router, components.cluster))
         components.sharding.when_sharded(lambda: self._gate.open_switch(components.sharding.switch))

@@ -9,7 +9,7 @@ import shlex
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -20,10 +20,11 @@ from dkv.backup_format import BadBackup
 from dkv.client.backup_command import keys_text, working
 from dkv.client.commands import Unwritten, complain, print_json, print_line, print_rows
 from dkv.errors import ClientExit, FatalError, StartupError, exit_codes
+from dkv.slots import HOME
 
 if TYPE_CHECKING:
     from dkv.node.restoring import Founded
-    from dkv.node.stopped import Stopped
+    from dkv.node.survivors import Survivors
 
 
 def offline_commands() -> list[click.Command]:
@@ -43,21 +44,23 @@ _above = click.option(
     metavar="REVISION",
     help="New revisions and fencing tokens exceed this one too. They skip a billion or more in any case.",
 )
+_partial = click.option("--partial", is_flag=True, help="Go on though the directories lack a share of the keys.")
 
 
 @click.command("restore", epilog=exit_codes("dkv"))
-@click.argument("source", metavar="FILE", type=click.Path(readable=False, path_type=Path))
+@click.argument("sources", metavar="FILE", nargs=-1, required=True, type=click.Path(readable=False, path_type=Path))
 @click.option("--data-dir", type=_DIRECTORY, required=True, metavar="DIR", help="An empty one; made if absent.")
 @click.option("--id", "name", default="n1", show_default=True, metavar="NAME", help="The node that will run there.")
+@_partial
 @_above
 @_output
-def _restore(source: Path, data_dir: Path, name: str, above: int, output: str) -> None:
+def _restore(sources: tuple[Path, ...], data_dir: Path, name: str, partial: bool, above: int, output: str) -> None:
     """Make the first node of a new cluster from the backup FILE.
 
     Restore on one node only and start it; the others join it with empty directories. The new cluster never mixes with
     the one that FILE came from, which may go on running. A FILE that is cut short or changed is refused.
 
-    FILE may also be the data directory of a stopped node, whose data stay as they are.
+    In the place of FILE may stand the data directories of stopped nodes, whose data stay as they are.
 
     \b
     Example:
@@ -65,104 +68,181 @@ def _restore(source: Path, data_dir: Path, name: str, above: int, output: str) -
       dkv serve --id n1 --data-dir n1
     """
     from dkv.config import NAME
-    from dkv.node.restoring import restore
+    from dkv.node import restoring
+    from dkv.node.survivors import survivors_in
 
     if not NAME.fullmatch(name):
         raise click.BadParameter("a node's name is 1 to 64 letters, digits, '_' or '-'.", param_hint="'--id'")
-    with _explained(f"{source} was not restored"):
-        with working() as line:
-            founded = restore(source, data_dir, name, above=above, wall_ms=_wall_ms(), progress=line.count)
-        _tell(founded, data_dir, output, {})
+    more: dict[str, Any] = {}
+    with _explained(f"{sources[0]} was not restored"):
+        restoring.require_empty(data_dir)
+        with working() as line, ExitStack() as stack:
+            if len(sources) == 1 and not sources[0].is_dir():
+                state = stack.enter_context(restoring.from_backup(sources[0], line.count))
+            else:
+                found = stack.enter_context(survivors_in(sources, line.count))
+                state, more = restoring.from_survivors(found), _describe_groups(found)
+                line.say("")
+                if output == "text" and found.is_sharded:
+                    _warn_of_groups(found)
+                _require_whole(found, partial)
+            founded = restoring.restore(state, data_dir, name, above=above, wall_ms=_wall_ms())
+        _tell(founded, data_dir, output, more)
 
 
 @click.command("recover", epilog=exit_codes("dkv"))
-@click.option("--data-dir", type=_DIRECTORY, required=True, metavar="DIR", help="The survivor's; stop its node first.")
-@click.option("--dry-run", is_flag=True, help="Only say what this survivor has, and what may be lost.")
+@click.option(
+    "--data-dir",
+    "data_dirs",
+    type=_DIRECTORY,
+    required=True,
+    multiple=True,
+    metavar="DIR",
+    help="A stopped survivor's; once for each. The first gets the data of all.",
+)
+@click.option("--dry-run", is_flag=True, help="Only say what the survivors have, and what may be lost.")
 @click.option("--yes", "-y", is_flag=True, help="Do not ask.")
 @click.option("--force", is_flag=True, help="Go on though a majority, or another cluster, seems to run.")
+@_partial
 @_above
 @_output
-def _recover(data_dir: Path, dry_run: bool, yes: bool, force: bool, above: int, output: str) -> None:
+def _recover(
+    data_dirs: tuple[Path, ...], dry_run: bool, yes: bool, force: bool, partial: bool, above: int, output: str
+) -> None:
     """Make one survivor a cluster of its own, after a majority is lost for good.
 
-    What only the lost nodes had is lost. The command says first what this node has, asks, and keeps the old data. Of
-    several survivors recover only the one whose last entry has the highest term, and then the highest index; the others
-    join it with empty directories. Nodes of the old cluster stop for good when they meet the new one.
+    Name the data directories of all survivors, or copies of them. The first gets the newest copy of each key; the other
+    nodes then join it with empty directories. What only the lost nodes had is lost. The command says first what that
+    may be, asks, and keeps the old data. Nodes of the old cluster stop for good when they meet the new one.
 
     \b
     Example:
-      dkv recover --data-dir n1 --dry-run
-      dkv recover --data-dir n1
+      dkv recover --data-dir n1 --data-dir n2 --dry-run
+      dkv recover --data-dir n1 --data-dir n2
       dkv serve --id n1 --data-dir n1
     """
     from dkv.cluster.identity import why_replaced
     from dkv.node import recovering
-    from dkv.node.stopped import stopped_node
+    from dkv.node.survivors import survivors_in
 
-    with _explained(f"{data_dir} was not recovered"), working() as line, stopped_node(data_dir, line.count) as node:
-        if node.identity.replaced_by:
-            raise StartupError(why_replaced(node.identity, data_dir))
+    data_dir = data_dirs[0]
+    with _explained(f"{data_dir} was not recovered"), working() as line, survivors_in(data_dirs, line.count) as found:
+        for node in found.nodes:
+            if node.identity.replaced_by:
+                raise StartupError(why_replaced(node.identity, node.directory))
         line.say("asking the other members")
-        signs = recovering.probe(node)
+        signs = recovering.probe(found)
         line.say("")
-        objection = recovering.objection(node.identity.identity, node.voters, signs)
-        found = {"survivor": _describe(node, signs), "kept": str(recovering.kept_folder(node)), "objection": objection}
+        stopped = [node.identity.identity for node in found.nodes]
+        objection = recovering.objection(stopped, [found.voters(group) for group in found.table.groups], signs)
+        kept = str(recovering.kept_folder(found.nodes[0]))
+        told = {"survivor": _describe(found, signs), **_describe_groups(found), "kept": kept, "objection": objection}
         if output == "text":
-            _warn(found)
+            _warn(found, told["survivor"], kept)
         elif dry_run or not yes:
-            print_json(found)
+            print_json(told)
         if objection and not force:
             raise StartupError(f"{objection}. If you know better, add --force.")
         if dry_run:
             return
+        _require_whole(found, partial)
         if not yes:
             _ask(is_possible=output == "text")
-        founded = recovering.recover(node, above=above, wall_ms=_wall_ms(), progress=line.count)
+        founded = recovering.recover(found, above=above, wall_ms=_wall_ms())
         line.say("")
-        _tell(founded, data_dir, output, found)
+        _tell(founded, data_dir, output, told)
 
 
-def _describe(node: Stopped, signs: Mapping[str, str]) -> dict[str, Any]:
+def _require_whole(found: Survivors, partial: bool) -> None:
+    if str(found.gaps) and not partial:
+        raise StartupError(
+            f"{found.gaps}. Name the data directories of more nodes, or restore a backup. To go on with what is here, "
+            "add --partial."
+        )
+
+
+def _describe(found: Survivors, signs: Mapping[str, str]) -> dict[str, Any]:
+    first, log = found.nodes[0].identity, found.newest[HOME].logs[HOME]
+    stopped = {node.identity.identity for node in found.nodes}
     return {
-        "node": node.identity.name,
-        "cluster": node.identity.cluster,
-        "keys": node.machine.count,
-        "last_term": node.last.term,
-        "last_index": node.last.index,
-        "commit_index": node.commit_index,
-        "last_written": datetime.fromtimestamp(node.written_s, UTC).isoformat(timespec="seconds"),
-        "voter": node.identity.identity in node.voters,
+        "node": first.name,
+        "cluster": first.cluster,
+        "keys": found.keys,
+        "last_term": log.last.term,
+        "last_index": log.last.index,
+        "commit_index": log.commit_index,
+        "last_written": datetime.fromtimestamp(found.written_s, UTC).isoformat(timespec="seconds"),
+        "voter": not stopped.isdisjoint(log.voters),
         "others": [
-            {"id": each.name, "raft": each.raft, "voter": each.identity in node.voters, "found": signs[each.identity]}
-            for each in node.members
-            if each.identity != node.identity.identity
+            {"id": each.name, "raft": each.raft, "voter": each.identity in log.voters, "found": signs[each.identity]}
+            for each in found.members
+            if each.identity not in stopped
         ],
     }
 
 
-def _warn(found: Mapping[str, Any]) -> None:
-    node = found["survivor"]
+def _describe_groups(found: Survivors) -> dict[str, Any]:
+    def row(group: int) -> dict[str, Any]:
+        node = found.newest.get(group)
+        return {
+            "group": group,
+            "from": node and node.identity.name,
+            "last_term": node and node.logs[group].last.term,
+            "last_index": node and node.logs[group].last.index,
+            "slots": found.slots_from(group),
+        }
+
+    return {
+        "groups": [row(group) for group in sorted({*found.table.groups, *found.newest})],
+        "missing_slots": found.gaps.missing,
+        "outdated_slots": found.gaps.outdated,
+        "transactions": found.endings._asdict(),
+    }
+
+
+def _warn(found: Survivors, node: Mapping[str, Any], kept: str) -> None:
     last, committed = node["last_index"], node["commit_index"]
-    print_line(f"survivor      {node['node']} of cluster {node['cluster']}, with {keys_text(node['keys'])}")
-    print_line(f"last entry    term {node['last_term']}, index {last}")
+    if found.is_sharded:
+        _warn_of_groups(found)
+    names = ", ".join(each.identity.name for each in found.nodes)
+    print_line(f"survivors     {names} of cluster {node['cluster']}, with {keys_text(node['keys'])}")
+    if not found.is_sharded:
+        print_line(f"last entry    term {node['last_term']}, index {last}, at {found.newest[HOME].identity.name}")
     print_line(f"last written  {node['last_written']}")
     print_line("")
     if node["others"]:
         print_rows(node["others"], color=False)
         print_line("")
-    print_line(f"Writes after index {committed} that only the others had are lost, acknowledged or not.")
-    if committed < last:
-        print_line("This node's own entries after it are kept, though they may never have been committed.")
+    if found.is_sharded:
+        print_line(
+            "Writes that only the others had are lost, acknowledged or not, also a transaction's share in a group."
+        )
+    else:
+        print_line(f"Writes after index {committed} that only the others had are lost, acknowledged or not.")
+    if committed < last or found.is_sharded:
+        print_line("The survivors' last entries are kept, though they may never have been committed.")
     if not node["voter"]:
-        print_line("This node had no vote, so it may be far behind. Prefer another survivor, or a backup.")
-    print_line(f"The other members stop for good. The old data are kept in {found['kept']}.")
+        print_line("No survivor had a vote, so they may be far behind. Prefer another one, or a backup.")
+    print_line(f"The other members stop for good. The old data are kept in {kept}.")
+
+
+def _warn_of_groups(found: Survivors) -> None:
+    print_line(f"{str(found.gaps).capitalize() or 'No share of the keys is missing'}.")
+    if any(ended := found.endings):
+        print_line(
+            f"Prepared transactions: {ended.committed} committed, {ended.aborted} aborted, "
+            f"{ended.doubtful} in doubt (these may show in some groups only)."
+        )
+    print_line("")
+    print_rows(_describe_groups(found)["groups"], color=False)
+    print_line("")
 
 
 def _ask(*, is_possible: bool) -> None:
     if not is_possible or sys.stdin is None or not sys.stdin.isatty():
         raise StartupError("nobody can be asked here. To go on, add --yes.")
     try:
-        if not click.confirm("Recover from this node?", err=True):
+        if not click.confirm("Recover from these data?", err=True):
             raise StartupError("you said no.")
     except click.Abort:
         raise KeyboardInterrupt from None
@@ -174,7 +254,8 @@ def _tell(founded: Founded, data_dir: Path, output: str, more: Mapping[str, Any]
         return
     print_line(f"ok, cluster {founded.cluster} begins with {keys_text(founded.keys)} at revision {founded.revision}")
     print_line("Start its first node with your usual flags, then let the others --join with empty directories:")
-    print_line(f"  dkv serve --id {founded.node} --data-dir {shlex.quote(str(data_dir))}")
+    groups = f" --groups {founded.origin_groups}" if founded.origin_groups > 1 else ""
+    print_line(f"  dkv serve --id {founded.node} --data-dir {shlex.quote(str(data_dir))}{groups}")
 
 
 def _wall_ms() -> int:

@@ -1,4 +1,4 @@
-"""Makes the survivor of a lost majority the only member of a new cluster, in its own data directory.
+"""Makes a survivor of a lost majority the only member of a new cluster, in its own data directory.
 
 One transaction of the log decides. Before it the old files are kept in a folder and the new checkpoint is written,
 which the old log ignores because it lies beyond its end (``dkv.raft.recovery``). So whenever the command is killed, the
@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from enum import StrEnum
 from pathlib import Path
@@ -23,12 +23,12 @@ from dkv.directory import KEY_PREFIX as MEMBER_PREFIX
 from dkv.directory import MemberInfo, name_in
 from dkv.files import OS_FILES
 from dkv.gossip.agent.memory import SNAPSHOT
-from dkv.kv import copies
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.net.handshake import HandshakeRefused, Refusal
 from dkv.net.strangers import prove
 from dkv.node.restoring import Founded, first_header, first_revision, write_checkpoint
-from dkv.node.stopped import LOG_FILES, Progress, Stopped, counted
+from dkv.node.stopped import LOG_FILES, Stopped
+from dkv.node.survivors import Survivors
 
 PROBE_S: Final = 3.0
 """For a member to answer. A living one takes milliseconds."""
@@ -45,8 +45,9 @@ class Sign(StrEnum):
     OTHER_CLUSTER = "another cluster"
 
 
-def probe(node: Stopped) -> dict[str, Sign]:
+def probe(found: Survivors) -> dict[str, Sign]:
     """By identity. This needs neither the secret nor a certificate, because a refusal is a sign of life too."""
+    node = found.nodes[0]
 
     async def one(member: MemberInfo) -> Sign:
         try:
@@ -63,18 +64,24 @@ def probe(node: Stopped) -> dict[str, Sign]:
         return Sign.RUNS
 
     async def each() -> list[Sign]:
-        return await asyncio.gather(*map(one, node.members))
+        return await asyncio.gather(*map(one, found.members))
 
-    return {member.identity: sign for member, sign in zip(node.members, asyncio.run(each()), strict=True)}
+    return {member.identity: sign for member, sign in zip(found.members, asyncio.run(each()), strict=True)}
 
 
-def objection(me: str, voters: tuple[str, ...], signs: Mapping[str, Sign]) -> str:
-    """Why this recovery looks like a mistake. It is empty if it does not."""
+def objection(stopped: Collection[str], groups: Sequence[tuple[str, ...]], signs: Mapping[str, Sign]) -> str:
+    """Why this recovery looks like a mistake, given the voters of each group. It is empty if it does not."""
     running = {member for member, sign in signs.items() if sign is Sign.RUNS}
-    if running and 2 * len({me, *running}.intersection(voters)) > len(voters):
+    left = {*stopped, *running}
+    if len(left) > 1 and all(2 * len(left.intersection(voters)) > len(voters) for voters in groups):
         return (
-            f"the majority is not lost: this node has one with {', '.join(sorted(map(name_in, running)))}, which a "
-            "recovery would stop for good. Start this node, and take dead members out with dkv remove"
+            f"the majority is not lost: {', '.join(sorted(map(name_in, left)))} are one, which a recovery would stop "
+            "for good. Start them, and take dead members out with dkv remove"
+        )
+    if running and len(groups) > 1:
+        return (
+            f"some survivors still run ({', '.join(sorted(map(name_in, running)))}), and may have keys that the others "
+            "lack. Stop them, and name each one's --data-dir too"
         )
     if others := sorted(name_in(member) for member, sign in signs.items() if sign is Sign.OTHER_CLUSTER):
         return (
@@ -89,31 +96,35 @@ def kept_folder(node: Stopped) -> Path:
     return node.directory / f"before-recovery-{identities.own_part(node.identity.cluster)}"
 
 
-def recover(node: Stopped, *, above: int, wall_ms: int, progress: Progress) -> Founded:
-    """This uses ``node.machine`` up."""
-    old, machine, directory = node.identity, node.machine, node.directory
+def recover(found: Survivors, *, above: int, wall_ms: int) -> Founded:
+    """The first of the survivors gets the data of all. This uses their states up."""
+    node = found.nodes[0]
+    old, machine, directory = node.identity, found.home, node.directory
     identity = identities.recovering(old.name, old.cluster, wall_ms)
-    revision = first_revision(max(node.last.index, machine.locks.token), wall_ms - int(node.written_s * 1000), above)
-    header = first_header(identity, revision, node.term + 1)
+    revision = first_revision(found.greatest, wall_ms - int(found.written_s * 1000), above)
+    header = first_header(identity, revision, found.term + 1)
     left = [each for each in lost.lost_in(machine.system) if identities.replaces(identity.cluster, each.cluster)]
-    left += [lost.Lost(old.cluster, member.identity, member.raft, wall_ms) for member in node.members]
-    machine.apply(revision, encode_batch(Batch(machine.clock_ms, [Command(Op.SET, lost.KEY, lost.encode(left))])))
+    left += [lost.Lost(old.cluster, member.identity, member.raft, wall_ms) for member in found.members]
+    machine.apply(
+        machine.applied_index + 1, encode_batch(Batch(machine.clock_ms, [Command(Op.SET, lost.KEY, lost.encode(left))]))
+    )
     superseded = [*directory.glob("checkpoint-*"), *(directory / name for name in _ACQUAINTANCES)]
     folder = kept_folder(node)
     try:
         _keep([*superseded, *(directory / name for name in LOG_FILES)], folder)
-        blocks = counted(machine.freeze(), "writing", machine.size_bytes, progress)
-        write_checkpoint(directory, header, copies.copy(blocks, revision, (MEMBER_PREFIX,)))
+        write_checkpoint(directory, header, found.blocks(revision, (MEMBER_PREFIX,)))
     except BaseException:
         shutil.rmtree(folder, ignore_errors=True)
         raise
-    node.storage.begin_anew(identities.encode(identity), header, machine.feature_level)
+    node.storage.begin_anew(identities.encode(identity), header, found.feature_level)
     for path in superseded:
         # An attempt that was killed may have left a checkpoint of the very name that the new one has.
         if not path.name.endswith(f"-{revision}"):
             with suppress(OSError):  # A start gets over whatever is left.
                 path.unlink()
-    return Founded(old.name, identity.cluster, revision, machine.count, old.cluster, node.last.index)
+    return Founded(
+        old.name, identity.cluster, revision, found.keys, old.cluster, found.revision, len(found.table.groups)
+    )
 
 
 def _keep(paths: list[Path], folder: Path) -> None:

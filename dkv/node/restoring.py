@@ -1,4 +1,4 @@
-"""Writes the data directory of a new cluster with one member, from a backup or from the data of a stopped node."""
+"""Writes the data directory of a new cluster with one member, from a backup or from the data of stopped nodes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ from dkv.errors import StartupError
 from dkv.files import OS_FILES
 from dkv.kv import copies, features
 from dkv.node import seeds
-from dkv.node.stopped import LOG_FILES, Progress, counted, stopped_node
+from dkv.node.stopped import LOG_FILES, Progress, counted
+from dkv.node.survivors import Survivors
 from dkv.raft.checkpoint import FORMAT, FORMAT_OF_SEED, FileCheckpoints, OpenCheckpoint
 from dkv.raft.contracts import NO_OP, CheckpointHeader, Entry
 from dkv.raft.data_directory import open_directory
@@ -39,7 +40,7 @@ _NOT_DATA: Final = frozenset({"lost+found", "lock"})
 
 
 class Founded(NamedTuple):
-    """A new cluster of one ``node``, with the data that ``origin`` had at ``origin_revision``."""
+    """A new cluster of one ``node``, with the data that ``origin`` had at ``origin_revision`` in its groups."""
 
     node: str
     cluster: str
@@ -47,9 +48,12 @@ class Founded(NamedTuple):
     keys: int
     origin: str
     origin_revision: int
+    origin_groups: int
 
 
-class _Source(NamedTuple):
+class Source(NamedTuple):
+    """A state to restore."""
+
     cluster: str
     revision: int
     term: int
@@ -58,6 +62,7 @@ class _Source(NamedTuple):
     blocks: Callable[[int], Iterable[bytes]]
     """Of the first checkpoint of a cluster that begins at this revision."""
     file_format: int = FORMAT
+    groups: int = 1
 
 
 def first_revision(greatest: int, age_ms: int, above: int) -> int:
@@ -87,23 +92,22 @@ def write_checkpoint(
         writer.abort()
 
 
-def restore(source: Path, directory: Path, name: str, *, above: int, wall_ms: int, progress: Progress) -> Founded:
-    """The checkpoint gets its name when all of ``source`` was checked, and after an error nothing is left."""
-    _require_empty(directory)
-    with (_from_directory if source.is_dir() else _from_backup)(source, progress) as state:
-        identity = identities.restoring(name, state.cluster, wall_ms)
-        revision = first_revision(max(state.revision, state.survey.token), wall_ms - state.taken_ms, above)
-        header = first_header(identity, revision, state.term + 1)
-        with _new_storage(directory) as storage:
-            # The log comes first. After a kill a node then misses its checkpoint and refuses to start, where it would
-            # have founded an empty cluster.
-            storage.begin_anew(identities.encode(identity), header, state.survey.feature_level)
-            write_checkpoint(directory, header, state.blocks(revision), state.file_format)
-    return Founded(name, identity.cluster, revision, state.survey.keys, state.cluster, state.revision)
+def restore(state: Source, directory: Path, name: str, *, above: int, wall_ms: int) -> Founded:
+    """The checkpoint gets its name when all of ``state`` was checked, and after an error nothing is left."""
+    identity = identities.restoring(name, state.cluster, wall_ms)
+    revision = first_revision(max(state.revision, state.survey.token), wall_ms - state.taken_ms, above)
+    header = first_header(identity, revision, state.term + 1)
+    with _new_storage(directory) as storage:
+        # The log comes first. After a kill a node then misses its checkpoint and refuses to start, where it would have
+        # founded an empty cluster.
+        storage.begin_anew(identities.encode(identity), header, state.survey.feature_level)
+        write_checkpoint(directory, header, state.blocks(revision), state.file_format)
+    return Founded(name, identity.cluster, revision, state.survey.keys, state.cluster, state.revision, state.groups)
 
 
 @contextmanager
-def _from_backup(path: Path, progress: Progress) -> Iterator[_Source]:
+def from_backup(path: Path, progress: Progress) -> Iterator[Source]:
+    """Raises ``BadBackup``, as the source's blocks do."""
     with path.open("rb") as source:
         reader = backup_format.Reader(source.read)
         manifest = reader.manifest
@@ -111,7 +115,7 @@ def _from_backup(path: Path, progress: Progress) -> Iterator[_Source]:
             with _from_format_1(path, reader, progress) as state:
                 yield state
             return
-        if manifest.feature_level > features.LATEST:
+        if manifest.feature_level > features.SHARDED:
             raise BadBackup(
                 f"it needs a newer dkv: version {manifest.version} made it, with features that this one lacks"
             )
@@ -119,39 +123,45 @@ def _from_backup(path: Path, progress: Progress) -> Iterator[_Source]:
         def blocks(revision: int) -> Iterator[bytes]:
             return seeds.blocks(seeds.Seed(revision, manifest.parts), reader.body(partial(progress, "restoring")))
 
-        survey = copies.Survey(manifest.keys, manifest.fencing_token, manifest.feature_level)
-        yield _Source(
-            manifest.cluster, manifest.revision, manifest.term, survey, manifest.created_ms, blocks, FORMAT_OF_SEED
+        survey = copies.Survey(manifest.keys, manifest.fencing_token, min(manifest.feature_level, features.LATEST))
+        yield Source(
+            manifest.cluster,
+            manifest.revision,
+            manifest.term,
+            survey,
+            manifest.created_ms,
+            blocks,
+            FORMAT_OF_SEED,
+            len(manifest.parts),
         )
 
 
 @contextmanager
-def _from_format_1(path: Path, reader: backup_format.Reader, progress: Progress) -> Iterator[_Source]:
+def _from_format_1(path: Path, reader: backup_format.Reader, progress: Progress) -> Iterator[Source]:
     if not path.is_file():
         raise BadBackup("it is no ordinary file, and its format has to be read more than once: save it first")
     manifest = reader.check(partial(progress, "checking")).manifest
     with closing(OpenCheckpoint(path, within=(reader.body_at, manifest.checkpoint_bytes))) as file:
         survey = copies.survey(counted(file.blocks(), "reading", file.size_bytes, progress))
-        blocks = _copy(counted(file.blocks(), "writing", file.size_bytes, progress))
-        yield _Source(manifest.cluster, manifest.revision, file.header.last.term, survey, manifest.created_ms, blocks)
-
-
-def _copy(blocks: Iterable[bytes]) -> Callable[[int], Iterable[bytes]]:
-    return lambda revision: copies.copy(blocks, revision, seeds.LEFT_BEHIND)
-
-
-@contextmanager
-def _from_directory(path: Path, progress: Progress) -> Iterator[_Source]:
-    with stopped_node(path, progress) as node:
-        machine = node.machine
-        survey = copies.Survey(machine.count, machine.locks.token, machine.feature_level)
-        blocks = counted(machine.freeze(), "writing", machine.size_bytes, progress)
-        yield _Source(
-            node.identity.cluster, node.last.index, node.last.term, survey, int(node.written_s * 1000), _copy(blocks)
+        blocks = partial(
+            copies.copy, counted(file.blocks(), "writing", file.size_bytes, progress), without=seeds.LEFT_BEHIND
         )
+        yield Source(manifest.cluster, manifest.revision, file.header.last.term, survey, manifest.created_ms, blocks)
 
 
-def _require_empty(directory: Path) -> None:
+def from_survivors(found: Survivors) -> Source:
+    return Source(
+        found.nodes[0].identity.cluster,
+        found.revision,
+        found.term,
+        copies.Survey(found.keys, found.home.locks.token, found.feature_level),
+        int(found.written_s * 1000),
+        partial(found.blocks, without=seeds.LEFT_BEHIND),
+        groups=len(found.table.groups),
+    )
+
+
+def require_empty(directory: Path) -> None:
     if directory.exists() and (names := sorted(set(os.listdir(directory)) - _NOT_DATA)):
         raise StartupError(f"{directory} is not empty (it has {names[0]}): move it away, or choose another --data-dir")
 
@@ -161,7 +171,7 @@ def _new_storage(directory: Path) -> Iterator[Storage]:
     made = [each for each in (directory, *directory.parents) if not each.exists()]
     lock = open_directory(directory, OS_FILES)
     try:
-        _require_empty(directory)  # A node may have run there while the source was checked.
+        require_empty(directory)  # A node may have run there while the source was checked.
         try:
             with closing(Storage(directory / LOG_FILES[0], lock=lock.share())) as storage:
                 yield storage

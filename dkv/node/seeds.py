@@ -7,7 +7,7 @@ done a joiner is sent the seed, and comes to the same state.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final
 
@@ -16,11 +16,13 @@ import msgspec
 from dkv.backup_format import Part
 from dkv.cluster import lost
 from dkv.directory import KEY_PREFIX as MEMBER_PREFIX
+from dkv.kv import features, merging
 from dkv.kv.blocks import BadBlocks
-from dkv.kv.commands import UNREADABLE, Batch, Command, Op, encode_batch
+from dkv.kv.commands import UNREADABLE, Batch, Command, Op, Row, encode_batch
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.checkpoint import Records
 from dkv.raft.messages import REGULAR
+from dkv.shard import table as tables
 
 MAGIC: Final = b"dkv-seed"
 """No block of a state begins so."""
@@ -50,15 +52,27 @@ def load(data: Iterator[bytes], kind: type[KeyValue] = KeyValue) -> KeyValue:
     except UNREADABLE as error:
         raise BadBlocks(f"The restored state cannot be read: {error}.") from None
     records = map(bytes, chain.from_iterable(map(Records().feed, data)))
-    [machine] = [_replayed(part, records, kind) for part in seed.parts]
+    replicas = [merging.Replica(part.group, _replayed(part, records, kind)) for part in seed.parts]
     if next(records, None) is not None:
         raise BadBlocks("The restored state goes on after its end.")
+    if not merging.has_each_slot_once({replica.group: replica.holding for replica in replicas}):
+        raise BadBlocks("The groups of the backup do not have all slots among them.")
+    machine = replicas[0].machine
+    if machine.shard is not None:
+        return kind.load(merged(replicas, seed.revision, LEFT_BEHIND))
     deletes = [Command(Op.DELETE, key) for key in sorted(machine.system) if key.startswith(LEFT_BEHIND)]
     machine.apply(seed.revision, encode_batch(Batch(machine.clock_ms, deletes)))
     for _ in machine.history.retire():  # No watch goes on in another cluster.
         pass
     machine.history.begin_behind(seed.revision)
     return machine
+
+
+def merged(replicas: Sequence[merging.Replica], revision: int, without: tuple[str, ...]) -> Iterator[bytes]:
+    """The blocks of a cluster that is not sharded, and lacks the system rows that begin with one of ``without``."""
+    system = {key: row for key, row in replicas[0].machine.system.items() if not key.startswith((*without, tables.KEY))}
+    system[features.KEY] = Row(str(features.LATEST), revision)
+    return merging.Merge(replicas).blocks(revision, system)
 
 
 def _replayed(part: Part, records: Iterator[bytes], kind: type[KeyValue]) -> KeyValue:

@@ -7,17 +7,16 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from dkv.cluster import identity as identities
 from dkv.cluster.identity import Identity
-from dkv.directory import MemberInfo, load_hints, members_in
 from dkv.errors import StartupError
 from dkv.kv.state_machine import KeyValue
 from dkv.node import seeds, set_aside
 from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.configuration import fold
-from dkv.raft.contracts import Entry, NodeId
+from dkv.raft.contracts import Entry, GroupId, NodeId
 from dkv.raft.messages import REGULAR
 from dkv.raft.recovery import recovery_point
 from dkv.raft.storage import Storage
@@ -29,26 +28,46 @@ Progress = Callable[[str, int, int], None]
 """``progress(verb, done, total)``."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Stopped:
-    """``machine`` has the whole log applied. ``commit_index`` is only a lower bound, so any entry up to ``last`` may
-    have been acknowledged. ``written_s`` is when the log's files last changed, since the epoch."""
+class LogEnd(NamedTuple):
+    """``commit_index`` is only a lower bound, so any entry up to ``last`` may have been acknowledged."""
 
-    directory: Path
-    storage: Storage
-    identity: Identity
-    machine: KeyValue
     term: int
     last: Entry
     commit_index: int
     voters: tuple[NodeId, ...]
-    members: list[MemberInfo]
+
+
+@dataclass(frozen=True, slots=True)
+class Stopped:
+    """``logs`` includes replicas that were closed. ``written_s`` is when the log last changed, since the epoch."""
+
+    directory: Path
+    storage: Storage
+    identity: Identity
+    logs: dict[GroupId, LogEnd]
     written_s: float
+
+    def load(self, group: GroupId, progress: Progress) -> KeyValue:
+        """With the whole log applied. Raises ``StartupError``, ``CheckpointCorrupt``, ``BadBlocks``, ``OSError``."""
+        logged, which = self.storage.group(group).load(), f"group {group} of {self.identity.name}"
+        checkpoints = FileCheckpoints(self.directory, self.identity.cluster, group)
+        try:
+            start, machine = recovery_point(logged, checkpoints.headers()), KeyValue()
+        except StartupError as error:
+            raise StartupError(f"in {which}, {error}") from None
+        if start.checkpoint is not None:
+            with closing(checkpoints.open(start.applied_index)) as file:
+                machine = seeds.load(counted(file.blocks(), f"loading {which}", file.size_bytes, progress))
+        for done, entry in enumerate(logged.entries):
+            if entry.index > start.applied_index and entry.command[0] == REGULAR:
+                machine.apply(entry.index, entry.command[1:])
+                progress(f"applying the log of {which}", done, len(logged.entries))
+        return machine
 
 
 @contextmanager
-def stopped_node(directory: Path, progress: Progress) -> Iterator[Stopped]:
-    """The directory is locked meanwhile. Raises ``StartupError``, ``CheckpointCorrupt``, ``BadBlocks``, ``OSError``."""
+def stopped_node(directory: Path) -> Iterator[Stopped]:
+    """The directory is locked meanwhile. Raises ``StartupError`` or ``OSError``."""
     log = directory / LOG_FILES[0]
     if not log.is_file():
         raise StartupError(f"{directory} is no data directory of dkv: it has no {log.name}")
@@ -59,7 +78,7 @@ def stopped_node(directory: Path, progress: Progress) -> Iterator[Stopped]:
     storage = Storage(log)
     identity = storage.identity
     try:
-        yield _read(directory, storage, written_s, progress)
+        yield _read(directory, storage, written_s)
     finally:
         is_unchanged = storage.identity == identity
         storage.close()
@@ -68,36 +87,16 @@ def stopped_node(directory: Path, progress: Progress) -> Iterator[Stopped]:
                 os.utime(log, (written_s, written_s))
 
 
-def _read(directory: Path, storage: Storage, written_s: float, progress: Progress) -> Stopped:
+def _read(directory: Path, storage: Storage, written_s: float) -> Stopped:
     if storage.identity is None or HOME not in storage.groups:
         raise StartupError(f"the node of {directory} never became a member of a cluster, so it has no data")
-    identity = identities.read(storage.identity, directory)
-    logged = storage.group(HOME).load()
-    checkpoints = FileCheckpoints(directory, identity.cluster, HOME)
-    start, machine = recovery_point(logged, checkpoints.headers()), KeyValue()
-    if start.checkpoint is not None:
-        with closing(checkpoints.open(start.applied_index)) as file:
-            machine = seeds.load(counted(file.blocks(), "loading", file.size_bytes, progress))
-    for done, entry in enumerate(logged.entries):
-        if entry.index > start.applied_index and entry.command[0] == REGULAR:
-            machine.apply(entry.index, entry.command[1:])
-            progress("applying the log", done, len(logged.entries))
-    if not machine.applied_index:
-        raise StartupError(f"the node of {directory} stopped before it had received any data")
-    # A hint has the address that gossip knew last, which may be newer than the row.
-    members = {each.identity: each for each in (*members_in(machine.system), *load_hints(directory / "members.json"))}
-    return Stopped(
-        directory=directory,
-        storage=storage,
-        identity=identity,
-        machine=machine,
-        term=logged.term,
-        last=logged.entries[-1],
-        commit_index=start.commit_index,
-        voters=fold(logged.base_voters, logged.entries),
-        members=list(members.values()),
-        written_s=written_s,
-    )
+    logs = {}
+    for group in storage.groups:
+        logged = storage.group(group).load()
+        logs[group] = LogEnd(
+            logged.term, logged.entries[-1], logged.commit_index, fold(logged.base_voters, logged.entries)
+        )
+    return Stopped(directory, storage, identities.read(storage.identity, directory), logs, written_s)
 
 
 def counted(blocks: Iterable[bytes], verb: str, total_bytes: int, progress: Progress) -> Iterator[bytes]:

@@ -47,8 +47,6 @@ from dkv.store.quota import estimate_bytes
 from dkv.store.router import Router
 from dkv.store.scans import Scans
 
-DATA_GROUP: GroupId = HOME
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wiring:

@@ -36,8 +36,9 @@ from dkv.metrics import Metrics
 from dkv.net.door import bind
 from dkv.node.node import GC_THRESHOLD
 from dkv.node.status import Components
-from dkv.node.wiring import DATA_GROUP, Wiring
+from dkv.node.wiring import Wiring
 from dkv.raft.storage import Storage
+from dkv.slots import HOME
 from dkv.store.router import Router
 
 DEADLINE_S = 30.0
@@ -73,7 +74,7 @@ class BenchNode:
     def __init__(self, name: str, names: Sequence[str], data_dir: Path) -> None:
         me = identity_of(name)
         self._storage = Storage(data_dir / "log.db")
-        self._storage.found_group(DATA_GROUP, tuple(map(identity_of, names)))
+        self._storage.found_group(HOME, tuple(map(identity_of, names)))
         self._identity = Identity(cluster="bench", name=name, identity=me, founder=identity_of(names[0]))
         self._directory = Directory(MemberInfo(me, name, "127.0.0.1:1", "127.0.0.1:1"), {})
         self._wiring = Wiring(

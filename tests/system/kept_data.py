@@ -19,6 +19,7 @@ from pathlib import Path
 
 from dkv.client import Client, Delete, Set
 from dkv.kv.features import LATEST
+from tests.system.processes import eventually
 
 KEPT = Path(__file__).parent / "kept-data"
 SETTINGS = "[raft_options]\ncheckpoint_entries = 40\nkeep_entries = 2\n"
@@ -61,6 +62,11 @@ def fill(client: Client) -> None:
         for number in range(30):
             client.set(f"{part}/gone/{number}", "x")
         assert client.delete_prefix(f"{part}/gone/") == 30
+
+
+def settle(client: Client) -> None:
+    """Wait until the cluster is sharded and nothing moves."""
+    eventually(lambda: (table := client.shards())["version"] > 0 and table["settled"], True)
 
 
 def take(client: Client, name: str) -> int:

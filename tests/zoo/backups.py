@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from dkv import backup_format
 from dkv.backup_format import Manifest, Part
+from dkv.groups.excerpts import Excerpts
 from dkv.kv import blocks
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, number
 from dkv.kv.state_machine import KeyValue
@@ -73,7 +74,7 @@ BACKUPS = (
         "stale-backup",
         "A node saves what it has without asking the leader: the backup of one that is cut off lacks writes that were "
         "acknowledged before it began.",
-        (edit(Backups, "begin", ("Level.LINEARIZABLE", "Level.NONE")),),
+        (edit(Excerpts, "_current", ("Level.LINEARIZABLE", "Level.NONE")),),
         faults="isolate-follower",
         time_s_max=40.0,
     ),

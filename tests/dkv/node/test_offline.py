@@ -14,7 +14,7 @@ from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.state_machine import KeyValue
 from dkv.node.recovering import Sign, objection
 from dkv.node.restoring import FIRST_REVISION_MAX, REVISION_GAP, first_revision
-from dkv.node.stopped import stopped_node
+from dkv.node.survivors import survivors_in
 from dkv.raft.contracts import Entry
 from dkv.raft.storage import Storage
 from tests.system.commands import answer, dkv
@@ -27,9 +27,9 @@ def contents(directory):
 
 def look(directory):
     """The cluster, how many keys it has, and the key that only the log's uncommitted end holds."""
-    with stopped_node(directory, lambda *told: None) as node:
-        assert node.machine.digest() == node.machine.recompute_digest()
-        return node.identity.cluster, node.machine.count, node.machine.get("last")
+    with survivors_in([directory], lambda *told: None) as found:
+        assert found.home.digest() == found.home.recompute_digest()
+        return found.nodes[0].identity.cluster, found.keys, found.home.get("last")
 
 
 @pytest.fixture
@@ -144,7 +144,7 @@ def test_restore_takes_a_fresh_volume_and_no_directory_with_data(survivor, tmp_p
     told = answer("restore", NEWEST, "--data-dir", tmp_path / "volume", "--revision-above", 10**11)
     assert told["revision"] == 10**11
     dkv("restore", NEWEST, "--data-dir", tmp_path / "a", "--id", "n.1", code=2)
-    monkeypatch.setattr(features, "LATEST", 1)
+    monkeypatch.setattr(features, "SHARDED", 1)
     assert "newer dkv" in dkv("restore", NEWEST, "--data-dir", tmp_path / "a", code=1).stderr
 
 
@@ -192,6 +192,8 @@ def test_only_a_recovery_replaces_and_only_its_own_forebears(first):
     [
         ("abc", {"b": Sign.SILENT}, ""),
         ("a", {}, ""),
+        ("abc ab", {"b": Sign.RUNS}, "the majority"),
+        ("abcde cde", {"b": Sign.RUNS, "c": Sign.RUNS}, "some survivors"),
         ("abcde", {"b": Sign.RUNS}, ""),
         ("abc", {"d": Sign.RUNS}, ""),
         ("abc", {"b": Sign.RUNS}, "the majority"),
@@ -200,4 +202,4 @@ def test_only_a_recovery_replaces_and_only_its_own_forebears(first):
     ],
 )
 def test_a_recovery_that_looks_like_a_mistake(voters, signs, said):
-    assert objection("a", tuple(voters), signs).split()[:2] == said.split()
+    assert objection("a", [tuple(group) for group in voters.split()], signs).split()[:2] == said.split()

@@ -1,0 +1,162 @@
+"""Groups become one state, whichever moment of a move or of a transaction each copy is of."""
+
+from itertools import product
+
+import pytest
+
+from dkv.kv import copies, locks, merging, steps, transactions, votes
+from dkv.kv.blocks import BadBlocks
+from dkv.kv.commands import Batch, Command, Op, encode_batch
+from dkv.kv.merging import Endings, Merge, Replica
+from dkv.kv.state_machine import KeyValue
+from dkv.kv.steps import Branch, Verdict
+from dkv.slots import slot_of
+
+REVISION = 10**9
+SLOT = slot_of("{m}")
+TXN = steps.TxnId("n1", 1, 1)
+
+
+def apply(machine, *commands, time_ms=0):
+    return machine.apply(machine.applied_index + 1, encode_batch(Batch(time_ms, list(commands))))[0]
+
+
+class Group:
+    """``past`` has its state after each entry."""
+
+    def __init__(self, id, time_ms):
+        self.id, self.time_ms, self.machine, self.past = id, time_ms, KeyValue(), []
+
+    def do(self, *deeds):
+        commands = [deed if isinstance(deed, Command) else steps.command_of(deed) for deed in deeds]
+        result = apply(self.machine, *commands, time_ms=self.time_ms)
+        self.past.append(list(self.machine.freeze()))
+        return result.value
+
+    def at(self, moment=-1):
+        return Replica(self.id, KeyValue.load(iter(self.past[moment])))
+
+
+def put(key, value, **more):
+    return Command(Op.SET, key, value, **more)
+
+
+@pytest.fixture
+def groups():
+    """Home has moved one slot to a group with another clock. ``{m}a`` was written before, during and after that."""
+    home, other = Group(1, 5000), Group(2, 900_000)
+    home.do(put("stays", "x"), put("{m}a", "1", id="early"), put("{m}b", "x", ttl_ms=700), locks.lock("l", "me", 500))
+    home.do(steps.Begin())
+    home.do(steps.Leave(1, [SLOT], 2))
+    cursor = other.do(steps.Arrive(1, [SLOT], 1))
+    for deed in (put("{m}a", "2"), steps.Freeze(1, [SLOT]), steps.Drop(1, ["{m}b"], False)):
+        cursor = other.do(home.machine.shard.handoff.next_copy(cursor, home.machine.revision, 5000)[0])
+        home.do(deed)
+    assert cursor is None
+    home.do(steps.Drop(1, ["{m}a"], True))
+    other.do(put("{m}a", "3", id="late"))
+    return home, other
+
+
+def merged(*replicas):
+    merge = Merge(replicas)
+    count, machine = merge.count(), KeyValue.load(merge.blocks(REVISION, {}))
+    assert (machine.shard, machine.count, machine.digest()) == (None, count, machine.recompute_digest())
+    return machine
+
+
+def values(machine, *keys):
+    return "".join("-" if (row := machine.get(key)) is None else row.value for key in keys)
+
+
+def test_each_pair_of_moments_gives_the_newest_copy_or_says_that_there_is_none(groups):
+    home, other = groups
+    # A row for each moment of home, a column for each of the other group. "!" marks a slot that nobody has whole.
+    wanted = [
+        "1x  1x  1x  2x 3x",
+        "1x  1x  1x  2x 3x",
+        "1x  1x  1x  2x 3x",
+        "2x  2x  2x  2x 3x",
+        "2x  2x  2x  2x 3x",
+        "2-! 2x! 2x! 2x 3x",
+        "--! 1x! 2x! 2x 3x",
+    ]
+    for first, second in product(range(len(home.past)), range(len(other.past))):
+        replicas = [home.at(first), other.at(second)]
+        mark = "" if merging.holder(replicas, SLOT) else "!"
+        is_cut = merging.has_each_slot_once({each.group: each.holding for each in replicas})
+        assert is_cut == (first <= 4 if second < 3 else first >= 4), (first, second)
+        machine = merged(*replicas)
+        assert values(machine, "{m}a", "{m}b") + mark == wanted[first].split()[second], (first, second)
+        assert values(machine, "stays") == "x"
+
+
+def test_an_older_replica_stands_in_only_for_what_the_newer_one_lacks(groups):
+    home, _ = groups
+    home.do(put("stays", "y"))
+    assert values(merged(home.at(), home.at(3)), "stays", "{m}a") == "y2"
+
+
+def test_times_to_live_revisions_ids_locks_and_deletions_carry_over(groups):
+    home, other = groups
+    other.do(*(put(f"{{m}}gone/{number}", "x") for number in range(2000)))
+    other.do(steps.Prepare(TXN, [2], steps.Part(then=[(0, Command(Op.DELETE_PREFIX, "{m}gone/"))])))
+    other.time_ms += 200
+    other.do(steps.Finish(TXN, Verdict(Branch.THEN)))
+    machine, row = merged(home.at(), other.at()), other.machine.get("{m}a")
+    assert (machine.count, machine.get("{m}b").expires_ms - machine.clock_ms) == (3, 500)
+    assert machine.locks.items() == home.machine.locks.items() != []
+    assert apply(machine, put("{m}a", "3", id="late")).revision == row.revision
+    assert apply(machine, put("{m}a", "1", id="early")).revision == 1
+    assert machine.get("{m}a") == row
+
+
+def test_of_too_many_ids_the_youngest_stay_by_each_group_s_own_clock(groups, monkeypatch):
+    home, other = groups
+    home.time_ms += 100
+    home.do(put("stays", "y", id="youngest"))
+    other.time_ms += 50
+    other.do(Command(Op.CLOCK))
+    monkeypatch.setattr(merging, "IDS_MAX", 2)
+    machine = merged(home.at(), other.at())
+    assert [machine.has_answered(id) for id in ("early", "late", "youngest")] == [False, True, True]
+
+
+BEFORE, PREPARED, FINISHED, FORGOTTEN, LOST = -4, -3, -2, -1, None
+
+
+@pytest.mark.parametrize(
+    ("at_home", "at_other", "branch", "shown", "endings"),
+    [
+        (PREPARED, PREPARED, Branch.THEN, "TT", Endings(committed=1)),
+        (PREPARED, FINISHED, Branch.THEN, "TT", Endings(committed=1)),
+        (FINISHED, PREPARED, Branch.THEN, "TT", Endings(committed=1)),
+        (PREPARED, FINISHED, Branch.NONE, "x3", Endings(aborted=1)),
+        (PREPARED, BEFORE, Branch.THEN, "x3", Endings(aborted=1)),
+        (BEFORE, PREPARED, Branch.THEN, "x3", Endings(aborted=1)),
+        (PREPARED, FORGOTTEN, Branch.THEN, "xT", Endings(doubtful=1)),
+        (PREPARED, LOST, Branch.THEN, "x-", Endings(doubtful=1)),
+    ],
+)
+def test_a_prepared_transaction_ends_as_its_votes_say(groups, at_home, at_other, branch, shown, endings):
+    command = transactions.command_of(transactions.Transaction([], [put("stays", "T"), put("{m}a", "T")]), "once")
+    parts = votes.divide([command], lambda slot: 2 if slot == SLOT else 1, [1, 2])
+    for group in groups:
+        for step in (
+            steps.Prepare(TXN, [1, 2], parts[group.id]),
+            steps.Finish(TXN, Verdict(branch)),
+            steps.Forget([TXN]),
+        ):
+            group.do(step)
+    replicas = [group.at(moment) for group, moment in zip(groups, (at_home, at_other), strict=True) if moment]
+    assert merging.end_transactions(replicas) == endings
+    machine = merged(*replicas)
+    assert (values(machine, "stays", "{m}a"), machine.has_answered("once")) == (shown, shown == "TT")
+    if (at_home, shown) == (PREPARED, "TT"):
+        revisions = [machine.get(key).revision for key in ("stays", "{m}a")]
+        assert [result.revision for result in apply(machine, command).value] == revisions
+
+
+def test_one_group_among_several_is_never_copied_as_if_it_were_all(groups):
+    with pytest.raises(BadBlocks, match="lacks the keys"):
+        list(copies.copy(groups[0].past[-1], REVISION, ()))
