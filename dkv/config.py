@@ -296,7 +296,11 @@ class Config:
             "log_level": self.log_level,
             "fault_port": self.fault_port,
             "raft_options": dataclasses.asdict(self.raft_options),
-            "autopilot": {**dataclasses.asdict(self.autopilot), "stabilization_s": self.stabilization_s},
+            "autopilot": {
+                **dataclasses.asdict(self.autopilot),
+                "stabilization_s": self.stabilization_s,
+                "replace_failed_after_s": self.replace_failed_after_s,
+            },
         }
 
 

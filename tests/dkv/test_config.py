@@ -385,4 +385,8 @@ def test_patience_follows_the_profile_unless_it_is_told(tmp_path: Path) -> None:
     (tmp_path / "dkv.toml").write_text("[autopilot]\nstabilization_s = 7.0\nremove_failed_after_s = 60.0\n")
     config = load({**LEAST, "config": str(tmp_path / "dkv.toml"), "gossip_profile": "wan"}, {})
     assert config.stabilization_s == 7.0
-    assert config.effective()["autopilot"] == {"stabilization_s": 7.0, "remove_failed_after_s": 60.0}
+    assert config.effective()["autopilot"] == {
+        "stabilization_s": 7.0,
+        "remove_failed_after_s": 60.0,
+        "replace_failed_after_s": 300.0,
+    }

@@ -21,7 +21,7 @@ MEMBERS = ["n1.00000000", "n2.00000000", "n3.00000000"]
 
 @pytest.mark.parametrize(
     ("version", "level"),
-    [("0.1.0", 1), ("0.2.0.dev0", 1), ("0.3.0.dev0", 2), ("0.10", 2), ("1.0.0", 2), ("", 1), ("new", 1)],
+    [("0.1.0", 1), ("0.2.0.dev0", 1), ("0.3.0.dev0", 2), ("0.4.9", 2), ("0.10", 3), ("1.0.0", 3), ("", 1), ("new", 1)],
 )
 def test_a_version_tells_its_level(version, level):
     assert features.spoken_by(version) == level

@@ -240,8 +240,32 @@ async def test_a_turn_follows_while_there_is_more_to_do(scene: Scene) -> None:
 
 
 @pytest.mark.asyncio
+async def test_a_turn_touches_only_groups_with_work(scene: Scene) -> None:
+    other = FakeReplica([])
+    other.group = 2
+    scene.host.add(other, FakeSource())
+    scene.host.deliver("n2.bb", 2, encode(Vote(term=1)))
+    await scene.wait(lambda: "settle" in other.diary)
+    assert scene.diary == ["commit", "send n2.bb 1"]
+
+
+@pytest.mark.asyncio
+async def test_a_group_goes_only_when_its_files_are_at_rest(scene: Scene) -> None:
+    may_end = threading.Event()
+    scene.replica.close = lambda error: scene.diary.append("close") or ()
+    scene.host.background(may_end.wait, lambda outcome: scene.diary.append("flushed"), GROUP)
+    removal = asyncio.ensure_future(scene.host.remove(GROUP, ShuttingDown("It moves.")))
+    await scene.wait(lambda: "settle" in scene.diary)
+    may_end.set()
+    await removal
+    assert [each for each in scene.diary if each in ("flushed", "close")] == ["flushed", "close"]
+    scene.host.deliver("n2.bb", GROUP, encode(Vote(term=1)))
+    assert scene.host.refused_frames == {"unknown_group": 1}
+
+
+@pytest.mark.asyncio
 async def test_a_timer_brings_a_turn(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    timers = iter([MonotonicClock().now() + 0.02, float("-inf")])  # the second is due when the timer asks again
+    timers = iter([MonotonicClock().now() + 0.02])
     monkeypatch.setattr(scene.replica, "next_timer", lambda: next(timers, float("inf")))
     scene.host.wake()
     await scene.wait(lambda: scene.host.turns == 3)

@@ -238,7 +238,7 @@ def test_a_file_that_is_no_database_is_refused(tmp_path, open_storage, make_entr
 @pytest.mark.parametrize(
     ("statement", "named"),
     [
-        ("PRAGMA user_version = 3", "newer dkv"),
+        ("PRAGMA user_version = 4", "newer dkv"),
         ("PRAGMA application_id = 5", "another program"),
     ],
 )

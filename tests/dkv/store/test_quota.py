@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dkv.errors import Busy, NoSpace, Outcome
-from dkv.kv import features, locks
+from dkv.kv import features, locks, steps
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.transactions import Transaction, command_of
@@ -38,7 +38,15 @@ async def write(inside: Inside, *commands: Command) -> Any:
         (WAIT, False),
         (command_of(Transaction([], [DELETE], [Command(Op.GET, "k")])), False),
         (Command(Op.SET, "\0member/n4", "v"), False),
-        *((Command(op, "k"), False) for op in Op if op not in (Op.SET, Op.TXN, Op.LOCK)),
+        *((Command(op, "k"), False) for op in Op if op not in (Op.SET, Op.TXN, Op.LOCK, Op.SHARD)),
+        *(
+            (
+                steps.command_of(steps.Prepare(steps.TxnId("n1", 1, 1), [1, 2], steps.Part(then=[(0, each)]))),
+                each is SET,
+            )
+            for each in (SET, DELETE)
+        ),
+        (steps.command_of(steps.Freeze(1, [0])), False),
     ],
 )
 def test_what_grows(command: Command, is_refused: bool) -> None:
