@@ -17,6 +17,8 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final, cast
 
+from mypy_extensions import mypyc_attr
+
 from dkv.certificates import Certificates, explain
 
 HELLO: Final = b"\x16"
@@ -32,10 +34,12 @@ STEPS_PER_PASS: Final = 4
 """A step of a handshake takes up to a millisecond. Hundreds in one pass would hold the loop until elections begin."""
 
 
+@mypyc_attr(native_class=False)
 class TlsRefused(OSError):
     """One side did not accept the other."""
 
 
+@mypyc_attr(native_class=False)
 class NoTls(TlsRefused):
     """The other side did not say a word of TLS."""
 

@@ -15,12 +15,13 @@ import dkv
 ROOT = Path(__file__).parent.parent
 BUILD = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]
 MODULES = BUILD["targets"]["wheel"]["hooks"]["custom"]["modules"]
-NEVER_DECODED = {"Form", "Page", "Query", "ReadPlan", "WatchPlan", "WritePlan"}
+NEVER_DECODED = {"Form", "Page", "Query", "WatchPlan"}
 """Structs that only carry values within a node, so that nothing reads the types of their fields."""
 
 
 def tree_of(module: str) -> ast.Module:
-    return ast.parse((ROOT / f"{module.replace('.', '/')}.py").read_text())
+    folder = ROOT / "harness" if module.startswith("dkv_harness.") else ROOT
+    return ast.parse((folder / f"{module.replace('.', '/')}.py").read_text())
 
 
 def traps(tree: ast.Module) -> Iterator[str]:
@@ -74,7 +75,11 @@ def test_no_plain_class_inherits_from_a_compiled_one() -> None:
         for each in tree_of(module).body
         if isinstance(each, ast.ClassDef) and "allow_interpreted_subclasses" not in ast.unparse(each)
     }
-    modules = {".".join(path.relative_to(ROOT).with_suffix("").parts) for path in (ROOT / "dkv").rglob("*.py")}
+    modules = {
+        ".".join(path.relative_to(package.parent).with_suffix("").parts)
+        for package in (ROOT / "dkv", ROOT / "harness/dkv_harness")
+        for path in package.rglob("*.py")
+    }
     for module in modules.difference(MODULES):
         nodes = list(ast.walk(tree_of(module)))
         imported = {

@@ -100,13 +100,13 @@ class Handling:
         self._cors = cors
         self._complaints = Complaints()
         self._request_ids = count(1)
-        self._request_prefix = secrets.token_hex(4)
+        self._request_prefix = f"{secrets.token_hex(4)}-"
 
     def request_id(self, header: str | None) -> str:
         """The client's own, if it is one; else ours."""
         if header is not None and _REQUEST_ID.fullmatch(header) is not None:
             return header
-        return f"{self._request_prefix}-{next(self._request_ids):x}"
+        return self._request_prefix + hex(next(self._request_ids))[2:]  # A format was 3 % of a compiled read.
 
     def leave(self, exchange: Exchange) -> None:
         """For each request that ``admission`` let in."""

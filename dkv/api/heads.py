@@ -38,6 +38,9 @@ KEPT_HEADS_MAX: Final = 1024
 KEPT_HEAD_BYTES_MAX: Final = 512
 """Half a megabyte of heads at most, and each with a parsed twin of about the same size."""
 
+ROUTED: Final = {("POST", b"/v1/txn"): True, ("GET", b"/v1/kv"): False}
+"""These stay in the lane too, and get a task with their route's handler. The value says whether they take a body."""
+
 _VALUED: Final = {
     bytes(name.lower(), "ascii"): name
     for name in (
@@ -86,7 +89,7 @@ _TEXT: Final = _GRAPHIC + b" "
 
 class Head:
     """``argument``: of the path of a key, still encoded; ``headers``: those that a handler may look at;
-    ``is_command``: ``POST /``, else a key's resource."""
+    ``is_command``: ``POST /``, else a key's resource; ``method``: None for one of ``ROUTED``."""
 
     __slots__ = (
         "argument",
@@ -104,7 +107,7 @@ class Head:
     def __init__(
         self,
         name: str,
-        method: Method,
+        method: Method | None,
         target: str,
         headers: dict[str, str],
         content_length: int,
@@ -120,7 +123,7 @@ class Head:
         self.keep_alive = keep_alive
         self.minor_version = minor_version
         path, _, self.query = target.partition("?")
-        self.argument = path[len(KEY_PREFIX) :]
+        self.argument = "" if method is None else path[len(KEY_PREFIX) :]
         self.is_command = method is COMMAND
 
 
@@ -205,11 +208,12 @@ def _parse(raw: bytes) -> Head | None:
         return None
     method = _method(name, target.decode("ascii"))
     content_length = listener.content_length or 0
-    if method is None or (content_length and not method.takes_body):
+    takes_body = ROUTED.get((name, target.partition(b"?")[0])) if method is None else method.takes_body
+    if takes_body is None or (content_length and not takes_body):
         return None
     if listener.hosts != 1 and (listener.hosts or minor_version):
         return None  # HTTP/1.1 names its host, once (RFC 9112 §3.2)
-    if method is COMMAND and not _CONDITIONS.isdisjoint(listener.headers):
+    if (method is COMMAND or method is None) and not _CONDITIONS.isdisjoint(listener.headers):
         return None
     return Head(
         name,

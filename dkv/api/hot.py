@@ -1,10 +1,12 @@
 """The hot requests, from a parsed head to a reply, without a task: each is the ticket that the store calls back.
 
 It asks the same plans, the same routes and the same handling as the full path does, so that only the framing differs.
+Transactions and pages have a task, and still save what aiohttp costs.
 """
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any, Protocol
 
 from dkv.api.exchange import REQUEST_ID, Exchange
@@ -14,6 +16,7 @@ from dkv.api.heads import Head
 from dkv.api.kv import KeyValueRoutes
 from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, WATCH, WATCH_TARGET, Plan, WatchPlan
 from dkv.api.response import Response
+from dkv.api.routes import Handler
 from dkv.api.watches import WatchRoutes
 from dkv.clock import Clock
 from dkv.errors import Compacted, DkvError
@@ -73,7 +76,11 @@ class HotRoutes:
         store: Store,
         metrics: Metrics,
         clock: Clock,
+        route: Handler,
     ) -> None:
+        """``route`` serves any request as the full path does."""
+        self._route = route
+        self._tasks: dict[_HotExchange, asyncio.Task[None]] = {}
         self._kv = kv
         self._watches = watches
         self._handling = handling
@@ -95,6 +102,10 @@ class HotRoutes:
         handling = self._handling
         request_id = handling.request_id(head.headers.get(REQUEST_ID))
         exchange = _HotExchange(self, asker, head, body, request_id, self._clock.now())
+        method = head.method
+        if method is None:
+            self._tasks[exchange] = asyncio.create_task(self._serve_routed(exchange))
+            return
         try:
             handling.admission.enter()
         except DkvError as error:
@@ -102,14 +113,27 @@ class HotRoutes:
             return
         try:
             self._guard.identify(exchange)
-            exchange.parse_parameters(head.method.parameters)
-            exchange.plan = plan = head.method.plan(exchange, body)
+            exchange.parse_parameters(method.parameters)
+            exchange.plan = plan = method.plan(exchange, body)
             if isinstance(plan, WatchPlan):
                 self._watches.begin(exchange, plan, exchange)
             else:
                 self._kv.begin(exchange, plan, exchange)
         except Exception as error:
             self.refuse(exchange, error)
+
+    async def _serve_routed(self, exchange: _HotExchange) -> None:
+        try:
+            response = await self._route(exchange)
+        except Exception as error:
+            response = self._handling.explain(exchange, error)
+        del self._tasks[exchange]
+        self._reply(exchange, response)
+
+    def close(self) -> None:
+        """The node stops, and has waited long enough for what is in flight."""
+        for task in self._tasks.values():
+            task.cancel()
 
     def answer(self, exchange: _HotExchange, outcome: Any) -> None:
         """The store has spoken."""

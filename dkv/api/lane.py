@@ -88,6 +88,8 @@ class Lanes:
             self._timer = None
         for lane in list(self.open):
             lane.close()
+        if self.hot is not None:
+            self.hot.close()
 
 
 class Lane(asyncio.Protocol):

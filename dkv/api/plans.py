@@ -23,8 +23,19 @@ from dkv.api.limits import BATCH_COMMANDS_MAX
 from dkv.api.parameters import LIFETIME, REVISIONS, parse_duration, parse_freshness, parse_key, parse_level, to_ttl_ms
 from dkv.api.replies import BASE64, Form
 from dkv.errors import BadRequest
-from dkv.kv.batches import validate_request
-from dkv.kv.commands import ANY_REVISION, ID_LENGTH_MAX, REVISION_MAX, Command, Op, Value, validate
+from dkv.kv.batches import BATCH_BYTES_MAX, validate_request
+from dkv.kv.commands import (
+    ANY_REVISION,
+    ID_LENGTH_MAX,
+    KEY_BYTES_MAX,
+    REVISION_MAX,
+    SYSTEM_PREFIX,
+    VALUE_BYTES_MAX,
+    Command,
+    Op,
+    Value,
+    validate,
+)
 from dkv.levels import Level, strongest
 
 # Bodies → commands: the JSON that users send, checked to the last field. Pure.
@@ -35,7 +46,10 @@ from dkv.levels import Level, strongest
 
 
 # Each look at a member through its class costs as much as a field of the command that is being made.
-_SET, _GET, _DELETE = Op.SET, Op.GET, Op.DELETE
+_SET: Final = Op.SET
+_GET: Final = Op.GET
+_DELETE: Final = Op.DELETE
+_RENEW: Final = Op.RENEW
 OPS: Final = {"set": _SET, "get": _GET, "delete": _DELETE, "del": _DELETE, "renew": Op.RENEW}
 
 EXAMPLE: Final = '{"cmd": "set", "key": "a", "val": "b"}'
@@ -89,9 +103,11 @@ def parse_commands(body: bytes) -> CommandBody | list[CommandBody]:
     if isinstance(commands, CommandBody):
         count, values = 1, int(commands.val is not None)
     else:
-        count, values = len(commands), sum([command.val is not None for command in commands])
+        count, values = len(commands), sum(command.val is not None for command in commands)
         if not 1 <= count <= BATCH_COMMANDS_MAX:
             raise BadRequest(f"The array has {count} commands; it must have 1 to {BATCH_COMMANDS_MAX}.")
+    if body.count(b":") == 2 * count + values:  # Each field has a colon, so there is no field beside these.
+        return commands
     if body.count(b'"val"') > values or body.count(b'"key"') > count or body.count(b'"cmd"') > count:
         _refuse_duplicates(body)  # perhaps: a value may look like a name
     return commands
@@ -177,10 +193,22 @@ def _refuse_duplicates(body: bytes) -> None:
     json.loads(body, object_pairs_hook=check)
 
 
+def _is_short_ascii(command_id: str) -> bool:
+    return len(command_id) <= ID_LENGTH_MAX and command_id.isascii()
+
+
+def _is_surely_valid(key: str, value: Value) -> bool:
+    """Nearly all are, which is seen here without a call of ``validate``, which is not compiled."""
+    if not 0 < len(key) <= KEY_BYTES_MAX or key.startswith(SYSTEM_PREFIX) or len(value) > VALUE_BYTES_MAX:
+        return False
+    return key.isascii() and value.isascii()
+
+
 def get_command(key: str) -> Command:
     """Raises ``BadRequest`` or ``TooLarge``."""
     command = Command(_GET, key)
-    validate(command)
+    if not _is_surely_valid(key, ""):
+        validate(command)
     return command
 
 
@@ -192,7 +220,8 @@ def set_command(
         raise BadRequest(f"A set needs val, a string. Example: {EXAMPLE}")
     ttl_ms = 0 if ttl_s is None else to_ttl_ms(ttl_s)
     command = Command(_SET, key, value, ANY_REVISION if cas is None else _revision(cas), ttl_ms, command_id)
-    validate(command)
+    if ttl_ms or not _is_surely_valid(key, value) or (command_id and not _is_short_ascii(command_id)):
+        validate(command)
     return command
 
 
@@ -221,7 +250,7 @@ def to_command(body: CommandBody, default_id: str = "") -> Command:
     if op is _SET:
         value = parse_value(body.val, parse_form(body.encoding)) if body.encoding else body.val
         return set_command(body.key, value, body.cas, body.ttl, one_id(body.id, default_id))
-    if op is Op.RENEW:
+    if op is _RENEW:
         return renew_command(body.key, body.ttl, body.cas, one_id(body.id, default_id))
     _refuse_misplaced("ttl", body.ttl, body.cmd)
     if op is _DELETE:
@@ -257,27 +286,45 @@ KEY_PREFIX: Final = "/v1/kv/"
 WATCH_TARGET: Final = "/v1/watch"
 
 
-class WritePlan(msgspec.Struct, frozen=True, gc=False):
+class WritePlan:
     """In order, through the log, as one entry. ``is_batch``: the reply is an array. ``condition``: the header of HTTP
     that the only command must satisfy, or is refused by; "" for none."""
 
-    commands: Sequence[Command]
-    is_batch: bool
-    condition: str = ""
-    forms: Sequence[Form] | None = None
+    __slots__ = ("commands", "condition", "forms", "is_batch")
+
+    def __init__(
+        self, commands: Sequence[Command], is_batch: bool, condition: str = "", forms: Sequence[Form] | None = None
+    ) -> None:
+        self.commands = commands
+        self.is_batch = is_batch
+        self.condition = condition
+        self.forms = forms
 
 
-class ReadPlan(msgspec.Struct, frozen=True, gc=False):
+class ReadPlan:
     """All keys as of one state. ``is_raw``: the reply is the value itself."""
 
-    keys: Sequence[str]
-    level: Level
-    min_index: int
-    freshness_s: float | None
-    is_batch: bool
-    is_raw: bool
-    condition: ReadCondition | None = None
-    forms: Sequence[Form] | None = None
+    __slots__ = ("condition", "forms", "freshness_s", "is_batch", "is_raw", "keys", "level", "min_index")
+
+    def __init__(
+        self,
+        keys: Sequence[str],
+        level: Level,
+        min_index: int,
+        freshness_s: float | None,
+        is_batch: bool,
+        is_raw: bool,
+        condition: ReadCondition | None = None,
+        forms: Sequence[Form] | None = None,
+    ) -> None:
+        self.keys = keys
+        self.level = level
+        self.min_index = min_index
+        self.freshness_s = freshness_s
+        self.is_batch = is_batch
+        self.is_raw = is_raw
+        self.condition = condition
+        self.forms = forms
 
 
 class WatchPlan(msgspec.Struct, frozen=True, gc=False):
@@ -305,35 +352,36 @@ def _command(exchange: Exchange, body: bytes) -> Plan:
     """``POST /``: one command, or an array of them."""
     commands = parse_commands(body)
     if isinstance(commands, list):
-        return _batch(exchange, commands)
+        return _batch(exchange, commands, len(body))
     level = _level(exchange, commands.level)
     command = to_command(commands, exchange.header(IDEMPOTENCY_KEY) or "")
     forms = None
     if commands.encoding is not None or commands.meta:
         forms = (parse_form(commands.encoding, commands.meta),)
-    if command.op is Op.GET:
+    if command.op is _GET:
         return _read(exchange, (command.key,), level, forms=forms)
     return WritePlan((command,), False, "", forms)
 
 
-def _forms(bodies: Sequence[CommandBody]) -> Sequence[Form] | None:
+def _forms(bodies: list[CommandBody]) -> Sequence[Form] | None:
     """None: all are plain, which nearly always is so."""
     if not any(body.encoding is not None or body.meta for body in bodies):
         return None
     return [parse_form(body.encoding, body.meta) for body in bodies]
 
 
-def _batch(exchange: Exchange, bodies: list[CommandBody]) -> Plan:
+def _batch(exchange: Exchange, bodies: list[CommandBody], body_bytes: int) -> Plan:
     """With a mutation in it: all in order through the log. Gets alone: one read of one state."""
     key = exchange.header(IDEMPOTENCY_KEY)
     commands = [to_command(body, f"{key}/{place}" if key else "") for place, body in enumerate(bodies)]
     level = strongest([_level(exchange, named) for named in dict.fromkeys([body.level for body in bodies])])
     forms = _forms(bodies)
-    if all(command.op is Op.GET for command in commands):
+    if all(command.op is _GET for command in commands):
         return _read(exchange, [command.key for command in commands], level, is_batch=True, forms=forms)
-    if any(body.meta for body in bodies):
+    if forms is not None and any(body.meta for body in bodies):
         raise BadRequest("meta goes with a get, alone or in a batch of gets; this batch also changes keys.")
-    validate_request(commands)
+    if body_bytes > BATCH_BYTES_MAX // 2:  # What an entry adds to the commands, ids included, is less than half of it.
+        validate_request(commands)
     return WritePlan(commands, True, "", forms)
 
 

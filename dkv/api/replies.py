@@ -47,7 +47,9 @@ MARKED: Final = Form("bytes")
 
 encode: Final = msgspec.json.Encoder().encode
 
-_SET, _GET, _OK = Op.SET, Op.GET, Code.OK
+_SET: Final = Op.SET
+_GET: Final = Op.GET
+_OK: Final = Code.OK
 _NEEDS_KEY: Final = frozenset({Op.GET, Op.RENEW})
 
 
@@ -115,8 +117,9 @@ def fails(condition: str, command: Command, result: Result) -> bool:
 def reply_of(command: Command, result: Result, form: Form = PLAIN) -> Reply:
     """One command's success."""
     if command.op is _SET:
-        if form is PLAIN and not isinstance(command.value, bytes):  # nearly every reply is this one
-            return Reply(command.value, result.revision, result.found)
+        value = command.value
+        if form is PLAIN and isinstance(value, str):  # nearly every reply is this one
+            return Reply(value, result.revision, result.found)
         if isinstance(command.value, bytes) and not form.encoding:  # it came raw
             form = Form(BASE64)
         return reply(command.value, result.revision, result.found, form)
@@ -215,7 +218,7 @@ def _failure(replies: Sequence[Reply | DkvError], revisions: Sequence[int], appl
 
 def check_reply_size(replies: Sequence[Reply], *, applied: bool) -> None:
     """Raises ``TooLarge`` rather than build a reply that stops the loop. ``applied``: the batch had mutations."""
-    size = sum(len(reply.val) for reply in replies if reply.val is not None)
+    size = sum(len(reply.val or "") for reply in replies)
     if size > REPLY_VALUE_BYTES_MAX:
         done = "Its mutations took effect, only the reply is refused" if applied else "Nothing was changed"
         raise TooLarge(

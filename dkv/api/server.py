@@ -175,7 +175,7 @@ class ApiServer:
         self._watches = WatchRoutes(store, guard, operations, self._envelope, self._limits)
         self._routes = Routes(self._resources(metrics), metrics)
         self._hot = (
-            HotRoutes(self._kv, self._watches, self._handling, guard, store, metrics, self._clock)
+            HotRoutes(self._kv, self._watches, self._handling, guard, store, metrics, self._clock, self._serve)
             if fast_lane
             else None
         )

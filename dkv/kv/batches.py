@@ -11,9 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from typing import Final
 
 from dkv.errors import TooLarge
-from dkv.kv.commands import Command, Op, size_bytes, utf8_bytes, value_too_large
+from dkv.kv.commands import COMMAND_OVERHEAD_BYTES, Command, Op, utf8_bytes, value_too_large
 from dkv.kv.transactions import commands_in, keys_written
 
 BATCH_BYTES_MAX = 2 * 1024 * 1024
@@ -22,10 +23,10 @@ BATCH_BYTES_MAX = 2 * 1024 * 1024
 BATCH_COMMANDS_MAX = 2048
 """Bounds what one ``apply`` costs: about 12 ms with 1e6 keys. Twice what one request may hold."""
 
-BATCH_OVERHEAD_BYTES = 16
+BATCH_OVERHEAD_BYTES: Final = 16
 """Of a payload around its commands: array headers and the time."""
 
-_GET = Op.GET
+_GET: Final = Op.GET
 
 _ALONE = ("",)
 """What such a deletion writes: as if each payload had written it already. It is no key."""
@@ -39,11 +40,19 @@ class Payload:
     lengths: list[int] = field(default_factory=list)
 
 
+def size_bytes(command: Command) -> int:
+    """An upper bound of the command's bytes within a payload."""
+    key, value, id = command.key, command.value, command.id
+    if key.isascii() and value.isascii() and (not id or id.isascii()):  # bytes have isascii as well
+        return COMMAND_OVERHEAD_BYTES + len(key) + len(value) + len(id)
+    return COMMAND_OVERHEAD_BYTES + utf8_bytes(key) + utf8_bytes(value) + utf8_bytes(id)
+
+
 def validate_request(request: Sequence[Command]) -> int:
     """→ its size in bytes, at most. Raises ``TooLarge`` if one entry cannot hold it; commands are validated apart."""
     if len(request) > BATCH_COMMANDS_MAX:
         raise TooLarge(f"The batch has {len(request)} commands; the limit is {BATCH_COMMANDS_MAX}.")
-    request_bytes = size_bytes(request[0]) if len(request) == 1 else sum(map(size_bytes, request))
+    request_bytes = size_bytes(request[0]) if len(request) == 1 else sum(size_bytes(each) for each in request)
     if BATCH_OVERHEAD_BYTES + request_bytes > BATCH_BYTES_MAX:
         if request[0].op is Op.SHARD:  # It wraps what fits an entry, and the log has a megabyte to spare for that.
             return BATCH_BYTES_MAX - BATCH_OVERHEAD_BYTES

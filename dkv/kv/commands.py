@@ -8,19 +8,19 @@ from __future__ import annotations
 
 from enum import IntEnum
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import msgspec
 
 from dkv.errors import BadRequest, TooLarge
 
-KEY_BYTES_MAX = 4 * 1024
-VALUE_BYTES_MAX = 1024 * 1024
+KEY_BYTES_MAX: Final = 4 * 1024
+VALUE_BYTES_MAX: Final = 1024 * 1024
 """UTF-8 bytes, both. Of a value it is the default (``settings``)."""
 VALUE_BYTES_MOST = 2 * 1024 * 1024 - 8 * 1024
 """What can be allowed: one entry of the log (``batches.BATCH_BYTES_MAX``), with room for a key and an id."""
 
-ID_LENGTH_MAX = 128
+ID_LENGTH_MAX: Final = 128
 """Characters. A UUID has 36; the ids of the last minutes are kept in memory on every node."""
 
 TTL_MS_MAX = 100 * 365 * 86_400_000
@@ -30,10 +30,10 @@ TIME_MS_MAX = REVISION_MAX = 2**53
 """Of a proposer's time and of a log index, for the same reason."""
 
 FINGERPRINT_BYTES = 8
-ANY_REVISION = -1
+ANY_REVISION: Final = -1
 """``Command.cas``: no condition. 0 means "only if absent"."""
 
-SYSTEM_PREFIX = "\x00"
+SYSTEM_PREFIX: Final = "\x00"
 """Keys that begin so belong to dkv itself (the directory of members); users cannot name them."""
 
 
@@ -155,7 +155,7 @@ _decoder: msgspec.msgpack.Decoder[Batch] = msgspec.msgpack.Decoder(Batch)
 UNREADABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 """All that msgspec raises for bytes that are not what was expected."""
 
-COMMAND_OVERHEAD_BYTES = 34
+COMMAND_OVERHEAD_BYTES: Final = 34
 """Headers of a command's array and strings, its op, and two integers of nine bytes."""
 
 
@@ -180,14 +180,6 @@ def fingerprint(command: Command) -> bytes:
     """Eight bytes of what the command does, whatever its id: a repetition has the same ones."""
     what = (command.op, command.key, command.value, command.cas, command.ttl_ms)
     return blake2b(_encoder.encode(what), digest_size=FINGERPRINT_BYTES).digest()
-
-
-def size_bytes(command: Command) -> int:
-    """An upper bound of the command's bytes within a payload."""
-    key, value, id = command.key, command.value, command.id
-    if key.isascii() and value.isascii() and id.isascii():  # bytes have isascii as well
-        return COMMAND_OVERHEAD_BYTES + len(key) + len(value) + len(id)
-    return COMMAND_OVERHEAD_BYTES + utf8_bytes(key) + utf8_bytes(value) + utf8_bytes(id)
 
 
 def utf8_bytes(text: Value) -> int:

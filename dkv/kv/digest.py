@@ -10,10 +10,11 @@ takes a fifth of BLAKE2b's time.
 from __future__ import annotations
 
 from hashlib import blake2b
+from typing import Final
 
 from xxhash import xxh3_128_digest
 
-DIGEST_BYTES = 16
+DIGEST_BYTES: Final = 16
 MODULUS = 1 << (8 * DIGEST_BYTES)
 
 
@@ -22,10 +23,10 @@ def hash_bytes(data: bytes) -> bytes:
     return blake2b(data, digest_size=DIGEST_BYTES).digest()
 
 
-hash_row_bytes = xxh3_128_digest
+hash_row_bytes: Final = xxh3_128_digest
 """128 bits of XXH3."""
 
-number = int.from_bytes
+number: Final = int.from_bytes
 """What a hash adds to the sum."""
 
 

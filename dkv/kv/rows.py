@@ -19,6 +19,7 @@ from functools import partial
 from itertools import chain, islice
 from operator import add, itemgetter
 from types import MappingProxyType
+from typing import Final
 
 import msgspec
 
@@ -43,8 +44,8 @@ MERGE_STEP = 256
 thousand entries, or as many bytes of commands, so nearly always everything is merged before the next one begins."""
 
 
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Row).decode
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(Row).decode
 _decode_dates = msgspec.msgpack.Decoder(Dates).decode
 
 Record = bytes
@@ -53,10 +54,11 @@ its creation, if that was earlier."""
 
 # How an array begins, at ``DIGEST_BYTES`` of a record, tells whether the row expires: one that is written with four
 # elements and does, has the longer header that MessagePack allows as well.
-_PLAIN, _AGED = 0x92, 0x94
+_PLAIN: Final = 0x92
+_AGED: Final = 0x94
 """Of rows that never expire: with two elements, and with four, the last of which is when its key was created."""
 _EXPIRES = b"\xdc\x00\x04"
-_AGED_HEADER = b"\x94"
+_AGED_HEADER: Final = b"\x94"
 _ETERNAL = (b"\x92", _AGED_HEADER)
 _AGE_BYTES = 10
 """How an aged row ends: with 0, for it never expires, and a revision of eight bytes and their type. So the next value

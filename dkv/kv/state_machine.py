@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from itertools import chain
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from mypy_extensions import mypyc_attr
 
@@ -57,8 +57,14 @@ PREPARE_STEP = 2000
 RETIRE_STEP = 2000
 """Rows or ids; well below a millisecond."""
 
-_SET, _GET, _CLOCK, _BUSY = Op.SET, Op.GET, Op.CLOCK, Code.BUSY
-_OK, _NOT_FOUND, _CAS_MISMATCH, _ID_REUSED = Code.OK, Code.NOT_FOUND, Code.CAS_MISMATCH, Code.ID_REUSED
+_SET: Final = Op.SET
+_GET: Final = Op.GET
+_CLOCK: Final = Op.CLOCK
+_BUSY: Final = Code.BUSY
+_OK: Final = Code.OK
+_NOT_FOUND: Final = Code.NOT_FOUND
+_CAS_MISMATCH: Final = Code.CAS_MISMATCH
+_ID_REUSED: Final = Code.ID_REUSED
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)  # Fault points and the simulator wrap ``apply``.

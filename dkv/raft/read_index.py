@@ -68,6 +68,10 @@ class ReadRounds(Generic[R]):
         if self._running is not None and number == self._running.number:
             self._running.confirmed_by.add(node)
 
+    def awaits(self, number: int) -> bool:
+        """Whether this round is the one under way."""
+        return self._running is not None and number == self._running.number
+
     def take_served(self, voters: Collection[NodeId]) -> tuple[int, list[R]] | None:
         """(index, readers) of the round under way, once a majority confirmed it."""
         if self._running is None or not is_majority(self._running.confirmed_by, voters):
@@ -186,6 +190,10 @@ class Readers:
     def confirmed(self, node: NodeId, number: int) -> None:
         """A voter stands by our term."""
         self._rounds.confirm(node, number)
+
+    def is_late(self, number: int) -> bool:
+        """Whether this round has had its majority already."""
+        return not self._rounds.awaits(number)
 
     def answered(self, ticket: int, index: int) -> None:
         """The leader's answer to our question."""

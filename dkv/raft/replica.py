@@ -90,6 +90,8 @@ class Dispatch:
 
     def can_wait(self, sender: NodeId, message: m.Message) -> bool:
         """Whether ``message`` changes nothing that anybody waits for: the next turn, whenever it is, will do."""
+        if isinstance(message, m.ReadProbeReply):
+            return self._readers.is_late(message.round)
         return isinstance(message, m.AppendReply) and self._leading.is_late(sender, message)
 
     def _on_read_probe(self, sender: NodeId, probe: m.ReadProbe) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import pkgutil
 import sys
@@ -161,6 +162,7 @@ def _judge(
     """The exit code."""
     from dkv_harness.cli import checking
 
+    gc.set_threshold(50_000, 20, 50)  # A history is millions of objects that stay, and has no cycles.
     verdicts, results = [], Results()
     for number, file in enumerate(files):
         try:

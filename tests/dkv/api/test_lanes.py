@@ -90,6 +90,13 @@ TYPES = ("text/plain", "text/plain; charset=latin1", "text/plain; charset=utf-16
 def hot(rng: random.Random) -> bytes:
     lines = rng.sample(LINES, rng.choice((0, 0, 0, 1, 2)))
     lines += [f"Content-Type: {kind}" for kind in rng.sample(TYPES, int(rng.random() < 0.1))]
+    if rng.random() < 0.15:
+        compare = rng.choice((b"", b'{"key":"a","exists":true}', b'{"key":"a"}'))
+        return request(
+            "POST", f"/v1/txn{query(rng)}", b'{"compare":[%b],"then":[%b]}' % (compare, command(rng)), *lines
+        )
+    if rng.random() < 0.1:
+        return request("GET", f"/v1/kv{rng.choice((query(rng), '?limit=1', '?prefix=a'))}", b"", *lines)
     if rng.random() < 0.5:
         return request("POST", f"/{query(rng)}", command(rng), *lines)
     key = rng.choice(("a", "a", "b", "a%2Fb", "%ff", "%zz", "", "a/b", "nothing"))
@@ -273,6 +280,8 @@ async def test_hot_connections_stay_in_the_lane_and_others_leave_it(start_edge: 
         assert (await edge.ask("POST", "/", {"cmd": "set", "key": "a", "val": "1"})).status == 200
         assert (await edge.ask("GET", "/v1/kv/a", X_DKV_Timeout="2s")).status == 200
         assert (await edge.ask("GET", "/v1/kv/none")).status == 404
+        assert (await edge.ask("POST", "/v1/txn", {"then": [{"cmd": "get", "key": "a"}]})).status == 200
+        assert (await edge.ask("GET", "/v1/kv?limit=1")).status == 200
         assert len(edge.server._lanes.open) == 1
         assert (await edge.ask("GET", "/status")).status == 200
         assert not edge.server._lanes.open

@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dkv.errors import BadRequest, DkvError, TooLarge
+from dkv.kv.batches import size_bytes
 from dkv.kv.commands import (
     ANY_REVISION,
     KEY_BYTES_MAX,
@@ -25,7 +26,6 @@ from dkv.kv.commands import (
     decode_batch,
     encode_batch,
     fingerprint,
-    size_bytes,
     validate,
 )
 

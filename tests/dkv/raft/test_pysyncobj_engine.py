@@ -248,3 +248,18 @@ def test_every_log_begins_as_the_library_wants_it():
     member = Member()
     assert member.log.entries == list(GENESIS)
     assert member.library.applied_index == GENESIS[-1].index
+
+
+def test_ticks_in_quick_succession_rest_but_send_heartbeats_and_take_proposals():
+    member, ticks = established(), []
+    member.heartbeat()
+    member.take("sent")
+    member.library._engine.addOnTickCallback(lambda: ticks.append(member.time))
+    for _ in range(1100):
+        member.tick(after_s=OPTIONS.heartbeat_s / 1000)
+    assert len(ticks) <= 1.1 * OPTIONS.heartbeat_s / room.REST_S
+    assert sorted(node for node, _ in member.take("sent")) == [B, C]
+    member.heartbeat()
+    member.propose(b"\0at once")
+    member.tick()
+    assert member.log.entries[-1].command == b"\0at once"

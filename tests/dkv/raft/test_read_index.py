@@ -325,3 +325,13 @@ def test_a_new_leader_takes_all_its_readers_over():
     assert remote.take_all() == ["asked", "waiting"]
     assert remote.idle
     assert remote.answered(41) == []
+
+
+def test_a_confirmation_is_late_only_once_its_round_is_served(readers):
+    readers.begin(Waiter(), leading=True, now=0.0)
+    lead(readers)
+    assert not readers.is_late(1)
+    readers.confirmed(B, 1)
+    readers.begin(Waiter(), leading=True, now=0.0)
+    lead(readers)
+    assert (readers.is_late(1), readers.is_late(2)) == (True, False)
