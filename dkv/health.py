@@ -6,13 +6,15 @@ serves, and somebody should look all the same.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from dkv.memory import format_size
+from dkv.metrics import GroupFigures
 from dkv.raft.data_directory import REFUSALS, Room
 from dkv.raft.status import Role
+from dkv.slots import HOME, SLOTS
 
 SLOW_COMMIT_S: Final = 1.0
 """Others take a leader for dead that writes for so long."""
@@ -32,6 +34,7 @@ CODES: Final = (
     "disk_full",
     "disk_nearly_full",
     "no_leader",
+    "group_no_leader",
     "no_vote",
     "memory_full",
     "memory_nearly_full",
@@ -88,6 +91,7 @@ class Condition:
     loses_log_lines: bool = False
     memory: Memory | None = None
     certificate: Certificate | None = None
+    groups: Sequence[GroupFigures] = ()
 
 
 def troubles(node: Condition) -> list[Trouble]:
@@ -102,6 +106,8 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
     if not node.has_leader:
         text = "hears of no leader: an election is running, or a majority is out of its reach"
         yield Trouble("no_leader", f"{node.name} {text}", "leader")
+    else:
+        yield from _group_troubles(node.name, node.groups)
     if node.role in NO_VOTE:
         yield Trouble("no_vote", f"{node.name} {NO_VOTE[node.role]}", "member")
     if node.memory is not None:
@@ -117,6 +123,19 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         yield Trouble("few_files", f"{node.name} {text}")
     if node.loses_log_lines:
         yield Trouble("log_blocked", f"{node.name} loses lines of its log: nobody reads them, or its disk is full")
+
+
+def _group_troubles(name: str, groups: Sequence[GroupFigures]) -> Iterator[Trouble]:
+    """It fails no check: all nodes have it together, and a load balancer must still let the other keys through."""
+    if lost := [group for group in groups if group.id != HOME and group.slots and not _may_be_led(group)]:
+        which = f"group{'s' * (len(lost) > 1)} {', '.join(str(group.id) for group in lost)}"
+        share = f"{sum(group.slots for group in lost)} of {SLOTS} slots"
+        yield Trouble("group_no_leader", f"{name} hears of no leader of {which}: the keys of {share} cannot be written")
+
+
+def _may_be_led(group: GroupFigures) -> bool:
+    """A node without a replica hears no heartbeats, and goes by whether it reaches a majority."""
+    return 2 * group.voters_reachable > group.voters if group.has_leader is None else group.has_leader
 
 
 def _memory_troubles(name: str, memory: Memory) -> Iterator[Trouble]:

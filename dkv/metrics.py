@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import platform
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate
 from typing import TYPE_CHECKING, Final
@@ -80,6 +80,30 @@ class RouteMeter:
 
 
 @dataclass(frozen=True, slots=True)
+class GroupFigures:
+    """One Raft group. From ``has_leader`` on they are None unless this node has a replica that serves."""
+
+    id: int
+    slots: int
+    voters: int
+    voters_reachable: int
+    has_leader: bool | None = None
+    is_leader: bool | None = None
+    is_receiving: bool | None = None
+    term: int | None = None
+    commit_index: int | None = None
+    applied_index: int | None = None
+    log_bytes: int | None = None
+    keys: int | None = None
+    state_bytes: int | None = None
+    prepared: int | None = None
+    proposals_pending: int | None = None
+    proposals_committed: int | None = None
+    proposals_failed: int | None = None
+    proposals_applied: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class Figures:
     """A node's numbers at the moment of a scrape. Those of ``_COUNTERS`` count from the start of the process."""
 
@@ -111,6 +135,10 @@ class Figures:
     failed_handshakes: int | None = None
     troubles: Mapping[str, bool] = field(default_factory=dict)
     """Code → whether the node has it."""
+    groups: Sequence[GroupFigures] = ()
+    is_settled: bool | None = None
+    moving_slots: int | None = None
+    slot_moves: int | None = None
 
 
 _Row = tuple[str, str, str]
@@ -124,12 +152,15 @@ _GAUGES: Final = (
     ("dkv_raft_commit_index", "Highest log index known to be committed.", "commit_index"),
     ("dkv_raft_applied_index", "Highest log index applied to the state machine.", "applied_index"),
     ("dkv_raft_log_entries", "Entries in the log, from the first that is kept.", "log_entries"),
-    ("dkv_kv_keys", "Keys in this node's state machine.", "keys"),
+    ("dkv_kv_keys", "Keys in this node's replicas.", "keys"),
     ("dkv_kv_memory_bytes", "Estimated memory of keys, values and locks.", "memory_bytes"),
     ("dkv_kv_memory_limit_bytes", "The smallest --state-bytes-max of the members.", "memory_limit_bytes"),
     ("dkv_raft_log_bytes", "Size of the entries in the log.", "log_bytes"),
     ("dkv_raft_voters", "Members that have a vote.", "voters"),
     ("dkv_raft_voters_reachable", "Voters to which this node has a link, itself included.", "voters_reachable"),
+    ("dkv_shards_settled", "1 if no slot, replica or leadership has to move.", "is_settled"),
+    ("dkv_shards_moving_slots", "Slots that are on their way to another group.", "moving_slots"),
+    ("dkv_shards_epoch", "It grows by one with each move of slots.", "slot_moves"),
     ("dkv_disk_free_bytes", "Free room on the disk of the data directory.", "disk_free_bytes"),
     ("dkv_disk_reserve_bytes", "The free room below which sets are refused.", "disk_reserve_bytes"),
     (
@@ -145,6 +176,28 @@ _COUNTERS: Final = (
     ("dkv_server_proposals_applied", "Commands applied at this node, whoever proposed them.", "proposals_applied"),
     ("dkv_server_proposals_failed", "Writes proposed at this node that failed.", "proposals_failed"),
     ("dkv_tls_handshakes_failed", "TLS handshakes that failed, with clients and nodes.", "failed_handshakes"),
+)
+
+_GROUP_GAUGES: Final = (
+    ("dkv_group_slots", "Slots that the table gives the group, of 256.", "slots"),
+    ("dkv_group_voters", "Nodes that vote in the group.", "voters"),
+    ("dkv_group_voters_reachable", "Its voters to which this node has a link, itself included.", "voters_reachable"),
+    ("dkv_group_has_leader", "1 if this replica hears of a leader.", "has_leader"),
+    ("dkv_group_is_leader", "1 if this node leads the group.", "is_leader"),
+    ("dkv_group_term", "Current term.", "term"),
+    ("dkv_group_commit_index", "Highest log index known to be committed.", "commit_index"),
+    ("dkv_group_applied_index", "Highest log index applied to this replica.", "applied_index"),
+    ("dkv_group_log_bytes", "Size of the entries in this replica's log.", "log_bytes"),
+    ("dkv_group_keys", "Keys in this replica.", "keys"),
+    ("dkv_group_state_bytes", "Size of this replica's state.", "state_bytes"),
+    ("dkv_group_prepared", "Transactions over several groups that hold keys here.", "prepared"),
+    ("dkv_group_proposals_pending", "Proposals that wait for their commit here.", "proposals_pending"),
+)
+
+_GROUP_COUNTERS: Final = (
+    ("dkv_group_proposals_committed", "Writes proposed at this replica that were committed.", "proposals_committed"),
+    ("dkv_group_proposals_failed", "Writes proposed at this replica that failed.", "proposals_failed"),
+    ("dkv_group_proposals_applied", "Commands applied at this replica.", "proposals_applied"),
 )
 
 _OPEN_DOOR_COUNTERS: Final = (
@@ -253,6 +306,7 @@ class Metrics:
     def _figure_families(self) -> Iterator[Metric]:
         figures = self._figures()
         yield from _of(figures, _GAUGES, _COUNTERS)
+        yield from _group_families(figures.groups)
         if figures.gossip is not None:
             yield from _gossip_families(figures.gossip)
         matches = GaugeMetricFamily(
@@ -310,6 +364,17 @@ def _of(figures: object, gauges: Iterable[_Row], counters: Iterable[_Row]) -> It
         for name, text, attribute in rows:
             if (value := getattr(figures, attribute)) is not None:
                 yield family(name, text, value=value)
+
+
+def _group_families(groups: Sequence[GroupFigures]) -> Iterator[Metric]:
+    for kind, rows in ((GaugeMetricFamily, _GROUP_GAUGES), (CounterMetricFamily, _GROUP_COUNTERS)):
+        for name, text, attribute in rows:
+            family = kind(name, text, labels=["group"])
+            for group in groups:
+                if (value := getattr(group, attribute)) is not None:
+                    family.add_metric([str(group.id)], value)
+            if family.samples:
+                yield family
 
 
 def _gossip_families(figures: GossipFigures) -> Iterator[Metric]:

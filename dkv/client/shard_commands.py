@@ -94,10 +94,13 @@ def _remarks(table: Mapping[str, Any]) -> Iterator[str]:
     for group in table["groups"]:
         if group["leader"] is None:
             yield f"{table['node']} knows no leader of group {group['id']}, which has {_slots(group['slots'])}"
+        elif group["keys"] is None:
+            yield f"{_leader_of(group)} was last known to lead group {group['id']}, but has not confirmed it"
     if move := table["move"]:
-        yield f"moving {_slots(len(move['slots']))} from group {move['from']} to group {move['to']}: {move['reason']}"
+        slots = _slots(len(move["slots"]))
+        yield f"moving {slots} from group {move['from']} to group {move['to']}, because {move['reason']}"
     for decision in table["decisions"][-DECISIONS_SHOWN:]:
-        yield f"lately: {decision['decision']} ({decision['reason']})"
+        yield f"lately: {decision['decision']}, because {decision['reason']}"
 
 
 def _slots(count: int) -> str:
@@ -117,7 +120,7 @@ def _show(options: Options) -> None:
         options.show(table, rows=_group_rows)
         if options.json:
             return
-        if table.get("nodes"):
+        if table["version"]:  # Only then do nodes count their load.
             print_line("")
             options.show(table, rows=_node_rows)
         for line in ("", ask_tolerance(client), *_remarks(table)):

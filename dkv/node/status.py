@@ -10,7 +10,7 @@ import logging
 import os
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -31,8 +31,9 @@ from dkv.groups.sharding import Sharding
 from dkv.health import CODES, Certificate, Condition, Memory, Trouble, troubles
 from dkv.kv.state_machine import KeyValue
 from dkv.levels import Level
-from dkv.metrics import Figures
+from dkv.metrics import Figures, GroupFigures
 from dkv.node import set_aside
+from dkv.node.group_figures import Totals, group_figures
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
 from dkv.raft.status import ReplicaStatus
@@ -91,6 +92,7 @@ class NodeOperations:
         self.backups: Backups | None = None
         self._leader: NodeId | None = None
         self._leader_changes = 0
+        self._totals = Totals()
 
     def hear(self, gossip_agent: GossipAgent) -> None:
         """The node gossips."""
@@ -160,7 +162,7 @@ class NodeOperations:
             "rest": components.directory.me.rest,
             "raft": components.directory.me.raft,
             "phase": components.host.phase,
-            "troubles": [trouble._asdict() for trouble in self._troubles(components, status)],
+            "troubles": [trouble._asdict() for trouble in self._troubles(components, status, _groups(components))],
             "wall_ms": components.wall_ms(),
             "role": status.role,
             "term": status.term,
@@ -197,7 +199,9 @@ class NodeOperations:
         versions = {member.name: told.get(member.identity) or None for member in components.directory.members()}
         return versions | {self._config.id: self._version}
 
-    def _troubles(self, components: Components, status: ReplicaStatus) -> list[Trouble]:
+    def _troubles(
+        self, components: Components, status: ReplicaStatus, groups: Sequence[GroupFigures] = ()
+    ) -> list[Trouble]:
         files, files_max = open_files()
         return troubles(
             Condition(
@@ -205,13 +209,14 @@ class NodeOperations:
                 room=components.host.space.room(),
                 role=status.role,
                 has_leader=components.directory.hint(status.leader) is not None,
-                is_receiving=status.is_receiving,
+                is_receiving=status.is_receiving or any(group.is_receiving for group in groups),
                 slow_commit_s=components.host.slow_commit_s,
                 files=files,
                 files_max=files_max,
                 loses_log_lines=logs.is_blocked(),
                 memory=_memory(components),
                 certificate=_certificate(components.certificates),
+                groups=groups,
             )
         )
 
@@ -306,21 +311,23 @@ class NodeOperations:
         if self._components is None:
             return Figures(gossip=gossip)
         components, status = self._components, self._components.replica.status()
-        found = {trouble.code for trouble in self._troubles(components, status)}
+        groups = _groups(components)
+        found = {trouble.code for trouble in self._troubles(components, status, groups)}
         memory, certificates = _memory(components), components.certificates
+        shards = overview.shards(components.sharding.atlas)
         return Figures(
             has_leader=status.leader is not None,
             is_leader=status.leader == status.me,
             leader_changes_seen=self._leader_changes,
-            proposals_committed=components.router.committed_count,
-            proposals_applied=status.applied_count,
-            proposals_failed=components.router.failed_count,
-            proposals_pending=components.router.pending,
+            proposals_committed=self._totals.of("proposals_committed", groups),
+            proposals_applied=self._totals.of("proposals_applied", groups),
+            proposals_failed=self._totals.of("proposals_failed", groups),
+            proposals_pending=sum(group.proposals_pending or 0 for group in groups),
             term=status.term,
             commit_index=status.commit_index,
             applied_index=status.applied_index,
             log_entries=status.last_index - status.first_index + 1,
-            keys=components.replica.machine.count,
+            keys=_holdings(components)["keys"],
             voters=len(status.voters),
             voters_reachable=sum(voter == status.me or components.peers.is_up(voter) for voter in status.voters),
             disk_free_bytes=components.disk.free_bytes(),
@@ -333,6 +340,10 @@ class NodeOperations:
             troubles={code: code in found for code in CODES},
             peer_match_index={name_in(node): peer.match_index for node, peer in status.peers.items()},
             gossip=gossip,
+            groups=groups,
+            is_settled=shards["settled"],
+            moving_slots=len(shards["move"]["slots"]) if shards["move"] else 0,
+            slot_moves=max(shards["epochs"]),
         )
 
     async def backup(self, deadline: float) -> Any:
@@ -378,6 +389,10 @@ class NodeOperations:
         """When the cluster has let this node go, it stops."""
         await self._inside().membership.leave(deadline)
         self._stop("left the cluster")
+
+
+def _groups(components: Components) -> list[GroupFigures]:
+    return group_figures(components.sharding.atlas, components.peers.is_up)
 
 
 def _holdings(components: Components) -> dict[str, Any]:

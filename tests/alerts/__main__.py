@@ -1,4 +1,4 @@
-"""Try the alert rules and the dashboard with a real Prometheus, and print a table: about 7 minutes for all faults."""
+"""Try the alert rules and the dashboard with a real Prometheus, and print a table: about 8 minutes for all faults."""
 
 from __future__ import annotations
 

@@ -16,6 +16,7 @@ from dkv.errors import NoSpace
 from tests.alerts.node import FILES_MAX, STATE_BYTES_MAX
 from tests.alerts.trial import Again, Fault, Stage
 from tests.pki import Pki
+from tests.system.processes import eventually
 
 
 @contextmanager
@@ -102,6 +103,15 @@ def upgraded(stage: Stage) -> Iterator[Again]:
     stage.testbed.verb("restart", "n3")
 
 
+@contextmanager
+def group_lost(stage: Stage) -> Iterator[Again]:
+    """The home group keeps its majority. The cluster stays sharded, so this fault comes last."""
+    stage.client.set_shards(groups=4, replicas=2)
+    eventually(lambda: len((table := stage.client.shards())["groups"]) == 4 and table["settled"], True)
+    with verbs("kill n3", "start n3", stage):
+        yield None
+
+
 FAULTS = {
     "kill": Fault("`kill n3`", {"DkvNodeDown"}, partial(verbs, "kill n3", "start n3")),
     "majority": Fault("`kill n2,n3`", {"DkvMajorityLost"}, partial(verbs, "kill n2,n3", "start n2,n3")),
@@ -128,4 +138,5 @@ FAULTS = {
     "token": Fault("a client has an unknown token", {"DkvAccessDenied"}, partial(misconfigured, token="x" * 32)),
     "leak": Fault("a client never closes its connections", {"DkvClientsTurnedAway"}, leaking),
     "version": Fault("a node restarts with another version number", {"DkvVersionsDiffer"}, upgraded),
+    "group": Fault("`kill n3`, with groups of two", {"DkvGroupNoLeader", "DkvShardsUnsettled"}, group_lost),
 }

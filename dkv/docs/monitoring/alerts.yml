@@ -31,6 +31,26 @@ groups:
           summary: "{{ $labels.instance }} hears of no leader and serves only stale reads."
           runbook_url: dkv/docs/operations.md#a-node-is-cut-off-or-behind
 
+      - alert: DkvGroupNoLeader
+        expr: |
+          max by (job, group) (dkv_group_slots{group!="1"}) > 0
+          unless max by (job, group) (dkv_group_has_leader) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Group {{ $labels.group }} of {{ $labels.job }} has no leader: {{ $value }} of 256 slots cannot be written."
+          runbook_url: dkv/docs/operations.md#a-group-has-no-leader
+
+      - alert: DkvShardsUnsettled
+        expr: max by (job) (dkv_shards_settled) == 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Slots or replicas of {{ $labels.job }} have not come to rest for 30 minutes."
+          runbook_url: dkv/docs/operations.md#shards-do-not-settle
+
       - alert: DkvVoterUnreachable
         expr: max by (job) (dkv_raft_voters - dkv_raft_voters_reachable) > 0
         for: 5m
