@@ -7,14 +7,16 @@ the groups collects the votes and finishes (``settle``). ``dkv.kv.votes`` decide
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Final, NamedTuple, cast
 
 from dkv.directory import name_in
 from dkv.errors import DkvError, LeadershipLost, Outcome, TooLarge
 from dkv.groups.atlas import ATTEMPT_S, Atlas
+from dkv.groups.calls import Request
 from dkv.groups.tasks import Tasks, outcomes, successes, values
 from dkv.groups.writes import Writes
 from dkv.kv.steps import Branch, Finish, Part, Placed, Prepare, Resolve, Stand, TxnId, Verdict, Vote
@@ -24,6 +26,8 @@ from dkv.store.router import elsewhere
 
 FORGET_MAX: Final = 1024
 """Finished transactions that wait for a prepare to carry the news. A group's leader sees to older ones itself."""
+INQUIRY_S: Final = 0.5
+"""For a coordinator to say that it is still at work. Keys stay locked meanwhile."""
 _AGAINST: Final = Vote(Stand.BLOCKED)
 
 
@@ -40,6 +44,13 @@ class _Ballot(NamedTuple):
     txn: TxnId
     votes: dict[GroupId, Vote]
     refusal: DkvError | None
+    verdict: Verdict
+
+
+class StillAtWork(Request, frozen=True):
+    """Answered with whether the node is still coordinating this transaction."""
+
+    txn: TxnId
 
 
 class Commits:
@@ -50,11 +61,16 @@ class Commits:
         self._number = first_number
         self._preparing: dict[int, None] = {}
         self._finished: dict[GroupId, deque[TxnId]] = defaultdict(lambda: deque(maxlen=FORGET_MAX))
+        self._at_work: set[TxnId] = set()
+        atlas.calls.serve(StillAtWork, self._still_at_work)
 
     async def commit(self, parts: Mapping[GroupId, Part], deadline: float, *, is_patient: bool) -> Ended:
         """One attempt. Raises ``SlotMoved`` if it certainly had no effect and another one may succeed."""
-        ballot = await self._prepare(parts, deadline, is_patient)
-        verdict = verdict_of([ballot.votes.get(group, _AGAINST) for group in parts])
+        with self._attempt() as txn:
+            return await self._conclude(await self._prepare(txn, parts, deadline, is_patient), deadline)
+
+    async def _conclude(self, ballot: _Ballot, deadline: float) -> Ended:
+        verdict = ballot.verdict
         if verdict.branch is Branch.NONE:
             self._release(ballot)
             if verdict.answer is None:
@@ -74,13 +90,37 @@ class Commits:
     @asynccontextmanager
     async def holding(self, parts: Mapping[GroupId, Part], deadline: float) -> AsyncIterator[TxnId]:
         """Writers of the parts' held keys wait meanwhile. That is no promise: a hold that lasts long is taken away."""
-        ballot = await self._prepare(parts, deadline, is_patient=True)
+        with self._attempt() as txn:
+            ballot = await self._prepare(txn, parts, deadline, is_patient=True)
+            try:
+                if ballot.verdict.branch is Branch.NONE:
+                    raise ballot.refusal or elsewhere()
+                yield txn
+            finally:
+                self._release(ballot)
+
+    @contextmanager
+    def _attempt(self) -> Iterator[TxnId]:
+        self._number += 1
+        txn = TxnId(name_in(self._atlas.me), self._number, self._atlas.calls.life)
+        self._at_work.add(txn)
         try:
-            if ballot.refusal is not None:
-                raise ballot.refusal
-            yield ballot.txn
+            yield txn
         finally:
-            self._release(ballot)
+            self._at_work.remove(txn)
+
+    # ---- the transactions of others
+
+    async def is_attended(self, txn: TxnId) -> bool:
+        """Whether its coordinator says that it is still at work."""
+        atlas = self._atlas
+        for member in atlas.directory.named(txn.node):
+            with suppress(DkvError):
+                return await atlas.calls.ask(member.identity, StillAtWork(txn), bool, atlas.clock.now() + INQUIRY_S)
+        return False
+
+    async def _still_at_work(self, request: StillAtWork, deadline: float) -> bool:
+        return request.txn in self._at_work
 
     async def settle(self, txn: TxnId, groups: list[GroupId], deadline: float) -> None:
         """Finish anybody's transaction in all of its groups. One vote against frees the keys of those that answer."""
@@ -95,9 +135,8 @@ class Commits:
 
     # ---- the two phases
 
-    async def _prepare(self, parts: Mapping[GroupId, Part], deadline: float, is_patient: bool) -> _Ballot:
-        self._number += 1
-        txn, groups = TxnId(name_in(self._atlas.me), self._number, self._atlas.calls.life), sorted(parts)
+    async def _prepare(self, txn: TxnId, parts: Mapping[GroupId, Part], deadline: float, is_patient: bool) -> _Ballot:
+        groups = sorted(parts)
         self._preparing[txn.number] = None
         ends: dict[GroupId, Vote | DkvError] = {}
         try:
@@ -108,6 +147,9 @@ class Commits:
                 ends |= await outcomes({group: self._vote(group, step, deadline) for group, step in steps.items()})
                 if not all(isinstance(end, Vote) and end.stand is Stand.READY for end in ends.values()):
                     break
+        except asyncio.CancelledError:
+            self._tasks.spawn(self.settle(txn, groups, self._atlas.clock.now() + 2 * ATTEMPT_S))
+            raise
         finally:
             del self._preparing[txn.number]
         votes: dict[GroupId, Vote] = successes(ends)
@@ -115,9 +157,9 @@ class Commits:
         errors = [end for end in ends.values() if isinstance(end, DkvError)]
         refusal = next((error for error in errors if error.outcome is Outcome.NOT_APPLIED), None)
         may_commit = len(ends) == len(groups) and all(vote.stand is Stand.READY for vote in votes.values())
-        if errors and refusal is None and may_commit:
+        if errors and refusal is None and may_commit and not parts[groups[0]].is_hold:
             raise errors[0]
-        return _Ballot(txn, votes, refusal)
+        return _Ballot(txn, votes, refusal, verdict_of([votes.get(group, _AGAINST) for group in groups]))
 
     async def _vote(self, group: GroupId, step: Prepare, deadline: float) -> Vote:
         try:
@@ -134,7 +176,7 @@ class Commits:
     async def _finish(
         self, txn: TxnId, votes: Mapping[GroupId, Vote], verdict: Verdict, deadline: float
     ) -> Placed | None:
-        """None: it was finished long ago, and a group has forgotten its results."""
+        """None: a group has forgotten its results. No group does before all have finished, the anchor too."""
         ready = [group for group, vote in votes.items() if vote.stand is Stand.READY]
         last = [group for group in ready if votes[group].is_anchor and verdict.branch is not Branch.NONE]
         placed: Placed = []

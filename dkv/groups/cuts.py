@@ -1,8 +1,9 @@
 """Reads of several groups as of one moment.
 
 Each group is read, and then asked whether what was read still stands. If all say so, everything stood at once between
-the two rounds. If not, the same is done again while the keys are held. The hold only makes it succeed; the second round
-makes it true, so no clock is trusted.
+the two rounds. If not, the same is done again while the keys are held. Then it is also enough that the hold
+still stands in every group. No clock is trusted. Keys under a held prefix go on expiring, and a page may show the
+expiries of different groups in any order: no write to its keys can have depended on them.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from itertools import count
 from typing import Final, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from dkv.errors import DkvError, SlotMoved, Timeout
 from dkv.groups.atlas import Atlas, GroupRequest
@@ -24,7 +26,8 @@ from dkv.kv.commands import Row
 from dkv.kv.footprints import Footprint
 from dkv.kv.handoff import with_time_left
 from dkv.kv.history import Place
-from dkv.kv.steps import Part
+from dkv.kv.state_machine import KeyValue
+from dkv.kv.steps import Part, TxnId
 from dkv.levels import Level
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.slots import SLOTS, slot_of, tag_of
@@ -37,12 +40,14 @@ T = TypeVar("T")
 
 
 class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """These ``keys``, or those that begin with ``prefix``, behind ``after`` and up to ``last``."""
+    """These ``keys``, or those that begin with ``prefix``, behind ``after`` and up to ``last``. The ``hold``
+    was taken on them in all groups before they were read."""
 
     keys: Sequence[str] = ()
     prefix: str | None = None
     after: str = ""
     last: str | None = None
+    hold: TxnId | None = None
 
     def footprint(self) -> Footprint:
         return Footprint(frozenset(self.keys), prefix=self.prefix)
@@ -62,6 +67,7 @@ class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
     revision: int
     epoch: int
     owned: bytes
+    clock_ms: int
     ends_ms: int = 0
 
 
@@ -81,6 +87,8 @@ class ReadKeys(GroupRequest, frozen=True):
 
 
 class StillStands(GroupRequest, frozen=True):
+    """Answered with whether nothing of the span has changed since the mark, and whether its hold has lasted."""
+
     span: Span
     mark: Mark
 
@@ -119,8 +127,8 @@ class Cuts:
                 parts = {
                     group: Part(held_keys=list(each.keys), held_prefix=each.prefix) for group, each in spans.items()
                 }
-                async with self._commits.holding(parts, deadline):
-                    return await collect(spans)
+                async with self._commits.holding(parts, deadline) as hold:
+                    return await collect({group: replace(each, hold=hold) for group, each in spans.items()})
             except SlotMoved:
                 await self._atlas.catch_up(attempt, deadline)
 
@@ -135,7 +143,8 @@ class Cuts:
                 raise elsewhere()
         if len(marks) > 1 and level is not Level.NONE:
             asked = [StillStands(group, spans[group], mark) for group, mark in marks.items()]
-            if not all(values(await self.ask_all(asked, bool, deadline)).values()):
+            answers = values(await self.ask_all(asked, tuple[bool, bool], deadline)).values()
+            if not (all(is_same for is_same, _ in answers) or all(is_held for _, is_held in answers)):
                 raise elsewhere()
 
     async def ask_all(
@@ -188,9 +197,11 @@ class Cuts:
         return local
 
     def mark(self, local: LocalGroup, rows: Sequence[Row | None] = ()) -> Mark:
-        replica, holding = local.replica, local.holding
+        replica, machine, holding = local.replica, local.replica.machine, local.holding
         ends_ms = min([row.expires_ms for row in rows if row is not None and row.expires_ms], default=0)
-        return Mark(replica.me, replica.applied_index, replica.machine.revision, holding.epoch, holding.owned, ends_ms)
+        return Mark(
+            replica.me, replica.applied_index, machine.revision, holding.epoch, holding.owned, machine.clock_ms, ends_ms
+        )
 
     async def _read_keys(self, request: ReadKeys, deadline: float) -> tuple[Mark, list[Row | None]]:
         local = await self.look(request.group, Footprint(frozenset(request.keys)), request.freshness, deadline)
@@ -201,15 +212,23 @@ class Cuts:
         rows, time_ms = [machine.get(key) for key in request.keys], local.router.time_ms()
         return self.mark(local, rows), [row and with_time_left(row, time_ms) for row in rows]
 
-    async def _still_stands(self, request: StillStands, deadline: float) -> bool:
+    async def _still_stands(self, request: StillStands, deadline: float) -> tuple[bool, bool]:
         local = await self.look(request.group, request.span.footprint(), Freshness(), deadline)
         machine, then, now = local.replica.machine, request.mark, self.mark(local)
-        if (now.epoch, now.owned) != (then.epoch, then.owned) or 0 < then.ends_ms <= machine.clock_ms:
-            return False
-        history, is_read = machine.history, request.span.test()
-        if not history.reaches(Place(then.revision)) or any(history.cleared_between(then.revision, now.revision)):
-            return False
-        return not any(is_read(key) for _, key in history.keys_between(then.revision, now.revision))
+        if (now.epoch, now.owned) != (then.epoch, then.owned):
+            return False, False
+        is_held = machine.shard is not None and request.span.hold in machine.shard.prepared.taken
+        return not _has_changed(machine, request.span.test(), then), is_held
+
+
+def _has_changed(machine: KeyValue, is_read: Callable[[str], bool], then: Mark) -> bool:
+    history, shard = machine.history, machine.shard
+    # A renewal is in no history, and may have brought the end of a key forward.
+    if 0 < then.ends_ms <= machine.clock_ms or (shard and shard.has_expired(is_read, then.clock_ms, machine.clock_ms)):
+        return True
+    if not history.reaches(Place(then.revision)) or any(history.cleared_between(then.revision, machine.revision)):
+        return True
+    return any(is_read(key) for _, key in history.keys_between(then.revision, machine.revision))
 
 
 def slots_under(prefix: str) -> Sequence[int]:

@@ -5,16 +5,17 @@ Each duty reads where things stand and goes on from there, so a new leader takes
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
 from dkv.cluster.autopilot import refusal_to_remove
 from dkv.groups.atlas import Atlas
-from dkv.groups.commits import Commits
+from dkv.groups.commits import INQUIRY_S, Commits
 from dkv.groups.local import LocalGroup
 from dkv.groups.tasks import outcomes, successes
 from dkv.groups.writes import Writes
 from dkv.kv.handoff import Handoff
-from dkv.kv.steps import Arrive, Cursor, Drop, Forget, Freeze, Leave, MoveStep, Phase, Record
+from dkv.kv.steps import Arrive, Branch, Cursor, Drop, Finish, Forget, Freeze, Leave, MoveStep, Phase, Record, Verdict
 from dkv.levels import Level
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.raft.host import Host
@@ -71,13 +72,21 @@ class Duties:
         elif spare and refusal_to_remove(spare[0], voters, {replica.me, *heirs}) is None:
             await self._host.remove_voter(group, spare[0], self._deadline())
 
-    async def settle(self, local: LocalGroup, records: list[Record]) -> None:
-        """What had finished here before is forgotten afterwards. The rest is kept for a slow coordinator."""
+    async def free(self, local: LocalGroup, record: Record, *, inquires: bool) -> None:
+        """End a transaction that holds keys here. If it ``inquires``, one whose coordinator is at work is spared."""
+        if inquires and await self._commits.is_attended(record.txn):
+            await asyncio.sleep(INQUIRY_S)
+        elif record.part is not None and record.part.is_hold:  # It changes nothing, so no other group has a say.
+            await self._writes.step(local.id, Finish(record.txn, Verdict(Branch.NONE)), object, self._deadline())
+        else:
+            await self._commits.settle(record.txn, record.groups, self._deadline())
+
+    async def forget(self, local: LocalGroup, records: list[Record]) -> None:
+        """These have finished here. Their votes are needed until they have in all groups."""
         ends = await outcomes(
             {each.txn: self._commits.settle(each.txn, each.groups, self._deadline()) for each in records}
         )
-        settled = successes(ends)
-        if txns := [each.txn for each in records if each.part is None and each.txn in settled]:
+        if txns := list(successes(ends)):
             await self._writes.step(local.id, Forget(txns), None, self._deadline())
 
     async def move(self, local: LocalGroup, move: Move) -> None:

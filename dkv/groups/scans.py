@@ -114,7 +114,7 @@ class ShardedScans:
 
             try:
                 page = await _filled(read, query, len(spans))
-                span = Span((), query.prefix, query.after, None if asked.holds else page.last)
+                span = replace(spans[min(spans)], after=query.after, last=None if asked.holds else page.last)
                 marks = {group: each.mark for group, each in seen.items()}
                 await self._cuts.verify(dict.fromkeys(spans, span), marks, level, deadline)
             except BaseException:

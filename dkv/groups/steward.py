@@ -31,7 +31,9 @@ LOOK_S: Final = 0.25
 AGAIN_S: Final = 0.02
 """Between two looks, and between the end of a duty and the next look."""
 ORPHANED_S: Final = 1.0
-"""A transaction that holds keys for so long is taken to have lost its coordinator. A mistake costs another attempt."""
+ORPHANED_S_MAX: Final = 5.0
+"""A transaction that holds keys for the first of these times is ended, unless its coordinator says that it is at work.
+After the second, a request's usual deadline, it is ended anyway. A mistake costs another attempt."""
 STALE_S: Final = 10.0
 """A finished one is remembered so long, unless its coordinator says earlier that it has the results."""
 SETTLED_MAX: Final = 256
@@ -95,11 +97,12 @@ class Steward:
         shard, seen = replica.machine.shard, self._seen.get(group, {})
         records = {} if shard is None else shard.prepared.records
         self._seen[group] = seen = {txn: seen.get(txn, now) for txn in records}
-        for duty, holds, age_s in (("orphans", True, ORPHANED_S), ("records", False, STALE_S)):
-            if old := [
-                each for txn, each in records.items() if (each.part is not None) == holds and now - seen[txn] >= age_s
-            ]:
-                self._begin(group, duty, partial(self._duties.settle, local, old[:SETTLED_MAX]))
+        orphans = [txn for txn, each in records.items() if each.part is not None and now - seen[txn] >= ORPHANED_S]
+        for txn in orphans[:SETTLED_MAX]:  # Each by itself: one that waits for a dead group holds no other back.
+            free = partial(self._duties.free, local, records[txn], inquires=now - seen[txn] < ORPHANED_S_MAX)
+            self._begin(group, f"transaction {txn.number} of {txn.node}", free)
+        if stale := [each for txn, each in records.items() if each.part is None and now - seen[txn] >= STALE_S]:
+            self._begin(group, "records", partial(self._duties.forget, local, stale[:SETTLED_MAX]))
 
     def _begin(self, group: GroupId, duty: str, work: Callable[[], Awaitable[None]]) -> None:
         async def carry_out() -> None:
@@ -108,7 +111,8 @@ class Steward:
                 await asyncio.sleep(AGAIN_S)
                 self._bell.ring()
             except DkvError as error:
-                log.info("group %d goes on with its %s later: %s", group, duty, error)
+                level = logging.DEBUG if duty.startswith("transaction") else logging.INFO  # There may be hundreds.
+                log.log(level, "group %d goes on with its %s later: %s", group, duty, error)
             finally:
                 self._running.discard((group, duty))
 

@@ -15,20 +15,22 @@ KEYED = frozenset({Op.SET, Op.DELETE, Op.GET, Op.RENEW})
 
 
 class Footprint(msgspec.Struct, frozen=True, gc=False):
-    """All keys that begin with ``prefix`` are read, or deleted if it ``clears``. ``slots`` are about to leave."""
+    """All keys that begin with ``prefix`` are read, or deleted if it ``clears``. ``slots`` are about to leave.
+    ``id``: of a transaction, so that a second attempt waits until the answer to the first is remembered."""
 
     reads: frozenset[str] = frozenset()
     writes: frozenset[str] = frozenset()
     prefix: str | None = None
     clears: bool = False
     slots: frozenset[int] = frozenset()
+    id: str = ""
 
     @property
     def keys(self) -> frozenset[str]:
         return self.reads | self.writes
 
     def meets(self, other: Footprint) -> bool:
-        return self._disturbs(other) or other._disturbs(self)
+        return self._disturbs(other) or other._disturbs(self) or self.id == other.id != ""
 
     def _disturbs(self, other: Footprint) -> bool:
         if not (self.writes.isdisjoint(other.writes) and self.writes.isdisjoint(other.reads)):
@@ -45,7 +47,7 @@ NO_DELETION = Footprint(prefix=SYSTEM_PREFIX)
 """It covers no key of a user, so only the deletion of a prefix meets it."""
 
 
-def footprint_of(commands: Iterable[Command], compares: Sequence[Compare] = ()) -> Footprint:
+def footprint_of(commands: Iterable[Command], compares: Sequence[Compare] = (), id: str = "") -> Footprint:
     """dkv's own keys and the names of locks belong to no slot, and are left out."""
     reads, writes = {compare.key for compare in compares}, set()
     for command in commands:
@@ -59,7 +61,8 @@ def footprint_of(commands: Iterable[Command], compares: Sequence[Compare] = ()) 
             inner = footprint_of([*transaction.then, *(transaction.otherwise or ())], transaction.compares)
             reads |= inner.reads
             writes |= inner.writes
-    return Footprint(frozenset(reads), frozenset(writes))
+            id = command.id
+    return Footprint(frozenset(reads), frozenset(writes), id=id)
 
 
 def anchor_slot(command: Command) -> int:

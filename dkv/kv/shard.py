@@ -6,14 +6,14 @@ read is answered, so a stale table costs another attempt and never a wrong answe
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final, Protocol
 
 from dkv.kv import blocks, steps, transactions, votes
 from dkv.kv.answered import Answer, AnsweredIds
 from dkv.kv.commands import FINGERPRINT_BYTES, Code, Command, Op, Result, Row
-from dkv.kv.deletions import DELETIONS_MAX
+from dkv.kv.deletions import DELETIONS_MAX, EXPIRED_KEYS_MAX
 from dkv.kv.digest import hash_part
 from dkv.kv.expiries import SLOT_MS
 from dkv.kv.footprints import Footprint, footprint_of
@@ -86,7 +86,15 @@ class Shard:
         first_ms = self._rows.expiries.next_ms()
         if first_ms is None or first_ms > until_ms + SLOT_MS:
             return []
-        rows = {key: self._rows.get(key) for key in sorted(footprint.keys)}
+        return self._expiring(sorted(footprint.keys), after_ms, until_ms)
+
+    def has_expired(self, is_meant: Callable[[str], bool], after_ms: int, until_ms: int) -> bool:
+        """Whether such a key has expired in that time, and is in no history yet because its row is still there."""
+        keys = filter(is_meant, self._rows.expiries.due(until_ms, EXPIRED_KEYS_MAX))
+        return bool(self._expiring(keys, after_ms, until_ms))
+
+    def _expiring(self, keys: Iterable[str], after_ms: int, until_ms: int) -> list[str]:
+        rows = {key: self._rows.get(key) for key in keys}
         return [key for key, row in rows.items() if row is not None and after_ms < row.expires_ms <= until_ms]
 
     # ---- steps

@@ -60,10 +60,15 @@ class Part(_Stored, frozen=True):
     def commands(self) -> list[Command]:
         return [command for _, command in (*self.then, *(self.otherwise or ()))]
 
+    @property
+    def is_hold(self) -> bool:
+        return bool(self.held_keys) or self.held_prefix is not None
+
     def footprint(self) -> Footprint:
-        if self.held_keys or self.held_prefix is not None:
+        if self.is_hold:
             return Footprint(frozenset(self.held_keys), prefix=self.held_prefix)
-        return footprint_of(self.commands(), [compare for _, compare in self.compares])
+        compares = [compare for _, compare in self.compares]
+        return footprint_of(self.commands(), compares, self.anchor.id if self.anchor else "")
 
 
 class Stand(IntEnum):
