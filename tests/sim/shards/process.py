@@ -1,0 +1,192 @@
+"""One life of a node: the product's host, routers and sharding, wired as ``dkv.node.wiring`` does it."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
+from functools import partial
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+from dkv.directory import Directory, MemberInfo, name_in
+from dkv.groups.sharding import Sharding, Surroundings
+from dkv.kv import features
+from dkv.kv.commands import Command, Op
+from dkv.kv.state_machine import KeyValue
+from dkv.raft.configuration import decode_change
+from dkv.raft.contracts import GroupId, NodeId
+from dkv.raft.host import Host, Phase
+from dkv.raft.messages import CONFIGURATION
+from dkv.raft.options import staggered
+from dkv.raft.replica import Replica
+from dkv.shard.table import Table
+from dkv.slots import HOME
+from dkv.store.gate import Gate
+from dkv.store.router import Router
+from dkv.store.scans import Scans
+from tests.sim.disk import Disk
+from tests.sim.shards.loop import Loop
+from tests.sim.shards.rules import Broken, Rule
+
+if TYPE_CHECKING:
+    from tests.sim.shards.world import World
+
+CLUSTER = "sim"
+NODES = tuple(f"n{number}.0000000{number}" for number in range(1, 7))
+MEMBERS = {node: MemberInfo(node, name_in(node), node, node) for node in NODES}
+_UNSEEN = SimpleNamespace(observe=lambda value: None)
+
+
+class PowerCut(Exception):
+    """Ends a turn in its middle."""
+
+
+class WatchedReplica(Replica[KeyValue]):
+    """The product's, on a simulated disk. The truth sees all that it applies."""
+
+    def __init__(self, process: Process, group: GroupId, founders: Sequence[NodeId]) -> None:
+        self._process, self._world, self._opened_at = process, process.world, process.world.clock.time
+        disk = process.disks.setdefault(group, Disk(founders))
+        super().__init__(
+            cluster=CLUSTER,
+            group=group,
+            me=process.me,
+            log=disk,
+            checkpoints=disk,
+            new_machine=KeyValue,
+            load_machine=process.load,
+            clock=process.loop,
+            rng=random.Random(self._world.rng.random()),
+            options=staggered(self._world.profile.options, name_in(process.me)),
+            background=partial(process.host.background, group=group),
+        )
+
+    def _apply(self, index: int, command: bytes) -> Any:
+        results, truth = super()._apply(index, command), self._world.truth
+        if command[0] == CONFIGURATION:
+            truth.changed_voters(self.group, index, *decode_change(command))
+        elif results is not None:
+            truth.applied(self.group, self.machine, command[1:], results, partial(self._check_majority, index))
+        return results
+
+    def _check_majority(self, index: int) -> None:
+        term = self._log.entry(index).term
+        disks = {node: each[self.group].durable for node, each in self._world.disks.items() if self.group in each}
+        have = {node for node, disk in disks.items() if disk.term_at(index) == term}
+        if not any(2 * len(have & set(each)) > len(each) for each in (self.voters, self._log.voters_at(index))):
+            raise Broken(Rule.DURABLE, f"entry {index} of group {self.group} is only on the disks of {sorted(have)}")
+        self._world.counts["majorities on disk"] += 1
+
+    def close(self, error: Any) -> Iterator[None]:
+        self._world.truth.closed(self.group, self.me, self._opened_at)
+        return super().close(error)
+
+
+class Process:
+    """To its host it is the storage, the links and the threads. One that ``is_doomed`` dies around its next write."""
+
+    reserve_bytes = 0
+
+    def __init__(self, world: World, me: NodeId) -> None:
+        self.world, self.me, self.disks, rng = world, me, world.disks[me], world.rng
+        self.loop = Loop(world.clock, rng.uniform(0, 1000), rng.uniform(0.9, 1.1))
+        self._wall_s = rng.choice((0, 0, 3600, -3600))
+        self.is_alive, self.is_doomed = True, False
+        self.up: set[NodeId] = set()
+        self.loop.call_soon(self._assemble)
+
+    def _assemble(self) -> None:
+        world, name = self.world, name_in(self.me)
+        metrics = SimpleNamespace(fsync_duration=_UNSEEN, eventloop_lag=_UNSEEN)
+        self.host = host = Host(storage=self, send=self.send, clock=self.loop, metrics=metrics, die=self.die)
+        host._threads = self
+        self._directory = Directory(MEMBERS[self.me], MEMBERS.values())
+        self.home, self.router = self._open(HOME, world.founders)
+        scans = Scans(self.router, self.loop, cluster=CLUSTER, group=HOME, node=name, first_number=self._wall_ms())
+        around = Surroundings(
+            cluster=CLUSTER,
+            life=world.rng.getrandbits(63),
+            host=host,
+            links=self,
+            directory=self._directory,
+            clock=self.loop,
+            wall_ms=self._wall_ms,
+            recover=self._recover,
+            enable=self._enable,
+            die=self.die,
+            failed_after_s=world.profile.failed_after_s,
+            notice_s=1.0,
+        )
+        self.sharding = Sharding(around, self.home, self.router, scans)
+        host.add(self.home, self.router)
+        self.store = Gate(name)
+        self.store.open(self.router, scans, None)
+        self.sharding.when_sharded(lambda: self.store.open_switch(self.sharding.switch))
+
+    def _open(self, group: GroupId, founders: Sequence[NodeId]) -> tuple[Replica[KeyValue], Router]:
+        replica = WatchedReplica(self, group, founders)
+        return replica, Router(
+            self.host, replica, self._directory, clock=self.loop, commit_duration=_UNSEEN, wall_ms=self._wall_ms
+        )
+
+    async def _recover(self, group: GroupId, table: Table) -> tuple[Replica[KeyValue], Router]:
+        await asyncio.sleep(self.world.rng.random() * 0.05)
+        return self._open(group, table.groups[group].founders)
+
+    async def _enable(self, commands: Sequence[Command], deadline: float) -> None:
+        await self.router.write([Command(Op.SET, features.KEY, str(features.SHARDED))], deadline=deadline)
+        await self.router.write(commands, deadline=deadline)
+
+    def _wall_ms(self) -> int:
+        return int((self.world.clock.time + self._wall_s) * 1000)
+
+    def load(self, blocks: Iterator[bytes]) -> KeyValue:
+        machine = KeyValue.load(blocks)
+        if machine.shard is not None:
+            self.world.counts["states loaded within a move"] += bool(machine.shard.handoff.moving)
+            self.world.counts["states loaded within a transaction"] += bool(machine.shard.prepared.taken)
+        return machine
+
+    def die(self, error: BaseException) -> None:
+        if self.is_alive:
+            self.world.fail(error)
+
+    def end(self) -> None:
+        self.is_alive, self.host._phase = False, Phase.ENDED
+        self.sharding.tasks.close()
+        self.loop.close()
+        for disk in self.disks.values():
+            disk.crash()
+
+    # ---- what the host is given
+
+    def commit(self) -> None:
+        written = [disk for disk in self.disks.values() if disk._pending]
+        if not self.is_doomed or self.world.rng.random() < 0.5:
+            for disk in written:
+                disk.commit()
+        if self.is_doomed and written:
+            self.is_alive = False
+            self.world.counts["crashes within a turn"] += 1
+            raise PowerCut
+
+    def free_bytes(self) -> int:
+        return 1 << 40
+
+    def send(self, node: NodeId, frames: Sequence[tuple[GroupId, bytes]]) -> None:
+        if self.is_alive and node in self.up:
+            self.world.links.send(self.me, node, frames)
+
+    def receive(self, sender: NodeId, frames: Sequence[tuple[GroupId, bytes]]) -> None:
+        for group, body in frames if self.is_alive else ():
+            self.host.deliver(sender, group, body)
+
+    def is_up(self, node: NodeId) -> bool:
+        return node in self.up
+
+    def submit(self, work: Callable[[], object]) -> Future[object]:
+        future: Future[object] = Future()
+        self.loop.call_later(self.world.rng.random() * 0.05, lambda: self.is_alive and future.set_result(work()))
+        return future

@@ -1,0 +1,102 @@
+"""What a seed decides before its world begins. Limits are small, so that a few keys reach all of them."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+
+import pysyncobj.syncobj
+
+from dkv.groups import atlas, balancer, duties, scans, steward
+from dkv.kv import handoff, rows
+from dkv.kv.state_machine import KeyValue
+from dkv.raft import pysyncobj_engine, waiters
+from dkv.raft.options import Options
+from tests.sim.shards.clients import KINDS
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Profile:
+    """``change``: what happens to the cluster once. ``blows``: misfortunes at random times."""
+
+    nodes: int
+    groups: int
+    replicas: int
+    balance: bool
+    change: str
+    kinds: tuple[str, ...]
+    blows: int
+    harm: float
+    delay_s: float
+    copy_rows: int
+    orphaned_s: float
+    checkpoint_entries: int
+    storm_s: float
+    bursts_per_s: float = 10.0
+    failed_after_s: float = 2.0
+
+    @classmethod
+    def draw(cls, rng: random.Random) -> Profile:
+        """One world in five is large. The others cost a third as much."""
+        is_large = rng.random() < 0.2
+        change = rng.choice(("", "join", "leave", "settings", *(["death"] if is_large else [""] * 6)))
+        nodes, replicas = rng.choice(((3, 3), (4, 3), (4, 3), (5, 3)) if is_large else ((2, 1), (2, 1), (3, 1), (3, 2)))
+        return cls(
+            nodes=max(4, nodes) if change == "death" else nodes,
+            groups=rng.choice((2, 3, 3)),
+            replicas=replicas,
+            storm_s=3.0 if is_large else 1.5,
+            balance=rng.random() < 0.6,
+            change=change,
+            # Each world favours a few kinds of requests, so that their rare meetings are frequent in some.
+            kinds=(*KINDS, *rng.sample(KINDS, 3) * 4),
+            blows=rng.randint(0, 3 if is_large else 1),
+            harm=rng.choice((0.0, 0.01, 0.04)),
+            delay_s=rng.choice((0.002, 0.005, 0.01)),
+            copy_rows=rng.choice((1, 3, 400)),
+            orphaned_s=rng.choice((0.0, 0.2, 0.2, 0.6)),
+            checkpoint_entries=rng.choice((15, 40)),
+        )
+
+    @property
+    def options(self) -> Options:
+        return Options(
+            heartbeat_s=0.2,
+            election_timeout_min_s=0.61,
+            election_timeout_max_s=0.9,
+            checkpoint_entries=self.checkpoint_entries,
+            keep_entries=3,
+            snapshot_retry_s=0.3,
+            learner_patience_s=3.0,
+            farewell_s=1.0,
+        )
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """The product's constants while the world lasts."""
+        constants = (
+            (handoff, "COPY_ROWS_MAX", self.copy_rows),
+            (handoff, "NAMES_MAX", 8 * self.copy_rows),
+            (duties, "CHASES_MAX", self.copy_rows),
+            (duties, "STEP_S", 2.0),
+            (steward, "ORPHANED_S", self.orphaned_s),
+            (steward, "ORPHANED_S_MAX", 2 * self.orphaned_s),
+            (steward, "STALE_S", 0.2 + self.orphaned_s),
+            (balancer, "BUSY_LOOK_S", 0.15),
+            (balancer, "HANDOVER_PAUSE_S", 1.0),
+            (atlas, "PAUSE_S", 0.01),
+            (atlas, "PAUSE_S_MAX", 0.15),
+            (scans, "SPARE_KEYS", 1),
+            (waiters, "SWEEP_S", 0.05),
+            (rows, "TABLES", 1),  # The order of a checkpoint's rows then does not depend on the process's hashes.
+            (KeyValue, "cleared_rows_max", 1),
+            (pysyncobj_engine, "check_pin", lambda: None),
+            (pysyncobj.syncobj, "monotonicTime", None),
+        )
+        with ExitStack() as stack:
+            for owner, name, value in constants:
+                stack.callback(setattr, owner, name, getattr(owner, name))
+                setattr(owner, name, value)
+            yield

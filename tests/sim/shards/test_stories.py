@@ -1,0 +1,157 @@
+"""What random worlds meet too rarely, or cannot judge since it only costs time. All invariants are checked here too."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+from dkv.errors import DkvError, SlotMoved
+from dkv.groups import steward
+from dkv.groups.cuts import Freshness, Mark, ReadKeys, Span
+from dkv.kv import transactions
+from dkv.kv.commands import Command, Op
+from dkv.kv.expiries import SLOT_MS
+from dkv.kv.steps import Part
+from dkv.kv.transactions import Compare, Relation, Target, Transaction
+from dkv.levels import Level
+from dkv.shard.orders import MoveOrder
+from dkv.slots import slot_of
+from dkv.store.contract import Scan
+from tests.sim.shards import peace
+from tests.sim.shards.process import Process
+from tests.sim.shards.world import World
+
+pytestmark = pytest.mark.plain
+FIRST, SECOND = "k/a0", "k/b0"
+HOLD = dict.fromkeys((2, 3), Part(held_prefix="k/"))
+
+
+def story(plot: Callable[[World, str], Awaitable[None]]) -> Callable[[], None]:
+    """Groups 2 and 3 have a node each, and the keys ``FIRST`` and ``SECOND``. The plot is given a third node."""
+
+    def test() -> None:
+        world = World(0, nodes=5, delay_s=0.01, orphaned_s=1.0, copy_rows=400, failed_after_s=30.0)
+
+        async def staged() -> None:
+            await world.operator.configure(groups=3, replicas=1)
+            await world.until(lambda: not any(peace.wrongs(world)), 0.2)
+            await world.operator.configure(balance=False)
+            for group, key in ((2, FIRST), (3, SECOND)):
+                await world.operator.move(MoveOrder(group, [slot_of(key)]))
+                assert key in world.truth.groups[group].keys
+            await plot(world, world.founders[-1])
+
+        world.run(staged)
+
+    return test
+
+
+@story
+async def test_two_attempts_with_one_id_whose_first_key_is_only_compared(world: World, node: str) -> None:
+    guard = Compare(FIRST, Target.REVISION, Relation.NOT_EQUAL, 0)
+    command = transactions.command_of(Transaction([guard], [world.clients.command(Op.SET, SECOND)]))
+    request = world.clients.request([command], has_id=True)
+
+    async def hold(at: Process, deadline: float) -> None:
+        async with at.sharding.commits.holding({3: HOLD[3]}, deadline):
+            await asyncio.sleep(0.4)
+
+    world.spawn(world.call(node, hold, 1))
+    await world.until(lambda: world.truth.groups[3].held)
+    one, other = await asyncio.gather(world.clients.send(request), world.clients.send(request))
+    assert one == other
+
+
+@story
+async def test_a_hold_ends_though_its_coordinator_and_another_group_are_away(world: World, node: str) -> None:
+    async def hold(at: Process, deadline: float) -> None:
+        async with at.sharding.commits.holding(HOLD, deadline):
+            await asyncio.sleep(1)
+
+    world.spawn(world.call(node, hold, 1))
+    await world.until(lambda: world.truth.groups[3].held)
+    away = (world.processes[node].loop, world.leader(3).loop)
+    for loop in away:
+        loop.is_paused = True
+    await asyncio.sleep(2.5 * steward.ORPHANED_S)
+    assert not world.truth.groups[2].held
+    for loop in away:
+        loop.resume()
+
+
+@story
+async def test_a_slow_coordinator_keeps_its_hold_but_not_for_ever(world: World, node: str) -> None:
+    steward.ORPHANED_S_MAX = 4.0  # The world puts it back.
+
+    async def hold(at: Process, deadline: float) -> None:
+        async with at.sharding.commits.holding(HOLD, deadline) as txn:
+            await asyncio.sleep(3)
+            assert world.truth.unfinished() == [txn, txn]
+            await asyncio.sleep(3)
+            assert not world.truth.unfinished()
+
+    await world.call(node, hold, 1)
+
+
+@story
+async def test_a_hold_that_fails_half_way_frees_its_keys_at_once(world: World, node: str) -> None:
+    async def hold(at: Process, deadline: float) -> None:
+        async with at.sharding.commits.holding(HOLD, deadline):
+            pytest.fail("it was to fail")
+
+    async def hang_up(at: Process, deadline: float) -> None:
+        task = asyncio.ensure_future(hold(at, deadline))
+        await world.until(world.truth.unfinished)
+        task.cancel()
+
+    await world.call(node, hang_up, 1)
+    await asyncio.sleep(steward.ORPHANED_S / 3)
+    assert not world.truth.unfinished()
+    world.leader(3).loop.is_paused = True
+    with suppress(DkvError):
+        await world.call(node, hold, 0.2)
+    await asyncio.sleep(steward.ORPHANED_S / 5)
+    assert not world.truth.unfinished()
+    world.leader(3).loop.resume()
+
+
+@story
+async def test_a_page_is_read_while_its_keys_expire_steadily(world: World, node: str) -> None:
+    sessions = [Command(Op.SET, f"s/{number}", "x", ttl_ms=10 * number) for number in range(1, 300)]
+    await world.call(node, lambda at, deadline: at.store.write(sessions, deadline=deadline), 1)
+    is_busy = True
+
+    async def move_the_clock(at: Process, deadline: float) -> None:
+        while is_busy:
+            await at.sharding.atlas.local[2].router.write([Command(Op.CLOCK)], deadline=deadline)
+            await asyncio.sleep(0.01)
+
+    world.spawn(world.call(world.leader(2).me, move_the_clock, 9))
+    scan = Scan("s/", "", 1000, False, False, None, Level.LINEARIZABLE)
+    for _ in range(3):
+        reply = await world.call(node, lambda at, deadline: at.store.scan(scan, deadline=deadline), 0.7)
+        assert 0 < len(reply.page.rows) < len(sessions)
+    is_busy = False
+
+
+@story
+async def test_a_key_that_a_renewal_has_ended_no_longer_stands(world: World, node: str) -> None:
+    async def read_around_it(at: Process, deadline: float) -> None:
+        cuts, router = at.sharding.cuts, at.sharding.atlas.local[2].router
+        spans = cuts.spans(Span([FIRST, SECOND]))
+        asked = [ReadKeys(group, span.keys, Freshness()) for group, span in spans.items()]
+        marks = {group: end[0] for group, end in (await cuts.ask_all(asked, tuple[Mark, Any], deadline)).items()}
+        await world.until(lambda: router.time_ms() % SLOT_MS < 5)  # The sweep then comes after the second round.
+        request = world.clients.request([world.clients.command(Op.RENEW, FIRST, ttl_ms=1)], has_id=False)
+        request.attempts += 1
+        await router.write(request.commands, deadline=deadline)
+        await asyncio.sleep(0.003)
+        await router.write([Command(Op.CLOCK)], deadline=deadline)
+        with pytest.raises(SlotMoved):
+            await cuts.verify(spans, marks, Level.LINEARIZABLE, deadline)
+
+    await world.call(world.leader(2).me, read_around_it, 2)
