@@ -178,10 +178,13 @@ class Finale:
     async def _read_at(self, node: str, keys: Sequence[str]) -> list[str]:
         give_up = self._give_up()
         left = list(keys)
-        while left and self.recorder.clock() < give_up:
+        while left:
+            # A read that failed before the bound is tried again, also if the other keys took all the time.
+            is_last = self.recorder.clock() >= give_up
             left = await self.reads.read(node, left, give_up)
-            if left:
-                await asyncio.sleep(POLL_S)
+            if is_last or not left:
+                break
+            await asyncio.sleep(POLL_S)
         return left
 
     async def settle_groups(self) -> list[Check]:

@@ -113,12 +113,19 @@ class NodeReads:
     known: Known
 
     async def read(self, node: str, keys: Sequence[str], give_up_s: float = inf) -> list[str]:
-        """Read each of ``keys`` at ``node``, none after ``give_up_s``. Returns those that could not be read."""
+        """Read each of ``keys`` at ``node``, and return those that could not be read.
+
+        After ``give_up_s`` it goes on only until a read fails: that many keys take long is no fault of the node's.
+        """
         client, actor = self.client_at(node), self.recorder.actor()
+        unread: list[str] = []
         try:
-            return [
-                key for key in keys if self.recorder.clock() >= give_up_s or not await self._read(key, client, actor)
-            ]
+            for place, key in enumerate(keys):
+                if not await self._read(key, client, actor):
+                    if self.recorder.clock() >= give_up_s:
+                        return [*unread, *keys[place:]]
+                    unread.append(key)
+            return unread
         finally:
             await client.close()
 

@@ -103,6 +103,22 @@ def test_reads_at_a_node_tell_what_could_not_be_read() -> None:
     assert [event.key for event in events if event.type is EventType.OK] == ["a", "b"]
 
 
+@pytest.mark.parametrize(("broken", "unread"), [("", ""), ("a", "a"), ("d", "def")])
+def test_final_reads_go_on_beyond_their_bound_while_the_node_answers(broken: str, unread: str) -> None:
+    class Partly(Slow):
+        async def read(self, key: str) -> Version:
+            if key == broken:
+                raise NotApplied("NO_LEADER")
+            return await super().read(key)
+
+    async def body() -> list[str]:
+        now = asyncio.get_running_loop().time
+        reads = NodeReads(Recorder(now, ()), "register", lambda _: Partly(1.0, []), Known())
+        return await reads.read("n1", list("abcdef"), now() + 1.5)
+
+    assert run(body()) == list(unread)
+
+
 def test_every_third_client_is_impatient() -> None:
     patience: list[float] = []
 
