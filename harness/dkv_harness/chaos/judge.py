@@ -292,6 +292,12 @@ def fired(due: Due) -> Assumption:
     return Assumption(name="faults fired", held=not idle, sentence=sentence)
 
 
+def pace(planned: int, begun: int) -> Assumption:
+    """Of a steady plan, whose faults wait until all nodes are back from the one before."""
+    sentence = f"the nodes were back in time for {begun} of {planned} faults"
+    return Assumption(name="pace kept", held=begun == planned, sentence=sentence)
+
+
 def rate(planned: float, done: int, elapsed_s: float) -> Assumption:
     """``done``: operations of the plan that succeeded."""
     reached = done / elapsed_s if elapsed_s > 0 else 0.0

@@ -10,6 +10,9 @@ import asyncio
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from math import inf
+
+import msgspec
 
 from dkv_harness.errors import HarnessError
 from dkv_harness.faults.catalog import KINDS
@@ -36,12 +39,32 @@ class Nemesis:
     clock: Callable[[], float]
     record: Callable[[FaultRecord], None]
     active: dict[int, str] = field(default_factory=dict)
+    skipped: set[int] = field(default_factory=set)
 
     async def run(self, faults: Sequence[Fault]) -> None:
         """All of them; returns when the last one is healed."""
         async with asyncio.TaskGroup() as group:
             for fault in faults:
                 group.create_task(self._live(fault))
+
+    async def run_steadily(self, faults: Sequence[Fault], end_s: float) -> None:
+        """One at a time, each when all nodes are back. One whose turn is over by then is noted in ``skipped``.
+
+        On a slow machine dense faults would otherwise hit nodes that are still starting, and leave no load to lose.
+        """
+        self.skipped = {fault.number for fault in faults}
+        healed_s = -inf
+        for fault, over_s in zip(faults, [*(later.start_s for later in faults[1:]), end_s], strict=False):
+            await self._until(fault.start_s)
+            while self.clock() < over_s and not self._is_back(healed_s):
+                await self.world.sleep(POLL_S)
+            if self.clock() < over_s:
+                self.skipped.remove(fault.number)
+                await self._live(msgspec.structs.replace(fault, start_s=self.clock()))
+                healed_s = self.world.clock()
+
+    def _is_back(self, healed_s: float) -> bool:
+        return (self.world.view.at_s > healed_s and self._is_whole()) or self.world.clock() > healed_s + WHOLE_S
 
     async def _live(self, fault: Fault) -> None:
         await self._until(fault.start_s)

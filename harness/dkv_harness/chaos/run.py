@@ -243,7 +243,7 @@ class Run:
 
     async def _work(self) -> None:
         async with asyncio.TaskGroup() as group:
-            nemesis = group.create_task(self._nemesis.run(self._plan.faults))
+            nemesis = group.create_task(self._torment())
             system, end_s = self._rig.system, self._plan.duration_s
             group.create_task(
                 self._watchers.keep_reading(lambda: system.nodes, lambda: [*self._recent], end_s, self._news)
@@ -255,6 +255,12 @@ class Run:
             self._phase = "last faults"
             await asyncio.wait((nemesis,), timeout=STRAGGLERS_S)
             nemesis.cancel()
+
+    async def _torment(self) -> None:
+        if self._plan.is_steady:
+            await self._nemesis.run_steadily(self._plan.faults, self._plan.duration_s)
+        else:
+            await self._nemesis.run(self._plan.faults)
 
     async def _finish(self, observing: asyncio.Task[None]) -> list[Check]:
         """Heal, wait for progress, read everything everywhere; the checks that need it."""
@@ -327,6 +333,9 @@ class Run:
     def _verdict(self, checks: list[Check], elapsed_s: float) -> Verdict:
         safety = self._observer.safety
         due = judge.due(self._plan.faults, self._records, elapsed_s)
+        if self._plan.is_steady:
+            planned, due = len(due), [each for each in due if each[0].number not in self._nemesis.skipped]
+            self._held.append(judge.pace(planned, len(due)))
         checks = [
             *checks,
             *safety.checks(),

@@ -92,7 +92,7 @@ def _seeds(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int
     "--every",
     "every_s",
     type=Interval(EVERY_S_MIN, LONGEST_S),
-    help="One fault at this interval, such as 1s, for half of it at most. Default: the seed draws the pace.",
+    help="One fault at this interval, such as 1s, or as soon as all nodes are back. Default: a drawn pace.",
 )
 @click.option("--faults", default="all", show_default=True, help="Families and kinds, with commas; see `doctor`.")
 @click.option(

@@ -125,7 +125,7 @@ def schedule(rng: random.Random, mix: Mix, terrain: Terrain, end_s: float) -> tu
 def steady_schedule(
     rng: random.Random, kinds: Sequence[str], terrain: Terrain, end_s: float, every_s: float
 ) -> tuple[Fault, ...]:
-    """One fault every ``every_s``, for half of that time at most. Nodes get no more time to recover than the rest."""
+    """One fault every ``every_s``, for half of that time at most. The nemesis leaves out what comes too soon."""
     faults: list[Fault] = []
     while kinds and (start_s := milli(WARM_UP_S + len(faults) * every_s)) < end_s - SHORTEST_S:
         kind = rng.choice(kinds)
@@ -241,6 +241,7 @@ def draw(
         faults = steady_schedule(for_faults, kinds, Terrain(nodes), chaos_s, every_s)
     work_mix = workloads.draw_mix(for_operations, workload, without)
     drawn = workloads.operations(for_operations, work_mix, clients, rate, duration_s)
+    pace: dict[str, Any] = {} if every_s is None else {"every_s": every_s}
     plan = Plan(
         seed=seed,
         system=system,
@@ -252,7 +253,7 @@ def draw(
         rate=rate,
         timeout_s=milli(for_clients.uniform(*TIMEOUT_S)),
         settings={**(_settings(for_settings, duration_s, rate) if system == "dkv" else {}), **(settings or {})},
-        mix={"faults": faults_mix.described(), "operations": work_mix.described()},
+        mix={"faults": faults_mix.described(), "operations": work_mix.described()} | pace,
         faults=faults,
         operations=described(drawn),
     )

@@ -67,6 +67,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     origin: str = ""
 
     @property
+    def is_steady(self) -> bool:
+        """Whether the faults come one at a time, at an interval that was asked for."""
+        return "every_s" in self.mix
+
+    @property
     def model(self) -> str:
         """Which of the checker's models judges the workload."""
         return "register" if self.workload in ("write", "txn", "lock", "watch") else self.workload

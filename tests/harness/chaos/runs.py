@@ -52,7 +52,7 @@ def executed(
         files = RunFiles(path, MANIFEST, *pair)
         watch = (glances if glances is not None else []).append
         clock = asyncio.get_running_loop().time
-        judge = LocalJudge(pair[0].workload)
+        judge = LocalJudge(pair[0].model)
         verdict = await Run(
             rig(system), *pair, files, judge, watch, keep_going=keep_going, backups=backups, now=clock
         ).run()

@@ -1,0 +1,60 @@
+"""Many seeds: which violations are new, what the exit code is, and what CI gets to read."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+from dkv_harness.chaos import judge, seeds
+from dkv_harness.errors import Refused, UsageError
+from dkv_harness.history.records import Check, Validity, Verdict
+
+KNOWN = '[[known]]\nname = "bug 7"\nchecks = ["crashes"]\nsentence = "signal 11"\n'
+OLD = judge.crashes(["n1 ended by signal 11"])
+RUNS = {
+    "valid": [judge.crashes([])],
+    "known": [OLD],
+    "unknown": [judge.acknowledged(0)],
+    "other-sentence": [judge.crashes(["n1 logged: <a|b>\x00"])],
+    "other-check": [OLD, Check(name="progress", validity=Validity.INVALID, sentence="signal 11")],
+    "second-crash": [judge.crashes(["n1 ended by signal 11", "n2 logged: panic"])],
+}
+
+
+@pytest.mark.parametrize(
+    ("runs", "results", "code"),
+    [
+        ("valid known", "valid known", 0),
+        ("known unknown", "known unknown", 2),
+        ("unknown trouble valid", "unknown trouble valid", 3),
+        ("trouble other-sentence valid", "trouble new valid", 1),
+        ("other-check second-crash", "new new", 1),
+        ("trouble trouble trouble valid", "trouble trouble trouble", 3),
+    ],
+)
+def test_results(runs: str, results: str, code: int, tmp_path: Path) -> None:
+    names, expected = runs.split(), results.split()
+
+    def verdict_of(seed: int, _: Path) -> Verdict:
+        if names[seed] == "trouble":
+            raise Refused("no ports")
+        return judge.verdict(RUNS[names[seed]], [], judge.figures({}, {}, 5.0, [], []))
+
+    (known := tmp_path / "known.toml").write_text(KNOWN)
+    assert seeds.run_all(range(len(names)), known, tmp_path, verdict_of, as_json=False) == code
+    assert [json.loads(line)["result"] for line in (tmp_path / "seeds.jsonl").read_text().splitlines()] == expected
+    suite = ElementTree.parse(tmp_path / "junit.xml").getroot()
+    assert [int(suite.attrib[name]) for name in ("failures", "skipped")] == [*map(expected.count, ("new", "known"))]
+    summary = (tmp_path / "summary.md").read_text()
+    assert [f"| {seed} | {result} |" in summary for seed, result in enumerate(expected)] == [
+        result != "valid" for result in expected
+    ]
+
+
+@pytest.mark.parametrize("text", ["[[known", KNOWN.replace("signal", "("), KNOWN.replace("sentence", "sentense")])
+def test_a_wrong_file_of_known_violations(text: str, tmp_path: Path) -> None:
+    (known := tmp_path / "known.toml").write_text(text)
+    with pytest.raises(UsageError, match="cannot be read"):
+        seeds.load_known(known)
