@@ -96,8 +96,9 @@ class FaultBlocks:
             if ours := tuple(name for name in names if self.world.claims.get(name) == number):
                 await kind.heal(self.world, fault, Injection(ours))
                 # A paused node has missed what became of its links, so all are told the whole state again.
-                await self.world.links.cut(number, ())
-                await self.world.links.release(number)
+                if self.world.links.network is not None:
+                    await self.world.links.cut(number, ())
+                    await self.world.links.release(number)
             for name in ours:
                 self.world.claims.pop(name, None)
 

@@ -1,0 +1,159 @@
+"""Every adapter against its real system, and how adapters are found."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pytest
+from dkv_harness.chaos.rig import adapter_for
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.errors import NodeDied, Refused, UsageError
+from dkv_harness.systems import Ability, Adapter, Connection, Mismatch, Node, Version, registry
+from dkv_harness.systems.adapted import AdaptedSystem
+from dkv_harness.systems.etcd import Etcd
+
+from tests.harness.command import PORT_OFFSET
+
+PATIENCE_S = 90.0
+
+
+async def until(is_so: Callable[[], Any]) -> None:
+    async with asyncio.timeout(PATIENCE_S):
+        while not is_so():  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+
+
+async def agreed_digest(system: AdaptedSystem) -> str | None:
+    async with asyncio.timeout(PATIENCE_S):
+        while len(found := set((await system.digests()).values())) > 1 or None in found:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+    return found.pop()
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+@pytest.mark.parametrize("name", registry.BUILT_IN)
+async def test_from_start_to_stop(name: str, tmp_path: Path) -> None:
+    # A busy machine must not bring about an election, and with it an unknown outcome.
+    settings = {"pysyncobj": {"connectionRetryTime": 0, "raftMinTimeout": 2, "raftMaxTimeout": 3}}.get(name)
+    try:
+        adapter = registry.find(name)(settings=settings)
+        system = AdaptedSystem(name, adapter, RunDir(tmp_path / "a cluster"), 3, port_offset=int(PORT_OFFSET))
+    except Refused as refusal:
+        pytest.skip(str(refusal))
+    await system.start()
+    client = system.client(PATIENCE_S)
+    try:
+        before = await agreed_digest(system)
+        assert await client.read("k") == Version(None)
+        first = await client.write("k", "één")
+        assert await client.read("k") == first
+        second = await client.cas("k", first, "2")
+        assert (second.token > first.token) == adapter.ordered_tokens
+        with pytest.raises(Mismatch):
+            await client.cas("k", Version(None), "3")
+        assert await client.delete("k") in (True, None)
+        assert await client.cas("k", Version(None), "again") == await client.read("k")
+        with pytest.raises(Mismatch):
+            await client.cas("k", first, "3")
+        assert await agreed_digest(system) != before
+        roles = {sample.node: sample.role for sample in await system.observe()}
+        assert sorted(roles.values()) == ["follower", "follower", "leader"]
+        victim = min(roles, key=roles.__getitem__)
+        await system.kill([victim])
+        assert [node for node, digest in (await system.digests()).items() if digest is None] == [victim]
+        await system.launch([victim])
+        await agreed_digest(system)
+    finally:
+        await client.close()
+        await system.stop()
+    assert system.crashes() == []
+    assert adapter.version()[-1].isdigit()
+
+
+class Nowhere(Connection):
+    async def read(self, key: str) -> Version:
+        return Version(None)
+
+    async def write(self, key: str, value: str) -> Version:
+        return Version(value)
+
+    def close(self) -> None: ...
+
+
+class Scripted(Adapter):
+    """A script that starts the real server as its child, and a sidecar."""
+
+    def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
+        return ["sh", "-c", 'sleep 200 & echo $! > "$0"; wait', str(node.file("server.pid"))]
+
+    def sidecars(self, node: Node, nodes: Sequence[Node]) -> list[list[str]]:
+        return [["sh", "-c", 'echo $$ > "$0"; exec sleep 200', str(node.file("sidecar.pid"))]]
+
+    async def connect(self, node: Node, nodes: Sequence[Node]) -> Connection:
+        return Nowhere()
+
+
+def is_gone(process: psutil.Process) -> bool:
+    try:
+        return process.status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("sidecar_crashes", [False, True])
+async def test_the_processes_of_a_node_share_its_fate(sidecar_crashes: bool, tmp_path: Path) -> None:
+    system = AdaptedSystem("scripted", Scripted(), RunDir(tmp_path / "cluster"), 1, port_offset=int(PORT_OFFSET))
+    await system.start()
+    try:
+        files = [system.layout[0].file(name) for name in ("server.pid", "sidecar.pid")]
+        await until(lambda: all(file.exists() and file.read_text() for file in files))
+        server, sidecar = (psutil.Process(int(file.read_text())) for file in files)
+        await system.pause(["n1"])
+        await until(lambda: server.status() == sidecar.status() == psutil.STATUS_STOPPED)
+        if sidecar_crashes:
+            sidecar.kill()
+        else:
+            await system.kill(["n1"])
+        await until(lambda: is_gone(server) and is_gone(sidecar))
+    finally:
+        await system.stop()
+    assert system.crashes() == (["n1 ended by signal 9 by itself"] if sidecar_crashes else [])
+
+
+@pytest.mark.asyncio
+async def test_a_node_that_cannot_start_is_quoted(tmp_path: Path) -> None:
+    adapter = Etcd(["sh", "-c", "echo no such flag; exit 5"])
+    system = AdaptedSystem("broken", adapter, RunDir(tmp_path / "cluster"), 1, port_offset=int(PORT_OFFSET))
+    with pytest.raises(NodeDied, match=r"(?s)exit code 5.*no such flag"):
+        await system.start()
+
+
+def test_an_installed_package_names_its_adapter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (package := tmp_path / "mine-1.dist-info").mkdir()
+    (package / "METADATA").write_text("Name: mine\nVersion: 1\n")
+    (package / "entry_points.txt").write_text("[dkv_harness.systems]\nmine = dkv_harness.systems.etcd:Etcd\n")
+    monkeypatch.setattr(sys, "path", [*sys.path, str(tmp_path)])
+    assert registry.find("mine") is Etcd
+    with pytest.raises(UsageError, match="pysyncobj, mine, or your own"):
+        registry.find("yours")
+
+
+@pytest.mark.parametrize(
+    ("fields", "workload", "kind", "told"),
+    [
+        ({"operations": ("read",)}, "register", UsageError, "must have read and write"),
+        ({"abilities": frozenset({Ability.DISK})}, "register", UsageError, "has disk, which only dkv"),
+        ({}, "set", UsageError, "needs a cas"),
+        ({"program": ("store-of-my-dreams",)}, "register", Refused, "no program store-of-my-dreams"),
+    ],
+)
+def test_what_cannot_be_run(fields: dict[str, Any], workload: str, kind: type[Exception], told: str) -> None:
+    with pytest.raises(kind, match=told):
+        adapter_for(type("Mine", (Scripted,), fields), workload, None)

@@ -1,0 +1,101 @@
+"""The tutorial's one adapter under pytest, chaos, bench and Locust, from a directory of the reader's own."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from dkv_harness.bench import run
+from dkv_harness.bench.measurements import Cell
+from dkv_harness.bench.systems import lineup
+from dkv_harness.bench.traffic import Values, key
+from dkv_harness.cli.bench import LOADTESTS
+from dkv_harness.errors import UsageError
+from dkv_harness.pytest_plugin import MakeCluster
+
+from tests.harness.command import PORT_OFFSET
+
+pytestmark = pytest.mark.slow
+
+TUTORIAL = Path(__file__).parents[2] / "harness" / "docs" / "tutorial"
+SYSTEM = "tiny_adapter:Tiny"
+
+
+@pytest.fixture
+def planted(tmp_path: Path) -> Path:
+    return shutil.copytree(TUTORIAL, tmp_path / "mine")
+
+
+@pytest.fixture
+def mended(planted: Path) -> Path:
+    """It is also more patient, since a busy machine is no partition."""
+    store = planted / "tinystore.py"
+    store.write_text(store.read_text().replace("// 2\n", "// 2 + 1\n").replace("_S = 0.3\n", "_S = 10\n"))
+    return planted
+
+
+def python(directory: Path, *words: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-P", "-m", *words]
+    return subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=240, check=False)
+
+
+def test_the_planted_bug_is_found(planted: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")  # The other plugins take seconds to import.
+    done = python(planted, "pytest", "-pdkv_harness.pytest_plugin", "--basetemp=runs", "test_tiny.py")
+    assert done.returncode == 1
+    assert "returned nothing for key colour although green" in done.stdout, done.stdout
+
+
+def test_the_mended_store_passes_and_seeds_are_not_run_twice(mended: Path) -> None:
+    chaos = f"dkv_harness chaos --system {SYSTEM} --nodes 3 --network hook --port-offset {PORT_OFFSET} --time 3"
+    chaos += " --faults kill-follower --every 2s --rate 20 --seeds 4 --out runs -o json"
+    first, again = python(mended, *chaos.split()), python(mended, *chaos.split())
+    assert first.returncode == 0, first.stdout + first.stderr
+    assert json.loads(first.stdout.splitlines()[0])["faults"] == 1
+    assert (again.stdout, "was run before" in again.stderr) == (first.stdout, True)
+    assert "holds a run with other options" in python(mended, *chaos.split(), "--rate", "21").stdout
+
+
+def test_locust_starts_it_and_leaves_out_what_it_lacks(mended: Path) -> None:
+    flags = f"--dkv-system {SYSTEM} --dkv-nodes 1 --headless -u 6 -r 6 -t 2s --stop-timeout 30 --json"
+    done = python(mended, "locust", "-f", str(LOADTESTS), *flags.split())
+    assert done.returncode == 0, done.stderr
+    assert {row["name"]: row["num_failures"] for row in json.loads(done.stdout)} == {"kv:get": 0, "kv:set": 0}
+
+
+@pytest.mark.asyncio
+async def test_bench_loads_it(mended: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(mended)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    contender = lineup.make(SYSTEM, mended / "nodes", 1, lineup.Programs(port_offset=int(PORT_OFFSET)))
+    await contender.start()
+    try:
+        await contender.fill(5, Values(16, random.Random(1)))
+        address = contender.address("n1")
+        assert [await asyncio.to_thread(contender.holds, address, key(number)) for number in (4, 5)] == [True, False]
+        cell = Cell(operation="set", target="leader", connections=2, nodes=1)
+        counted = (await run.measure(contender, await contender.wait_settled(), cell, random.Random(1), 0.5)).counted
+        assert counted.completed > counted.failed == 0
+    finally:
+        await contender.stop()
+
+
+@pytest.mark.asyncio
+@pytest.mark.skipif(shutil.which("etcd") is None, reason="no etcd on PATH (Debian: etcd-server)")
+async def test_the_fixture_with_roles_and_tasks(dkv_cluster: MakeCluster) -> None:
+    cluster = dkv_cluster(n=3, system="etcd", port_offset=int(PORT_OFFSET))
+    async with cluster.async_client(timeout_s=60) as client:
+        won = await asyncio.gather(*(client.cas("owner", None, name) for name in "abc"))
+        assert sorted(won) == [False, False, True]
+        async with cluster.kill("follower"):
+            assert await client.get("owner") == "abc"[won.index(True)]
+        assert await client.delete("owner")
+    with pytest.raises(UsageError, match="etcd cannot suffer cut"), cluster.cut("leader"):
+        pass
+    assert "equal digests" in [check.name for check in cluster.history.assert_linearizable().checks]
