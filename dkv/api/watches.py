@@ -26,11 +26,13 @@ from dkv.api.replies import BASE64
 from dkv.api.response import EVENTS, Response, StreamedResponse
 from dkv.api.routes import Need, Resource
 from dkv.errors import Busy, Compacted, DkvError, HistoryElsewhere, ShuttingDown
-from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, Place, row_of
+from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, row_of, whole
 from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import FutureTicket
+from dkv.slots import HOME
 from dkv.store.contract import Operations, Store
 from dkv.store.feed import Feed
+from dkv.store.merge import Cursor, Told
 from dkv.store.watchers import BEAT_S, Cohort, Watchers
 
 SEND_BUFFER_BYTES: Final = 64 * 1024
@@ -77,33 +79,33 @@ class EventStream:
     """``dkv.store.watchers.Wording`` in the format of HTML's ``EventSource``. An id without data is a place to go on
     from, and no event."""
 
-    def __init__(self, token: Callable[[Place], str]) -> None:
+    def __init__(self, token: Callable[[Cursor], str]) -> None:
         self._token = token
 
-    def beginning(self, place: Place) -> bytes:
+    def beginning(self, place: Cursor) -> bytes:
         return b"retry: %d\n%s" % (RETRY_MS, self.progress(place))
 
-    def changes(self, changes: Sequence[Change]) -> tuple[bytes, int]:
+    def changes(self, changes: Sequence[Told]) -> tuple[bytes, int]:
         parts: list[bytes] = []
         size_bytes = 0
-        for change in changes:
-            parts.append(b"id: %s\ndata: %s\n\n" % (self._token(change.place).encode(), _encode(_event(change))))
+        for change, cursor in changes:
+            parts.append(b"id: %s\ndata: %s\n\n" % (self._token(cursor).encode(), _encode(_event(change))))
             size_bytes += len(parts[-1])
             if size_bytes >= CHUNK_BYTES:
                 break
         return b"".join(parts), len(parts)
 
-    def progress(self, place: Place) -> bytes:
+    def progress(self, place: Cursor) -> bytes:
         return b": alive\nid: %s\n\n" % self._token(place).encode()
 
-    def behind(self, place: Place) -> bytes:
+    def behind(self, place: Cursor) -> bytes:
         text = (
             "This node does not keep any more what came next: you read too slowly, or it was given a newer state. Come "
             "back with the last id; a node that has it will go on, or else you are told that changes were missed."
         )
         return self.progress(place) + self.end(Compacted(text))
 
-    def farewell(self, place: Place | None) -> bytes:
+    def farewell(self, place: Cursor | None) -> bytes:
         end = self.end(ShuttingDown("This node is shutting down. Come back with the last id, at any other."))
         return end if place is None else self.progress(place) + end
 
@@ -188,7 +190,7 @@ class Streams:
                 retry_after_s=1.0,
             )
 
-    def begin(self, feed: Feed, prefix: str, place: Place, authorization: str, transport: asyncio.Transport) -> None:
+    def begin(self, feed: Feed, prefix: str, place: Cursor, authorization: str, transport: asyncio.Transport) -> None:
         """The head was sent; what follows is a stream."""
         stream = Stream(self, transport, prefix, authorization)
         transport.set_protocol(stream)
@@ -203,8 +205,9 @@ class Streams:
         transport.set_write_buffer_limits(high=0)
         if self._watchers is None:
             self._words = EventStream(feed.token)
-            self._watchers = Watchers(feed, self._words)
-            feed.followers.append(self._follow)
+            self._watchers = Watchers(feed.merge, self._words)
+            feed.follow(self._follow, self.__len__)
+        feed.catch_up()
         stream.write(self._words.beginning(place))
         self._watchers.add(stream, prefix, place)
         self._wake()
@@ -296,9 +299,9 @@ class WatchRoutes:
     def begin(self, exchange: Exchange, plan: WatchPlan, ticket: Ticket) -> None:
         """The ticket hears of the place that ``respond`` makes a reply of, perhaps at once."""
         self.streams.check_room()
-        self._store.feed().begin(plan.token, ticket, deadline=exchange.deadline(self._timeout_s))
+        self._store.feed().begin(plan.token, plan.prefix, ticket, deadline=exchange.deadline(self._timeout_s))
 
-    def respond(self, exchange: Exchange, plan: WatchPlan, place: Place) -> Response:
+    def respond(self, exchange: Exchange, plan: WatchPlan, place: Cursor) -> Response:
         """Raises ``Busy``, ``Unauthorized`` or ``Forbidden``."""
         self._guard.check_read(exchange, (plan.prefix,))
         self.streams.check_room()
@@ -322,9 +325,12 @@ class WatchRoutes:
         return self.respond(exchange, plan, place)
 
     async def _elsewhere(self, exchange: Exchange, plan: WatchPlan, error: Compacted) -> Response:
-        """To a node whose history goes back further, if there is one."""
-        place = self._store.feed().place(plan.token)
-        node = await self._operations.find_history(place.index, exchange.deadline(self._timeout_s))
+        """To a node whose history of home goes back further, if there is one. Other groups' are fetched instead."""
+        feed = self._store.feed()
+        place = feed.places(plan.token).get(HOME)
+        if place is None or feed.home.history.reaches(place):
+            raise error
+        node = await self._operations.find_history(whole(place), exchange.deadline(self._timeout_s))
         if node is None:
             raise error
         moved = HistoryElsewhere(f"This node's history begins later than your place; that of {node.id} does not.")

@@ -11,16 +11,17 @@ from msgspec.structs import replace
 
 from dkv.errors import Compacted, NoLeader
 from dkv.groups.atlas import ATTEMPT_S, Atlas, GroupRequest
-from dkv.groups.cuts import Cuts, Freshness, Mark, Span
+from dkv.groups.cuts import Cuts, Freshness, Mark, Span, slots_under
 from dkv.groups.tasks import Tasks, outcomes, successes, values
 from dkv.kv.footprints import Footprint
 from dkv.kv.handoff import with_time_left
 from dkv.kv.pages import PAGE_BYTES_MAX, Page, Query
 from dkv.levels import Level
 from dkv.raft.contracts import GroupId
+from dkv.slots import SLOTS
 from dkv.store.contract import Scan, ScanReply
 from dkv.store.scans import AGAIN, Scans, query_of
-from dkv.store.tokens import Held, Position, Token, fingerprint, read_token, write_token
+from dkv.store.tokens import NO_CUT, Held, Position, Token, fingerprint, read_token, write_token
 
 SPARE_KEYS: Final = 12
 """Each group is asked for half as much again as its share of a page, and these: then a second round is rare."""
@@ -85,7 +86,7 @@ class ShardedScans:
         else:
             freshness = Freshness(level, scan.freshness_s)
             page, seen = await self._new_page(ReadPage(0, query, freshness, scan.held), positions, deadline)
-            positions = positions or tuple(Position(group, each.mark.revision) for group, each in seen.items())
+            positions = positions or self._positions(seen, query.prefix, level)
             holds = _holds_in(seen)
         if page.last is None:
             self._release(holds)
@@ -94,6 +95,12 @@ class ShardedScans:
             replace(start, after=page.last, prefix_chars=len(query.prefix), held=holds or None)
         )
         return ScanReply(page, more, write_token(start), 0, self._atlas.home.replica.applied_index, level, query.prefix)
+
+    def _positions(self, seen: dict[GroupId, Paged], prefix: str, level: Level) -> tuple[Position, ...]:
+        positions, slots = [Position(group, each.mark.revision) for group, each in seen.items()], slots_under(prefix)
+        if level is Level.NONE or len(seen) < len(self._atlas.table.groups):
+            positions.append(Position(NO_CUT, slots[0] if len(slots) == 1 else SLOTS))
+        return tuple(positions)
 
     async def _new_page(
         self, asked: ReadPage, floors: Iterable[Position], deadline: float

@@ -16,16 +16,19 @@ from dkv.groups.cuts import Cuts
 from dkv.groups.duties import Duties
 from dkv.groups.load import Load
 from dkv.groups.local import LocalGroup
+from dkv.groups.mirrors import Originals
 from dkv.groups.rights import Rights
 from dkv.groups.scans import ShardedScans
 from dkv.groups.steward import Steward
 from dkv.groups.switch import Switch
 from dkv.groups.tasks import Tasks
+from dkv.groups.watches import ShardedFeed, serve_surveys
 from dkv.groups.writes import Writes
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.raft.host import Host
 from dkv.shard.table import Table
+from dkv.store.feed import Feed
 from dkv.store.router import Router
 from dkv.store.scans import HeldStates, Scans
 
@@ -66,6 +69,8 @@ class Sharding:
         self.commits = commits = Commits(atlas, writes, tasks, first_number=around.wall_ms() * 1000)
         self.cuts = cuts = Cuts(atlas, commits, load)
         self.rights = Rights(atlas, around.notice_s)
+        self._originals = Originals(atlas)
+        serve_surveys(atlas, cuts)
         pages = ShardedScans(atlas, cuts, tasks, around.cluster, scans)
         self.switch = Switch(atlas, writes, commits, cuts, pages, self.rights, load, tasks, host.waiters)
         self.steward = Steward(atlas, host, Duties(atlas, host, writes, commits), load, tasks, self._open, around.zone)
@@ -83,6 +88,10 @@ class Sharding:
         else:
             self._when_sharded.append(call)
 
+    def widen(self, feed: Feed) -> None:
+        """Home's feed tells of all groups once the cluster is sharded."""
+        self.when_sharded(lambda: feed.shard(ShardedFeed(feed, self.atlas, self.cuts, self.rights, self.tasks)))
+
     def groups(self) -> list[LocalGroup]:
         """This node's replicas, home first."""
         return [local for _, local in sorted(self.atlas.local.items())]
@@ -93,6 +102,7 @@ class Sharding:
             return
         self.atlas.follow()
         self.rights.follow()
+        self._originals.follow()
         now = self._around.clock.now()
         for local in self.atlas.local.values():
             local.follow()

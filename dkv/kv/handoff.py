@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from dkv.kv.answered import Answer, AnsweredIds
 from dkv.kv.commands import FINGERPRINT_BYTES, REVISION_MAX, Row, utf8_bytes
+from dkv.kv.junctions import Arrived, Junction, Left
 from dkv.kv.rows import Rows
 from dkv.kv.steps import Arrive, Copy, Cursor, Drop, Freeze, Holding, Leave, MoveStep, Phase
 from dkv.slots import slot_of
@@ -35,6 +36,8 @@ class Handoff:
         self._rows, self._answered = rows, answered
         self.journal: dict[str, int] = {}
         self._has_arrived = False
+        self.junction: Junction | None = None
+        """For the history, when the entry ends."""
         self.hold(holding)
 
     def hold(self, holding: Holding) -> None:
@@ -67,6 +70,7 @@ class Handoff:
         """Slots that have arrived are served from the next entry on, whose revision is above all of theirs."""
         if self._has_arrived:
             self._has_arrived = False
+            self.junction = Arrived(self.holding.epoch, self.holding.partner, self.holding.cursor.revision)
             lift = max(self.holding.lift, self.holding.cursor.revision - index)
             self.hold(replace(self.holding, owned=self._owning(True), lift=lift, phase=Phase.DONE))
 
@@ -100,7 +104,7 @@ class Handoff:
         phase, partner = (Phase.LEAVING, step.target) if isinstance(step, Leave) else (Phase.ARRIVING, step.source)
         wrong = [slot for slot in step.slots if bool(holding.owned[slot]) != (phase is Phase.LEAVING)]
         assert not wrong, f"move {step.epoch} is wrong about who owns the slots {wrong}"
-        self.hold(Holding(holding.owned, holding.lift, step.epoch, phase, step.slots, partner))
+        self.hold(Holding(holding.owned, holding.lift, step.epoch, phase, step.slots, partner, cleared=holding.cleared))
 
     def _take_copy(self, copy: Copy, clock_ms: int) -> None:
         for key, row in copy.rows:
@@ -122,6 +126,7 @@ class Handoff:
                 self._rows.expiries.discard(key, row.expires_ms)
                 self._rows.expire([key])
         self.hold(replace(self.holding, owned=self._owning(False), phase=Phase.FROZEN))
+        self.junction = Left(self.holding.epoch, self.holding.partner)
 
     def _drop(self, drop: Drop) -> None:
         for key in drop.keys:

@@ -5,7 +5,7 @@ every node. What is between ``oldest`` and the last closed entry is here without
 nodes that remember more or less of it are equal all the same.
 
 A change is a key and the very bytes that its table holds, so a set costs two appends. Changes lie in segments that are
-dropped whole, oldest first.
+dropped whole, oldest first. In a sharded cluster an entry's index here is its revision.
 """
 
 from __future__ import annotations
@@ -18,9 +18,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from dkv.kv import junctions
 from dkv.kv.blocks import BLOCK_BYTES, BLOCK_ITEMS, BadBlocks, HistoryBlock
-from dkv.kv.commands import Row
+from dkv.kv.commands import UNREADABLE, Row
 from dkv.kv.digest import DIGEST_BYTES
+from dkv.kv.junctions import Cleared, Junction
 from dkv.kv.remains import emptied
 
 CHANGES_MAX = 100_000
@@ -31,6 +33,9 @@ HISTORY_BYTES_MAX = 64 * 1024 * 1024
 
 CHANGE_OVERHEAD_BYTES = 100
 """Of two objects, beyond what they hold."""
+
+JUNCTION_BYTES = 500
+"""What Python takes for a ``Crossing``."""
 
 SEGMENT_CHANGES = 1000
 SEGMENT_BYTES = 1024 * 1024
@@ -50,12 +55,39 @@ DELETED, EXPIRED, CLEARED = b"deleted", b"expired", b"cleared"
 """In the place of a record, which is longer than ``DIGEST_BYTES``. ``CLEARED``: all keys that begin with the change's
 went at once."""
 
+JUNCTION = ""
+"""In the place of a key, which is never empty: the record is a ``Junction``, and no reader gets it as a change."""
+
 
 class Place(NamedTuple):
     """Behind the first ``count`` changes of the entry at ``index``; 0: behind all of them."""
 
     index: int  # type: ignore[assignment]  # hides two methods of tuple, which nobody needs here
     count: int = 0  # type: ignore[assignment]
+
+
+def whole(place: Place) -> int:
+    """The last entry of which no change comes behind ``place``."""
+    return place.index - 1 if place.count else place.index
+
+
+class Crossing(NamedTuple):
+    """A junction of the entry with this ``revision``. ``before`` is the place right before it."""
+
+    revision: int
+    before: Place
+    junction: Junction
+
+
+class Excerpt(NamedTuple):
+    """The entries behind ``after`` up to ``until``, laid out as in a ``Segment``, on their way to another history."""
+
+    after: int
+    until: int
+    entries: list[int]
+    ends: list[int]
+    keys: list[str]
+    records: list[bytes]
 
 
 class Change(NamedTuple):
@@ -99,7 +131,7 @@ class Segment:
     def matches(self, prefix: str, start: int, end: int, *, closed: bool) -> list[int]:
         """The offsets from ``start`` to ``end`` of what concerns keys that begin with ``prefix``, in order."""
         if not prefix:
-            return list(range(start, end))
+            return [offset for offset in range(start, end) if self.keys[offset] != JUNCTION]
         found = self._matches(prefix, start, end, closed=closed)
         wider = [
             at for at in self.cleared if start <= at < end and prefix.startswith(self.keys[at]) and at not in found
@@ -125,7 +157,19 @@ class Segment:
 class History:
     """``keys`` and ``records`` are open to ``Rows``, which adds to both, until ``close`` ends the entry."""
 
-    __slots__ = ("_changes", "_closed", "_open", "_size_bytes", "count", "is_trimmed", "keys", "oldest", "records")
+    __slots__ = (
+        "_changes",
+        "_closed",
+        "_deletions",
+        "_moves",
+        "_open",
+        "_size_bytes",
+        "count",
+        "is_trimmed",
+        "keys",
+        "oldest",
+        "records",
+    )
 
     def __init__(self) -> None:
         self.oldest = 0
@@ -134,6 +178,8 @@ class History:
         """Whether something was dropped for want of room: from then on each change drives out another."""
         self.count = 0
         """Of all changes that ever came."""
+        self._moves: list[Crossing] = []
+        self._deletions: list[Crossing] = []
         self._closed: deque[Segment] = deque()
         self._changes = 0
         self._size_bytes = 0
@@ -165,6 +211,26 @@ class History:
         self.records += [EXPIRED] * len(keys)
         self._open.size_bytes += sum(map(len, keys))
 
+    def weigh(self, size_bytes: int) -> None:
+        """The entry that is being applied writes so many bytes that are not in its payload."""
+        self._open.size_bytes += size_bytes
+
+    def withdraw_clear(self) -> bool:
+        """Take back a ``clear`` that was just made, because a junction will tell of it → whether there was one."""
+        segment = self._open
+        if not segment.cleared or segment.cleared[-1] < (segment.ends[-1] if segment.ends else 0):
+            return False
+        at = segment.cleared.pop()
+        del self.keys[at]
+        del self.records[at]
+        return True
+
+    def join(self, junction: Junction) -> None:
+        """The last thing that the entry adds."""
+        self.keys.append(JUNCTION)
+        self.records.append(junctions.encode(junction))
+        self.weigh(JUNCTION_BYTES + 2 * len(self.records[-1]))
+
     def close(self, index: int, size_bytes: int) -> None:
         """The entry at ``index`` was applied; its payload had ``size_bytes``, more than what it changed."""
         segment = self._open
@@ -172,6 +238,10 @@ class History:
         before = segment.ends[-1] if segment.ends else 0
         if count == before:
             return
+        if segment.keys[-1] == JUNCTION:
+            place = Place(index, count - before - 1) if count - before > 1 else Place(index - 1)
+            crossing = Crossing(index, place, junctions.decode(segment.records[-1]))
+            (self._deletions if isinstance(crossing.junction, Cleared) else self._moves).append(crossing)
         segment.entries.append(index)
         segment.ends.append(count)
         self.count += count - before
@@ -192,6 +262,53 @@ class History:
             self._changes -= count
             self._size_bytes -= oldest.size_bytes
             self.oldest, self.is_trimmed = oldest.entries[-1], True
+            for crossings in (self._moves, self._deletions):
+                del crossings[: _count_until(crossings, self.oldest)]
+
+    # Between nodes
+
+    def segment_start(self, index: int) -> int:
+        """Behind which entry the longest excerpt begins that ends with the one at ``index``."""
+        at = bisect_left(self._closed, index, key=_last_entry)
+        return self._closed[at - 1].entries[-1] if at else self.oldest
+
+    def excerpt(self, after: int, until: int) -> Excerpt:
+        """It ends before ``until`` where a segment does."""
+        assert after >= self.oldest, f"an excerpt behind {after} of a history that begins behind {self.oldest}"
+        segment, at = self._open, bisect_right(self._closed, after, key=_last_entry)
+        if at < len(self._closed):
+            segment = self._closed[at]
+            until = min(until, segment.entries[-1])
+        first, last = bisect_right(segment.entries, after), bisect_right(segment.entries, until)
+        start, end = segment.offset(Place(after)), segment.offset(Place(until))
+        entries, ends = list(segment.entries[first:last]), [each - start for each in segment.ends[first:last]]
+        return Excerpt(after, until, entries, ends, segment.keys[start:end], segment.records[start:end])
+
+    def append(self, excerpt: Excerpt) -> None:
+        """Add what came next, in a group whose deletions are all junctions."""
+        start = 0
+        for index, end in zip(excerpt.entries, excerpt.ends, strict=True):
+            keys, records = excerpt.keys[start:end], excerpt.records[start:end]
+            self.keys += keys
+            self.records += records
+            self.close(index, sum(map(len, keys)) + sum(map(len, records)))
+            start = end
+
+    def prepend(self, excerpt: Excerpt) -> None:
+        """Add what came right before ``oldest``."""
+        assert excerpt.until == self.oldest, f"an excerpt up to {excerpt.until} before a history behind {self.oldest}"
+        older = History()
+        older.oldest = excerpt.after
+        older.append(excerpt)
+        for segment in (older._open, *reversed(older._closed)):
+            if segment.entries:
+                self._closed.appendleft(segment)
+                self._changes += len(segment.keys)
+                self._size_bytes += segment.size_bytes
+        self.oldest = older.oldest
+        self._deletions = older._deletions + self._deletions
+        self._moves = older._moves + self._moves
+        self._trim()
 
     # In checkpoints
 
@@ -220,6 +337,8 @@ class History:
                     raise BadBlocks(f"A change set {key!r:.100} to what its row has, and there is no row.")
                 if record == CLEARED:
                     self.clear(key)
+                elif key == JUNCTION:
+                    self.join(_junction_in(record))
                 else:
                     self.note(key, record)
             self.close(index, sum(map(len, filter(None, block.records[start:end]))))
@@ -233,7 +352,8 @@ class History:
     def retire(self) -> Iterator[None]:
         """Drop everything in small steps."""
         lists: list[list[Any]] = [part for segment in self._closed for part in (segment.keys, segment.records)]
-        lists += [self.keys, self.records]
+        lists += [self.keys, self.records, self._deletions]
+        self._deletions, self._moves = [], []
         self._closed.clear()
         self._changes = self._size_bytes = 0
         self._begin()
@@ -266,8 +386,25 @@ class History:
                 return found, Place(segment.entries[-1])
         return found, Place(until)
 
+    def moves_behind(self, place: Place) -> list[Crossing]:
+        return self._moves[_count_until(self._moves, whole(place)) :]
+
+    def next_deletion(self, place: Place) -> Crossing | None:
+        """The first junction behind ``place`` that is a deletion."""
+        return _first_behind(self._deletions, place)
+
+    def next_crossing(self, place: Place, until: int) -> Crossing | None:
+        """The first one behind ``place``, of the entries up to ``until``."""
+        first, deletion = _first_behind(self._moves, place), _first_behind(self._deletions, place)
+        if first is None or (deletion is not None and deletion.revision < first.revision):
+            first = deletion
+        return first if first is not None and first.revision <= until else None
+
     def cleared_between(self, after: int, until: int) -> Iterator[str]:
         """The prefixes that went as a whole with the entries behind ``after``, up to ``until``."""
+        for crossing in self._deletions[_count_until(self._deletions, after) : _count_until(self._deletions, until)]:
+            if isinstance(crossing.junction, Cleared):
+                yield crossing.junction.prefix
         for segment in (self._open, *reversed(self._closed)):
             if segment.entries and segment.entries[-1] <= after:
                 return
@@ -293,10 +430,37 @@ class History:
                 start = end
 
 
+def _last_entry(segment: Segment) -> int:
+    return segment.entries[-1]
+
+
+def _revision_of(crossing: Crossing) -> int:
+    return crossing.revision
+
+
+def _count_until(crossings: list[Crossing], index: int) -> int:
+    return bisect_right(crossings, index, key=_revision_of)
+
+
+def _first_behind(crossings: list[Crossing], place: Place) -> Crossing | None:
+    if not crossings or crossings[-1].revision <= whole(place):
+        return None
+    return crossings[_count_until(crossings, whole(place))]
+
+
+def _junction_in(record: bytes) -> Junction:
+    try:
+        return junctions.decode(record)
+    except UNREADABLE as error:
+        raise BadBlocks(f"A junction of the history cannot be read: {error}.") from None
+
+
 def _blocks(
     oldest: int, segments: list[Segment], open_entries: int, current: Callable[[str], bytes | None]
 ) -> Iterator[HistoryBlock]:
     """``open_entries``: how many the last segment had, which may grow. An entry is never divided."""
+    if len(segments) == 1 and not open_entries:  # A new group has no changes, and its watchers have missed none.
+        yield HistoryBlock(oldest, [], [], [], [])
     for segment in segments:
         at, start = 0, 0
         entries = open_entries if segment is segments[-1] else len(segment.entries)

@@ -10,14 +10,17 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final, Protocol
 
+from msgspec.structs import replace
+
 from dkv.kv import blocks, steps, transactions, votes
 from dkv.kv.answered import Answer, AnsweredIds
-from dkv.kv.commands import FINGERPRINT_BYTES, Code, Command, Op, Result, Row
+from dkv.kv.commands import FINGERPRINT_BYTES, Code, Command, Op, Result, Row, utf8_bytes
 from dkv.kv.deletions import DELETIONS_MAX, EXPIRED_KEYS_MAX
 from dkv.kv.digest import hash_part
 from dkv.kv.expiries import SLOT_MS
 from dkv.kv.footprints import Footprint, footprint_of
 from dkv.kv.handoff import Handoff
+from dkv.kv.junctions import Cleared
 from dkv.kv.prepared import Prepared
 from dkv.kv.rows import Rows
 from dkv.kv.steps import Branch, Finish, Holding, Part, Placed, Prepare, Record, Stand, Vote
@@ -139,6 +142,7 @@ class Shard:
             is_anchor=step.part.anchor is not None,
             earlier=self._earlier(step.part),
             slots=sum(self.handoff.holding.owned) if footprint.clears else None,
+            cleared=self.handoff.holding.cleared,
         )
         return self.prepared.add(Record(step.txn, step.groups, vote, step.part), footprint)
 
@@ -157,6 +161,11 @@ class Shard:
             return record.results
         commands = {Branch.NONE: [], Branch.THEN: part.then, Branch.OTHERWISE: part.otherwise or []}[branch]
         results = [(place, machine.execute(command)) for place, command in commands]
+        history, number = self._rows.history, step.verdict.cleared
+        history.weigh(sum([utf8_bytes(command.key) + utf8_bytes(command.value) for _, command in commands]))
+        if number:
+            self.handoff.junction = Cleared(number, record.groups, commands[0][1].key, history.withdraw_clear())
+            self.handoff.hold(replace(self.handoff.holding, cleared=number))
         self.prepared.finish(record, step.verdict, results)
         if part.anchor is not None and branch is not Branch.NONE and self._answered.find(part.anchor.id) is None:
             whole = votes.whole(step.verdict, results + step.others, clears=record.vote.slots is not None)
@@ -168,6 +177,9 @@ class Shard:
         if self.handoff.moving:
             self.handoff.note(changed)
             self.handoff.close(index)
+        if self.handoff.junction is not None:
+            self._rows.history.join(self.handoff.junction)
+            self.handoff.junction = None
         self.prepared.close()
 
     # ---- checkpoints

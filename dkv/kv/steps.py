@@ -93,6 +93,8 @@ class Vote(_Stored, frozen=True):
     earlier: Result | None = None
     slots: int | None = None
     floor: int = 0
+    cleared: int = 0
+    """For a deletion: the number of the group's last one."""
 
 
 class Branch(IntEnum):
@@ -108,6 +110,8 @@ class Verdict(_Stored, frozen=True):
 
     branch: Branch
     answer: Result | None = None
+    cleared: int = 0
+    """The number of a deletion, by which a watch finds its parts in the groups' histories."""
 
 
 class Prepare(_Stored, frozen=True, tag=2):
@@ -232,6 +236,8 @@ class Holding(_Stored, frozen=True):
     cursor: Cursor = Cursor()
     is_dropping: bool = False
     """A frozen source has all rows of the slots until then."""
+    cleared: int = 0
+    """The number of the last deletion of a prefix that the group took part in."""
 
 
 TxnStep = Prepare | Resolve | Finish | Forget

@@ -62,6 +62,8 @@ def verdict_of(votes: Collection[Vote]) -> Verdict:
     covered = [vote.slots for vote in votes if vote.slots is not None]
     if covered and sum(covered) != SLOTS:
         return Verdict(Branch.NONE)
+    if covered:
+        return Verdict(Branch.THEN, cleared=1 + max(vote.cleared for vote in votes))
     failures = [vote.failure for vote in votes if vote.failure is not None]
     if not failures:
         return Verdict(Branch.THEN)

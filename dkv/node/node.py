@@ -309,7 +309,9 @@ class Node:
         self._operations.histories = HistorySearch(components.directory, self._calls.call, self._clock)
         self._operations.backups = Backups(components)
         self._gate.open(components.router, components.scans, components.locks, label)
-        self._gate.open_feed(Feed(components.host, components.replica, components.router, components.cluster))
+        feed = Feed(components.host, components.replica, components.router, components.cluster)
+        components.sharding.widen(feed)
+        self._gate.open_feed(feed)
         components.sharding.when_sharded(lambda: self._gate.open_switch(components.sharding.switch))
 
     def _announce(self, components: Components, gossip_agent: GossipAgent) -> None:

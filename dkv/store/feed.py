@@ -1,116 +1,188 @@
-"""One group's changes for those who watch them: from where they may begin, and how far they may hear.
+"""A node's changes for those who watch them: from where they may begin, and how far they may hear.
 
-Laws: nothing is told that a turn has not made durable here. A place is good on every node of the cluster, and a token
-is a place with the cluster's fingerprint, so a watcher may go on anywhere.
+Laws: nothing is told that a turn has not made durable. A cursor is good on every node of the cluster, and a token is a
+cursor with the cluster's fingerprint, so a watcher may go on anywhere.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Protocol
 
 from dkv.errors import BadRequest, Compacted, DkvError, Outcome, Timeout
 from dkv.kv.history import History, Place
 from dkv.kv.state_machine import KeyValue
-from dkv.raft.contracts import Ticket
+from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.host import Host
+from dkv.slots import HOME
+from dkv.store.merge import Cursor, Merge
 from dkv.store.router import Router
-from dkv.store.tokens import Position, Token, fingerprint, read_token, write_token
+from dkv.store.tokens import NO_CUT, Position, Token, fingerprint, read_token, write_token
 
 if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
 
+class Groups(Protocol):
+    """What a sharded cluster adds: ``dkv.groups.watches.ShardedFeed``."""
+
+    def begin(self, places: Mapping[GroupId, Place], prefix: str, ticket: Ticket, deadline: float) -> None:
+        """As ``Feed.begin``. Without ``places`` the watch begins now."""
+        ...
+
+    def publish(self) -> None:
+        """A track has gone on."""
+        ...
+
+
+class ReplicaTrack:
+    """A replica as a ``dkv.store.merge.Track``. Its state is another one after a snapshot was installed."""
+
+    def __init__(self, replica: Replica[KeyValue]) -> None:
+        self._replica = replica
+
+    @property
+    def history(self) -> History:
+        return self._replica.machine.history
+
+    @property
+    def revision(self) -> int:
+        shard = self._replica.machine.shard
+        return self._replica.applied_index + (0 if shard is None else shard.handoff.holding.lift)
+
+    @property
+    def cleared(self) -> int:
+        shard = self._replica.machine.shard
+        return 0 if shard is None else shard.handoff.holding.cleared
+
+
+def not_there_yet() -> Timeout:
+    return Timeout(
+        "This node has not come to where the token stands: it is behind, or nobody is there. Nothing is lost; ask "
+        "another node, or again in a moment.",
+        outcome=Outcome.NOT_APPLIED,
+    )
+
+
 class Beginning:
-    """A watch that is being begun: it waits for an index, and its ticket gets the ``Place`` to go on from."""
+    """A watch that is being begun. It may wait for an index of home, and its ticket gets the cursor to go on from."""
 
-    __slots__ = ("_feed", "_place", "_ticket")
+    __slots__ = ("deadline", "feed", "places", "prefix", "ticket")
 
-    def __init__(self, feed: Feed, place: Place | None, ticket: Ticket) -> None:
-        self._feed, self._place, self._ticket = feed, place, ticket
+    def __init__(self, feed: Feed, places: dict[GroupId, Place], prefix: str, ticket: Ticket, deadline: float) -> None:
+        self.feed, self.places, self.prefix, self.ticket, self.deadline = feed, places, prefix, ticket, deadline
 
     def complete(self, value: int | None) -> None:
         """``value``: the index of a read, for who begins now."""
         try:
-            place = self._feed.checked(self._place) if self._place is not None else self._feed.now(value or 0)
+            self.feed.admit(self, value or 0)
         except DkvError as error:
-            self._ticket.fail(error)
-        else:
-            self._ticket.complete(place)
+            self.ticket.fail(error)
 
     def fail(self, error: DkvError) -> None:
-        if self._place is not None and isinstance(error, Timeout):
-            error = Timeout(
-                "This node has not come to where the token stands: it is behind, or nobody is there. Nothing is "
-                "lost; ask another node, or again in a moment.",
-                outcome=Outcome.NOT_APPLIED,
-            )
-        self._ticket.fail(error)
+        self.ticket.fail(not_there_yet() if self.places and isinstance(error, Timeout) else error)
 
 
 class Feed:
-    """``published``: the last entry whose changes may be told. ``followers`` are called once that has moved."""
+    """``merge`` is what watchers read, and ``audience`` tells how many they are."""
 
     def __init__(self, host: Host, replica: Replica[KeyValue], router: Router, cluster: str) -> None:
-        """``cluster``: its id."""
+        """``replica`` and ``router`` are home's; ``cluster`` is the cluster's id."""
         self._host, self._replica, self._router, self._cluster = host, replica, router, cluster
         self._fingerprint = fingerprint(cluster)
-        self.published = replica.applied_index
-        self.followers: list[Callable[[], None]] = []
+        self._applied = replica.applied_index
+        self.home = ReplicaTrack(replica)
+        self.merge = Merge([self.home])
+        self.audience: Callable[[], int] = int
+        self.has_admitted = False
+        self._followers: list[Callable[[], None]] = []
+        self._groups: Groups | None = None
+        self._deferred: list[Beginning] = []
         host.after_turn.append(self._follow)
 
-    @property
-    def history(self) -> History:
-        """Another one after a snapshot was installed: never keep it."""
-        return self._replica.machine.history
+    def shard(self, groups: Groups) -> None:
+        """The cluster is sharded from now on. Open watches go on."""
+        self._groups = groups
+        while self._deferred:
+            self._deferred.pop().complete(None)
+
+    def follow(self, follower: Callable[[], None], audience: Callable[[], int]) -> None:
+        """``follower`` is called whenever more was published."""
+        self._followers.append(follower)
+        self.audience = audience
 
     def _follow(self) -> None:
-        index = self._replica.applied_index
-        if index != self.published:
-            self.published = index
-            for follow in self.followers:
+        if self._groups is not None or (self._followers and self.audience()):
+            self.catch_up()
+
+    def catch_up(self) -> None:
+        """Publish what home has applied. Turns do not spend time on that while nobody watches."""
+        if self._applied != self._replica.applied_index:
+            self._applied = self._replica.applied_index
+            (self._groups or self).publish()
+
+    def publish(self) -> None:
+        if self.merge.publish():
+            for follow in self._followers:
                 follow()
 
-    def token(self, place: Place) -> str:
+    def token(self, cursor: Cursor) -> str:
         """What a client gives back to go on from there."""
-        return write_token(Token(self._fingerprint, (Position(self._replica.group, *place),)))
+        positions = [Position(group, index, count) for group, (index, count) in enumerate(cursor, HOME)]
+        return write_token(Token(self._fingerprint, tuple(positions)))
 
-    def begin(self, token: str, ticket: Ticket, *, deadline: float) -> object:
-        """The ticket gets the place behind which a watch goes on; "" is for "from now on". Raises ``BadRequest``, and
-        ``Compacted`` where this node does not know any more what came behind the token."""
-        if not token:
-            return self._router.begin_index(Beginning(self, None, ticket), deadline=deadline)
-        place = self.place(token)
-        if place.index > self._replica.applied_index:
-            beginning = Beginning(self, place, ticket)
-            return self._host.begin_wait_applied(self._replica.group, place.index, deadline, beginning)
-        ticket.complete(self.checked(place))
-        return None
-
-    def place(self, token: str) -> Place:
+    def places(self, token: str) -> dict[GroupId, Place]:
         """Raises ``BadRequest`` for what is no token of this cluster."""
-        for position in read_token(token, self._cluster).positions:
-            if position.group == self._replica.group:
-                return Place(position.index, position.place)
-        raise BadRequest("The token tells no place in this cluster's changes; begin again without one.")
+        places = {each.group: Place(each.index, each.place) for each in read_token(token, self._cluster).positions}
+        if not places.keys() - {NO_CUT}:
+            raise _no_place()
+        return places
 
-    def now(self, index: int) -> Place:
+    def begin(self, token: str, prefix: str, ticket: Ticket, *, deadline: float) -> None:
+        """The ticket gets the cursor behind which a watch goes on; "" is for "from now on". It fails with
+        ``Compacted`` where what came behind the token is not known any more. Raises ``BadRequest``."""
+        places = self.places(token) if token else {}
+        beginning = Beginning(self, places, prefix, ticket, deadline)
+        if self._groups is None and places.keys() != {HOME}:  # Other nodes may know already that it is sharded.
+            self._router.begin_index(beginning, deadline=deadline)
+        elif self._groups is None and places[HOME].index > self._replica.applied_index:
+            self._host.begin_wait_applied(HOME, places[HOME].index, deadline, beginning)
+        else:
+            self.admit(beginning, 0)
+
+    def admit(self, beginning: Beginning, index: int) -> None:
+        """Home has come far enough here. ``index`` is that of a read, for who begins now."""
+        places = beginning.places
+        if self._groups is not None:
+            self._groups.begin(places, beginning.prefix, beginning.ticket, beginning.deadline)
+        elif self._replica.machine.shard is not None:  # ``shard`` is called at the end of this turn.
+            self._deferred.append(beginning)
+        elif places.keys() - {HOME}:
+            raise _no_place()
+        else:
+            self.has_admitted = True
+            beginning.ticket.complete(self.checked((places.get(HOME) or self._now(index),)))
+
+    def _now(self, index: int) -> Place:
         """For a read that got ``index``: what was acknowledged before it was asked is behind this place.
 
         A leader has acknowledged all that it applied, and nothing else. A follower may have applied what its leader has
         not acknowledged yet, and whoever hears of that later must hear of the change as well.
         """
         index = self._replica.applied_index if self._replica.is_leader else index
-        return Place(max(index, self.history.oldest))
+        return Place(max(index, self.home.history.oldest))
 
-    def checked(self, place: Place) -> Place:
-        """``place``, if all that came behind it is known here. Raises ``Compacted``."""
-        history = self.history
-        if history.reaches(place):
-            return place
+    def checked(self, cursor: Cursor) -> Cursor:
+        """``cursor``, if all that came behind it is known here. Raises ``Compacted``."""
+        if self.merge.reaches(cursor):
+            return cursor
         error = Compacted(
             "What came behind this token is not kept any more, so changes were missed. Read the keys again, and watch "
             "from the token of that read; oldest is the first token that is still good."
         )
-        error.details["oldest"] = self.token(Place(history.oldest))
+        error.details["oldest"] = self.token(self.merge.first_kept(cursor))
         raise error
+
+
+def _no_place() -> BadRequest:
+    return BadRequest("The token tells no place in this cluster's changes; begin again without one.")

@@ -19,11 +19,15 @@ from dkv.kv.commands import REVISION_MAX, UNREADABLE
 TOKEN_CHARS_MAX = 8 * 1024
 """A key of 4 KiB in base64, and positions in a few hundred groups."""
 
+NO_CUT = 0
+"""In the place of a group, where a scan's positions are no cut through all groups (``dkv.store.outlines``). Its index
+is the one slot that the scan covered, or the number of slots if it covered all."""
+
 Natural = Annotated[int, msgspec.Meta(ge=0, le=REVISION_MAX)]
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """Behind so many changes (``place``) of the entry at ``index`` of a group's log; 0: behind all of them."""
+    """Behind so many changes (``place``) of a group's entry with the revision ``index``; 0: behind all of them."""
 
     group: Natural
     index: Natural

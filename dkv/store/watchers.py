@@ -5,7 +5,7 @@ written to each. A cohort that has heard everything is idle, and found again by 
 each length that prefixes have, however many watch. Nobody has a queue: who does not read is left at its place, goes on
 from the history when it reads again, and is sent away if the history has gone on without it.
 
-Law: whoever watches gets each change of its prefix behind its place once, in the order of the log, or is sent away with
+Law: whoever watches gets each change of its prefix behind its place once, in its key's order, or is sent away with
 the place to which it heard all. Everything is done in slices, so that neither a turn nor a write waits for watchers.
 """
 
@@ -15,7 +15,8 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Protocol
 
-from dkv.kv.history import CHANGES_MAX, Change, History, Place
+from dkv.kv.history import CHANGES_MAX
+from dkv.store.merge import Cursor, Merge, Told
 
 SLICE_WRITES = 32
 """Writes, or looks at the history, between two passes of the event loop: half a millisecond."""
@@ -59,31 +60,22 @@ class Watcher(Protocol):
         ...
 
 
-class Source(Protocol):
-    """``dkv.store.feed.Feed``."""
-
-    published: int
-
-    @property
-    def history(self) -> History: ...
-
-
 class Wording(Protocol):
     """How things are said to a watcher."""
 
-    def changes(self, changes: Sequence[Change]) -> tuple[bytes, int]:
+    def changes(self, changes: Sequence[Told]) -> tuple[bytes, int]:
         """Some of them, from the first on, and how many these are: one at least."""
         ...
 
-    def progress(self, place: Place) -> bytes:
+    def progress(self, place: Cursor) -> bytes:
         """Everything up to ``place`` was told."""
         ...
 
-    def behind(self, place: Place) -> bytes:
+    def behind(self, place: Cursor) -> bytes:
         """What comes behind ``place``, to which all was told, is not known here any more."""
         ...
 
-    def farewell(self, place: Place | None) -> bytes:
+    def farewell(self, place: Cursor | None) -> bytes:
         """This node stops. None: the last change that was told says where to go on."""
         ...
 
@@ -93,7 +85,7 @@ class Cohort:
 
     __slots__ = ("chunk", "ends", "is_idle", "left", "place", "prefix", "until", "watchers")
 
-    def __init__(self, prefix: str, place: Place, watcher: Watcher) -> None:
+    def __init__(self, prefix: str, place: Cursor, watcher: Watcher) -> None:
         self.prefix, self.place = prefix, place
         self.watchers = {watcher}
         self.left: list[Watcher] = []
@@ -102,18 +94,28 @@ class Cohort:
         watcher.cohort = self
 
 
+def _united(one: Cohort, other: Cohort) -> Cohort:
+    """The larger one takes the watchers of the smaller."""
+    few, cohort = sorted((one, other), key=lambda each: len(each.watchers))
+    for watcher in few.watchers:
+        watcher.cohort = cohort
+    cohort.watchers |= few.watchers
+    few.watchers, few.is_idle = set(), False
+    return cohort
+
+
 class Watchers:
     """``step`` is to be called, between other things, as long as it returns True, and ``beat`` every ``BEAT_S``."""
 
-    def __init__(self, source: Source, wording: Wording) -> None:
+    def __init__(self, source: Merge, wording: Wording) -> None:
         self._source, self._wording = source, wording
         self._all: set[Watcher] = set()
         self._idle: dict[str, Cohort] = {}
         self._lengths: dict[int, int] = {}
         """Of the prefixes of idle cohorts → how many have it."""
         self._ready: deque[Cohort] = deque()
-        self._early: list[Cohort] = []
-        """Their place is not published yet."""
+        self._early: dict[tuple[str, Cursor], Cohort] = {}
+        """They have heard everything, and in some group more than is published here."""
         self._halted: dict[Watcher, int] = {}
         """Who does not read → since which beat."""
         self._round: list[Watcher] = []
@@ -123,17 +125,19 @@ class Watchers:
         self._owed = 0.0
         """How many of them should have heard by now."""
         self._heard = source.published
-        self._progress = (Place(0), b"")
+        self._progress: tuple[Cursor, bytes] = ((), b"")
         self._beats = self._budget = 0
-        self._counted = source.history.count
+        self._counted = {at: track.history.count for at, track in enumerate(source.tracks)}
 
     def __len__(self) -> int:
         return len(self._all)
 
     # Coming and going
 
-    def add(self, watcher: Watcher, prefix: str, place: Place) -> None:
+    def add(self, watcher: Watcher, prefix: str, place: Cursor) -> None:
         """It hears everything behind ``place``, which the history reaches."""
+        if not self._all:
+            self._heard = self._source.published
         self._all.add(watcher)
         self._ready.append(Cohort(prefix, place, watcher))
 
@@ -155,6 +159,11 @@ class Watchers:
             cohort.watchers.discard(watcher)
             if cohort.is_idle and not cohort.watchers:
                 self._rouse(cohort)
+            elif not cohort.watchers and self._is_early(cohort):
+                del self._early[cohort.prefix, cohort.place]
+
+    def _is_early(self, cohort: Cohort) -> bool:
+        return self._early.get((cohort.prefix, cohort.place)) is cohort
 
     def close(self) -> None:
         """The node stops: all are sent away, in slices."""
@@ -165,25 +174,25 @@ class Watchers:
     def follow(self) -> bool:
         """More was published. Whether somebody is to hear of it."""
         heard, self._heard = self._heard, self._source.published
-        history = self._source.history
-        self._ready += self._early
-        self._early = []
-        if self._idle and not history.reaches(Place(heard)):  # another history: a snapshot was installed
+        self._ready += self._early.values()
+        self._early = {}
+        if self._idle and not self._source.reaches(heard):  # another history: a snapshot was installed
             for cohort in list(self._idle.values()):
-                self._wake(cohort, Place(heard))
+                self._wake(cohort, heard)
         elif self._idle:
-            for prefix in history.cleared_between(heard, self._heard):
+            keys, cleared = self._source.changed_behind(heard)
+            for prefix in cleared:
                 for cohort in [each for each in self._idle.values() if each.prefix.startswith(prefix)]:
-                    self._wake(cohort, Place(heard))
+                    self._wake(cohort, heard)
             idle, lengths = self._idle, tuple(self._lengths)
-            for index, key in history.keys_between(heard, self._heard):
+            for key in keys:
                 for length in lengths:
                     cohort_or_none = idle.get(key[:length])
                     if cohort_or_none is not None:
-                        self._wake(cohort_or_none, Place(index - 1))
+                        self._wake(cohort_or_none, heard)
         return bool(self._ready)
 
-    def _wake(self, cohort: Cohort, place: Place) -> None:
+    def _wake(self, cohort: Cohort, place: Cursor) -> None:
         self._rouse(cohort)
         cohort.place = place
         self._ready.append(cohort)
@@ -201,11 +210,7 @@ class Watchers:
         """It has heard everything."""
         other = self._idle.get(cohort.prefix)
         if other is not None:
-            few, cohort = sorted((other, cohort), key=lambda each: len(each.watchers))
-            for watcher in few.watchers:
-                watcher.cohort = cohort
-            cohort.watchers |= few.watchers
-            few.watchers, few.is_idle = set(), False
+            cohort = _united(other, cohort)
         else:
             length = len(cohort.prefix)
             self._lengths[length] = self._lengths.get(length, 0) + 1
@@ -233,25 +238,27 @@ class Watchers:
         self._budget -= 1
         if not cohort.watchers:
             return False
-        history = self._source.history
-        if cohort.place.index > self._heard:
-            self._early.append(cohort)
+        if cohort.place == self._heard:
+            self._rest(cohort)
             return False
-        if not history.reaches(cohort.place):
+        if not self._source.reaches(cohort.place):
             cohort.chunk, cohort.ends = self._wording.behind(cohort.place), True
             cohort.left = list(cohort.watchers)
             return True
-        changes, cohort.until = history.read(cohort.place, cohort.prefix, self._heard, CHUNK_CHANGES)
+        changes, cohort.until = self._source.read(cohort.place, cohort.prefix, CHUNK_CHANGES)
         if changes:
             cohort.chunk, count = self._wording.changes(changes)
             if count < len(changes):
-                cohort.until = changes[count - 1].place
+                cohort.until = changes[count - 1].cursor
             cohort.left = list(cohort.watchers)
             self._budget -= count // CHANGES_PER_WRITE
             return True
-        cohort.place = cohort.until
-        if cohort.until == Place(self._heard):
+        has_moved, cohort.place = cohort.place != cohort.until, cohort.until
+        if cohort.place == self._heard:
             self._rest(cohort)
+        elif not has_moved:
+            other = self._early.get((cohort.prefix, cohort.place))
+            self._early[cohort.prefix, cohort.place] = cohort if other is None else _united(other, cohort)
         else:
             self._ready.append(cohort)
         return False
@@ -269,11 +276,12 @@ class Watchers:
             cohort.place, cohort.chunk = cohort.until, b""
 
     def _remind(self, watcher: Watcher) -> None:
-        if watcher.cohort is not None and watcher.cohort.is_idle:
-            place = Place(self._heard)
+        cohort = watcher.cohort
+        if cohort is not None and (cohort.is_idle or self._is_early(cohort)):
+            place = self._heard if cohort.is_idle else cohort.place
             self._write(watcher, self._progress_at(place), place)
 
-    def _write(self, watcher: Watcher, data: bytes, until: Place) -> None:
+    def _write(self, watcher: Watcher, data: bytes, until: Cursor) -> None:
         self._budget -= 1
         if not watcher.write(data) and watcher.cohort is not None:
             prefix = watcher.cohort.prefix
@@ -291,9 +299,9 @@ class Watchers:
     def _send_away(self, watcher: Watcher) -> None:
         cohort = watcher.cohort
         if cohort is not None:
-            self.end(watcher, self._wording.farewell(Place(self._heard) if cohort.is_idle else None))
+            self.end(watcher, self._wording.farewell(self._heard if cohort.is_idle else None))
 
-    def _progress_at(self, place: Place) -> bytes:
+    def _progress_at(self, place: Cursor) -> bytes:
         if self._progress[0] != place:
             self._progress = (place, self._wording.progress(place))
         return self._progress[1]
@@ -316,15 +324,17 @@ class Watchers:
 
     def _share(self) -> float:
         """Which part of all is to hear a heartbeat: more when much is written, for then places age sooner."""
-        history = self._source.history
-        changes, self._counted = history.count - self._counted, history.count
-        room = len(history) if history.is_trimmed else CHANGES_MAX
-        return max(BEAT_S / HEARTBEAT_S, changes * TURNOVER / max(room, 1))
+        share = BEAT_S / HEARTBEAT_S
+        for at, track in enumerate(self._source.tracks):
+            history = track.history
+            changes, self._counted[at] = history.count - self._counted.get(at, 0), history.count
+            room = len(history) if history.is_trimmed else CHANGES_MAX
+            share = max(share, changes * TURNOVER / max(room, 1))
+        return share
 
     def _look_at_halted(self) -> None:
-        history = self._source.history
         for watcher, since in list(self._halted.items()):
             if self._beats - since > STUCK_BEATS:
                 watcher.abort()
-            elif watcher.cohort is not None and not history.reaches(watcher.cohort.place):
+            elif watcher.cohort is not None and not self._source.reaches(watcher.cohort.place):
                 self.end(watcher, self._wording.behind(watcher.cohort.place))

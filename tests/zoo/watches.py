@@ -9,18 +9,20 @@ from tests.zoo.mutant import Mutant, edit
 FAULTS = "kill"
 """What makes watchers come back."""
 
+BEFORE = "tuple(each._make((each.index - 1, 0)) if each is change.place else each for each in cursor)"
+
 WATCHES = (
     Mutant(
         "forgetful-watch",
         "A watcher that comes back begins anew: it never hears of what changed while it was away.",
-        (edit(Feed, "begin", ("if not token:", "if token is not None:")),),
+        (edit(Feed, "begin", ("self.places(token) if token else {}", "{}")),),
         faults=FAULTS,
         workload="watch",
     ),
     Mutant(
         "repeating-watch",
         "An event's token stands before it: a watcher that comes back hears of its last change again.",
-        (edit(EventStream, "changes", ("self._token(change.place)", "self._token(Place(change.place.index - 1))")),),
+        (edit(EventStream, "changes", ("self._token(cursor)", f"self._token({BEFORE})")),),
         faults=FAULTS,
         workload="watch",
     ),

@@ -127,15 +127,15 @@ async def test_what_a_token_may_be_refused_for(
     async with start_edge(watched.gate, watched.operations) as edge:
         answer = await edge.ask("GET", "/v1/watch?from=nonsense!")
         assert (answer.status, answer.body["code"]) == (400, "BAD_REQUEST")
-        answer = await edge.ask("GET", f"/v1/watch?from={other.token(Place(9))}")
+        answer = await edge.ask("GET", f"/v1/watch?from={other.token((Place(9),))}")
         assert (answer.status, "another cluster" in answer.body["error"]) == (400, True)
         answer = await edge.ask("GET", "/v1/watch?prefx=a")
         assert answer.status == 400
-        future = watched.feed.token(Place(10_000))
+        future = watched.feed.token((Place(10_000),))
         answer = await edge.ask("GET", f"/v1/watch?from={future}", X_DKV_Timeout="50ms")
         assert (answer.status, answer.body["code"], answer.body["retryable"]) == (504, "TIMEOUT", True)
         assert "behind" in answer.body["error"]
-        old = f"/v1/watch?prefix=k&from={watched.feed.token(Place(2))}"
+        old = f"/v1/watch?prefix=k&from={watched.feed.token((Place(2),))}"
         answer = await edge.ask("GET", old)
         assert (answer.status, answer.body["code"], answer.body["retryable"]) == (410, "COMPACTED", False)
         async with listening(edge, f"?from={answer.body['oldest']}") as listener:
@@ -154,7 +154,7 @@ async def test_who_is_ahead_of_the_node_is_served_once_it_has_come_there(
     async with start_edge(watched.gate, watched.operations) as edge:
         index = watched.inside.replica.last_index
         reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
-        token = watched.feed.token(Place(index + 1))
+        token = watched.feed.token((Place(index + 1),))
         writer.write(f"GET /v1/watch?from={token} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
         await eventually(lambda: watched.inside.replica.waiting)
         await watched.set("a")

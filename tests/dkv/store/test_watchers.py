@@ -15,6 +15,7 @@ from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, History, Place
 from dkv.kv.state_machine import KeyValue
 from dkv.store import watchers as watchers_module
+from dkv.store.merge import Merge
 from dkv.store.tokens import Position, Token, read_token, write_token
 from dkv.store.watchers import Cohort, Watchers
 from tests.dkv.kv.test_history import concerns
@@ -32,11 +33,11 @@ def place_of(text: str) -> Place:
 
 
 class Node:
-    """A ``Source``: a state machine, and how much of it is published."""
+    """A ``Track``: a state machine, and how much of it is published."""
 
     def __init__(self) -> None:
         self.machine = KeyValue()
-        self.published = 0
+        self.revision = self.cleared = 0
 
     @property
     def history(self) -> History:
@@ -81,8 +82,9 @@ class World:
         self.node = Node()
         self.index, self.time_ms = 1, 1
         self.node.machine.apply(1, encode_batch(Batch(1, [Command(Op.SET, features.KEY, str(1 + seed % 2))])))
-        self.node.published = 1
-        self.watchers = Watchers(self.node, EventStream(token))
+        self.node.revision = 1
+        self.merge = Merge([self.node])
+        self.watchers = Watchers(self.merge, EventStream(lambda cursor: token(*cursor)))
         self.connections: list[Connection] = []
         self.all: list[Change] = []
         self.lost = 0
@@ -105,16 +107,17 @@ class World:
         return Command(Op.SET, key, str(self.rng.random()), ttl_ms=self.rng.choice([0, 50]))
 
     def publish(self) -> None:
-        self.node.published = self.index
+        self.node.revision = self.index
+        self.merge.publish()
         self.watchers.follow()
 
     def connect(self) -> None:
         prefix = self.rng.choice(["", "a", "ab", "b", "bb2", "zz"])
-        self.begin(Connection(prefix, Place(self.rng.choice([self.index, self.node.published]))))
+        self.begin(Connection(prefix, Place(self.rng.choice([self.index, self.node.revision]))))
 
     def begin(self, connection: Connection) -> None:
         self.connections.append(connection)
-        self.watchers.add(connection, connection.prefix, connection.began)
+        self.watchers.add(connection, connection.prefix, (connection.began,))
 
     def halt_or_go_on(self) -> None:
         for connection in self.rng.sample(self.connections, len(self.connections) // 4):
@@ -136,7 +139,7 @@ class World:
             place = place_of(connection.last)
             if not self.node.history.reaches(place):
                 self.lost += 1
-                place = Place(self.node.published)
+                place = Place(self.node.revision)
             self.begin(Connection(connection.prefix, place))
 
     def install(self) -> None:
