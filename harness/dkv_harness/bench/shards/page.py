@@ -164,7 +164,7 @@ class Page:
             (each.what, f"{'≥' if each.at_least else '≤'} {each.limit:g}", *self.verdict(each)) for each in TARGETS
         ]
         counts = Counter(row[-1].strip("*") for row in targets)
-        told = ", ".join(f"{count} {word}" for word, count in counts.items())
+        told = ", ".join(f"{counts[word]} {word}" for word in sorted(counts))
         names = [f"n{number}" for number in range(1, NODES + 1)]
         figures = [(what, *self._cells((system, name) for system in SYSTEMS)) for name, what in FIGURES.items()]
         shares = [(what, *self._cells((at, f"{load}-{name}") for name in names)) for what, (at, load) in SHARES.items()]
