@@ -41,6 +41,8 @@ LOOK_S: Final = 0.05
 """Between two looks at a checkpoint that is being written, and between two attempts, which lets writers in."""
 ATTEMPTS_MAX: Final = 10
 """An attempt fails if a move ends between two of its pins, or if its hold was taken for an orphan."""
+PIN_S: Final = 1.5
+"""A pin takes two round trips. Writers wait meanwhile, so a lost frame soon ends the attempt."""
 FETCH_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0)
 """For a chunk from another node. A lost frame is asked for again soon, and a slow link still gets its time."""
 RENEW_S: Final = LEASE_S / 6
@@ -101,7 +103,10 @@ class Backups:
         """Raises ``SlotMoved`` unless the pins are one state of all keys."""
 
         async def pin(group: GroupId, hold: steps.TxnId | None) -> Pinned:
-            return await self._calls.ask(nodes[group], PinExcerpt(group, backup, hold), Pinned, deadline)
+            with suppress(Timeout):
+                request = PinExcerpt(group, backup, hold)
+                return await self._calls.ask(nodes[group], request, Pinned, self._clock.now() + PIN_S)
+            raise elsewhere()
 
         if not self._atlas.table.version:
             return {HOME: await pin(HOME, None)}

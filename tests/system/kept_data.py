@@ -1,12 +1,13 @@
 """The data directory of one node, as a version wrote it: later versions must open it, whole.
 
-``python -m tests.system.kept_data`` makes ``kept-data/NAME.tar.xz`` anew, by the version of this checkout, where a
+``python -m tests.system.kept_data [--sharded]`` makes ``kept-data/NAME.tar.xz`` anew, by this checkout, where a
 format has changed: a node that was killed, with a part of its state in a checkpoint and the rest in the log. The
 archives of older formats stay as they are.
 """
 
 from __future__ import annotations
 
+import argparse
 import io
 import json
 import subprocess
@@ -18,11 +19,13 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from dkv.client import Client, Delete, Set
-from dkv.kv.features import LATEST
+from dkv.kv.features import LATEST, SHARDED
+from dkv.slots import slot_of
 from tests.system.processes import eventually
 
 KEPT = Path(__file__).parent / "kept-data"
 SETTINGS = "[raft_options]\ncheckpoint_entries = 40\nkeep_entries = 2\n"
+GROUPS = 3
 READY_S = 60.0
 
 
@@ -31,7 +34,7 @@ def node(directory: Path) -> Iterator[tuple[str, subprocess.Popen[str]]]:
     """One that runs on ``directory / "n1"``, and its address; killed at the end."""
     (directory / "dkv.toml").write_text(SETTINGS)
     command = [sys.executable, "-m", "dkv", "serve", "--id", "n1", "--data-dir", str(directory / "n1")]
-    command += ["--config", str(directory / "dkv.toml"), "--gossip-profile", "local"]
+    command += ["--config", str(directory / "dkv.toml"), "--gossip-profile", "local", "--groups", "1"]
     for flag in ("--rest", "--gossip", "--raft"):
         command += [flag, "127.0.0.1:0"]
     with (directory / "log").open("w") as log:
@@ -69,6 +72,26 @@ def settle(client: Client) -> None:
     eventually(lambda: (table := client.shards())["version"] > 0 and table["settled"], True)
 
 
+def fill_groups(client: Client) -> None:
+    """Shard the cluster, and leave every kind of step between groups on both sides of a checkpoint."""
+    client.set("unsharded", "x")
+    client.set_shards(groups=GROUPS)
+    settle(client)
+    client.set_shards(balance=False)
+    for _ in range(2):
+        fill(client)
+        client.txn().then(*(Set(f"everywhere/{number}", "x") for number in range(12))).commit()
+        for group in range(1, GROUPS + 1):
+            client.move_slots([slot_of("late/mortal"), slot_of("late/bytes")], group)
+    settle(client)
+
+
+def asks_for_groups() -> bool:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--sharded", action="store_true", help=f"of a node with {GROUPS} groups")
+    return bool(parser.parse_args().sharded)
+
+
 def take(client: Client, name: str) -> int:
     """A lock for a century, and its token."""
     return client.lock(name, ttl=3_000_000_000, label="a test").__enter__().token
@@ -90,17 +113,18 @@ def found(client: Client) -> dict[str, list[object]]:
 
 
 def main() -> None:
+    is_sharded = asks_for_groups()
     with tempfile.TemporaryDirectory() as folder, node(Path(folder)) as (rest, process):
         with Client(rest) as client:
             tokens = {"early": take(client, "early")}
-            fill(client)
+            (fill_groups if is_sharded else fill)(client)
             tokens["late"] = take(client, "late")
             status, want = client.status(), found(client)
         assert 0 < status["checkpoint_index"] < status["applied_index"], status
         process.kill()
         process.wait()
         KEPT.mkdir(exist_ok=True)
-        with tarfile.open(KEPT / f"level-{LATEST}.tar.xz", "w:xz") as archive:
+        with tarfile.open(KEPT / f"level-{SHARDED if is_sharded else LATEST}.tar.xz", "w:xz") as archive:
             archive.add(Path(folder, "n1"), "n1", filter=_nobodys)
             data = json.dumps({"keys": want, "locks": tokens}, indent=1).encode()
             about = tarfile.TarInfo("want.json")

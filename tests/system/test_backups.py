@@ -107,7 +107,7 @@ def test_readers_that_stand_still_hold_nothing_up(start, tmp_path):
 
 
 def test_a_checkpoint_is_written_only_to_save_bytes_or_to_replace_a_damaged_one(start, tmp_path):
-    node = start("n1")
+    node = start("n1", "--groups", "1")
     command = ("backup", tmp_path / "file", "-n", node.ready["rest"])
     node.put("large", "x" * 1_000_000)
     assert answer(*command)["checkpoint_bytes"] == 0
@@ -144,7 +144,7 @@ def test_a_backup_takes_tls_and_an_admin_and_keeps_the_tokens(start, tmp_path):
 
 
 def test_a_backup_does_not_take_the_last_room_of_a_disk(start, tmp_path):
-    node = start("n1", "--fault-port", "0", wait=False)
+    node = start("n1", "--groups", "1", "--fault-port", "0", wait=False)
     port = json.loads(node.child.stdout.readline())["port"]
     node.wait_ready()
     for number in range(12):

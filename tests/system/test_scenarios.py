@@ -37,11 +37,11 @@ def test_clients_do_not_notice_an_upgrade_from_the_released_version(tmp_path: Pa
     assert "a follower" in second
 
 
-@pytest.mark.parametrize("scenario", ["restore --tls --tokens", "recover"])
+@pytest.mark.parametrize("scenario", ["restore --tls --tokens", "recover --groups 3"])
 def test_a_new_cluster_has_the_data_and_never_mixes_with_the_old_one(tmp_path: Path, scenario: str) -> None:
     checks = valid(tmp_path / "run", *scenario.split())
     assert checks["saved state"]["writes_before"] > 0
     assert checks["saved state at every node"]["keys"] > 0
     assert len(checks["saved state at every node"]["nodes"]) == 3
     assert list(checks["clusters never mix"]["served_by"].values()) == [["old"], ["new"], ["old"]]
-    assert ("replaced nodes stop" in checks) == (scenario == "recover")
+    assert ("replaced nodes stop" in checks) == ("one owner a slot" in checks) == scenario.startswith("recover")

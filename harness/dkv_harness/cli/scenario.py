@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from dkv.errors import exit_codes
+from dkv_harness.cluster.layout import GROUPS_MAX
 from dkv_harness.cluster.ports import OFFSET_MAX
 from dkv_harness.exits import ended, wants_json
 
@@ -21,6 +22,12 @@ from dkv_harness.exits import ended, wants_json
     help="The version that an upgrade begins with: a wheel, a checkout or a virtual environment.",
 )
 @click.option("--nodes", type=click.IntRange(3, 9), default=3, show_default=True)
+@click.option(
+    "--groups",
+    type=click.IntRange(1, GROUPS_MAX),
+    help="Shard over so many groups; in an upgrade, at its end. Default: 1.",
+)
+@click.option("--replicas", type=click.IntRange(3, 9), help="Nodes that hold each group but the first. Default: 5.")
 @click.option("--tls", is_flag=True, help="As of `chaos`, without renewals.")
 @click.option("--tokens", is_flag=True, help="As of `chaos`.")
 @click.option("--node-command", help="What starts a node, before its flags; in an upgrade, one of the new version.")
@@ -34,7 +41,7 @@ def scenario(context: click.Context, /, output: str | None, **options: Any) -> N
     \b
     upgrade  restart one node after the other with this version, followers first
     restore  take a backup, lose all nodes, make a new cluster of the backup
-    recover  lose a majority, make a new cluster of one survivor
+    recover  lose a majority, make a new cluster of what survives
 
     After a restore or a recovery the lost nodes return, and no client may be served by both clusters.
     """
@@ -42,6 +49,8 @@ def scenario(context: click.Context, /, output: str | None, **options: Any) -> N
         raise click.UsageError("An upgrade needs the version to begin with: --from WHEEL, or --from FOLDER.")
     if options["name"] != "upgrade" and options["older"] is not None:
         raise click.UsageError("--from is for the scenario upgrade.")
+    if options["replicas"] and (options["groups"] or 1) == 1:
+        raise click.UsageError("--replicas is for a cluster with several --groups.")
 
     def work(as_json: bool) -> int:
         from dkv_harness.chaos.scenarios import commands  # Other verbs start faster without these imports.

@@ -21,6 +21,7 @@ from dkv_harness.chaos.scenarios import disasters
 from dkv_harness.chaos.scenarios.stage import CLIENTS, WORKLOAD, Script, Stage
 from dkv_harness.chaos.scenarios.upgrade import upgrade
 from dkv_harness.cluster import foreground
+from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import UsageError
 from dkv_harness.plan.drawing import draw
@@ -35,7 +36,13 @@ def scenario(*, as_json: bool, **options: Any) -> int:
         return _execute(script, None, options, as_json)
     with tempfile.TemporaryDirectory(prefix="dkv-upgrade-") as scratch:
         older = _build(options["older"], Path(scratch))
-        return _execute(partial(upgrade, node_command=options["node_command"]), older, options, as_json)
+        return _execute(
+            partial(upgrade, node_command=options["node_command"], layout=_layout(options)), older, options, as_json
+        )
+
+
+def _layout(options: dict[str, Any]) -> Layout:
+    return Layout(options["groups"] or 1, options["replicas"])
 
 
 def _build(given: Path, scratch: Path) -> Build:
@@ -68,23 +75,30 @@ def _execute(script: Script, older: Build | None, options: dict[str, Any], as_js
         again=_again(options),
         tls=tls,
         tokens=tokens,
+        groups=options["groups"] or 1,
+        replicas=options["replicas"],
         **part(["dkv-harness"]),
     )
     files = RunFiles(out, manifest, plan, [])
     command, offset = older.command if older else options["node_command"], options["port_offset"]
-    system = DkvSystem(RunDir(files.cluster), nodes, node_command=command, port_offset=offset, tls=tls, tokens=tokens)
+    layout = ONE_GROUP if older else _layout(options)
+    system = DkvSystem(
+        RunDir(files.cluster), nodes, node_command=command, port_offset=offset, tls=tls, tokens=tokens, layout=layout
+    )
 
     def say(sentence: str) -> None:
         if not as_json:
             print(sentence, file=sys.stderr, flush=True)
 
     say(f"starting {nodes} nodes{f' of {older.name}' if older else ''}; everything goes to {out}")
-    return present(out, run_to_end(Stage(system, plan, files, say).play(script)), [manifest.again], as_json)
+    return present(
+        out, run_to_end(Stage(system, plan, files, say, manifest.groups).play(script)), [manifest.again], as_json
+    )
 
 
 def _again(options: dict[str, Any]) -> str:
     words = ["dkv-harness", "scenario", options["name"]]
-    for flag, name in (("--from", "older"), ("--nodes", "nodes"), ("--node-command", "node_command")):
+    for name in ("older", "nodes", "groups", "replicas", "node_command"):
         if options[name] is not None:
-            words += [flag, str(options[name])]
+            words += ["--from" if name == "older" else f"--{name.replace('_', '-')}", str(options[name])]
     return shlex.join([*words, *(f"--{name}" for name in ("tls", "tokens") if options[name])])

@@ -7,22 +7,29 @@ return dial it, and clients know the addresses of both clusters.
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from dkv.slots import HOME, SLOTS, slot_of
 from dkv_harness.chaos import copies
 from dkv_harness.chaos.scenarios.stage import WAIT_S, Stage, StepFailed
 from dkv_harness.cluster import growth, security
 from dkv_harness.cluster.dkv_command import run_dkv
+from dkv_harness.cluster.layout import ONE_GROUP
+from dkv_harness.cluster.shards import Table
 from dkv_harness.history.events import EventType
+from dkv_harness.history.records import Check, Validity
 from dkv_harness.system import Client, NotApplied, Unknown
 from dkv_harness.systems import dkv_backups
 
 WITNESS = "witness"
 """The key of the clients that stand beside the history."""
+PROBES = 4096
+"""So many names fall into every slot."""
 CLIENT_S = 1.0
 """Short, because every operation of a client whose cluster is gone takes so long."""
 
@@ -46,30 +53,63 @@ async def restore(stage: Stage) -> None:
             data.rename(data.with_name("data-lost"))
             await dkv_backups.restore(file, system.run_dir, founder)
             values = await _found(stage, founder, lost)
-        await _go_on(stage, copies.Copy("the restored backup", began_s, ended_s, values), lost, veteran, replaces=False)
+        copy = copies.Copy("the restored backup", began_s, ended_s, values)
+        stage.checks.append(saved_state(copy, copies.writes_of(stage.events)))
+        await _go_on(stage, copy, lost, veteran, replaces=False)
 
 
 async def recover(stage: Stage) -> None:
-    """All nodes but one follower are lost. It owes the new cluster all that it had when a read there succeeded."""
+    """As few followers survive as have all groups among them. They owe the new cluster all that reads there found."""
     system = stage.system
     async with aclosing(Witness("a client from before the loss", system.client(CLIENT_S))) as veteran:
         async with stage.load(CLIENT_S):
             await veteran.settle(stage, system.nodes)
             await stage.served()
-            leader = await stage.leader()
-            survivor = next(name for name in system.nodes if name != leader)
-            lost = [name for name in system.nodes if name != survivor]
-            began_s = await _caught_up_s(stage, survivor)
+            table = None if system.layout == ONE_GROUP else await stage.settled()
+            leader, holders = await stage.leader(), _holders(table) if table else {"k0": system.nodes}
+            survivors = fewest_with_all([name for name in system.nodes if name != leader], holders.values())
+            lost = [name for name in system.nodes if name not in survivors]
+            began_s = min([await _caught_up_s(stage, name, [*holders]) for name in survivors])
             with stage.step("loss", lost, f"lose {', '.join(lost)}, of which {leader} led"):
                 await system.kill(lost)
-        with stage.step("recover", [survivor], f"stop {survivor}, and make it a cluster with `dkv recover`"):
-            await system.terminate([survivor])
+        founder, *others = survivors
+        lost += others  # They return with their old data, as if an operator had forgotten to empty them.
+        with stage.step(
+            "recover", survivors, f"stop {', '.join(survivors)}, and make {founder} a cluster with `dkv recover`"
+        ):
+            await system.terminate(survivors)
             ended_s = stage.clock()
-            await asyncio.to_thread(run_dkv, "recover", "--data-dir", system.run_dir.data(survivor), "--yes")
-            values = await _found(stage, survivor, lost)
-        await _go_on(
-            stage, copies.Copy(f"the recovery of {survivor}", began_s, ended_s, values), lost, veteran, replaces=True
-        )
+            directories = [f"--data-dir={system.run_dir.data(name)}" for name in survivors]
+            await asyncio.to_thread(run_dkv, "recover", *directories, "--yes")
+            values = await _found(stage, founder, lost)
+        copy = copies.Copy(f"the recovery of {founder}", began_s, ended_s, values)
+        stage.checks.append(saved_state(copy, copies.writes_of(stage.events), table))
+        await _go_on(stage, copy, lost, veteran, replaces=True)
+
+
+def saved_state(copy: copies.Copy, writes: copies.Writes, table: Table | None = None) -> Check:
+    """With a ``table`` each group is judged alone, since a survivor may lag further in one than in another."""
+    slots = table.slots if table else (HOME,) * SLOTS
+    checks = [
+        copies.check("saved state", copy, {key: each for key, each in writes.items() if slots[slot_of(key)] == group})
+        for group in sorted(set(slots))
+    ]
+    if wrong := [check for check in checks if check.validity is not Validity.VALID]:
+        return wrong[0]
+    detail = {"keys": len(copy.values), "writes_before": sum(check.detail["writes_before"] for check in checks)}
+    return Check(name="saved state", validity=Validity.VALID, detail=detail)
+
+
+def fewest_with_all(nodes: Sequence[str], groups: Collection[Collection[str]]) -> list[str]:
+    """The fewest of these nodes that have a replica of each group. So some group has only one, and no majority."""
+    choices = (each for size in range(1, len(nodes) + 1) for each in itertools.combinations(nodes, size))
+    return list(next(each for each in choices if all({*each} & {*replicas} for replicas in groups)))
+
+
+def _holders(table: Table) -> dict[str, Collection[str]]:
+    """One key of each group, and the nodes that have a replica of that group."""
+    keys = {table.slots[slot_of(key)]: key for key in (f"probe{number}" for number in range(PROBES))}
+    return {keys[group.id]: group.replicas for group in table.groups if group.id in keys}
 
 
 @dataclass
@@ -99,11 +139,11 @@ class Witness:
         await self.client.close()
 
 
-async def _caught_up_s(stage: Stage, name: str) -> float:
-    """A moment by which the node had every acknowledged write: the start of a linearizable read that it answered."""
+async def _caught_up_s(stage: Stage, name: str, keys: Sequence[str]) -> float:
+    """A moment by which the node had every acknowledged write: the start of linearizable reads that it answered."""
     async for _ in stage.polls():
         began_s = stage.clock()
-        if not await stage.reads.read(name, ["k0"]):
+        if not await stage.reads.read(name, keys):
             return began_s
     raise StepFailed(f"{name} answers no read")
 
@@ -118,14 +158,15 @@ async def _found(stage: Stage, founder: str, lost: Sequence[str]) -> Mapping[str
 
 
 async def _go_on(stage: Stage, copy: copies.Copy, lost: Sequence[str], veteran: Witness, *, replaces: bool) -> None:
-    """Judge what was saved, grow to the old size under load, let the lost nodes return, and compare again."""
+    """Grow to the old size under load, let the lost nodes return, and compare again."""
     system = stage.system
-    stage.checks.append(copies.check("saved state", copy, copies.writes_of(stage.events)))
     async with stage.load(CLIENT_S):
         for _ in lost:
             name = f"n{system.roster.next_number}"
             with stage.step("join", [name], f"let {name} join with an empty disk"):
                 await asyncio.to_thread(growth.add, system.cluster)
+        if system.layout != ONE_GROUP:
+            await stage.settled()
         await stage.served()
         await _return(stage, lost, veteran, replaces=replaces)
     with stage.step("compare", system.nodes, "compare the saved keys at every node"):

@@ -20,6 +20,7 @@ from dkv_harness.chaos.live import ChildJudge
 from dkv_harness.chaos.observer import Observer
 from dkv_harness.chaos.rig import dkv_rig
 from dkv_harness.chaos.safety import Safety
+from dkv_harness.cluster.shards import Table
 from dkv_harness.cluster.waking import WakingClock
 from dkv_harness.errors import HarnessError
 from dkv_harness.history.events import Event, EventType
@@ -29,7 +30,7 @@ from dkv_harness.system import Unrestorable
 from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.workloads.clients import NodeReads
 from dkv_harness.workloads.deeds import Known, perform
-from dkv_harness.workloads.recorder import Order, Recorder
+from dkv_harness.workloads.recorder import NOTHING, Numbered, Order, Recorder
 
 WORKLOAD = "register"
 CLIENTS, PAUSE_S = 6, 0.02
@@ -46,17 +47,29 @@ STEPS = "every step worked"
 Script = Callable[["Stage"], Awaitable[None]]
 
 
+class _Order(Order):
+    """Where only the revisions of one key are in order, a new cluster's still lie above all of the old one's."""
+
+    floor = NOTHING
+
+    def before(self, key: str) -> Numbered:
+        return max(super().before(key), self.floor, key=lambda write: write.revision)
+
+
 class Stage:
     """A script acts on ``system`` and adds to ``checks``. ``say`` tells a person of each step."""
 
-    def __init__(self, system: DkvSystem, plan: Plan, files: RunFiles, say: Callable[[str], None]) -> None:
+    def __init__(
+        self, system: DkvSystem, plan: Plan, files: RunFiles, say: Callable[[str], None], groups: int = 1
+    ) -> None:
         self.system, self.path = system, files.path
         self.checks: list[Check] = []
         self.events: list[Event] = []
         self._plan, self._files, self._say = plan, files, say
         self._rig, self._court, self._now = dkv_rig(system), ChildJudge(), WakingClock()
         self._origin_s = self._now()
-        self._known = Known(order=Order(self.clock))
+        self._order = _Order(self.clock, by_key=groups > 1)
+        self._known = Known(order=self._order)
         self._recorder = Recorder(self.clock, (self.events.append, files.event, self._court.feed))
         self.reads = NodeReads(self._recorder, WORKLOAD, lambda node: self._rig.client_at(node, READ_S), self._known)
         self._observer = Observer(self._rig.world(self._now), self.clock, files.sample, files.flush)
@@ -144,6 +157,13 @@ class Stage:
                 return max(leaders, key=lambda sample: sample.term).node
         raise StepFailed(f"nobody led for {WAIT_S:g} s")
 
+    async def settled(self) -> Table:
+        """The table of a sharded cluster, once nothing moves."""
+        async for _ in self.polls():
+            if (table := await self.system.table(await self.leader())) and table.version and table.settled:
+                return table
+        raise StepFailed(f"the groups did not settle within {WAIT_S:g} s")
+
     async def start(self, name: str) -> None:
         """Start a node from its data, and wait for its ``/readyz``."""
         await self.system.launch([name])
@@ -157,6 +177,7 @@ class Stage:
         await self._observer.look(digests=False)  # A look that is under way still belongs to the old cluster.
         self.checks += self._observer.safety.violations.values()
         self._observer.safety = Safety()
+        self._order.floor = self._order.newest
         self._prefix, self._keys = "new-k", set()
 
     async def _act(self, script: Script) -> None:
@@ -187,6 +208,7 @@ class Stage:
         await finale.heal()
         first_write_s = await finale.wait_write()
         self.checks.append(judge.progress(first_write_s, await finale.read_all(sorted(self._keys)), finale.bound_s))
+        self.checks += await finale.settle_groups()
         last = await finale.settle()
         self._observer.safety.finish(last)
         if (digests := judge.equal_digests(last, finale.bound_s)) is not None:

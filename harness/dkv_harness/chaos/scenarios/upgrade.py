@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from dkv.client import DkvError, Set
 from dkv_harness.chaos.scenarios.stage import Stage
+from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.cluster.survey import FIRST_LEVEL
@@ -35,8 +36,8 @@ class Release(NamedTuple):
         return f"{self.version} at feature level {self.feature_level}"
 
 
-async def upgrade(stage: Stage, node_command: str | None) -> None:
-    """``node_command`` starts a node of the new version; None means this installation."""
+async def upgrade(stage: Stage, node_command: str | None, layout: Layout) -> None:
+    """``node_command`` starts a node of the new version; None means this installation. ``layout`` comes last."""
     system = stage.system
     old, new = await _release(stage, system), await _new_release(stage, node_command)
     await system.install(NODE_COMMAND if node_command is None else words_of(node_command))
@@ -57,9 +58,21 @@ async def upgrade(stage: Stage, node_command: str | None) -> None:
             waiting.remove(name)
             await stage.served()
         stage.expect("feature level", early or await _not_raised(stage, new), before=old._asdict(), after=new._asdict())
+        if layout != ONE_GROUP:
+            await _shard(stage, layout)
         await stage.served()
     longest_s = max(each.return_s - each.invoke_s for each in pair(stage.events) if each.return_s is not None)
     stage.expect("no client saw an error", errors(stage.events), longest_operation_s=round(longest_s, 3))
+
+
+async def _shard(stage: Stage, layout: Layout) -> None:
+    with stage.step("shard", (), f"spread the keys over {layout.groups} groups"):
+        try:
+            async with stage.system.session(stage.system.nodes, CLIENT_S) as client:
+                await client.set_shards(groups=layout.groups_min, replicas=layout.replicas)
+        except DkvError as error:
+            raise Undecided(str(error)) from error
+        await stage.settled()
 
 
 def errors(events: Iterable[Event]) -> list[str]:

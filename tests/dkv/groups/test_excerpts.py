@@ -1,0 +1,73 @@
+"""A replica's side of a backup, when holds end early, frames are repeated and the backup's node dies."""
+
+import asyncio
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from dkv.backup_format import CHUNK_BYTES
+from dkv.errors import Busy, SlotMoved
+from dkv.groups import excerpts
+from dkv.groups.excerpts import Excerpts, FetchExcerpt, KeepExcerpts, PinExcerpt
+from dkv.groups.tasks import Tasks
+from dkv.kv import steps
+from dkv.kv.state_machine import KeyValue
+from dkv.raft.checkpoint import Records
+from dkv.raft.contracts import Entry
+from tests.dkv.kv.test_merging import TXN, apply
+
+pytestmark = pytest.mark.asyncio
+
+COMMAND = b"\1" * CHUNK_BYTES
+BACKUP, OTHER = (1, 1), (1, 2)
+
+
+@pytest.fixture
+def machine():
+    return KeyValue()
+
+
+@pytest.fixture
+def ask(machine):
+    local, handlers = Mock(id=1, holding=steps.Holding(), router=AsyncMock()), {}
+    local.replica = Mock(machine=machine, applied_index=2, applied_since=lambda index: [Entry(COMMAND, 2, 1)])
+    local.replica.status().checkpoint_index = 0
+    atlas = Mock(me="n1.0", local={1: local}, hosted=lambda group: local, calls=Mock(serve=handlers.__setitem__))
+    Excerpts(atlas, Mock(), Tasks(pytest.fail))
+    return lambda request: handlers[type(request)](request, 0.0)
+
+
+async def test_a_sharded_group_is_pinned_only_while_the_hold_stands(ask, machine):
+    apply(machine, steps.command_of(steps.Begin()))
+    for hold in (None, TXN):
+        with pytest.raises(SlotMoved):
+            await ask(PinExcerpt(1, BACKUP, hold))
+    apply(machine, steps.command_of(steps.Prepare(TXN, [1], steps.Part(held_prefix=""))))
+    assert (await ask(PinExcerpt(1, BACKUP, TXN))).part.digest == machine.digest()
+    apply(machine, steps.command_of(steps.Finish(TXN, steps.Verdict(steps.Branch.NONE))))
+    with pytest.raises(SlotMoved):
+        await ask(PinExcerpt(1, OTHER, TXN))
+
+
+async def test_a_repeated_or_late_fetch_skips_nothing(ask):
+    await ask(PinExcerpt(1, BACKUP, None))
+    first, again = await asyncio.gather(*(ask(FetchExcerpt(1, BACKUP, 0)) for _ in range(2)))
+    second = await ask(FetchExcerpt(1, BACKUP, len(first)))
+    with pytest.raises(Busy):
+        await ask(FetchExcerpt(1, BACKUP, 0))
+    assert (again, await ask(FetchExcerpt(1, BACKUP, len(first)))) == (first, second)
+    assert Records().feed(first + second) == [COMMAND]
+
+
+@pytest.mark.parametrize("is_needed", [False, True], ids=["released", "its lease ends"])
+async def test_a_pin_that_has_ended_makes_room(ask, is_needed, monkeypatch):
+    monkeypatch.setattr(excerpts, "PINS_MAX", 1)
+    await ask(PinExcerpt(1, BACKUP, None))
+    with pytest.raises(Busy, match="already"):
+        await ask(PinExcerpt(1, OTHER, None))
+    monkeypatch.setattr(excerpts, "LEASE_S", 0 if is_needed else 3600)
+    await ask(KeepExcerpts(BACKUP, is_needed))
+    await asyncio.sleep(0.002)  # Timers fire in their order.
+    await ask(PinExcerpt(1, OTHER, None))
+    with pytest.raises(Busy, match="no longer"):
+        await ask(FetchExcerpt(1, BACKUP, 0))
