@@ -137,7 +137,7 @@ class Atlas:
     ) -> T:
         """At the group's leader, or first at this node's replica if ``nearby`` will do. It is sent again as long as it
         had no effect, and if it ``repeats`` without harm also when that is unknown."""
-        group, give_up, attempt = request.group, min(deadline, self.clock.now() + LEADER_PATIENCE_S), 0
+        group, give_up, attempt = request.group, self._patience(deadline), 0
         if group not in self.table.groups:
             raise _no_leader(group)
         node = self.me if nearby and self.serving(group) else self.leader(group)
@@ -153,8 +153,8 @@ class Atlas:
                 if (error.outcome is Outcome.UNKNOWN and not repeats) or (is_late and until == deadline):
                     raise
                 if is_late:
-                    give_up = min(deadline, self.clock.now() + LEADER_PATIENCE_S)
-                elif self.clock.now() + PAUSE_S_MAX >= give_up:
+                    give_up = self._patience(deadline)
+                elif self.clock.now() >= give_up:
                     raise _no_leader(group) from None
                 failed, node = node, self._hinted(group, error)
             if attempt:
@@ -162,6 +162,11 @@ class Atlas:
             attempt += 1
             if node is None and (self.leader(group) != failed or is_late):
                 node = self.leader(group)
+
+    def _patience(self, deadline: float) -> float:
+        """It ends well before the client's, who would else not hear that nothing was changed."""
+        now = self.clock.now()
+        return now + min(LEADER_PATIENCE_S, (deadline - now) / 2)
 
     def _hinted(self, group: GroupId, error: DkvError) -> NodeId | None:
         self._guesses.pop(group, None)

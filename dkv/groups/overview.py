@@ -62,7 +62,7 @@ def with_figures(document: dict[str, Any], reports: Mapping[NodeId, NodeReport])
         {"id": name_in(node), "zone": report.zone, "requests_per_s": round(sum(report.load.values()), 1)}
         for node, report in sorted(reports.items())
     ]
-    return document | {"nodes": nodes}
+    return document | {"nodes": nodes if document["version"] else [each | {"requests_per_s": None} for each in nodes]}
 
 
 def replica_status(local: LocalGroup) -> dict[str, Any]:

@@ -68,7 +68,7 @@ class Sharding:
         writes = Writes(atlas, load)
         self.commits = commits = Commits(atlas, writes, tasks, first_number=around.wall_ms() * 1000)
         self.cuts = cuts = Cuts(atlas, commits, load)
-        self.rights = Rights(atlas, around.notice_s)
+        self.rights = Rights(atlas, tasks, around.notice_s)
         self._originals = Originals(atlas)
         serve_surveys(atlas, cuts)
         pages = ShardedScans(atlas, cuts, tasks, around.cluster, scans)

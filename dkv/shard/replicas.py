@@ -53,7 +53,6 @@ def repair(table: Table, picture: Picture, group: int) -> Shift | None:
 def spread(table: Table, picture: Picture) -> Shift | None:
     """A replica that would be better off elsewhere: in another zone first, then at an emptier node."""
     shifts: list[Shift] = []
-    # What was changed last moves last, so that what an operator has just moved stays.
     for group in sorted(table.groups.keys() - {HOME}, key=lambda each: (table.groups[each].version, each)):
         replicas = table.groups[group].replicas
         for node in replicas:
@@ -63,6 +62,15 @@ def spread(table: Table, picture: Picture) -> Shift | None:
                 return Shift(group, node, best, f"the group has several replicas in zone {picture.zone(node)}")
             equals = [each for each in picture.able if each not in replicas and _crowd(picture, each, others) == crowd]
             shifts += [Shift(group, node, each, "replicas are evened out") for each in equals]
+    led = Counter(report.leader for report in picture.groups.values())
+    last = max(placement.version for placement in table.groups.values())
+
+    def cost(shift: Shift) -> tuple[bool, bool, int]:
+        """What an operator has just moved stays, and so do leaders. The new replica should be able to relieve one."""
+        leader = picture.groups[shift.group].leader
+        return table.groups[shift.group].version == last, shift.source == leader, -led[leader]
+
+    shifts.sort(key=cost)
     return _evening(picture.able, _replica_counts(table).__getitem__, shifts) or _for_leading(table, picture, shifts)
 
 

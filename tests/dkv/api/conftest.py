@@ -172,6 +172,12 @@ class FakeOperations:
     async def remove(self, name: str, deadline: float) -> None:
         self._call("remove", name)
 
+    async def shards(self, *, figures: bool) -> dict[str, Any]:
+        return {"version": 0}
+
+    async def place(self, order: Any, deadline: float) -> None:
+        self._call("place", order)
+
     async def find_history(self, index: int, deadline: float) -> LeaderHint | None:
         return self.history_at
 

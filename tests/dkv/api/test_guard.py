@@ -53,6 +53,7 @@ async def test_the_cluster_itself_is_for_admins(start_edge):
         made = await edge.ask("PUT", "/v1/tokens/all", {"write": [""]}, **ROOT)
         assert await places_with(403, edge, Authorization=f"bearer {made.body['token']}") == {
             *("POST /join", "POST /leave", "POST /leader", "DELETE /nodes/{name}", "GET /v1/backup"),
+            *("PATCH /v1/shards", "POST /v1/shards/moves"),
             *(place for place in OPERATIONS if "/v1/tokens" in place),
         }
 

@@ -115,8 +115,8 @@ def test_it_is_even_whoever_comes_and_goes(seed):
 def test_a_sixth_node_gets_its_share_and_nothing_else_moves(replicas, share):
     cluster = Cluster(5, replicas=replicas)
     cluster.members.append("n6")
-    moved = [each for each in cluster.settle() if "leadership" not in each]
-    assert len(moved) == share
+    moved = cluster.settle()
+    assert len(moved) == share + 1, "its replicas, and one leadership"
     assert all(each.endswith(" to n6") for each in moved)
 
 

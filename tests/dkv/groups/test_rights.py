@@ -1,0 +1,32 @@
+"""A node that may have missed a revocation serves no keys until it has caught up."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace as Double
+
+import pytest
+
+from dkv.errors import NoLeader
+from dkv.groups.rights import Rights
+from dkv.groups.tasks import Tasks
+
+
+@pytest.mark.asyncio
+async def test_hearing_a_leader_again_is_not_enough():
+    clock = Double(at=0.0, now=lambda: clock.at)
+    home = Double(
+        replica=Double(machine=Double(system={"\0token/a": None})), router=Double(view=lambda: Double(leader="n2"))
+    )
+    atlas = Double(clock=clock, home=home, calls=Double(serve=lambda *_: None), confirm=lambda _: asyncio.sleep(0))
+    rights = Rights(atlas, Tasks(pytest.fail), 2.4)
+    for _ in ("after its start", "after a pause"):
+        rights.follow()
+        with pytest.raises(NoLeader):
+            rights.check()
+        for _ in range(3):
+            await asyncio.sleep(0)
+        rights.check()
+        clock.at += 5
+        with pytest.raises(NoLeader):
+            rights.check()
