@@ -28,7 +28,8 @@ jobs:
       - name: Peers, and the packet filter that cuts links in the kernel
         run: |
           sudo apt-get update -qq
-          sudo apt-get install -y -qq --no-install-recommends nftables iproute2 util-linux etcd-server serf prometheus || true
+          sudo apt-get install -y -qq --no-install-recommends nftables iproute2 util-linux etcd-server serf prometheus \
+            redis-server libzookeeper-java || true
           # Ubuntu forbids what the chaos tests' network needs unless asked (unprivileged user namespaces).
           sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
@@ -66,18 +67,16 @@ jobs:
           python3 -m venv .venv && .venv/bin/python -m pip install --quiet -e '.[dev]'
       - name: Five runs of five minutes, each with a seed of its own
         run: |
-          code=0
-          for run in 1 2 3 4 5; do
-            security=$(if [ $run = 5 ]; then echo --tls --tokens; fi)
-            .venv/bin/dkv-harness chaos --nodes 5 $security --time 300 --faults all --workload ${{ matrix.workload }} \
-              --seed $((GITHUB_RUN_NUMBER * 100 + ${{ matrix.part }} * 10 + run)) --out runs/$run || code=$?
-            { echo '```'; cat runs/$run/report.txt; echo '```'; } >> "$GITHUB_STEP_SUMMARY" || true
-          done
-          exit $code
+          first=$((GITHUB_RUN_NUMBER * 100 + ${{ matrix.part }} * 10))
+          .venv/bin/dkv-harness chaos --nodes 5 --network kernel --time 300 --workload ${{ matrix.workload }} \
+            ${{ matrix.part == 3 && '--tls --tokens' || '' }} --seeds "$first-$((first + 4))" --out runs
+      - if: always() && hashFiles('runs/summary.md') != ''
+        run: cat runs/summary.md >> "$GITHUB_STEP_SUMMARY"
       - if: always()
         uses: actions/upload-artifact@v4
         with:
           name: night-${{ matrix.workload }}-${{ matrix.part }}
           path: |
+            runs/*.*
             runs/*/*.*
             runs/**/*.log
