@@ -18,7 +18,8 @@ from msgspec.structs import replace
 
 from dkv.errors import Compacted, DkvError, NoLeader
 from dkv.groups.atlas import ATTEMPT_S, Atlas, GroupRequest
-from dkv.kv.history import Excerpt, History, Place
+from dkv.kv.excerpts import Excerpt
+from dkv.kv.history import History, Place
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.store.feed import ReplicaTrack
 
@@ -102,7 +103,7 @@ def _portion(excerpt: Excerpt, skip: int) -> Excerpt:
     end, size_bytes = len(keys), sum(map(len, keys)) + sum(map(len, records))
     while end > 1 and (size_bytes := size_bytes - len(keys[end - 1]) - len(records[end - 1])) >= PULL_BYTES:
         end -= 1
-    return excerpt._replace(keys=keys[:end], records=records[:end])
+    return replace(excerpt, keys=keys[:end], records=records[:end])
 
 
 class Mirror:

@@ -56,7 +56,8 @@ class ShardedFeed:
         self._is_awake = self._was_used = self._doubts_rights = False
         self._beginning = self._rounds = 0
         self._present: tuple[int, Cursor] = (0, ())
-        self._surveying, self._news = asyncio.Lock(), asyncio.Event()
+        self._round: asyncio.Event | None = None
+        self._news = asyncio.Event()
         atlas.on_table.append(self._add_mirrors)
         if feed.has_admitted:
             self._wake(from_start=True)
@@ -88,19 +89,21 @@ class ShardedFeed:
             for _ in mirror.history.retire():
                 await asyncio.sleep(0)
 
-    def publish(self) -> None:
+    def follow(self) -> None:
         """A node that is cut off from home would not learn of a revoked token, so it tells nothing new meanwhile."""
-        if not self._is_awake or self._doubts_rights:
-            return
-        try:
-            self._rights.check()
-        except NoLeader:
-            self._doubts_rights = True
-            self._tasks.spawn(self._confirm_rights())
-            return
-        self._feed.publish()
-        self._news.set()
-        self._news.clear()
+        if self._is_awake and not self._doubts_rights:
+            try:
+                self._rights.check()
+            except NoLeader:
+                self._doubts_rights = True
+                self._tasks.spawn(self._confirm_rights())
+
+    def publish(self) -> None:
+        self.follow()
+        if self._is_awake and not self._doubts_rights:
+            self._feed.publish()
+            self._news.set()
+            self._news.clear()
 
     async def _confirm_rights(self) -> None:
         while self._doubts_rights:
@@ -137,18 +140,29 @@ class ShardedFeed:
             self._was_used = True
 
     async def _now(self, deadline: float) -> Cursor:
-        """All who have asked before a round begins share its answer."""
+        """All who have asked before a round begins share its answer. A lock would let only one of them go on with
+        each pass of the loop."""
         asked = self._rounds
-        async with self._surveying:
-            while self._present[0] <= asked:
-                self._rounds += 1
-                await self._atlas.confirm(deadline)
-                jumps = self._merge.jumps
-                outlines = await self._survey(dict.fromkeys(self._atlas.table.groups), deadline)
-                await self._come_to({group: Place(each.revision) for group, each in outlines.items()})
-                if jumps == self._merge.jumps:  # A jump may have ended in the middle of a move or a deletion.
-                    self._present = (self._rounds, self._merge.published)
+        while self._present[0] <= asked:
+            if self._round is not None:
+                await self._round.wait()
+                continue
+            self._round = ended = asyncio.Event()
+            try:
+                await self._find_present(deadline)
+            finally:
+                self._round = None
+                ended.set()
         return self._present[1]
+
+    async def _find_present(self, deadline: float) -> None:
+        self._rounds += 1
+        await self._atlas.confirm(deadline)
+        jumps = self._merge.jumps
+        outlines = await self._survey(dict.fromkeys(self._atlas.table.groups), deadline)
+        await self._come_to({group: Place(each.revision) for group, each in outlines.items()})
+        if jumps == self._merge.jumps:  # A jump may have ended in the middle of a move or a deletion.
+            self._present = (self._rounds, self._merge.published)
 
     async def _resume(self, places: dict[GroupId, Place], deadline: float) -> Cursor:
         is_cut = places.pop(NO_CUT, None) is None

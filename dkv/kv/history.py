@@ -22,6 +22,7 @@ from dkv.kv import junctions
 from dkv.kv.blocks import BLOCK_BYTES, BLOCK_ITEMS, BadBlocks, HistoryBlock
 from dkv.kv.commands import UNREADABLE, Row
 from dkv.kv.digest import DIGEST_BYTES
+from dkv.kv.excerpts import Excerpt
 from dkv.kv.junctions import Cleared, Junction
 from dkv.kv.remains import emptied
 
@@ -77,17 +78,6 @@ class Crossing(NamedTuple):
     revision: int
     before: Place
     junction: Junction
-
-
-class Excerpt(NamedTuple):
-    """The entries behind ``after`` up to ``until``, laid out as in a ``Segment``, on their way to another history."""
-
-    after: int
-    until: int
-    entries: list[int]
-    ends: list[int]
-    keys: list[str]
-    records: list[bytes]
 
 
 class Change(NamedTuple):

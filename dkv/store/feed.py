@@ -30,6 +30,10 @@ class Groups(Protocol):
         """As ``Feed.begin``. Without ``places`` the watch begins now."""
         ...
 
+    def follow(self) -> None:
+        """After each turn."""
+        ...
+
     def publish(self) -> None:
         """A track has gone on."""
         ...
@@ -112,7 +116,10 @@ class Feed:
         self.audience = audience
 
     def _follow(self) -> None:
-        if self._groups is not None or (self._followers and self.audience()):
+        if self._groups is not None:
+            self._groups.follow()
+            self.catch_up()
+        elif self._followers and self.audience():
             self.catch_up()
 
     def catch_up(self) -> None:

@@ -19,7 +19,7 @@ from dkv.store.merge import Cursor, Track, groups_of, next_deletion
 class Onset(msgspec.Struct, frozen=True, array_like=True):
     """A place from which a group may be read. The next ``deletion`` behind it has these ``groups``."""
 
-    place: Place
+    place: tuple[int, int]
     deletion: int
     groups: list[int]
 
@@ -66,5 +66,6 @@ def completed(read: Collection[int], outlines: Mapping[int, Outline]) -> Cursor 
         if any(onsets[other].deletion > onset.deletion for other in onset.groups if other in read):
             return None
     return tuple(
-        onsets[group].place if group in onsets else Place(outlines[group].revision) for group in sorted(outlines)
+        Place(*onsets[group].place) if group in onsets else Place(outlines[group].revision)
+        for group in sorted(outlines)
     )

@@ -16,7 +16,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import psutil
@@ -25,6 +26,7 @@ from dkv.client import Client
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.history import CHANGES_MAX, History
 from dkv.kv.state_machine import KeyValue
+from tests.system.processes import eventually
 
 SETS = 400
 TURNS = 3
@@ -43,8 +45,16 @@ def connect(rest: str, count: int) -> list[socket.socket]:
         sock.sendall(b"GET /v1/watch?prefix=idle%d/ HTTP/1.1\r\nHost: x\r\n\r\n" % number)
         watchers.append(sock)
     for sock in watchers:
-        assert sock.recv(4096).startswith(b"HTTP/1.1 200"), "a watcher was refused"
+        reply = sock.recv(4096)
+        assert reply.startswith(b"HTTP/1.1 200"), f"a watcher was refused: {reply!r}"
     return watchers
+
+
+def is_settled(rest: str, groups: int) -> bool:
+    with closing(HTTPConnection(rest)) as connection:
+        connection.request("GET", "/v1/shards")
+        shards = json.load(connection.getresponse())
+    return len(shards["groups"]) == groups and shards["settled"]
 
 
 def set_ms(client: Client) -> list[float]:
@@ -61,17 +71,19 @@ def told(name: str, times: list[float]) -> str:
     return f"{name}: p50 {statistics.median(ordered):.3f} ms, p99 {ordered[len(ordered) * 99 // 100]:.3f} ms"
 
 
-def measure_node(count: int) -> None:
+def measure_node(count: int, groups: int) -> None:
     """Memory and latency."""
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
         command = [sys.executable, "-m", "dkv", "serve", "--id", "n1", "--data-dir", str(Path(directory) / "n1")]
         command += [word for flag in ("--rest", "--gossip", "--raft") for word in (flag, "127.0.0.1:0")]
+        command += ["--groups", str(groups)]
         node = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL))
         stack.callback(node.terminate)
         assert node.stdout is not None
         rest = json.loads(node.stdout.readline())["rest"]
         process = psutil.Process(node.pid)
         client = stack.enter_context(Client(rest))
+        eventually(lambda: is_settled(rest, groups), True)
         set_ms(client)
         without: list[float] = []
         beside: list[float] = []
@@ -124,11 +136,12 @@ def measure_apply() -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--watchers", type=int, default=10_000)
+    parser.add_argument("--groups", type=int, default=1)
     asked = parser.parse_args()
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     measure_apply()
-    measure_node(asked.watchers)
+    measure_node(asked.watchers, asked.groups)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,108 @@
+"""Watches at a node without replicas, in situations that real nodes reach only slowly or by chance."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import patch
+
+import pytest
+
+from dkv.access import ROW_PREFIX
+from dkv.errors import NoLeader, Timeout
+from dkv.groups import mirrors, watches
+from dkv.kv.commands import Command, Op
+from dkv.slots import HOME
+from dkv.store.feed import Feed
+from dkv.store.merge import Cursor
+from tests.sim.shards.process import CLUSTER, Process
+from tests.sim.shards.test_stories import FIRST, SECOND, story
+from tests.sim.shards.world import World
+
+pytestmark = pytest.mark.plain
+
+
+class Reader:
+    """It has a feed of its own, which has no mirrors at first."""
+
+    def __init__(self, world: World, node: str) -> None:
+        self.world, self.node, at = world, node, world.processes[node]
+        self.feed = Feed(at.host, at.home, at.router, CLUSTER)
+        at.sharding.widen(self.feed)
+        self.cursor: Cursor = ()
+        self.keys: list[str] = []
+
+    async def begin(self, token: str = "") -> str:
+        async def begin(at: Process, deadline: float) -> Cursor:
+            return await at.host.waiters.outcome(lambda ticket: self.feed.begin(token, "k/", ticket, deadline=deadline))
+
+        self.cursor = await self.world.call(self.node, begin, 2.0)
+        return self.feed.token(self.cursor)
+
+    def heard(self) -> list[str]:
+        told, self.cursor = self.feed.merge.read(self.cursor, "k/", 100)
+        self.keys += [each.change.key for each in told]
+        return self.keys
+
+    async def hear(self, *keys: str) -> None:
+        await self.world.until(lambda: len(self.heard()) >= len(keys), 0.02)
+        assert sorted(self.keys) == sorted(keys)
+
+
+async def write(world: World, node: str, *keys: str) -> None:
+    request = world.clients.request([world.clients.command(Op.SET, key) for key in keys], has_id=True)
+    request.attempts += 1
+    await world.call(node, lambda at, deadline: at.store.write(request.commands, deadline=deadline), 2.0)
+
+
+def cut(world: World, node: str, others: list[str]) -> list[tuple[str, str]]:
+    links = [link for other in others for link in ((node, other), (other, node))]
+    world.links.cut.update({link: [] for link in links})
+    return links
+
+
+@story
+async def test_mirrors_go_when_nobody_watches_and_come_back_in_portions(world: World, node: str) -> None:
+    reader = Reader(world, node)
+    with patch.object(watches, "LINGER_S", 0.5):
+        reader.feed.audience = lambda: 1
+        token = await reader.begin()
+        await asyncio.sleep(2.0)
+        assert len(reader.feed.merge.tracks) == 3
+        reader.feed.audience = lambda: 0
+        await world.until(lambda: len(reader.feed.merge.tracks) == 1, 0.1)
+    for _ in range(3):
+        await write(world, node, FIRST, SECOND)
+    with patch.object(mirrors, "PULL_BYTES", 1):
+        await reader.begin(token)
+        await reader.hear(*[FIRST, SECOND] * 3)
+
+
+@story
+async def test_a_watch_goes_on_at_a_node_that_has_never_reached_one_group(world: World, node: str) -> None:
+    token, reader = await Reader(world, node).begin(), Reader(world, node)
+    await write(world, node, FIRST, SECOND)
+    links = cut(world, node, [world.leader(3).me])
+    with pytest.raises((NoLeader, Timeout)):
+        await reader.begin()
+    await reader.begin(token)
+    await reader.hear(FIRST)
+    world.links.heal(links)
+    await world.until(lambda: reader.feed.merge.tracks[2].revision, 0.1)
+    assert not reader.feed.merge.reaches(reader.cursor), "it is sent away, and comes back with its token"
+    await reader.begin(reader.feed.token(reader.cursor))
+    await reader.hear(FIRST, SECOND)
+
+
+@story
+async def test_a_node_that_may_have_missed_a_revocation_tells_nothing_new(world: World, node: str) -> None:
+    row = Command(Op.SET, f"{ROW_PREFIX}shop", "")
+    await world.operator.insist(lambda at, deadline: at.store.write([row], deadline=deadline))
+    reader, leader = Reader(world, node), world.leader(HOME).me
+    await reader.begin()
+    links = cut(world, node, [leader])
+    await world.until(lambda: world.processes[node].router.view().leader is None, 0.1)
+    await write(world, leader, FIRST)
+    await world.until(lambda: reader.feed.merge.tracks[1].revision > reader.cursor[1].index, 0.1)
+    assert reader.heard() == []
+    world.links.heal(links)
+    await reader.hear(FIRST)
