@@ -15,7 +15,7 @@ from dkv.errors import BadRequest
 from dkv.raft.data_directory import default_reserve_bytes
 from tests.pki import Pki
 from tests.system.commands import answer, dkv
-from tests.system.kept_backup import NEWEST
+from tests.system.kept_backup import NEWEST, NEWEST_SHARDED
 from tests.system.kept_data import KEPT, fill, found, take
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
 
@@ -68,7 +68,7 @@ def test_a_restored_cluster_has_all_and_lives_beside_its_origin(start, tmp_path)
     assert joiner.ask("GET", "/v1/backup").json["code"] in ("NO_LEADER", "TIMEOUT")
 
 
-@pytest.mark.parametrize("file", sorted({NEWEST, *KEPT.glob("*.backup")}), ids=lambda path: path.name)
+@pytest.mark.parametrize("file", sorted({NEWEST, NEWEST_SHARDED, *KEPT.glob("*.backup")}), ids=lambda path: path.name)
 def test_a_backup_of_each_format_is_restored(file, start, tmp_path):
     assert file.exists(), "python -m tests.system.kept_backup makes it"
     want = json.loads(file.with_suffix(".json").read_text())
@@ -129,14 +129,14 @@ def test_a_checkpoint_is_written_only_to_save_bytes_or_to_replace_a_damaged_one(
 def test_a_backup_takes_tls_and_an_admin_and_keeps_the_tokens(start, tmp_path):
     pki, root, file = Pki(tmp_path / "pki"), tmp_path / "root", tmp_path / "file"
     root.write_text("a-root-token-for-this-test")
-    node = start("n1", *pki.flags("n1"), "--plain-http", "refuse", "--token-file", str(root))
+    node = start("n1", *pki.flags("n1"), "--plain-http", "refuse", "--token-file", str(root), "--groups", "2")
     reach = ("-n", node.ready["rest"], "--tls-ca", pki.ca, "--token-file")
     token = answer("token", "create", "reader", "--read", "a", *reach, root)["token"]
     (tmp_path / "reader").write_text(token)
     dkv("set", "a", "x" * 900_000, *reach, root)
     assert "FORBIDDEN" in dkv("backup", file, *reach, tmp_path / "reader", code=1).stderr
     assert not file.exists()
-    dkv("backup", file, *reach, root)
+    eventually(lambda: len(answer("backup", file, *reach, root)["parts"]), 2)
     assert file.stat().st_mode & 0o077 == 0
     dkv("restore", file, "--data-dir", tmp_path / "r1", "--id", "r1")
     with client_of(start("r1", "--token-file", str(root)), token=token) as client:

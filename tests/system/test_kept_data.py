@@ -6,7 +6,7 @@ import tarfile
 import pytest
 
 from dkv.client import Client
-from dkv.kv.features import LATEST
+from dkv.kv.features import LATEST, SHARDED
 from tests.system.kept_data import KEPT, found, node
 
 pytestmark = pytest.mark.slow
@@ -27,3 +27,4 @@ def test_all_that_was_written_is_there(archive, tmp_path):
 
 def test_the_format_of_this_version_is_among_them():
     assert KEPT / f"level-{LATEST}.tar.xz" in ARCHIVES, "python -m tests.system.kept_data makes it"
+    assert KEPT / f"level-{SHARDED}.tar.xz" in ARCHIVES, "python -m tests.system.kept_data --sharded makes it"
