@@ -18,6 +18,8 @@ OPTIONS = {
     "dkv_value_size": 3,
     "dkv_think_time": 0.0,
     "dkv_timeout": 5.0,
+    "dkv_system": "dkv",
+    "dkv_nodes": 3,
     "json": False,
 }
 

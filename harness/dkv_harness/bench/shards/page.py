@@ -116,8 +116,8 @@ METHOD = f"""\
   clients of a closed loop send nothing while they wait.
 - Hot keys are measured with balance off, and again after {BALANCING_BLOCKS} blocks of load with balance on.
 - The projected rate is not measured. It is the sets for each second of the busiest node's processor time, with
-  {CLIENTS_PER_NODE} clients a node and `--groups auto`, in one block. It assumes a core for each node, disks and a
-  network that keep up, and as many sets in each log entry as here."""
+  {CLIENTS_PER_NODE} clients a node and 6 groups (12 on twelve nodes), in one block. It assumes a core for each node,
+  disks and a network that keep up, and as many sets in each log entry as here."""
 
 
 class Page:
