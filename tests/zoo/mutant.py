@@ -66,6 +66,8 @@ class Mutant:
     patches: tuple[Patch, ...]
     rule: str = ""
     nodes: int = 3
+    groups: int = 1
+    replicas: int | None = None
     faults: str = "all"
     workload: str = "register"
     settings: tuple[str, ...] = ()

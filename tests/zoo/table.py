@@ -85,7 +85,8 @@ def _row(mutant: Mutant, version: str, made: Sequence[Trial]) -> str:
 
 
 def _asked(trial: Trial) -> str:
-    words = (f"{trial.nodes} nodes", trial.faults, trial.workload, f"{trial.time_s:g} s", *trial.settings)
+    groups = f", {trial.groups} groups of {trial.replicas or trial.nodes}" if trial.groups > 1 else ""
+    words = (f"{trial.nodes} nodes{groups}", trial.faults, trial.workload, f"{trial.time_s:g} s", *trial.settings)
     return ", ".join(words)
 
 

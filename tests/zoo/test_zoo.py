@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from tests.sim.shards.world import World as ShardedWorld
 from tests.sim.world import World
 from tests.system.test_chaos import chaos
 from tests.zoo import table, trials
@@ -40,6 +41,7 @@ REQUESTS = (
 
 WORLDS = (("tcp", 0), *(("members", seed) for seed in range(6)))
 """Each world draws its own misfortunes: not every one changes its members."""
+SHARDED_WORLDS = (0, 1, 2)
 
 
 @pytest.mark.parametrize("mutant", MUTANTS.values(), ids=lambda mutant: mutant.name)
@@ -72,6 +74,8 @@ def test_each_is_reached(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> No
     with caplog.at_level(logging.WARNING, "zoo"), watch.applied():
         for kind, seed in WORLDS:
             World(seed, kind).run()
+        for seed in SHARDED_WORLDS:
+            ShardedWorld(seed).run()
     said = caplog.text
     for _ in range(2):
         said += _short_life(tmp_path, "--watch")
@@ -80,7 +84,7 @@ def test_each_is_reached(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.parametrize("name", [name for name, mutant in MUTANTS.items() if mutant.groups == 1])
 def test_each_still_runs(name: str, tmp_path: Path) -> None:
     """A patch may still apply and be wrong: the node would end at once, and no testbed be needed to see it."""
     assert "broken" not in _short_life(tmp_path, "--mutant", name)

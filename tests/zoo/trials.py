@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -38,7 +39,7 @@ OUTCOMES = {0: Outcome.VALID, 1: Outcome.INVALID, 2: Outcome.UNKNOWN}
 """By ``dkv-harness chaos``'s exit code."""
 
 
-class Trial(msgspec.Struct, frozen=True, kw_only=True):
+class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """``mutant`` "" for a control run of the node as it is. ``found_s``: from the clients' first operation to the
     verdict. ``reached``: the mutated functions that were called at all. ``load``: of the machine, at the end.
     ``settings``: of the nodes, where the plan's own were not taken."""
@@ -57,8 +58,9 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
     sentence: str = ""
     reached: tuple[str, ...] = ()
     load: float = 0.0
-    run: str = ""
     settings: tuple[str, ...] = ()
+    groups: int = 1
+    replicas: int | None = None
 
     @property
     def as_it_should_be(self) -> bool:
@@ -68,7 +70,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def key(self) -> tuple[Any, ...]:
         """What need not be done again."""
-        asked = (self.nodes, self.time_s, self.faults, self.workload, self.settings)
+        asked = (self.nodes, self.time_s, self.faults, self.workload, self.settings, self.groups, self.replicas)
         return self.version, self.system, self.mutant, self.seed, *asked
 
 
@@ -95,6 +97,8 @@ class Laboratory:
             workload=mutant.workload if mutant else "register",
             outcome=Outcome.TROUBLE,
             settings=mutant.settings if mutant else (),
+            groups=mutant.groups if mutant else 1,
+            replicas=mutant.replicas if mutant else None,
         )
 
     def make(self, trial: Trial) -> Trial:
@@ -111,7 +115,6 @@ class Laboratory:
             sentence=_shortened(said) if outcome is Outcome.TROUBLE else "",
             reached=_reached(path),
             load=round(os.getloadavg()[0], 1),
-            run=str(path),
         )
         if outcome is Outcome.TROUBLE:
             return msgspec.structs.replace(trial, found_s=round(time.monotonic() - began, 1))
@@ -126,6 +129,8 @@ class Laboratory:
         command += ["--faults", trial.faults, "--workload", trial.workload, "--system", trial.system]
         command += ["--network", self.network, "--port-offset", str(self.port_offset)]
         command += [word for setting in trial.settings for word in ("--setting", setting)]
+        command += ["--groups", str(trial.groups)] if trial.groups > 1 else []
+        command += ["--replicas", str(trial.replicas)] if trial.replicas else []
         if trial.mutant:
             node = [sys.executable, "-m", "tests.zoo.node", "--mutant", trial.mutant, "serve"]
             command += ["--node-command", shlex.join(node)]
@@ -178,7 +183,8 @@ def _reached(path: Path) -> tuple[str, ...]:
 
 
 def _shortened(text: str) -> str:
-    text = " ".join(text.split())
+    """Of a path only the name is kept, since the rest means nothing on another machine."""
+    text = re.sub(r"(?<![\w.:/])/(?:[\w.-]+/){2,}", "", " ".join(text.split()))
     return text if len(text) <= SENTENCE_MAX else text[: SENTENCE_MAX - 1] + "…"
 
 
