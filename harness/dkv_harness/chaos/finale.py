@@ -15,6 +15,8 @@ from dkv_harness.chaos import judge, shard_checks
 from dkv_harness.chaos.observer import Observer
 from dkv_harness.chaos.rig import Rig
 from dkv_harness.errors import HarnessError
+from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.fault import Family
 from dkv_harness.faults.membership import agreed_voters
 from dkv_harness.faults.world import World
 from dkv_harness.history.events import EventType
@@ -82,8 +84,10 @@ SEEN_BOUND_S = 75.0
 """From healing until all see each other by gossip. Who was taken for dead hears of it and objects within a second or
 two. The slow ways of Serf's ``local`` profile come to 63 s, one after the other: who failed long ago is called every
 30 s, who does not answer is given up after 18 s, what somebody missed comes with an exchange of states, every 15 s."""
-GROUPS_BOUND_S = 60.0
-"""From healing until the groups are at rest. Replicas and leaderships move one after the other."""
+GROUPS_BOUND_S = 120.0
+"""From healing until the groups are at rest, if their table changes all the while: things move one after the other."""
+DRAINED_S = 60.0
+"""dkv keeps a node empty for so long after a request to remove it has failed."""
 LEAST_S = 2.0
 """For each of these steps, though those before it took all the time."""
 POLL_S = 0.1
@@ -190,11 +194,15 @@ class Finale:
     async def settle_groups(self) -> list[Check]:
         """The checks of a sharded cluster at rest, asked until all hold or their bound is reached."""
         system, checks = self.rig.shards, list[Check]()
-        give_up = max(self._healing_s + GROUPS_BOUND_S, self.recorder.clock() + self.bound_s)
+        may_drain = any(KINDS[fault.kind].family is Family.MEMBERS for fault in self.plan.faults)
+        give_up, version = self.recorder.clock() + self.bound_s + may_drain * DRAINED_S, 0
         while system is not None and self.observer.safety.groups:
             samples = await self.observer.look(digests=True)
             table, now = await system.table(self.world.view.leader), self.recorder.clock()
             if table is not None:
+                if 0 < version < table.version:
+                    give_up = max(give_up, min(now + self.bound_s, self._healing_s + GROUPS_BOUND_S))
+                version = table.version
                 has_zones = bool(system.layout.zones)
                 checks = shard_checks.at_rest(table, samples, now - self._healing_s, has_zones=has_zones)
                 if all(check.validity is Validity.VALID for check in checks):

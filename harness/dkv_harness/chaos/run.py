@@ -275,7 +275,7 @@ class Run:
         from_s = self.clock()
         unread = await finale.read_all([*self._recent])
         observing.cancel()
-        if self._audit is not None:
+        if self._audit is not None and not any(unread.values()):
             self._phase = "waiting until the groups are at rest"
             await self._audit.finish()
         groups = await finale.settle_groups()

@@ -2,7 +2,7 @@
 
 A workload uses a few slots at a time, and repeats a write only within its time-out. So one more client writes a new
 key many times a second, each under an idempotency id and some with a time to live, and comes back to those whose slot
-has moved since.
+has moved since. It also sends transactions under one id to two nodes at once.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from dkv_harness.chaos.shard_checks import Epochs
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.systems.dkv import DkvSystem
 
-NAME, TABLES = "moved keys", "shards.jsonl"
-LOOK_S, WRITE_S = 0.3, 0.1
+NAME, TABLES = "marker keys", "shards.jsonl"
+LOOK_S, WRITE_S, HEDGE_S = 0.3, 0.1, 0.5
 PATIENCE_S = 2.0
 MORTAL_EVERY, TTL_S = 3, 3.0
 """That is long enough for some of these keys to move alive."""
@@ -94,6 +94,7 @@ class ShardAudit:
         async with self.system.session(self.system.nodes, PATIENCE_S) as client, asyncio.TaskGroup() as group:
             group.create_task(self._write(client))
             group.create_task(self._revisit(client))
+            group.create_task(self._hedge())
             for turn in itertools.count():
                 if self.clock() >= self.end_s:
                     return
@@ -115,6 +116,8 @@ class ShardAudit:
             self._note(left[-1], f"{left[-1].title} {why} at {self.clock():.2f} s")
 
     def checks(self) -> list[Check]:
+        if not self._markers and self._flaw is None:
+            return [self._epochs.check()]  # None was acknowledged, so there is nothing to call valid.
         detail = {"keys": len(self._markers), "repeated_after_a_move": self._repeats}
         return [self._epochs.check(), self._flaw or Check(name=NAME, validity=Validity.VALID, detail=detail)]
 
@@ -140,6 +143,19 @@ class ShardAudit:
                 marker.revision = answer.revision
                 self._markers.append(marker)
                 del self._markers[:-KEYS_MAX]
+
+    async def _hedge(self) -> None:
+        """One group of such a transaction only reads, so no key makes the two attempts exclude each other there."""
+        for number in itertools.count():
+            await asyncio.sleep(HEDGE_S)
+            if self.clock() >= self.end_s:
+                return
+            key, nodes = f"marker/hedged/{number}", self.system.nodes
+            body = {"id": key, "then": [Set(key, key), Get(f"marker/{'absent' if number % 3 else 'unset'}/{number}")]}
+            answers = await self.system.transact_at([nodes[(number + step) % len(nodes)] for step in (0, 1)], body)
+            if revisions := sorted(answer["replies"][0]["revision"] for answer in answers):
+                marker = Marker(key, is_mortal=False, revision=revisions[0], written_s=self.clock())
+                self._note(marker, marker.repeated(revisions[-1]))
 
     async def _revisit(self, client: AsyncClient) -> None:
         while self.clock() < self.end_s:

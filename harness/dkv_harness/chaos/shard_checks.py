@@ -45,7 +45,9 @@ class Epochs:
     def check(self) -> Check:
         if self.first is None or self.newest is None:
             return Check(name=EPOCHS, validity=Validity.UNKNOWN, sentence="no node ever showed its table")
-        detail = {"slots_moved": sum(self.newest.epochs) - sum(self.first.epochs)}
+        detail = {
+            "slots_moved": sum(was != now for was, now in zip(self.first.epochs, self.newest.epochs, strict=True))
+        }
         return self.violation or Check(name=EPOCHS, validity=Validity.VALID, detail=detail)
 
 

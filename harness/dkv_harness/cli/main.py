@@ -108,7 +108,7 @@ def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]
     "--groups",
     metavar="N|auto",
     help=f"Spread the keys over so many Raft groups, 1 to {layout.GROUPS_MAX}; a stopped cluster may get more. "
-    "[default: the nodes' own]",
+    "[default: 1]",
 )
 @click.option("--replicas", type=click.IntRange(1), help="Nodes that hold each group but the first. [default: 5]")
 @click.option("--zones", metavar="NAME,...", help="The nodes take these zones in turn; replicas spread over them.")

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from dkv_harness.errors import Refused, UsageError
 
 AUTO = "auto"
-GROUPS_MAX = 64
-"""The nodes' own limit."""
+GROUPS_MAX, REPLICAS_MAX = 64, 9
+"""The nodes' own limits."""
 REPLICAS = 5
 """The nodes' own default."""
 _ZONE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]*")
@@ -26,8 +26,8 @@ class Layout:
     def __post_init__(self) -> None:
         if self.groups not in (None, AUTO, *range(1, GROUPS_MAX + 1)):
             raise UsageError(f"a cluster has 1 to {GROUPS_MAX} groups, or {AUTO}, not {self.groups!r}")
-        if self.replicas is not None and self.replicas < 1:
-            raise UsageError(f"a group has at least one replica, not {self.replicas}")
+        if self.replicas is not None and not 1 <= self.replicas <= REPLICAS_MAX:
+            raise UsageError(f"a group has 1 to {REPLICAS_MAX} replicas, not {self.replicas}")
         for zone in self.zones:
             if not _ZONE.fullmatch(zone):
                 raise UsageError(f"{zone!r} is no name of a zone: write letters, digits, - and _, as in rack1,rack2")

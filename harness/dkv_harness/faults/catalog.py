@@ -89,8 +89,8 @@ _KINDS: tuple[type[Kind], ...] = (
 )
 KINDS: dict[str, Kind] = {kind.name: kind() for kind in _KINDS}
 ALL, NONE = "all", "none"
-BY_NAME_ONLY = frozenset({process.KillFollower.name, process.KillLeader.name})
-"""Special cases of another kind, which a family has already."""
+BY_NAME_ONLY = frozenset({process.KillFollower.name, process.KillLeader.name, shards.AddGroup.name})
+"""Special cases of another kind, which a family has already, and one that can never be taken back."""
 
 
 def asked(text: str, abilities: Collection[Ability], nodes: int, layout: Layout = ONE_GROUP) -> tuple[str, ...]:

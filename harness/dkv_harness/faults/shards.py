@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 MOVING_S = (0.5, 3.0)
 IDLE_SLOTS = (0, 1, 4, 16)
 """How many other slots go along with one that is in use."""
+UNSEEN = "(its end was not seen)"
 REST_S = 0.1
 """Between two moves, so that clients write at the new owner."""
 UNDER_WAY_S = (0.005, 0.02, 0.05, 0.15)
@@ -75,7 +76,7 @@ class ShardsKind(Kind):
         return Draft(milli(rng.uniform(*MOVING_S)))
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # The injection raises unless the cluster has said that it was done.
+        return any(not told.endswith(UNSEEN) for told in injection.detail.split("; ")) or None
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         return None
@@ -92,14 +93,17 @@ class Moves(ShardsKind):
         async def move() -> str:
             table = await _sharded_table(world)
             order = self.order(world, table, rng)
-            await world.sharding.move(table.node, order.body)
+            try:
+                await world.sharding.move(table.node, order.body)
+            except Undecided:  # Another fault has got in its way, which is what a run hopes for.
+                return f"{order.words} {UNSEEN}"
             return order.words
 
         end = world.clock() + fault.duration_s
         done = [await insist(world, move)]
         while world.clock() + REST_S < end:
             await world.sleep(REST_S)
-            with suppress(Refused, Undecided):
+            with suppress(Refused):
                 done.append(await move())
         return Injection(detail="; ".join(done), at_s=world.clock())
 

@@ -68,7 +68,7 @@ def table(scene: Scene, width: int, rows_max: int) -> list[Text]:
     sizes = {title: max(map(cell_len, (title, *column))) for title, column in cells.items()}
     log = LOG if width >= WIDE else 0
     lane = max(LANE_MIN, width - sum(sizes.values()) - 2 * len(sizes) - (log + 2 if log else 0))
-    whose = "leader of group 1" if scene.placement else "leader"
+    whose = "group 1" if scene.placement else "leader"
     head = ["  ".join(_set(title, title, sizes) for title in cells), f"{whose}, {KEPT_S / 60:g} minutes"]
     lines = [Text("  ".join([head[0], *([f"{'log':<{log}}"] if log else []), head[1]]), "dim")]
     for row, card in enumerate(shown):

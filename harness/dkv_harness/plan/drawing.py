@@ -11,6 +11,7 @@ import msgspec
 
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import Draft, Family, Fault, Terrain, milli
+from dkv_harness.faults.shards import AddGroup, Moves, MoveSlots
 from dkv_harness.plan import operations as workloads
 from dkv_harness.plan.plan import Operation, Plan, described
 
@@ -39,9 +40,10 @@ FAMILIES = {
     Family.PARTITION: 1.5,
     Family.POWER: 1.2,
     Family.CLOCK: 0.6,
-    Family.SHARDS: 3.0,
+    Family.SHARDS: 2.0,
 }
 """How often one family comes beside others (1.0): what tears a cluster apart more often than what annoys it."""
+ADD_GROUP_WEIGHT = 0.1
 GAP_S = (0.3, 1.6)
 """Mean time between the starts of two faults; drawn once a seed."""
 RECOVER_S = 1.8
@@ -84,8 +86,7 @@ def draw_mix(rng: random.Random, kinds: Sequence[str], end_s: float) -> Mix:
             family = waiting.pop()
             if family not in taken:
                 taken.append(family)
-        always = {Family.SHARDS}.intersection(families)  # What moves is to meet every other family.
-        epochs.append(_weights(rng, kinds, sorted({*taken, *always})))
+        epochs.append(_weights(rng, kinds, sorted(taken)))
     return Mix(gap_s, epoch_s, tuple(epochs))
 
 
@@ -98,6 +99,10 @@ def _weights(rng: random.Random, kinds: Sequence[str], families: Sequence[Family
         mass = FAMILIES.get(family, 1.0) * (0.3 + rng.expovariate(1.0))
         parts = [0.2 + rng.random() for _ in drawn]
         weights |= {kind: milli(mass * part / sum(parts)) for kind, part in zip(drawn, parts, strict=True)}
+    if AddGroup.name in kinds:  # It comes first, and then seldom, since groups never get fewer.
+        weights[AddGroup.name] = ADD_GROUP_WEIGHT
+    if MoveSlots.name in kinds:  # Slots that move are to meet every other kind of fault.
+        weights[MoveSlots.name] = milli(sum(weights.values()) / 2)
     return weights
 
 
@@ -105,7 +110,7 @@ def schedule(rng: random.Random, mix: Mix, terrain: Terrain, end_s: float) -> tu
     """Faults between the warm-up and ``end_s``, in the order of their starts; all healed by ``end_s``."""
     faults: list[Fault] = []
     now = WARM_UP_S
-    epoch, due = -1, list[str]()
+    epoch, due = -1, [AddGroup.name] if mix.epochs and AddGroup.name in mix.epochs[0] else []
     while mix.epochs and now < end_s - SHORTEST_S:
         if mix.epoch(now) > epoch:
             epoch = mix.epoch(now)
@@ -176,6 +181,8 @@ def fits(fault: Fault, others: Sequence[Fault], terrain: Terrain) -> bool:
     """Whether a majority can exist as long as it must, with ``fault`` beside ``others``."""
     if sum(overlaps(fault, other, 0.0) for other in others) >= AT_ONCE_MAX:
         return False
+    if isinstance(KINDS[fault.kind], Moves) and any(o.kind == fault.kind and overlaps(fault, o, 0.0) for o in others):
+        return False  # The cluster makes one move after the other, so the second fault would only wait.
     at_once = [other for other in others if overlaps(fault, other, RECOVER_S)]
     lost = KINDS[fault.kind].lost(fault, terrain)
     taken = [KINDS[other.kind].lost(other, terrain) for other in at_once]

@@ -287,6 +287,12 @@ class DkvSystem(Supervised):
         )
         return {name: _body(reply, id=name) for name, reply in zip(names, replies, strict=True)}
 
+    async def transact_at(self, names: Sequence[str], body: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+        """Send one transaction to these nodes at once, as a client that hedges. Returns the answers that came."""
+        requests = [(self._facts[name]["rest"], "POST", "/v1/txn", body) for name in names]
+        replies = await asyncio.to_thread(exchange_all, requests, ASKED_S, self.user)
+        return [told for reply in replies if (told := _body(reply))]
+
     async def install(self, command: Sequence[str]) -> None:
         """Nodes that start from now on are started by this command."""
         await self._ask("install", command=list(command))
@@ -345,7 +351,7 @@ class DkvSystem(Supervised):
         await self._command(at, "POST", moves.MOVES, order)
 
     async def set_groups(self, at: str, groups: int) -> None:
-        await self._command(at, "PATCH", shards.PATH, {"groups": groups})
+        await self._command(at, "PATCH", shards.PATH, {"groups": groups, "replicas": self.layout.replicas})
 
     async def _command(self, at: str, method: str, path: str, body: Any) -> None:
         address = self.roster.node(at).rest

@@ -7,7 +7,7 @@ const DEEDS = [
   { verb: 'pause', name: 'pause', able: (card) => card.state === 'running' },
   { verb: 'resume', name: 'resume', able: (card) => card.state === 'paused' },
   { verb: 'isolate', name: 'isolate', able: (card, scene) => card.pid && scene.can_cut },
-  { verb: 'transfer', name: 'make it lead', able: (card, scene) => card.role === 'follower' && !scene.placement },
+  { verb: 'transfer', name: 'make it lead', able: (card, scene) => (scene.placement?.groups[0].seats[card.name] ?? card.role) === 'follower' },
   { verb: 'heal', name: 'heal all', able: (_, scene) => scene.can_cut, ofAll: true },
 ];
 let selected = null;
