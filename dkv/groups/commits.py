@@ -78,9 +78,10 @@ class Commits:
             return Ended(verdict, [])
         try:
             placed = await self._finish(ballot.txn, ballot.votes, verdict, deadline)
-        except TooLarge:
-            raise
         except DkvError as error:
+            self._settle_soon(ballot.txn, sorted(ballot.votes))
+            if isinstance(error, TooLarge):
+                raise
             raise _unknown() from error
         if placed is None:
             raise _unknown()
@@ -148,7 +149,7 @@ class Commits:
                 if not all(isinstance(end, Vote) and end.stand is Stand.READY for end in ends.values()):
                     break
         except asyncio.CancelledError:
-            self._tasks.spawn(self.settle(txn, groups, self._atlas.clock.now() + 2 * ATTEMPT_S))
+            self._settle_soon(txn, groups)
             raise
         finally:
             del self._preparing[txn.number]
@@ -157,6 +158,8 @@ class Commits:
         errors = [end for end in ends.values() if isinstance(end, DkvError)]
         refusal = next((error for error in errors if error.outcome is Outcome.NOT_APPLIED), None)
         may_commit = len(ends) == len(groups) and all(vote.stand is Stand.READY for vote in votes.values())
+        if any(error.outcome is Outcome.UNKNOWN for error in errors):
+            self._settle_soon(txn, groups)
         if errors and refusal is None and may_commit and not parts[groups[0]].is_hold:
             raise errors[0]
         return _Ballot(txn, votes, refusal, verdict_of([votes.get(group, _AGAINST) for group in groups]))
@@ -188,6 +191,10 @@ class Commits:
                     return None
                 placed = placed + results
         return placed
+
+    def _settle_soon(self, txn: TxnId, groups: list[GroupId]) -> None:
+        """Keys that a late request left to the stewards would make those who wait for them late too, and so on."""
+        self._tasks.spawn(self.settle(txn, groups, self._atlas.clock.now() + 3 * ATTEMPT_S))
 
     def _release(self, ballot: _Ballot) -> None:
         """Nobody waits for this, and it has time of its own, since the request may have none left."""

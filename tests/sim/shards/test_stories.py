@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -155,3 +156,38 @@ async def test_a_key_that_a_renewal_has_ended_no_longer_stands(world: World, nod
             await cuts.verify(spans, marks, Level.LINEARIZABLE, deadline)
 
     await world.call(world.leader(2).me, read_around_it, 2)
+
+
+@story
+async def test_a_request_that_runs_out_of_time_leaves_no_keys_locked(world: World, node: str) -> None:
+    world.profile = replace(world.profile, delay_s=0.03)
+    late = 0
+    for timeout_ms in range(20, 200, 20):
+        commands = [world.clients.command(Op.SET, key) for key in (FIRST, SECOND)]
+        world.clients.request(commands, has_id=False).attempts += 1
+        try:
+            await world.call(
+                node, lambda at, until, each=commands: at.store.write(each, deadline=until), timeout_ms / 1000
+            )
+        except DkvError:
+            late += 1
+        await asyncio.sleep(0.7 * steward.ORPHANED_S)
+        assert not world.truth.unfinished()
+    assert late
+
+
+@story
+async def test_requests_for_the_same_keys_never_wait_for_each_other_in_a_circle(world: World, node: str) -> None:
+    """In a storm a deadline would end such a wait, and no invariant would tell."""
+    clients, end = world.clients, world.clock.time + 3
+    kinds = (clients.transaction, clients.batch, clients.audit, clients.scan, clients.single, clients.clear)
+
+    async def move() -> None:
+        await world.operator.move(MoveOrder(world.rng.randint(1, 3), [slot_of(world.rng.choice(world.keys))]))
+
+    async def keep_at(request: Callable[[], Awaitable[None]]) -> None:
+        while world.clock.time < end:
+            await request()
+            await asyncio.sleep(0.05)
+
+    await asyncio.gather(*map(keep_at, (*kinds, move)))
