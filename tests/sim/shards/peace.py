@@ -25,6 +25,7 @@ def wrongs(world: World) -> Iterator[Broken]:
         yield Broken(Rule.ONCE, f"{due} never expire")
     for group in table.groups:
         yield from _of_group(world, group, nodes)
+    yield from (Broken(Rule.FRESH, missed) for watch in world.watches if (missed := watch.missed()))
     others = [placement.replicas for group, placement in table.groups.items() if group != HOME]
     if not _is_even(table.slots, table.groups):
         yield Broken(Rule.EVEN, f"the groups have {[table.slots.count(group) for group in table.groups]} slots")

@@ -23,6 +23,7 @@ from dkv.raft.options import staggered
 from dkv.raft.replica import Replica
 from dkv.shard.table import Table
 from dkv.slots import HOME
+from dkv.store.feed import Feed
 from dkv.store.gate import Gate
 from dkv.store.router import Router
 from dkv.store.scans import Scans
@@ -121,6 +122,8 @@ class Process:
         )
         self.sharding = Sharding(around, self.home, self.router, scans)
         host.add(self.home, self.router)
+        self.feed = Feed(host, self.home, self.router, CLUSTER)
+        self.sharding.widen(self.feed)
         self.store = Gate(name)
         self.store.open(self.router, scans, None)
         self.sharding.when_sharded(lambda: self.store.open_switch(self.sharding.switch))

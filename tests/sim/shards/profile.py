@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import pysyncobj.syncobj
 
-from dkv.groups import atlas, balancer, duties, scans, steward
+from dkv.groups import atlas, balancer, duties, mirrors, scans, steward
 from dkv.kv import handoff, rows
 from dkv.kv.state_machine import KeyValue
 from dkv.raft import pysyncobj_engine, waiters
@@ -25,6 +25,7 @@ class Profile:
     groups: int
     replicas: int
     balance: bool
+    is_watched: bool
     change: str
     kinds: tuple[str, ...]
     blows: int
@@ -49,6 +50,7 @@ class Profile:
             replicas=replicas,
             storm_s=3.0 if is_large else 1.5,
             balance=rng.random() < 0.6,
+            is_watched=rng.random() < 0.3,
             change=change,
             # Each world favours a few kinds of requests, so that their rare meetings are frequent in some.
             kinds=(*KINDS, *rng.sample(KINDS, 3) * 4),
@@ -88,6 +90,7 @@ class Profile:
             (balancer, "HANDOVER_PAUSE_S", 1.0),
             (atlas, "PAUSE_S", 0.01),
             (atlas, "PAUSE_S_MAX", 0.15),
+            (mirrors, "PACE_S", 0.04),
             (scans, "SPARE_KEYS", 1),
             (waiters, "SWEEP_S", 0.05),
             (rows, "TABLES", 1),  # The order of a checkpoint's rows then does not depend on the process's hashes.

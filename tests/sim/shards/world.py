@@ -30,6 +30,7 @@ from tests.sim.shards.process import NODES, Process
 from tests.sim.shards.profile import Profile
 from tests.sim.shards.rules import Broken, Rule
 from tests.sim.shards.truth import Truth
+from tests.sim.shards.watches import Watch
 
 PEACE_S_MAX = 30.0
 """Several times the longest patience in the product."""
@@ -49,6 +50,7 @@ class World:
         self.links, self.misfortunes = Links(self), Misfortunes(self)
         self.is_stormy, self._is_told, self._began = False, is_told, self.clock.time
         self.clients, self.operator = Clients(self), Operator(self)
+        self.watches: list[Watch] = []
         self._loop = Loop(self.clock)
         self._failure: BaseException | None = None
 
@@ -79,6 +81,9 @@ class World:
         clients, operator = self.clients, self.operator
         self.is_stormy = True
         self.misfortunes.begin(self.profile.storm_s)
+        self.watches = [Watch(self), Watch(self)] if self.profile.is_watched else []
+        for watch in self.watches:
+            self.spawn(watch.run())
         works = (clients.run, operator.move_slots, operator.move_replicas, operator.change_the_cluster)
         tasks = [self.spawn(work()) for work in works]
         await asyncio.sleep(self.profile.storm_s)

@@ -1,0 +1,147 @@
+"""Each mutant changes a few words of the product, and must break the invariant it names."""
+
+from __future__ import annotations
+import __future__
+
+import argparse
+import inspect
+import logging
+import sys
+import textwrap
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from dkv.groups.commits import Commits
+from dkv.groups.cuts import Cuts
+from dkv.groups.duties import Duties
+from dkv.groups.steward import Steward
+from dkv.kv import handoff, votes
+from dkv.kv.handoff import Handoff
+from dkv.kv.shard import Shard
+from dkv.shard import placement, replicas, shares
+from dkv.store.merge import Merge
+from tests.sim.shards.process import Process
+from tests.sim.shards.rules import Broken, Rule
+from tests.sim.shards.world import World
+
+BUSY = {"nodes": 2, "replicas": 1, "change": "", "blows": 0, "harm": 0.0, "delay_s": 0.005, "bursts_per_s": 25.0}
+"""Worlds that are cheap, and in which requests meet often."""
+
+
+class Mutant:
+    """In ``function``, the text ``old`` becomes ``new``. It is looked for in worlds whose clients ask for these
+    ``kinds``, and whose profile is ``fixed`` so."""
+
+    def __init__(
+        self, rule: Rule, name: str, function: Callable[..., Any], old: str, new: str, kinds: str = "get", **fixed: Any
+    ) -> None:
+        self.rule, self.name, self._function, self._old, self._new = rule, name, function, old, new
+        self._fixed = BUSY | {"kinds": tuple(kinds.split()), "is_watched": False} | fixed
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        function, names = self._function, {}
+        source, code = textwrap.dedent(inspect.getsource(function)), function.__code__
+        assert source.count(self._old) == 1, f"{function.__qualname__} has changed: adapt the mutant {self.name!r}"
+        changed = compile(source.replace(self._old, self._new), self.name, "exec", __future__.annotations.compiler_flag)
+        exec(changed, function.__globals__, names)
+        function.__code__ = names[function.__name__].__code__
+        try:
+            yield
+        finally:
+            function.__code__ = code
+
+    def caught(self, seeds: range) -> tuple[int, Broken] | None:
+        """By the first world that breaks the mutant's own invariant, and is whole without the mutant."""
+        for seed in seeds:
+            with self.applied():
+                error = self._failure(seed)
+            if isinstance(error, Broken) and error.rule is self.rule:
+                World(seed, **self._fixed).run()
+                return seed, error
+        return None
+
+    def _failure(self, seed: int) -> Exception | None:
+        try:
+            World(seed, **self._fixed).run()
+        except Exception as error:
+            return error
+        return None
+
+
+# fmt: off
+MUTANTS = (
+    Mutant(Rule.OWNER, "the target serves before the source has frozen",
+           Handoff.next_copy, " and self.holding.phase is Phase.FROZEN", ""),
+    Mutant(Rule.OWNER, "a group writes keys that have left",
+           Shard.admits_all, " and self.owns(keys)", "", "single", bursts_per_s=60.0),
+    Mutant(Rule.DURABLE, "writes during a move stay behind",
+           Shard.close, "self.handoff.note(changed)", "pass", "single"),
+    Mutant(Rule.DURABLE, "deletions during a move stay behind",
+           Handoff._take_copy, "self._rows.disown(key)", "pass", "single", delay_s=0.02),
+    Mutant(Rule.DURABLE, "only home's log is flushed",
+           Process.commit, "self.disks.values()", "[self.disks[HOME]]"),
+    Mutant(Rule.FRESH, "revisions are not lifted when slots arrive",
+           Handoff.close, "lift=lift", "lift=0", "single"),
+    Mutant(Rule.FRESH, "a group answers reads of keys that have left",
+           Cuts._read_keys, " or not machine.shard.owns(request.keys)", ""),
+    Mutant(Rule.FRESH, "a watch reads the target before the source",
+           Merge._cross, "isinstance(junction, Arrived)", "False", "single", is_watched=True),
+    Mutant(Rule.CLOSING, "the table drops a node that still votes",
+           placement._observed, "report.is_steady and set(report.voters) == set(placement.replicas)", "True",
+           nodes=3, replicas=2, delay_s=0.03, bursts_per_s=5.0),
+    Mutant(Rule.ATOMIC, "one vote commits",
+           votes.verdict_of, "any(vote.stand is not", "all(vote.stand is not", "batch"),
+    Mutant(Rule.ATOMIC, "writes pass the locks of a transaction",
+           Shard.admits_all, " and not self.prepared.taken", "", "single transaction"),
+    Mutant(Rule.ATOMIC, "an orphan is given up without the votes",
+           Duties.free, " and record.part.is_hold", "", "batch", orphaned_s=0.0),
+    Mutant(Rule.ATOMIC, "orphans keep their locks",
+           Steward._lead, "orphans[:SETTLED_MAX]", "()", "batch", blows=3),
+    Mutant(Rule.ATOMIC, "a silent group counts as a vote against",
+           Commits._prepare, "raise errors[0]", "pass", "batch", delay_s=0.02, balance=True, storm_s=3.0, bursts_per_s=5.0),
+    Mutant(Rule.ATOMIC, "a group that was resolved may vote again",
+           Shard.take, "self.prepared.add(against)", "against.vote", "batch", orphaned_s=0.0),
+    Mutant(Rule.CUT, "groups are read once",
+           Cuts.verify, "len(marks) > 1", "False", "single batch audit"),
+    Mutant(Rule.CUT, "readers pass the locks of a transaction",
+           Cuts.look, "in_line(footprint)", "in_line(Footprint())", "transaction audit", harm=0.04),
+    Mutant(Rule.CUT, "a page leaves out slots that are between groups",
+           Cuts.verify, "owners[slot] != 1", "False", "scan"),
+    Mutant(Rule.ONCE, "ids stay behind when their slot moves",
+           Handoff._take_copy, "in copy.answers", "in ()", "single repeat"),
+    Mutant(Rule.ONCE, "the id of a transaction is not looked up",
+           Shard._prepare, "self._earlier(step.part)", "None", "transaction repeat"),
+    Mutant(Rule.ONCE, "a key that expired before the freeze lives again",
+           Handoff._freeze, "row.expires_ms <= clock_ms", "False", "lease", bursts_per_s=40.0),
+    Mutant(Rule.ONCE, "a key moves with the time of its old group's clock",
+           handoff.with_time_left, "row.expires_ms - clock_ms", "row.expires_ms", "lease", bursts_per_s=10.0),
+    Mutant(Rule.EVEN, "the source keeps the rows that have left",
+           Handoff._drop, "self._rows.disown(key)", "pass"),
+    Mutant(Rule.EVEN, "slots are evened out only roughly",
+           shares.even, "not surplus[source]", "surplus[source] < 8", balance=True),
+    Mutant(Rule.EVEN, "a node may have two replicas more than another",
+           replicas._evening, "most - 2", "most - 3", groups=3),
+)
+# fmt: on
+
+
+def main() -> int:
+    """Exit code 1 if a mutant survives."""
+    parser = argparse.ArgumentParser(prog="python -m tests.sim.shards.mutants", description=__doc__)
+    parser.add_argument("--seeds", type=int, default=100, help="worlds for each mutant at most (100)")
+    parser.add_argument("--only", default="", help="a part of a mutant's name")
+    arguments = parser.parse_args()
+    logging.disable(logging.CRITICAL)
+    survived = 0
+    for mutant in [each for each in MUTANTS if arguments.only in each.name]:
+        found = mutant.caught(range(arguments.seeds))
+        survived += found is None
+        verdict = f"seed {found[0]:3}: {found[1]!s:.90}" if found else f"SURVIVED {arguments.seeds} seeds"
+        print(f"{mutant.rule.value} {mutant.name:56} {verdict}", flush=True)
+    return 1 if survived else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

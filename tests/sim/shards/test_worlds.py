@@ -1,0 +1,58 @@
+"""Random sharded worlds keep the eight invariants, and a mutant of each invariant is found."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from tests.sim.shards.mutants import MUTANTS, Mutant
+from tests.sim.shards.rules import Rule
+from tests.sim.shards.world import World
+
+pytestmark = [pytest.mark.plain, pytest.mark.slow, pytest.mark.timeout(900)]
+
+EXERCISED = (
+    "bank audits, bank transfers, changes watched, comparisons that failed, crashes within a turn, cuts, pauses, "
+    "deletions of a prefix, frames late, frames lost, frames repeated, holds for readers, ids repeated after a move, "
+    "joins, leaves, keys expired, keys moved with a time to live, majorities on disk, pages, replicas closed, "
+    "states loaded within a move, states loaded within a transaction, transactions committed, transactions given up, "
+    "transactions resolved with keys held"
+)
+
+
+def test_worlds_keep_the_invariants_and_give_each_check_something_to_see() -> None:
+    total = Counter[str]()
+    for seed in range(36):
+        try:
+            total += World(seed).run()
+        except Exception as error:
+            error.add_note(f"replay: python -m tests.sim.shards --seed {seed}")
+            raise
+    assert [kind for kind in EXERCISED.split(", ") if not total[kind]] == []
+
+
+def test_a_seed_is_the_same_world_in_every_process() -> None:
+    other, world = World(2), World(3)
+    other.run()
+    world.run()
+    told = subprocess.check_output(
+        [sys.executable, "-m", "tests.sim.shards", "--seed", "3"],
+        cwd=Path(__file__).parents[3],
+        env={**os.environ, "PYTHONHASHSEED": "1"},
+        text=True,
+    )
+    assert told.split()[-1] == world.fingerprint() != other.fingerprint()
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_mutant_breaks_its_invariant(mutant: Mutant) -> None:
+    assert mutant.caught(range(100)) is not None
+
+
+def test_each_invariant_has_a_mutant() -> None:
+    assert {mutant.rule for mutant in MUTANTS} == set(Rule)
