@@ -40,7 +40,7 @@ class Profile:
 
     @classmethod
     def draw(cls, rng: random.Random) -> Profile:
-        """One world in five is large. The others cost a third as much."""
+        """One world in five is large. The others are small, so that there can be many."""
         is_large = rng.random() < 0.2
         change = rng.choice(("", "join", "leave", "settings", *(["death"] if is_large else [""] * 6)))
         nodes, replicas = rng.choice(((3, 3), (4, 3), (4, 3), (5, 3)) if is_large else ((2, 1), (2, 1), (3, 1), (3, 2)))

@@ -44,6 +44,7 @@ def story(plot: Callable[[World, str], Awaitable[None]]) -> Callable[[], None]:
             for group, key in ((2, FIRST), (3, SECOND)):
                 await world.operator.move(MoveOrder(group, [slot_of(key)]))
                 assert key in world.truth.groups[group].keys
+            await world.until(lambda: all(at.sharding.atlas.table.move is None for at in world.processes.values()))
             await plot(world, world.founders[-1])
 
         world.run(staged)
