@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import compileall
+import gc
 import os
 import re
 import signal
@@ -27,11 +28,25 @@ PROCESSES = (
 )
 """Where tests start nodes or agents."""
 
+APART = (
+    "tests/harness/test_check",
+    "tests/harness/test_messages.py",
+    "tests/harness/test_terminal.py",
+    "tests/zoo/test_zoo.py::test_each_",
+    "tests/zoo/test_zoo.py::test_the_settings_",
+)
+"""Those among them that start no cluster: at most a lone node, on ports that the kernel picks."""
+
 # Nothing depends on time: machines are noisy, and speed belongs into benchmarks. A failure prints how to repeat it.
 TIMELESS = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
 settings.register_profile("ci", TIMELESS, derandomize=True)
 settings.register_profile("dev", TIMELESS)
 settings.load_profile("ci" if os.environ.get("CI") else "dev")
+
+
+def _scope(nodeid: str) -> str:
+    """The others go file by file: a module's fixtures are made once, and xdist counts all scopes after each test."""
+    return "processes" if nodeid.startswith(PROCESSES) and not nodeid.startswith(APART) else nodeid.partition("::")[0]
 
 
 def pytest_configure() -> None:
@@ -50,7 +65,13 @@ def pytest_sessionstart(session: pytest.Session) -> None:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Those that run one after the other first: together they take longest, and the rest finds room beside them."""
-    items.sort(key=lambda item: not item.nodeid.startswith(PROCESSES))
+    items.sort(key=lambda item: _scope(item.nodeid) != "processes")
+
+
+def pytest_collection_finish() -> None:
+    """Modules and ten thousand tests stay to the end, and each full collection of garbage would go through them."""
+    gc.collect()
+    gc.freeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
@@ -69,6 +90,6 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
 
     class Scheduling(LoadScopeScheduling):
         def _split_scope(self, nodeid: str) -> str:
-            return "processes" if nodeid.startswith(PROCESSES) else nodeid
+            return _scope(nodeid)
 
     return Scheduling(config, log)
