@@ -129,7 +129,9 @@ def order(folder: Path, keys: int, seconds: int) -> None:
     rng, config = random.Random(1), folder / "dkv.toml"
     config.write_text(f"[raft_options]\ncheckpoint_entries = {NEVER}\ncheckpoint_bytes = {NEVER}\n")
     command = [sys.executable, "-m", "tests.benchmarks.switching_node", str(folder), "serve", "--config", str(config)]
-    testbed = Testbed(folder / "run", shlex.join(command), {"PYTHONPATH": str(Path(__file__).parents[2])})
+    testbed = Testbed(
+        folder / "run", shlex.join(command), {"DKV_GROUPS": "1", "PYTHONPATH": str(Path(__file__).parents[2])}
+    )
     try:
         testbed.up(3)
         print(f"writing {keys:,} keys, then measuring for {seconds} s", file=sys.stderr)

@@ -17,6 +17,7 @@ import platform
 import random
 import re
 import secrets
+import ssl
 import statistics
 import sys
 import tempfile
@@ -35,6 +36,7 @@ from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.statistics import of_median
 from dkv_harness.bench.traffic import Traffic, key
 
+import dkv
 from dkv.client import Client
 from tests.pki import Pki
 from tests.system.processes import PATIENCE_S, Process, eventually
@@ -88,11 +90,11 @@ class Variant:
         root = secrets.token_hex(16) if name == "token" else None
         self.name, self._scheme = name, "https" if pki else "http"
         self._opener = build_opener(ProxyHandler({}), HTTPSHandler(context=pki and pki.trusting()))
-        common = []
+        common = ["--groups", "1"]
         if root:
             (folder / "root").touch(0o600)
             (folder / "root").write_text(root)
-            common = ["--token-file", str(folder / "root")]
+            common += ["--token-file", str(folder / "root")]
         nodes: list[Process] = []
         for number in range(1, NODES + 1):
             join = ["--join", nodes[0].ready["gossip"]] if nodes else []
@@ -141,7 +143,7 @@ def traffic(size: int, token: str) -> Traffic:
     return Traffic(tuple(replace(request, token=token) for request in made), tuple(range(len(made))))
 
 
-def rounds(variants: Sequence[Variant], until_s: float) -> Iterator[Block]:
+def rounds(variants: Sequence[Variant], until_s: float, *, with_batches: bool) -> Iterator[Block]:
     """Two rounds of sets to one of batches, as long as a whole round fits."""
     rng, (sets, batches) = random.Random(1), LOADS
     for variant in variants:
@@ -149,7 +151,7 @@ def rounds(variants: Sequence[Variant], until_s: float) -> Iterator[Block]:
     number, round_s = 0, 0.0
     while (began_s := time.monotonic()) + round_s < until_s:
         number += 1
-        load = batches if number % 3 == 2 else sets
+        load = batches if with_batches and number % 3 == 2 else sets
         print(f"round {number}: {load}, {until_s - began_s:.0f} s left", file=sys.stderr)
         for variant in rng.sample(variants, len(variants)):
             yield variant.measure(number, load)
@@ -168,6 +170,8 @@ def rows(blocks: Sequence[Block]) -> Iterator[str]:
     for load in LOADS:
         for variant in VARIANTS:
             ours = [block for block in paired if (block.load, block.variant) == (load, variant)]
+            if not any((block.load, block.variant) == (load, variant) for block in blocks):
+                continue
             cells = [load, variant, str(len(ours))]
             for of, style in ((lambda block: block.rate, ",.0f"), (lambda block: block.leader_us, ".1f")):
                 ratios = [of(block) / of(plain[block.round]) for block in ours]
@@ -176,12 +180,13 @@ def rows(blocks: Sequence[Block]) -> Iterator[str]:
             yield f"| {' | '.join(cells)} |"
 
 
-def summary(blocks: Sequence[Block], seconds: int, load_before: float) -> str:
+def summary(blocks: Sequence[Block], flags: str, load_before: float) -> str:
     table = "\n".join(rows(blocks))
     return f"""# What tokens and TLS cost
 
-`python -m tests.benchmarks.security FOLDER --seconds {seconds}` on {os.cpu_count()} cores ({platform.machine()}),
-which wrk and all nodes share; Python {platform.python_version()}, {wrk.version()}.
+`python -m tests.benchmarks.security FOLDER {flags}` on {os.cpu_count()} cores ({platform.machine()}),
+which wrk and all nodes share; dkv {dkv.BUILD}, {ssl.OPENSSL_VERSION},
+Python {platform.python_version()}, {wrk.version()}.
 The load average was {load_before:.1f} before it began.
 
 {NODES} nodes, {CONNECTIONS} connections to the leader, {KEYS:,} keys of {len(VALUE)} bytes,
@@ -204,20 +209,22 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.benchmarks.security", description=__doc__)
     parser.add_argument("folder", type=Path, metavar="FOLDER")
     parser.add_argument("--seconds", type=int, default=235, help="for the whole run (235)")
+    parser.add_argument("--tls", action="store_true", help="only single sets with and without TLS: more rounds of them")
     options = parser.parse_args()
+    names = ("plain", "TLS") if options.tls else VARIANTS
     wrk.find()
     options.folder.mkdir(parents=True, exist_ok=True)
     until_s, load_before, blocks = time.monotonic() + options.seconds, os.getloadavg()[0], []
     with ExitStack() as stack, (options.folder / "samples.jsonl").open("w") as samples:
-        print(f"starting {len(VARIANTS)} clusters", file=sys.stderr)
+        print(f"starting {len(names)} clusters", file=sys.stderr)
         with ThreadPoolExecutor() as pool:
-            variants = list(pool.map(lambda name: Variant(name, stack), VARIANTS))
-        for block in rounds(variants, until_s):
+            variants = list(pool.map(lambda name: Variant(name, stack), names))
+        for block in rounds(variants, until_s, with_batches=not options.tls):
             blocks.append(block)
             print(json.dumps(asdict(block)), file=samples, flush=True)
     if not blocks:
         sys.exit("The time was up before the first round; give it more --seconds.")
-    text = summary(blocks, options.seconds, load_before)
+    text = summary(blocks, f"--seconds {options.seconds}{' --tls' * options.tls}", load_before)
     (options.folder / "summary.md").write_text(text)
     print(text)
 
