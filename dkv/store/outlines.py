@@ -62,10 +62,25 @@ def completed(read: Collection[int], outlines: Mapping[int, Outline]) -> Cursor 
             if epoch not in outlines[other].moves:
                 return None
             onsets.setdefault(other, outlines[other].moves[epoch][1])
-    for onset in onsets.values():
-        if any(onsets[other].deletion > onset.deletion for other in onset.groups if other in read):
-            return None
+    seen = [
+        epoch
+        for epoch, _, other in moves
+        if other in read and outlines[other].epoch >= epoch and epoch not in outlines[other].moves
+    ]
+    if any(_was_seen(onset, read, max(seen, default=0), outlines) for onset in onsets.values()):
+        return None
     return tuple(
         Place(*onsets[group].place) if group in onsets else Place(outlines[group].revision)
         for group in sorted(outlines)
     )
+
+
+def _was_seen(onset: Onset, read: Collection[int], seen_epoch: int, outlines: Mapping[int, Outline]) -> bool:
+    """Whether the scan saw the deletion that lies ahead: in one of its groups, or in slots that have left one since."""
+    for group in outlines.keys() & onset.groups:
+        behind = [before for epoch, (_, before) in outlines[group].moves.items() if epoch <= seen_epoch]
+        if group in read:
+            behind.append(outlines[group].onset)
+        if any(each.deletion > onset.deletion for each in behind):
+            return True
+    return False
