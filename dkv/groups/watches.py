@@ -6,13 +6,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Final
 
 from dkv.errors import BadRequest, Compacted, DkvError, NoLeader, Outcome, Timeout
 from dkv.groups.atlas import ATTEMPT_S, Atlas, GroupRequest
 from dkv.groups.cuts import Cuts, Freshness, slots_under
-from dkv.groups.mirrors import RETRY_S, Mirror
+from dkv.groups.mirrors import Mirror
 from dkv.groups.rights import Rights
 from dkv.groups.tasks import Tasks, values
 from dkv.kv.footprints import NO_DELETION
@@ -53,7 +52,7 @@ class ShardedFeed:
         self._feed, self._merge = feed, feed.merge
         self._atlas, self._cuts, self._rights, self._tasks = atlas, cuts, rights, tasks
         self._mirrors: dict[Mirror, asyncio.Task[None]] = {}
-        self._is_awake = self._was_used = self._doubts_rights = False
+        self._is_awake = self._was_used = self._holds_back = False
         self._beginning = self._rounds = 0
         self._present: tuple[int, Cursor] = (0, ())
         self._round: asyncio.Event | None = None
@@ -90,28 +89,22 @@ class ShardedFeed:
                 await asyncio.sleep(0)
 
     def follow(self) -> None:
-        """A node that is cut off from home would not learn of a revoked token, so it tells nothing new meanwhile."""
-        if self._is_awake and not self._doubts_rights:
-            try:
-                self._rights.check()
-            except NoLeader:
-                self._doubts_rights = True
-                self._tasks.spawn(self._confirm_rights())
+        if self._holds_back:
+            self.publish()
 
     def publish(self) -> None:
-        self.follow()
-        if self._is_awake and not self._doubts_rights:
+        """A node that is cut off from home would not learn of a revoked token, so it tells nothing new meanwhile."""
+        if not self._is_awake:
+            return
+        try:
+            self._rights.check()
+        except NoLeader:
+            self._holds_back = True
+        else:
+            self._holds_back = False
             self._feed.publish()
             self._news.set()
             self._news.clear()
-
-    async def _confirm_rights(self) -> None:
-        while self._doubts_rights:
-            await asyncio.sleep(RETRY_S)
-            with suppress(DkvError):
-                await self._atlas.confirm(self._atlas.clock.now() + ATTEMPT_S)
-                self._doubts_rights = False
-        self.publish()
 
     # ---- where a watch begins
 

@@ -100,7 +100,8 @@ async def test_a_node_that_may_have_missed_a_revocation_tells_nothing_new(world:
     reader, leader = Reader(world, node), world.leader(HOME).me
     await reader.begin()
     links = cut(world, node, [leader])
-    await world.until(lambda: world.processes[node].router.view().leader is None, 0.1)
+    revocation = Command(Op.DELETE, row.key)
+    await world.call(leader, lambda at, deadline: at.store.write([revocation], deadline=deadline), 2.0)
     await write(world, leader, FIRST)
     await world.until(lambda: reader.feed.merge.tracks[1].revision > reader.cursor[1].index, 0.1)
     assert reader.heard() == []
