@@ -53,7 +53,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        workload: [register, append, set, counter]
+        workload: [register, append, set, counter, bank]
         part: [1, 2, 3]
     steps:
       - uses: actions/checkout@v4
@@ -69,6 +69,7 @@ jobs:
         run: |
           first=$((GITHUB_RUN_NUMBER * 100 + ${{ matrix.part }} * 10))
           .venv/bin/dkv-harness chaos --nodes 5 --network kernel --time 300 --workload ${{ matrix.workload }} \
+            ${{ matrix.part == 2 && '--groups 6 --replicas 3' || '' }} \
             ${{ matrix.part == 3 && '--tls --tokens' || '' }} --seeds "$first-$((first + 4))" --out runs
       - if: always() && hashFiles('runs/summary.md') != ''
         run: cat runs/summary.md >> "$GITHUB_STEP_SUMMARY"

@@ -19,7 +19,7 @@ class Row(msgspec.Struct, frozen=True):
 
     id: int
     leader: str | None
-    term: int
+    term: int | None
     slots: int
     keys: int | None
     lag: int
@@ -66,7 +66,7 @@ def _row(survey: Survey, group: Group) -> Row:
     return Row(
         id=group.id,
         leader=leader.name if leader else None,
-        term=its.term,
+        term=its.term or None,
         slots=group.slots,
         keys=next((replica.keys for replica in said if replica.id == group.id), None),
         lag=max((its.lag(member) or 0 for member in its.members), default=0),

@@ -2,7 +2,7 @@
 
 const SEATS = { leader: 'leads', follower: 'follows', adding: 'joins', removing: 'leaves', silent: 'silent' };
 const GROUP_FIGURES = {
-  term: (row) => row.term,
+  term: (row) => row.term ?? '–',
   slots: (row) => row.slots,
   keys: (row) => (row.keys === null ? '–' : grouped(row.keys)),
   lag: (row) => grouped(row.lag),
