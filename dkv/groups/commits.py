@@ -20,7 +20,7 @@ from dkv.groups.calls import Request
 from dkv.groups.tasks import Tasks, outcomes, successes, values
 from dkv.groups.writes import Writes
 from dkv.kv.steps import Branch, Finish, Part, Placed, Prepare, Resolve, Stand, TxnId, Verdict, Vote
-from dkv.kv.votes import verdict_of
+from dkv.kv.votes import verdict_of, without_values
 from dkv.raft.contracts import GroupId
 from dkv.store.router import elsewhere
 
@@ -184,7 +184,7 @@ class Commits:
         last = [group for group in ready if votes[group].is_anchor and verdict.branch is not Branch.NONE]
         placed: Placed = []
         for wave in ([group for group in ready if group not in last], last):
-            step = Finish(txn, verdict, placed)
+            step = Finish(txn, verdict, without_values(placed))
             ends = await outcomes({group: self._writes.step(group, step, _RESULTS, deadline) for group in wave})
             for results in values(ends).values():
                 if results is None:

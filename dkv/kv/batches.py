@@ -54,7 +54,8 @@ def validate_request(request: Sequence[Command]) -> int:
         raise TooLarge(f"The batch has {len(request)} commands; the limit is {BATCH_COMMANDS_MAX}.")
     request_bytes = size_bytes(request[0]) if len(request) == 1 else sum(size_bytes(each) for each in request)
     if BATCH_OVERHEAD_BYTES + request_bytes > BATCH_BYTES_MAX:
-        if request[0].op is Op.SHARD:  # It wraps what fits an entry, and the log has a megabyte to spare for that.
+        # A step wraps what fits an entry, and the log has a megabyte to spare for that.
+        if request[0].op is Op.SHARD and BATCH_OVERHEAD_BYTES + request_bytes <= BATCH_BYTES_MAX + 1024 * 1024:
             return BATCH_BYTES_MAX - BATCH_OVERHEAD_BYTES
         raise TooLarge(f"The batch has about {request_bytes} bytes; the limit is {BATCH_BYTES_MAX} bytes.")
     return request_bytes

@@ -75,6 +75,11 @@ def in_order(placed: Placed) -> list[Result]:
     return [result for _, result in sorted(placed, key=itemgetter(0))]
 
 
+def without_values(placed: Placed) -> Placed:
+    """An id remembers no value that was read, and together they may be more than an entry holds. Counts stay."""
+    return [(place, each if isinstance(each.value, int) else replace(each, value="")) for place, each in placed]
+
+
 def whole(verdict: Verdict, placed: Placed, *, clears: bool) -> Result:
     """The one result of a transaction, or of a deletion of a prefix, as a single group would give it."""
     if verdict.answer is not None:
