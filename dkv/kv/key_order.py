@@ -27,6 +27,9 @@ WAITING_MAX = 4096
 """Keys that came or went and are not in their chunks yet: so many are placed together in one or two milliseconds, some
 ten in each chunk, which costs a third of placing each alone."""
 
+RUN_KEYS, RUNS_MAX = 256, 16
+"""A run takes no more keys once it has so many, and a page looks into each run."""
+
 ATTENDED_MAX = 2
 """Chunks divided or tidied with an entry. They fill at the same pace, so that all of them are due at nearly the same
 time: 400 in a row would take half a second."""
@@ -57,11 +60,13 @@ class KeyOrder:
     ``with_rows``: those of some names that have a row. It is asked for a whole chunk, to save a call for each name.
     """
 
-    __slots__ = ("_bounds", "_chunks", "_due", "_gone", "_sorted", "fresh", "lost")
+    __slots__ = ("_bounds", "_chunks", "_due", "_gone", "_sorted", "fresh", "lost", "runs")
 
     def __init__(self) -> None:
         self.fresh: list[str] = []
         """Not in their chunks yet."""
+        self.runs: list[list[str]] = []
+        """Nor are these, which readers have sorted."""
         self.lost: list[str] = []
         """Not counted yet."""
         self._bounds = [""]
@@ -75,7 +80,7 @@ class KeyOrder:
 
     def settle(self, with_rows: Callable[[list[str]], list[str]]) -> None:
         """Now and then put the keys where they belong, and see to some chunks that need it."""
-        if len(self.fresh) + len(self.lost) >= WAITING_MAX:
+        if self._waiting() + len(self.lost) >= WAITING_MAX or len(self.runs) > RUNS_MAX:
             self._catch_up()
         if not self._due:
             return
@@ -84,12 +89,12 @@ class KeyOrder:
 
     def slices(self, first: str, end: str | None, size: int) -> Iterator[list[str]]:
         """Names from ``first`` on and before ``end``, sorted, up to ``size`` at a time. Only while nobody writes."""
-        self.fresh.sort()
+        if self.fresh:
+            self._sort_fresh()
         for place in range(self._place(first), len(self._chunks)):
             if end is not None and self._bounds[place] >= end:
                 return
-            if self.fresh:
-                self._complete(place)
+            self._complete(place)
             tail = self._sorted_tail(place)
             for names in _merged(self._chunks[place], self._sorted[place], tail, first, size):
                 stop = len(names) if end is None else bisect_left(names, end)
@@ -100,7 +105,7 @@ class KeyOrder:
 
     def __len__(self) -> int:
         """How many keys there are; as many steps as there are chunks."""
-        return sum(map(len, self._chunks)) - sum(self._gone) + len(self.fresh) - len(self.lost)
+        return sum(map(len, self._chunks)) - sum(self._gone) + self._waiting() - len(self.lost)
 
     def cut(self, first: str, end: str | None, with_rows: Callable[[list[str]], list[str]]) -> KeyOrder:
         """Take out all names from ``first`` on and before ``end``, whole chunks at once: two have to be looked into."""
@@ -137,20 +142,32 @@ class KeyOrder:
         """Drop all names, a chunk a step, and the last ones slowly."""
         chunks = self._chunks
         self._bounds, self._chunks, self._sorted, self._gone = [""], [[]], [0], [0]
-        self._due, self.fresh, self.lost = [], [], []
+        self._due, self.fresh, self.lost, self.runs = [], [], [], []
         yield from emptied(chunks)
 
     def _place(self, key: str) -> int:
         return bisect_right(self._bounds, key) - 1
 
     def _complete(self, place: int) -> None:
-        """Put the fresh keys, which are sorted, into this chunk alone: a reader of a page needs no other."""
-        start = bisect_left(self.fresh, self._bounds[place])
+        """Put the keys of the runs into this chunk alone: a reader of a page needs no other."""
         following = place + 1
-        stop = bisect_left(self.fresh, self._bounds[following]) if following < len(self._bounds) else len(self.fresh)
-        if start < stop:
-            self._extend(place, self.fresh[start:stop])
-            del self.fresh[start:stop]
+        for run in self.runs:
+            start = bisect_left(run, self._bounds[place])
+            stop = bisect_left(run, self._bounds[following], start) if following < len(self._bounds) else len(run)
+            if start < stop:
+                self._extend(place, run[start:stop])
+                del run[start:stop]
+
+    def _sort_fresh(self) -> None:
+        """Make a run of them. To sort all that wait anew for each page would fetch thousands of names from memory."""
+        if not self.runs or len(self.runs[-1]) >= RUN_KEYS:
+            self.runs.append([])
+        self.runs[-1] += self.fresh
+        self.runs[-1].sort()
+        self.fresh.clear()
+
+    def _waiting(self) -> int:
+        return len(self.fresh) + sum(map(len, self.runs)) if self.runs else len(self.fresh)
 
     def _extend(self, place: int, keys: list[str]) -> None:
         chunk = self._chunks[place]
@@ -160,6 +177,8 @@ class KeyOrder:
 
     def _catch_up(self) -> None:
         """Put the fresh keys into their chunks, and count the lost ones."""
+        while self.runs:
+            self.fresh += self.runs.pop()
         if self.fresh:
             for place, keys in self._by_chunk(self.fresh):
                 self._extend(place, keys)

@@ -53,20 +53,22 @@ async def switch(folder: Path) -> None:
     gc.unfreeze()  # Frozen objects are not listed.
     rows = max((each for each in gc.get_objects() if type(each) is Rows), key=lambda each: each.count)
     gc.freeze()
-    slot, is_on, waiting = 0, True, []
+    slot, is_on, waiting = 0, True, [[]]
     with (folder / str(os.getpid())).open("w", buffering=1) as out:
         while True:
             await asyncio.sleep(EVERY_S)
             if not is_on:
                 rows.order.fresh.clear()
+                rows.order.runs.clear()
             now_s = time.monotonic()
             if int(now_s / SLOT_S) != slot:
                 slot = int(now_s / SLOT_S)
-                print(slot, now_s, time.process_time(), rows.count, len(rows.order) + len(waiting), file=out)
+                print(slot, now_s, time.process_time(), rows.count, len(rows.order) + sum(map(len, waiting)), file=out)
                 if keeps_order(slot) != is_on:
                     is_on = not is_on
                     # Keys of a slot with the order wait for the next such slot, which pays for them.
-                    rows.order.fresh, waiting = waiting, rows.order.fresh
+                    order = rows.order
+                    (order.fresh, *order.runs), waiting = waiting, [order.fresh, *order.runs]
 
 
 def main() -> None:

@@ -90,6 +90,7 @@ def test_any_script(steps: list[tuple[str, list[str]]]) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(key_order, "CHUNK_KEYS", 4)
         patch.setattr(key_order, "WAITING_MAX", 5)
+        patch.setattr(key_order, "RUN_KEYS", 2)
         ordered = Ordered()
         for step, keys in steps:
             if step == "read":
@@ -110,6 +111,7 @@ def test_any_script(steps: list[tuple[str, list[str]]]) -> None:
 def test_chunks_stay_short_and_few_whatever_comes_and_goes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_order, "CHUNK_KEYS", 16)
     monkeypatch.setattr(key_order, "WAITING_MAX", 16)
+    monkeypatch.setattr(key_order, "RUN_KEYS", 2)
     rng, ordered = random.Random(3), Ordered()
     for _ in range(400):
         for _ in range(20):
@@ -129,6 +131,7 @@ def test_a_queue_of_keys_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatch) 
     """New ones at the end, old ones go at the beginning: as of jobs, or of times."""
     monkeypatch.setattr(key_order, "CHUNK_KEYS", 16)
     monkeypatch.setattr(key_order, "WAITING_MAX", 16)
+    monkeypatch.setattr(key_order, "RUN_KEYS", 2)
     ordered = Ordered()
     for number in range(5000):
         ordered.add(f"{number:09}")
@@ -144,11 +147,13 @@ def test_a_key_that_went_and_came_back_is_counted_once_where_its_chunk_is_divide
 ) -> None:
     monkeypatch.setattr(key_order, "CHUNK_KEYS", 4)
     monkeypatch.setattr(key_order, "WAITING_MAX", 1)
+    monkeypatch.setattr(key_order, "RUN_KEYS", 2)
     ordered = Ordered()
     for key in "abcdefg":
         ordered.add(key)
     ordered.settle()
     monkeypatch.setattr(key_order, "WAITING_MAX", 100)
+    monkeypatch.setattr(key_order, "RUN_KEYS", 2)
     ordered.remove("d")
     ordered.add("d")
     assert ordered.read("") == list("abcdefg")  # the chunk is full by now, with "d" in its middle twice
