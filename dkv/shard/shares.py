@@ -12,12 +12,18 @@ from dkv.slots import SLOTS
 MOVE_KEYS_MAX: Final = 20_000
 """About so many keys move together, in a second or two. Deletions of prefixes wait for the end of a move."""
 HOT_RATE_MIN: Final = 200.0
-"""Requests a second, of the whole cluster. Below that no group suffers, and chance alone makes the load uneven."""
+"""Requests a second, of the whole cluster. Below that no node suffers, and chance alone makes the load uneven."""
 HOT_EXCESS: Final = 1.2
-"""A group is hot from this multiple of the mean on."""
+"""A node is hot, by the groups that it leads, from this multiple of the mean on."""
 HOT_GAIN_MIN: Final = 0.05
-"""The share of its load that a hot group must get rid of, or the move is not worth its pause."""
+"""The share of its load that a hot node must get rid of, or the move is not worth its pause."""
 HOT_SLOTS_MAX: Final = 8
+WARM_EXCESS: Final = 1.3
+CHANCE_RATE: Final = 3.0
+"""A slot is warm from this multiple of the mean on, and so many requests a second more. A node that leads one group
+more than others is always hot, and must not trade slots that only chance has made differ."""
+GAP_SHARE: Final = 0.6
+"""Of the difference between two nodes, what may move. Half makes them equal, and slots are seldom of just that size."""
 
 
 def move_of(table: Table, picture: Picture, slots: Sequence[int], target: int, reason: str) -> Move:
@@ -45,25 +51,28 @@ def even(table: Table, picture: Picture) -> Move | None:
 
 
 def cool(table: Table, picture: Picture) -> Move | None:
-    """Warm slots of a hot group go to the coldest one; ``even`` then gives cold ones back."""
-    load = picture.load
-    rates = {group: sum(load[slot] for slot in table.slots_of(group)) for group in sorted(table.groups)}
+    """Warm slots of a hot leader go to the coldest one; ``even`` then gives cold ones back."""
+    load, leaders = picture.load, {group: picture.groups[group].leader for group in sorted(table.groups)}
     if sum(load) < HOT_RATE_MIN:
         return None
-    mean, target = sum(load) / len(rates), min(rates, key=rates.__getitem__)
+    led = dict.fromkeys(leaders.values(), 0.0)
+    for rate, group in zip(load, table.slots, strict=True):
+        led[leaders[group]] += rate
+    rates = {group: led[leader] for group, leader in leaders.items()}
+    mean, target = sum(load) / len(led), min(rates, key=rates.__getitem__)
     coldest = sorted(load[slot] for slot in table.slots_of(target))[:HOT_SLOTS_MAX]
+    least = WARM_EXCESS * sum(load) / SLOTS + CHANCE_RATE
     for source in sorted(rates, key=rates.__getitem__, reverse=True):
         if rates[source] < HOT_EXCESS * mean:
             break
         chosen: list[int] = []
         gain = 0.0
         for slot in sorted(table.slots_of(source), key=load.__getitem__, reverse=True):
-            more = load[slot] - coldest[len(chosen)] if len(chosen) < len(coldest) else 0
-            if more > 0 and gain + more <= (rates[source] - rates[target]) / 2:
+            more = load[slot] - coldest[len(chosen)] if len(chosen) < len(coldest) and load[slot] >= least else 0
+            if more > 0 and gain + more <= GAP_SHARE * (rates[source] - rates[target]):
                 chosen.append(slot)
                 gain += more
         if gain >= HOT_GAIN_MIN * rates[source]:
-            return move_of(
-                table, picture, chosen, target, f"group {source} has {rates[source] / mean:.1f} times the mean load"
-            )
+            reason = f"the leader of group {source} has {rates[source] / mean:.1f} times the mean load"
+            return move_of(table, picture, chosen, target, reason)
     return None

@@ -72,7 +72,10 @@ class Cluster:
         assert spread(Counter(self.leaders.values()), nodes) <= 1
 
     def rates(self):
-        return [sum(self.load[slot] for slot in self.table.slots_of(group)) for group in self.table.groups]
+        led = Counter()
+        for rate, group in zip(self.load, self.table.slots, strict=True):
+            led[self.leaders[group]] += rate
+        return led.values()
 
 
 def spread(counts, among):
@@ -199,7 +202,16 @@ def test_hot_slots_are_spread_and_then_rest(seed):
     cluster.settle(minds_load=True)
     cluster.assert_even()
     least = max(cluster.load) + sum(sorted(cluster.load)[: SLOTS // 6])  # One slot cannot be divided.
-    assert max(cluster.rates()) <= min(before, 1.25 * max(least, sum(cluster.load) / 6))
+    assert max(cluster.rates()) <= min(before, 1.25 * max(least, sum(cluster.load) / 5))
+
+
+@pytest.mark.parametrize("rate", [250, 2500])
+def test_chance_moves_no_slots(rate):
+    cluster, rng = Cluster(5), random.Random(rate)
+    for _ in range(20):
+        counts = Counter(rng.choices(range(SLOTS), k=4 * rate))
+        cluster.load = [counts[slot] / 4 for slot in range(SLOTS)]
+        assert cluster.settle(minds_load=True) == []
 
 
 def test_one_hot_key_is_not_passed_around():

@@ -58,9 +58,9 @@ TARGETS = (
         Target(f"{what}: {system}", (system, name), limit)
         for what, name, limit in (
             ("idle, % of a core a node", "idle", 2),
-            ("slots of a group, most − fewest", "uneven-slots", 1),
-            ("replicas of a node, most − fewest", "uneven-replicas", 1),
-            ("leaderships of a node, most − fewest", "uneven-leaderships", 1),
+            ("slots of a group, most less fewest", "uneven-slots", 1),
+            ("replicas of a node, most less fewest", "uneven-replicas", 1),
+            ("leaderships of a node, most less fewest", "uneven-leaderships", 1),
             ("a sixth node joins, the worst of these three", "join-uneven", 1),
             ("a sixth node joins, moves that are not to it", "join-others", 0),
         )
