@@ -22,8 +22,6 @@ WARM_EXCESS: Final = 1.3
 CHANCE_RATE: Final = 3.0
 """A slot is warm from this multiple of the mean on, and so many requests a second more. A node that leads one group
 more than others is always hot, and must not trade slots that only chance has made differ."""
-GAP_SHARE: Final = 0.6
-"""Of the difference between two nodes, what may move. Half makes them equal, and slots are seldom of just that size."""
 
 
 def move_of(table: Table, picture: Picture, slots: Sequence[int], target: int, reason: str) -> Move:
@@ -66,12 +64,13 @@ def cool(table: Table, picture: Picture) -> Move | None:
         if rates[source] < HOT_EXCESS * mean:
             break
         chosen: list[int] = []
-        gain = 0.0
+        gap, moved, gain = rates[source] - rates[target], 0.0, 0.0
         for slot in sorted(table.slots_of(source), key=load.__getitem__, reverse=True):
             more = load[slot] - coldest[len(chosen)] if len(chosen) < len(coldest) and load[slot] >= least else 0
-            if more > 0 and gain + more <= GAP_SHARE * (rates[source] - rates[target]):
+            after = min(moved + more, gap - moved - more)  # Beyond half the gap the target becomes the busier one.
+            if after > gain and (after == moved + more or after >= HOT_GAIN_MIN * rates[source]):
                 chosen.append(slot)
-                gain += more
+                moved, gain = moved + more, after
         if gain >= HOT_GAIN_MIN * rates[source]:
             reason = f"the leader of group {source} has {rates[source] / mean:.1f} times the mean load"
             return move_of(table, picture, chosen, target, reason)
