@@ -15,7 +15,8 @@ from dkv.groups.cuts import Cuts, Freshness, Mark, Span, slots_under
 from dkv.groups.tasks import Tasks, outcomes, successes, values
 from dkv.kv.footprints import Footprint
 from dkv.kv.handoff import with_time_left
-from dkv.kv.pages import PAGE_BYTES_MAX, Page, Query
+from dkv.kv.pages import PAGE_BYTES_MAX
+from dkv.kv.queries import Page, Query
 from dkv.levels import Level
 from dkv.raft.contracts import GroupId
 from dkv.slots import SLOTS

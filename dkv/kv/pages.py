@@ -17,6 +17,7 @@ from dkv.kv.commands import Dates, Row
 from dkv.kv.digest import DIGEST_BYTES
 from dkv.kv.holds import Hold
 from dkv.kv.key_order import end_of
+from dkv.kv.queries import Page, Query
 from dkv.kv.rows import Rows
 from dkv.slots import slot_of
 
@@ -30,24 +31,6 @@ PAGE_NAMES_MAX = 10_000
 """Names looked at for one page, with a row or without: some 3 ms."""
 
 SLICE_NAMES = 256
-
-
-class Query(msgspec.Struct, frozen=True, gc=False):
-    """Keys that begin with ``prefix``, behind ``after``, up to ``limit`` of them. ``keys_only``: values are ""."""
-
-    prefix: str
-    after: str
-    limit: int
-    keys_only: bool
-
-
-class Page(msgspec.Struct, frozen=True):
-    """``rows`` in order. ``last``: the next page begins behind this key; None: nothing is there. ``clock_ms``: by which
-    the rows had not expired."""
-
-    rows: list[tuple[str, Row]]
-    last: str | None
-    clock_ms: int
 
 
 _row = msgspec.msgpack.Decoder(Row).decode

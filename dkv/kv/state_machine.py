@@ -43,7 +43,8 @@ from dkv.kv.history import History
 from dkv.kv.holds import Hold
 from dkv.kv.key_order import KeyOrder
 from dkv.kv.locks import Locks
-from dkv.kv.pages import Page, Query, read_page
+from dkv.kv.pages import read_page
+from dkv.kv.queries import Page, Query
 from dkv.kv.rows import MERGE_STEP, Rows, hash_row, rehashed
 from dkv.kv.shard import REFUSED, Shard
 from dkv.kv.votes import slotted_fingerprint

@@ -14,7 +14,7 @@ import msgspec
 from dkv.directory import JoinAnswer, JoinRequest
 from dkv.errors import LeaderHint
 from dkv.kv.commands import Command, Result, Row
-from dkv.kv.pages import Page
+from dkv.kv.queries import Page
 from dkv.kv.state_machine import KeyValue
 from dkv.levels import Level
 from dkv.raft.contracts import Ticket

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dkv.clock import Clock
 from dkv.errors import BadRequest, Busy, Compacted
 from dkv.kv.holds import Hold
-from dkv.kv.pages import Page, Query
+from dkv.kv.queries import Page, Query
 from dkv.kv.state_machine import KeyValue
 from dkv.levels import Level
 from dkv.raft.contracts import GroupId

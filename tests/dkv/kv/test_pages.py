@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from dkv.kv import holds, key_order, pages, rows, state_machine
 from dkv.kv.commands import Batch, Command, Op, Row, encode_batch
 from dkv.kv.holds import Hold
-from dkv.kv.pages import Page, Query
+from dkv.kv.queries import Page, Query
 from dkv.kv.state_machine import KeyValue
 
 KEYS = [f"{first}{second}" for first in ("a", "b/", "é", "\U0010ffff") for second in ("", "1", "2", "3")]
