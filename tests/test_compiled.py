@@ -8,6 +8,7 @@ import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
 import pytest
 
 import dkv
@@ -15,7 +16,7 @@ import dkv
 ROOT = Path(__file__).parent.parent
 BUILD = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]
 MODULES = BUILD["targets"]["wheel"]["hooks"]["custom"]["modules"]
-NEVER_DECODED = {"Form", "Page", "Query", "WatchPlan"}
+NEVER_DECODED = {"Form", "WatchPlan"}
 """Structs that only carry values within a node, so that nothing reads the types of their fields."""
 
 
@@ -65,6 +66,14 @@ def test_a_hot_module_means_the_same_in_both_forms(module: str) -> None:
 )
 def test_each_trap_is_found(source: str) -> None:
     assert len(list(traps(ast.parse(source)))) == 1
+
+
+def test_what_nodes_ask_each_other_can_be_decoded() -> None:
+    """A field that has lost its type shows as a custom one, and fails only when such a request crosses a link."""
+    modules = [importlib.import_module(f"dkv.groups.{path.stem}") for path in (ROOT / "dkv/groups").glob("[a-z]*.py")]
+    kinds = {each for module in modules for each in vars(module).values() if isinstance(each, msgspec.StructMeta)}
+    assert len(kinds) > 30
+    assert [each for each in kinds if "CustomType" in repr(msgspec.inspect.type_info(each))] == []
 
 
 def test_no_plain_class_inherits_from_a_compiled_one() -> None:
