@@ -11,6 +11,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from dkv.kv import steps
 from dkv.kv.commands import Code, Command, Op, Result, Row, decode_batch
 from dkv.kv.state_machine import KeyValue
@@ -65,7 +67,8 @@ class Truth:
     ) -> None:
         """``first`` is called if no replica has applied this entry before."""
         known, index = self.groups[group], machine.applied_index
-        entry = (payload, results, None if index % DIGEST_EVERY else machine.digest())
+        # Results are compared as they travel: those within another one come out of a checkpoint as plain lists.
+        entry = (payload, msgspec.msgpack.encode(results), None if index % DIGEST_EVERY else machine.digest())
         if index in known.entries:
             if known.entries[index] != entry:
                 raise Broken(Rule.DURABLE, f"replicas of group {group} differ at {index}")
