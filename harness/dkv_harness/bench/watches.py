@@ -1,21 +1,24 @@
 """How soon watchers hear of a set: from the moment at which it was sent to the moment at which all have its event.
 
 WATCHERS connections at the leader watch the keys of one prefix, and one client sets one of them, again and again with
-pauses: a delay of an idle system. A figure is the median over the sets of a round, of the last watcher each time.
+pauses: a delay of an idle system. All connections stay open. A figure is the median over the sets of a round, of the
+last watcher each time.
 """
 
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 from collections.abc import Sequence
+from contextlib import ExitStack, closing
 from functools import partial
+from http.client import HTTPException, HTTPResponse
 from statistics import median
 from typing import cast
 
 from dkv_harness.bench.contenders import Contender, Unmeasurable
-from dkv_harness.bench.dialects import FullDialect, Request
-from dkv_harness.bench.http_contender import ask
+from dkv_harness.bench.dialects import FullDialect
 from dkv_harness.bench.workbench import Workbench, in_turn
 
 WATCHERS = 100
@@ -30,21 +33,31 @@ EVENT_S = 10.0
 NODES = 3
 
 
-class _Watcher:
-    """One stream, read line by line."""
+class _Audience:
+    """Counts down the watchers that have not heard ``mark`` yet."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader, self._writer = reader, writer
+    def __init__(self) -> None:
+        self.expect(b"", 0)
 
-    async def heard(self, mark: bytes) -> float:
-        """When the event with this in it came."""
-        while line := await self._reader.readline():
-            if mark in line:
-                return time.perf_counter()
-        raise Unmeasurable("a watcher's stream ended")
+    def expect(self, mark: bytes, watchers: int) -> None:
+        self.mark, self.missing = mark, watchers
+        self.complete: asyncio.Future[float] = asyncio.get_running_loop().create_future()
 
-    def close(self) -> None:
-        self._writer.close()
+
+class _Watcher(asyncio.Protocol):
+    """One stream. It has no task: a hundred of those would take longer than the system that is measured."""
+
+    def __init__(self, audience: _Audience) -> None:
+        self._audience, self._unread, self._heard = audience, b"", b""
+
+    def data_received(self, data: bytes) -> None:
+        audience = self._audience
+        self._unread += data
+        if audience.mark != self._heard and audience.mark in self._unread:
+            self._unread, self._heard = b"", audience.mark
+            audience.missing -= 1
+            if not audience.missing and not audience.complete.done():
+                audience.complete.set_result(time.perf_counter())
 
 
 async def delays(bench: Workbench, systems: Sequence[str], rounds: int) -> None:
@@ -64,33 +77,33 @@ async def _round(contender: Contender) -> float:
     """Milliseconds."""
     leader = await contender.resume_all()
     address, dialect = contender.address(leader.name), cast("FullDialect", contender.dialect)
-    watchers = [await _watch(address, dialect.watch(PREFIX)) for _ in range(WATCHERS)]
-    try:
+    host, port = address.rsplit(":", 1)
+    audience, loop = _Audience(), asyncio.get_running_loop()
+    with ExitStack() as connections:
+        for _ in range(WATCHERS):
+            transport, _watcher = await loop.create_connection(partial(_Watcher, audience), host, int(port))
+            connections.enter_context(closing(transport)).write(dialect.watch(PREFIX).encoded(address))
+        writer = connections.enter_context(socket.create_connection((host, int(port)), EVENT_S))
         await asyncio.sleep(SETTLED_S)
-        found = [await _set(address, dialect, watchers, f"event-{number:06d}") for number in range(SETS)]
-    finally:
-        for watcher in watchers:
-            watcher.close()
+        found = [await _set(writer, address, dialect, audience, f"event-{number:06d}") for number in range(SETS)]
     await contender.pause_all()
     return median(found) * 1000
 
 
-async def _watch(address: str, request: Request) -> _Watcher:
-    host, _, port = address.rpartition(":")
-    reader, writer = await asyncio.open_connection(host, int(port))
-    writer.write(request.encoded(address))
-    return _Watcher(reader, writer)
-
-
-async def _set(address: str, dialect: FullDialect, watchers: Sequence[_Watcher], value: str) -> float:
+async def _set(writer: socket.socket, address: str, dialect: FullDialect, audience: _Audience, value: str) -> float:
     """Seconds until the last one has heard of it."""
-    hearing = asyncio.gather(*(watcher.heard(dialect.mark(value)) for watcher in watchers))
+    request = dialect.set(f"{PREFIX}key", value).encoded(address)
+    audience.expect(dialect.mark(value), WATCHERS)
     began = time.perf_counter()
-    reply = await asyncio.to_thread(ask, address, dialect.set(f"{PREFIX}key", value))
-    if reply is None or reply.status != 200:
-        hearing.cancel()
-        raise Unmeasurable(f"a set at {address} was answered {'not at all' if reply is None else reply.status}")
-    async with asyncio.timeout(EVENT_S):
-        last = max(await hearing)
+    try:
+        writer.sendall(request)
+        last = await asyncio.wait_for(audience.complete, EVENT_S)
+        with closing(HTTPResponse(writer)) as reply:
+            reply.begin()
+            reply.read()
+    except (OSError, HTTPException) as error:
+        raise Unmeasurable(f"a set at {address} failed, or {audience.missing} watchers missed it: {error!r}") from error
+    if reply.status != 200:
+        raise Unmeasurable(f"a set at {address} was answered {reply.status}")
     await asyncio.sleep(PAUSE_S)
     return last - began
