@@ -22,20 +22,22 @@ SETUP: Final = """
 from mypyc.build import mypycify
 from setuptools import setup
 
-setup(
-    script_args=["--quiet", "build_ext", "--inplace"],
-    packages=[],
-    ext_modules=mypycify(
-        ["--ignore-missing-imports", "--cache-dir=cache/{package}", *{files!r}],
-        group_name="{package}.hot",
-        target_dir="build/{package}",
-        opt_level="2",
-        debug_level="0",
-        strip_asserts=False,
-    ),
+extensions = mypycify(
+    ["--ignore-missing-imports", "--cache-dir=cache/{package}", *{files!r}],
+    group_name="{package}.hot",
+    target_dir="build/{package}",
+    opt_level="2",
+    debug_level="0",
+    strip_asserts=False,
 )
+for each in extensions:
+    each.extra_compile_args = [*each.extra_compile_args, *{flags!r}]
+setup(script_args=["--quiet", "build_ext", "--inplace"], packages=[], ext_modules=extensions)
 """
 """Assertions stay, since they guard the data. One library for a package lets its modules call each other directly."""
+
+FLAGS: Final = ["-fvisibility=hidden", "-fno-plt"] if sys.platform == "linux" else []
+"""Without them each call goes through the linker's table, and none is inlined."""
 
 
 class Compile(BuildHookInterface):
@@ -62,7 +64,9 @@ class Compile(BuildHookInterface):
         files = [f"{module.replace('.', '/')}.py" for module in self.config["modules"]]
         self.app.display_waiting(f"Compiling {len(files)} modules, which takes some minutes.")
         compilers = [
-            subprocess.Popen([sys.executable, "-c", SETUP.format(package=package.name, files=own)], cwd=scratch)
+            subprocess.Popen(
+                [sys.executable, "-c", SETUP.format(package=package.name, files=own, flags=FLAGS)], cwd=scratch
+            )
             for package in packages
             if (own := [file for file in files if file.startswith(f"{package.name}/")])
         ]

@@ -1,7 +1,9 @@
 """Time as an argument: kernels take ``now``; shells take a ``Clock``."""
 
 import time
-from typing import Protocol
+from typing import Final, Protocol
+
+NEVER: Final = float("inf")
 
 
 class Clock(Protocol):

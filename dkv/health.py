@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from dkv.memory import format_size
 from dkv.metrics import GroupFigures
-from dkv.raft.data_directory import REFUSALS, Room
+from dkv.raft.space import REFUSALS, Room
 from dkv.raft.status import Role
 from dkv.slots import HOME, SLOTS
 

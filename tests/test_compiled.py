@@ -16,7 +16,7 @@ import dkv
 ROOT = Path(__file__).parent.parent
 BUILD = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]
 MODULES = BUILD["targets"]["wheel"]["hooks"]["custom"]["modules"]
-NEVER_DECODED = {"Form", "WatchPlan"}
+NEVER_DECODED = {"Form", "Judged", "Payload", "WatchPlan"}
 """Structs that only carry values within a node, so that nothing reads the types of their fields."""
 
 

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Literal
+
 import msgspec
 
 from dkv.errors import Outcome
+from dkv.kv.commands import KEY_BYTES_MAX, VALUE_BYTES_MAX
 
 
 class CommandBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -68,3 +71,11 @@ class FailedReply(msgspec.Struct, gc=False):
     code: str
     outcome: Outcome
     revision: int
+
+
+class PlainSet(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """A set with nothing optional, and within the limits whatever its characters take in UTF-8."""
+
+    cmd: Literal["set"]
+    key: Annotated[str, msgspec.Meta(min_length=1, max_length=KEY_BYTES_MAX // 4)]
+    val: Annotated[str, msgspec.Meta(max_length=VALUE_BYTES_MAX // 4)]

@@ -44,8 +44,10 @@ class Envelope:
         self._term = -1
         self._shards = 0
         self._origin = ""
-        self._second = 0
-        self._date = ""
+        self._second = 0.0
+        self._date = self._shared = self._index_text = ""
+        self._seen: View | None = None
+        self._index = 0
 
     def reply(
         self,
@@ -60,16 +62,13 @@ class Envelope:
         close: bool = False,
     ) -> Response:
         """``index``: of the state that the reply is about, else what this node has applied. ``extra``: header lines."""
-        view = self._view()
-        if view.leader is not self._leader or view.term != self._term or view.shards != self._shards:
-            self._compose_origin(view)
-        now = int(time.time())
-        if now != self._second:
-            self._second, self._date = now, formatdate(now, usegmt=True)
+        view, now = self._view(), time.time()
+        if view is not self._seen or not 0.0 <= now - self._second < 1.0:
+            self._compose(view, now)
+        shown = self._index_text if index is None or index == self._index else str(index)
         head = (
-            f"Content-Type: {content_type}\r\nContent-Length: {len(body)}\r\nDate: {self._date}\r\n{self._origin}"
-            f"X-DKV-Index: {view.applied_index if index is None else index}\r\n"
-            f"X-Request-Id: {exchange.request_id}\r\n{_EFFECTIVE[level]}{extra}"
+            f"Content-Type: {content_type}\r\nContent-Length: {len(body)}{self._shared}{shown}"
+            f"\r\nX-Request-Id: {exchange.request_id}\r\n{_EFFECTIVE[level]}{extra}"
         )
         return Response(status, head, body, closes=close)
 
@@ -114,6 +113,15 @@ class Envelope:
     def _leads_elsewhere(self, leader: LeaderHint | None) -> bool:
         """A redirect to ourselves would be followed for ever."""
         return leader is not None and leader.id != self._view().node
+
+    def _compose(self, view: View, now: float) -> None:
+        """What all replies have in common until the next entry or the next second."""
+        if view.leader is not self._leader or view.term != self._term or view.shards != self._shards:
+            self._compose_origin(view)
+        if not 0.0 <= now - self._second < 1.0:
+            self._second, self._date = float(int(now)), formatdate(int(now), usegmt=True)
+        self._seen, self._index, self._index_text = view, view.applied_index, str(view.applied_index)
+        self._shared = f"\r\nDate: {self._date}\r\n{self._origin}X-DKV-Index: "
 
     def _compose_origin(self, view: View) -> None:
         self._leader, self._term, self._shards = view.leader, view.term, view.shards

@@ -13,7 +13,7 @@ from dkv import access, lineage
 from dkv.api.limits import Admission, Limits
 from dkv.api.parameters import Parameters, parse_flag, parse_integer, parse_query, parse_timeout
 from dkv.errors import BadRequest, SlowRequest, TooLarge
-from dkv.metrics import RouteMeter
+from dkv.meters import RouteMeter
 
 # istr: header lookups that need not fold their case again.
 TIMEOUT: Final = istr("X-DKV-Timeout")

@@ -11,7 +11,6 @@ import re
 import secrets
 from collections.abc import Callable
 from enum import StrEnum
-from itertools import count
 from typing import Final
 
 from dkv.access import ANYBODY
@@ -99,14 +98,15 @@ class Handling:
         self._on_follower = on_follower
         self._cors = cors
         self._complaints = Complaints()
-        self._request_ids = count(1)
+        self._request_count = 0
         self._request_prefix = f"{secrets.token_hex(4)}-"
 
     def request_id(self, header: str | None) -> str:
         """The client's own, if it is one; else ours."""
         if header is not None and _REQUEST_ID.fullmatch(header) is not None:
             return header
-        return self._request_prefix + hex(next(self._request_ids))[2:]  # A format was 3 % of a compiled read.
+        self._request_count += 1
+        return self._request_prefix + str(self._request_count)
 
     def leave(self, exchange: Exchange) -> None:
         """For each request that ``admission`` let in."""

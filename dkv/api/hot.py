@@ -20,7 +20,8 @@ from dkv.api.routes import Handler
 from dkv.api.watches import WatchRoutes
 from dkv.clock import Clock
 from dkv.errors import Compacted, DkvError
-from dkv.metrics import Metrics, RouteMeter
+from dkv.meters import RouteMeter
+from dkv.metrics import Metrics
 from dkv.store.contract import Store
 
 

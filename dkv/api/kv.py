@@ -6,7 +6,7 @@ What is asked: ``plans``. What the bodies of replies look like: ``replies``.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import TRANSFER_ENCODING, Exchange
@@ -32,7 +32,7 @@ from dkv.kv.commands import Op, Result
 from dkv.raft.contracts import Ticket
 from dkv.store.contract import ReadReply, Store
 
-_SET = Op.SET
+_SET: Final = Op.SET
 
 
 class KeyValueRoutes:
@@ -104,7 +104,7 @@ class KeyValueRoutes:
             rows = batch_replies(plan.commands, results, plan.forms)
             check_reply_size(rows, applied=True)
             return self._envelope.reply(exchange, encode(rows))
-        (command,), (result,) = plan.commands, results
+        command, result = plan.commands[0], results[0]
         tag = ""
         if exchange.argument:  # a key's own resource, not "/"
             if plan.condition and fails(plan.condition, command, result):
@@ -124,7 +124,7 @@ class KeyValueRoutes:
             rows = read_replies(read.rows, plan.forms, now_ms)
             check_reply_size(rows, applied=False)
             return self._envelope.reply(exchange, encode(rows), index=read.index, level=read.level)
-        (row,) = read.rows
+        row = read.rows[0]
         if row is None:
             raise key_not_found(plan.keys[0])
         tag = ""

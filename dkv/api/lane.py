@@ -59,6 +59,7 @@ class Lanes:
         self.now = 0.0
         """Of the last sweep: good enough for time limits of seconds."""
         self._loop = loop
+        self._replies: list[tuple[Lane, Response]] = []
         self._every_s = min(SWEEP_S, limits.keepalive_timeout_s / 2, limits.write_timeout_s / 2)
         self._timer: asyncio.TimerHandle | None = None
 
@@ -73,6 +74,18 @@ class Lanes:
             self.now = self._loop.time()
             self._timer = self._loop.call_later(self._every_s, self._sweep)
 
+    def send_soon(self, lane: Lane, response: Response) -> None:
+        """Replies of one pass of the loop leave together. Going back and forth between the interpreter and the kernel
+        empties the processor's caches each time, and wakes a client for each reply."""
+        if not self._replies:
+            self._loop.call_soon(self.flush)
+        self._replies.append((lane, response))
+
+    def flush(self) -> None:
+        replies, self._replies = self._replies, []
+        for lane, response in replies:
+            lane.send(response)
+
     def _sweep(self) -> None:
         self._timer = None
         self.now = self._loop.time()
@@ -83,6 +96,7 @@ class Lanes:
 
     def close(self) -> None:
         """The node stops: nobody is waited for any more."""
+        self.flush()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -155,6 +169,10 @@ class Lane(asyncio.Protocol):
             self._is_ahead = True
             self._transport.pause_reading()
 
+    def eof_received(self) -> None:
+        """The transport closes next, and a client that has said all may still read."""
+        self._lanes.flush()
+
     def pause_writing(self) -> None:
         self._unread, self._since = True, self._lanes.now
 
@@ -203,7 +221,14 @@ class Lane(asyncio.Protocol):
         return False
 
     def reply(self, response: Response) -> None:
-        """To the current request; then the next one."""
+        """To the current request."""
+        if self._buffer or response.closes or len(response.body) > UNREAD_BYTES_MAX or len(self._lanes.open) == 1:
+            self.send(response)
+        else:
+            self._lanes.send_soon(self, response)
+
+    def send(self, response: Response) -> None:
+        """Write the reply now, and go on with the next request."""
         head, self._head, self._since = self._head, None, self._lanes.now
         assert head is not None, "a reply to no request: a ticket was called twice"
         if self._transport.is_closing():

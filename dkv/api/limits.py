@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from typing import Final
 
 from dkv.errors import Busy, ShuttingDown
 
-BATCH_COMMANDS_MAX = 1024
+BATCH_COMMANDS_MAX: Final = 1024
 """Commands in one array: one entry of the log, applied in one turn without a pause."""
 
 TIMEOUT_S_MIN, TIMEOUT_S_MAX = 0.01, 60.0
@@ -17,11 +18,11 @@ TIMEOUT_S_MIN, TIMEOUT_S_MAX = 0.01, 60.0
 REPLY_VALUE_BYTES_MAX = 32 * 1024 * 1024
 """Of all values in one reply: 1024 gets of 1 MiB each would be a gigabyte, and would stop the loop for seconds."""
 
-URL_BYTES_MAX = 16 * 1024
+URL_BYTES_MAX: Final = 16 * 1024
 """A key of 4 KiB takes three characters a byte when it is percent-encoded; the rest is for the query. Another number
 than that for header fields, by which the parser's one error tells the two apart."""
 
-REQUEST_ID_CHARS_MAX = 128
+REQUEST_ID_CHARS_MAX: Final = 128
 """A longer ``X-Request-Id`` is replaced by ours."""
 
 

@@ -17,7 +17,7 @@ from dkv.levels import BY_STRENGTH, Level
 
 Parameters = dict[str, str]
 
-PARAMETERS_MAX = 16
+PARAMETERS_MAX: Final = 16
 """More than any resource knows."""
 
 LIFETIME_S_MAX: Final = TTL_MS_MAX // 1000

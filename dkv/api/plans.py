@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from dkv.api import conditions
-from dkv.api.bodies import CommandBody, DeleteBody, PutBody
+from dkv.api.bodies import CommandBody, DeleteBody, PlainSet, PutBody
 from dkv.api.conditions import ReadCondition
 from dkv.api.exchange import IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, LAST_EVENT_ID, Exchange
 from dkv.api.limits import BATCH_COMMANDS_MAX
@@ -91,6 +91,7 @@ _command_bodies: Final[msgspec.json.Decoder[CommandBody | list[CommandBody]]] = 
     CommandBody | list[CommandBody]
 )
 _put_body: Final[msgspec.json.Decoder[PutBody | str]] = msgspec.json.Decoder(PutBody | str)
+_plain_sets: Final = msgspec.json.Decoder(list[PlainSet])
 _delete_body: Final = msgspec.json.Decoder(DeleteBody)
 
 
@@ -111,6 +112,32 @@ def parse_commands(body: bytes) -> CommandBody | list[CommandBody]:
     if body.count(b'"val"') > values or body.count(b'"key"') > count or body.count(b'"cmd"') > count:
         _refuse_duplicates(body)  # perhaps: a value may look like a name
     return commands
+
+
+def plain_sets(body: bytes, key: str | None) -> list[Command] | None:
+    """The usual batch, which the decoder checks by itself. None for any other, whether it is right or wrong.
+    ``key`` is the request's idempotency key."""
+    if len(body) > BATCH_BYTES_MAX // 2 or (key and not _is_short_ascii(f"{key}/{BATCH_COMMANDS_MAX}")):
+        return None
+    try:
+        sets = _plain_sets.decode(body)
+    except ValueError:
+        return None
+    # Three names and three strings have twelve quotes. More may be a field that is given twice.
+    if not 0 < len(sets) <= BATCH_COMMANDS_MAX or body.count(b'"') - _escaped_quotes(body) != 12 * len(sets):
+        return None
+    commands = []
+    for place, each in enumerate(sets):
+        name = each.key
+        if name.startswith(SYSTEM_PREFIX):
+            return None
+        commands.append(Command(_SET, name, each.val, ANY_REVISION, 0, f"{key}/{place}" if key else ""))
+    return commands
+
+
+def _escaped_quotes(body: bytes) -> int:
+    """A backslash that is escaped itself escapes nothing."""
+    return body.replace(b"\\\\", b"").count(b'\\"') if b"\\" in body else 0
 
 
 def parse_put(body: bytes) -> PutBody:
@@ -350,6 +377,9 @@ class Method:
 
 def _command(exchange: Exchange, body: bytes) -> Plan:
     """``POST /``: one command, or an array of them."""
+    if body.startswith(b"[") and (sets := plain_sets(body, exchange.header(IDEMPOTENCY_KEY))) is not None:
+        _level(exchange, None)
+        return WritePlan(sets, True)
     commands = parse_commands(body)
     if isinstance(commands, list):
         return _batch(exchange, commands, len(body))

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -166,8 +166,8 @@ def batch_replies(
     """All replies of a batch that went through the log. Raises ``BatchFailure`` if one command failed. ``forms``: one
     a command, None if all are plain."""
     assert len(commands) == len(results), f"{len(results)} results for {len(commands)} commands"
-    if forms is None and all(result.code is _OK and not isinstance(result.value, bytes) for result in results):
-        return [reply_of(command, result) for command, result in zip(commands, results, strict=True)]
+    if forms is None and (plain := _plain_replies(list(commands), list(results))) is not None:
+        return plain
     replies = [_told(*each) for each in zip(commands, results, forms or (PLAIN,) * len(commands), strict=True)]
     done = [each for each in replies if isinstance(each, Reply)]
     if len(done) == len(replies):
@@ -176,6 +176,24 @@ def batch_replies(
         isinstance(each, Reply) and command.op is not _GET for command, each in zip(commands, replies, strict=True)
     )
     raise _failure(replies, [result.revision for result in results], applied)
+
+
+def _plain_replies(commands: list[Command], results: list[Result]) -> list[Reply] | None:
+    """None if a command failed, or has read bytes. The sets of an entry share their result, which is read once."""
+    replies = []
+    last: object = None
+    revision: Any = 0
+    found = False
+    for place, command in enumerate(commands):
+        result = results[place]
+        if result is not last:
+            if result.code is not _OK or isinstance(result.value, bytes):
+                return None
+            last, revision, found = result, result.revision, result.found
+        value = command.value
+        is_usual = command.op is _SET and isinstance(value, str)
+        replies.append(Reply(cast(str, value), revision, found) if is_usual else reply_of(command, result))
+    return replies
 
 
 def read_replies(rows: Sequence[Row | None], forms: Sequence[Form] | None = None, now_ms: int = 0) -> list[Reply]:

@@ -13,7 +13,8 @@ from typing import Final
 from dkv.api.exchange import Exchange
 from dkv.api.response import Response
 from dkv.errors import RouteNotFound
-from dkv.metrics import Metrics, RouteMeter
+from dkv.meters import RouteMeter
+from dkv.metrics import Metrics
 
 Handler = Callable[[Exchange], Awaitable[Response]]
 

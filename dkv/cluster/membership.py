@@ -29,8 +29,8 @@ from dkv.kv.commands import Command, Op, Row
 from dkv.kv.state_machine import KeyValue
 from dkv.logs import Reminders
 from dkv.raft.contracts import NodeId
-from dkv.raft.data_directory import REFUSALS, Room
 from dkv.raft.host import Host
+from dkv.raft.space import REFUSALS, Room
 from dkv.store.router import Router
 
 if TYPE_CHECKING:

@@ -68,7 +68,9 @@ class Balancer:
                 except DkvError as error:
                     log.info("the placement stays for now: %s", error)
             await asyncio.sleep(BUSY_LOOK_S)
-            if self._atlas.table.settled_for or self._clock.now() > self._busy_until:
+            if not self._home.replica.is_leader:  # The bell rings when that changes.
+                await self._bell.wait(BUSY_S)
+            elif self._atlas.table.settled_for or self._clock.now() > self._busy_until:
                 await self._bell.wait(LOOK_S)
 
     async def reports(self) -> dict[NodeId, NodeReport]:

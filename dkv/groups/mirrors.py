@@ -72,6 +72,7 @@ class Originals:
         if after is not None and until is None:
             await self._poll(ReplicaTrack(self._atlas.hosted(pull.group).replica), after)
         local = self._atlas.hosted(pull.group)
+        local.replica.attend()
         track = ReplicaTrack(local.replica)
         history, revision = track.history, track.revision
         if until is None:

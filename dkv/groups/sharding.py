@@ -101,6 +101,8 @@ class Sharding:
         if home.machine.shard is None:
             return
         self.atlas.follow()
+        if self.atlas.table.move is not None:  # Writers of the moving slots wait for the next table.
+            home.attend()
         self.rights.follow()
         self._originals.follow()
         now = self._around.clock.now()

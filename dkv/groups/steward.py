@@ -21,8 +21,8 @@ from dkv.groups.local import LocalGroup
 from dkv.groups.tasks import Bell, Tasks, outcomes
 from dkv.kv.steps import Phase, TxnId
 from dkv.raft.contracts import GroupId, NodeId
-from dkv.raft.data_directory import Room
 from dkv.raft.host import Host
+from dkv.raft.space import Room
 from dkv.shard.picture import GroupReport, NodeReport
 from dkv.slots import HOME
 from dkv.store.router import elsewhere

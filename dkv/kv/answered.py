@@ -16,7 +16,7 @@ from itertools import islice
 
 import msgspec
 
-from dkv.kv.commands import Result
+from dkv.kv.answers import Answer, Group
 from dkv.kv.digest import hash_part
 
 IDS_MAX = 200_000
@@ -32,22 +32,6 @@ AGED_GROUPS_MAX = 256
 """How many are forgotten for their age in one entry: after a quiet night the table does not go at once."""
 
 SEGMENT_GROUPS = 512
-
-
-class Answer(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a command with this id did (``commands.fingerprint``) and how it ended."""
-
-    id: str
-    fingerprint: bytes
-    result: Result
-
-
-class Group(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Ids of the entry at ``index``, first used when the state's clock stood at ``time_ms``."""
-
-    index: int
-    time_ms: int
-    answers: list[Answer]
 
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -10,17 +10,18 @@ after it by the index.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
 from typing import Final
+
+import msgspec
 
 from dkv.errors import TooLarge
 from dkv.kv.commands import COMMAND_OVERHEAD_BYTES, Command, Op, utf8_bytes, value_too_large
 from dkv.kv.transactions import commands_in, keys_written
 
-BATCH_BYTES_MAX = 2 * 1024 * 1024
+BATCH_BYTES_MAX: Final = 2 * 1024 * 1024
 """Twice the largest value; pysyncobj fragments entries of 4 MiB and more, which must never happen."""
 
-BATCH_COMMANDS_MAX = 2048
+BATCH_COMMANDS_MAX: Final = 2048
 """Bounds what one ``apply`` costs: about 12 ms with 1e6 keys. Twice what one request may hold."""
 
 BATCH_OVERHEAD_BYTES: Final = 16
@@ -28,16 +29,15 @@ BATCH_OVERHEAD_BYTES: Final = 16
 
 _GET: Final = Op.GET
 
-_ALONE = ("",)
+_ALONE: Final = ("",)
 """What such a deletion writes: as if each payload had written it already. It is no key."""
 
 
-@dataclass(slots=True)
-class Payload:
+class Payload(msgspec.Struct):
     """The commands of one entry, and how many of them belong to each of the requests, in order."""
 
-    commands: list[Command] = field(default_factory=list)
-    lengths: list[int] = field(default_factory=list)
+    commands: list[Command]
+    lengths: list[int]
 
 
 def size_bytes(command: Command) -> int:
@@ -73,7 +73,7 @@ def check_values(request: Sequence[Command], limit: int) -> None:
 def form_payloads(requests: Iterable[tuple[Sequence[Command], int]]) -> list[Payload]:
     """Requests, each with what ``validate_request`` returned → payloads, everything in order. O(1) per command."""
     payloads: list[Payload] = []
-    payload = Payload()
+    payload = Payload([], [])
     mutated = set(_ALONE)
     payload_bytes = 0
     for request, request_bytes in requests:
@@ -88,7 +88,7 @@ def form_payloads(requests: Iterable[tuple[Sequence[Command], int]]) -> list[Pay
             or len(payload.commands) + len(request) > BATCH_COMMANDS_MAX
             or not mutated.isdisjoint(keys)
         ):
-            payload = Payload()
+            payload = Payload([], [])
             payloads.append(payload)
             mutated = set(_ALONE)
             payload_bytes = BATCH_OVERHEAD_BYTES

@@ -11,6 +11,7 @@ hidden rows alone. So all nodes have the same state at the same index, also one 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 import msgspec
 
@@ -20,11 +21,11 @@ from dkv.kv.key_order import KeyOrder
 DELETIONS_MAX = 16
 """That wait to be cleared at once: each read looks at all of them."""
 
-CLEARED_ROWS_MAX = 500
+CLEARED_ROWS_MAX: Final = 500
 """Removed with an entry: one to two milliseconds, after which others have their turn. A prefix with no more keys is
 cleared at once."""
 
-EXPIRED_KEYS_MAX = 10_000
+EXPIRED_KEYS_MAX: Final = 10_000
 """Keys that expired and wait to be removed are no part of the number that a deletion tells, if there are no more of
 them than these: to look at each takes a microsecond."""
 

@@ -15,7 +15,7 @@ from typing import Final
 from xxhash import xxh3_128_digest
 
 DIGEST_BYTES: Final = 16
-MODULUS = 1 << (8 * DIGEST_BYTES)
+MODULUS: Final = 1 << (8 * DIGEST_BYTES)
 
 
 def hash_bytes(data: bytes) -> bytes:
@@ -38,3 +38,20 @@ def hash_part(data: bytes) -> int:
 def digest_hex(total: int) -> str:
     """The sum of all parts → 32 hexadecimal digits."""
     return f"{total % MODULUS:032x}"
+
+
+_GAP: Final = bytes(4)
+_LANE_BITS: Final = 8 * (DIGEST_BYTES + len(_GAP))
+
+
+def sum_of(hashes: list[bytes]) -> int:
+    """What they add together, in a fraction of the time that a number for each would take.
+
+    They are read as one long number, with a gap before each for the carries, whose halves are added until one is left.
+    """
+    total, lanes = number(_GAP.join(hashes)), len(hashes)
+    while lanes > 1:
+        lanes = (lanes + 1) // 2
+        bits = lanes * _LANE_BITS
+        total = (total >> bits) + (total & ((1 << bits) - 1))
+    return total

@@ -11,11 +11,12 @@ from __future__ import annotations
 
 from heapq import heapify, heappop, heappush
 from itertools import chain
+from typing import Final
 from zlib import crc32
 
-SLOT_MS = 64
-DIVISIONS = 64
-STALE_SLOTS_MAX = 1024
+SLOT_MS: Final = 64
+DIVISIONS: Final = 64
+STALE_SLOTS_MAX: Final = 1024
 """Beyond these (and as many as there are live ones) the heap is made anew."""
 
 

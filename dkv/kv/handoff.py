@@ -13,7 +13,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dkv.kv.answered import Answer, AnsweredIds
+from dkv.kv.answered import AnsweredIds
+from dkv.kv.answers import Answer
 from dkv.kv.commands import FINGERPRINT_BYTES, REVISION_MAX, Row, utf8_bytes
 from dkv.kv.junctions import Arrived, Junction, Left
 from dkv.kv.rows import Rows

@@ -14,7 +14,7 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -32,17 +32,17 @@ CHANGES_MAX = 100_000
 HISTORY_BYTES_MAX = 64 * 1024 * 1024
 """Of keys, values and what Python takes for each: what counts where values are large."""
 
-CHANGE_OVERHEAD_BYTES = 100
+CHANGE_OVERHEAD_BYTES: Final = 100
 """Of two objects, beyond what they hold."""
 
-JUNCTION_BYTES = 500
+JUNCTION_BYTES: Final = 500
 """What Python takes for a ``Crossing``."""
 
 SEGMENT_CHANGES = 1000
-SEGMENT_BYTES = 1024 * 1024
+SEGMENT_BYTES: Final = 1024 * 1024
 """A segment ends with the entry that reaches one of these. To drop one takes a tenth of a millisecond."""
 
-SEGMENTS_PER_READ = 4
+SEGMENTS_PER_READ: Final = 4
 """A read looks at so many and then tells how far it came: each may have to be sorted first, in 0.2 ms."""
 
 SCANNED_MAX = 64
@@ -56,7 +56,7 @@ DELETED, EXPIRED, CLEARED = b"deleted", b"expired", b"cleared"
 """In the place of a record, which is longer than ``DIGEST_BYTES``. ``CLEARED``: all keys that begin with the change's
 went at once."""
 
-JUNCTION = ""
+JUNCTION: Final = ""
 """In the place of a key, which is never empty: the record is a ``Junction``, and no reader gets it as a change."""
 
 

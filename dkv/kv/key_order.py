@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, Final
 
 from dkv.kv.remains import emptied
 
@@ -30,11 +30,11 @@ ten in each chunk, which costs a third of placing each alone."""
 RUN_KEYS, RUNS_MAX = 256, 16
 """A run takes no more keys once it has so many, and a page looks into each run."""
 
-ATTENDED_MAX = 2
+ATTENDED_MAX: Final = 2
 """Chunks divided or tidied with an entry. They fill at the same pace, so that all of them are due at nearly the same
 time: 400 in a row would take half a second."""
 
-LAST_CHARACTER = "\U0010ffff"
+LAST_CHARACTER: Final = "\U0010ffff"
 
 
 def end_of(prefix: str) -> str | None:

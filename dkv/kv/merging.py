@@ -14,7 +14,8 @@ import msgspec
 from msgspec.structs import replace
 
 from dkv.kv import blocks, votes
-from dkv.kv.answered import IDS_MAX, Group
+from dkv.kv.answered import IDS_MAX
+from dkv.kv.answers import Group
 from dkv.kv.commands import FINGERPRINT_BYTES, SYSTEM_PREFIX, Batch, Row, encode_batch
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, hash_part, number
 from dkv.kv.rows import Rows

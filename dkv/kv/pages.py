@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from heapq import merge
 from itertools import chain
+from typing import Final
 
 import msgspec
 
@@ -21,7 +22,7 @@ from dkv.kv.queries import Page, Query
 from dkv.kv.rows import Rows
 from dkv.slots import slot_of
 
-PAGE_KEYS_MAX = 1000
+PAGE_KEYS_MAX: Final = 1000
 """Some 2 ms with their answer, as long as a turn's largest entry."""
 
 PAGE_BYTES_MAX = 1024 * 1024

@@ -26,7 +26,7 @@ import msgspec
 from dkv.kv import deletions
 from dkv.kv.commands import Dates, Row, Value, utf8_bytes
 from dkv.kv.deletions import EXPIRED_KEYS_MAX, Deletion
-from dkv.kv.digest import DIGEST_BYTES, hash_row_bytes, number
+from dkv.kv.digest import DIGEST_BYTES, hash_row_bytes, number, sum_of
 from dkv.kv.expiries import Expiries
 from dkv.kv.history import DELETED, EXPIRED, History
 from dkv.kv.holds import Hold
@@ -38,6 +38,9 @@ TABLES = 127
 rows took a fifth longer to load, for want of room in the processor's caches. A prime: the remainder of the hash then
 tells nothing of its low bits, by which a table finds its rows (were it a power of two, all keys of a table would
 collide)."""
+
+UNCOUNTED_MAX: Final = 256
+"""Hashes that are summed together: enough to make it cheap, and still in the processor's cache."""
 
 MERGE_STEP = 256
 """Changes merged with an entry, beside one for each of its commands: some 0.2 ms. A checkpoint comes after many
@@ -57,17 +60,14 @@ its creation, if that was earlier."""
 _PLAIN: Final = 0x92
 _AGED: Final = 0x94
 """Of rows that never expire: with two elements, and with four, the last of which is when its key was created."""
-_EXPIRES = b"\xdc\x00\x04"
+_EXPIRES: Final = b"\xdc\x00\x04"
 _AGED_HEADER: Final = b"\x94"
-_ETERNAL = (b"\x92", _AGED_HEADER)
-_AGE_BYTES = 10
+_ETERNAL: Final = (b"\x92", _AGED_HEADER)
+_AGE_BYTES: Final = 10
 """How an aged row ends: with 0, for it never expires, and a revision of eight bytes and their type. So the next value
 of the key takes over these bytes as they are: to read them was a tenth of what a set in a batch costs."""
 
-_HASH, _ELEMENTS, _AGE = slice(DIGEST_BYTES), slice(1, None), slice(-_AGE_BYTES, None)
-"""Python would build these slices anew for each set."""
-
-_hash_of = itemgetter(_HASH)
+_hash_of = itemgetter(slice(DIGEST_BYTES))
 _data_of = itemgetter(slice(DIGEST_BYTES, None))
 
 Table = dict[str, Record]
@@ -85,7 +85,7 @@ def rehashed(records: Table) -> tuple[Table, int]:
 
 
 def _sum(records: Table) -> int:
-    return sum(map(number, map(_hash_of, records.values())))
+    return sum_of(list(map(_hash_of, records.values())))
 
 
 def _row(record: Record) -> Row:
@@ -110,14 +110,16 @@ class Rows:
     """``digest``: sum of all rows' hashes. ``size_bytes``: of their encoded sizes. ``count``: of users' rows."""
 
     __slots__ = (
+        "_came",
         "_changes",
+        "_digest",
         "_shared",
         "_system",
         "_system_rows",
         "_tables",
+        "_went",
         "count",
         "deletions",
-        "digest",
         "expiries",
         "history",
         "holds",
@@ -146,10 +148,28 @@ class Rows:
         self.holds: list[Hold] = []
         """Those that are open: each is told what a key had before it changes."""
         self.remains = Remains()
-        self.digest = 0
+        self._digest = 0
+        self._came: list[bytes] = []
+        self._went: list[bytes] = []
+        """Hashes that the digest does not count yet."""
         self.size_bytes = 0
         self.keeps_created = False
         """Whether rows tell when their key was created: from feature level 2 on."""
+
+    @property
+    def digest(self) -> int:
+        self._count_hashes()
+        return self._digest
+
+    def _count_hashes(self) -> None:
+        self._digest += sum_of(self._came) - sum_of(self._went)
+        self._came, self._went = [], []
+
+    def settle(self) -> None:
+        """After each entry."""
+        if len(self._came) >= UNCOUNTED_MAX:
+            self._count_hashes()
+        self.order.settle(self.all_of)
 
     def get(self, key: str) -> Row | None:
         record = self._find(key) if self._changes or key < "\x01" else self._tables[hash(key) % TABLES].get(key)
@@ -183,7 +203,7 @@ class Rows:
         data = _encode((value, revision))
         if old is not None:
             if old[DIGEST_BYTES] == _AGED:
-                data = _AGED_HEADER + data[_ELEMENTS] + old[_AGE]
+                data = _AGED_HEADER + data[1:] + old[len(old) - _AGE_BYTES :]
             elif self.keeps_created or old[DIGEST_BYTES] != _PLAIN:
                 return self._put(key, value, revision, expires_ms, clock_ms)
         # hash_row is spelled out here: as a call it was a part of what an entry costs.
@@ -193,13 +213,13 @@ class Rows:
         history = self.history
         history.keys.append(key)
         history.records.append(record)
+        self._came.append(hashed)
         if old is None:
-            self.digest += number(hashed)
             self.size_bytes += len(data) + len(name)
             self.count += 1
             self.order.fresh.append(key)
             return False
-        self.digest += number(hashed) - number(old[_HASH])
+        self._went.append(old[:DIGEST_BYTES])
         self.size_bytes += len(record) - len(old)
         return True
 
@@ -214,13 +234,13 @@ class Rows:
         if self.holds:
             self._note(key, old)
         if old is None:
-            self.digest += number(hashed)
+            self._digest += number(hashed)
             self.size_bytes += len(data) + utf8_bytes(key)
             if key >= "\x01":
                 self.count += 1
                 self.order.fresh.append(key)
         else:
-            self.digest += number(hashed) - number(old[:DIGEST_BYTES])
+            self._digest += number(hashed) - number(old[:DIGEST_BYTES])
             self.size_bytes += len(record) - len(old)
         if expires_ms:
             self.expiries.add(key, expires_ms)
@@ -268,7 +288,7 @@ class Rows:
         self._put_aside(key, record)
         if self.holds:
             self._note(key, old)
-        self.digest += number(record[:DIGEST_BYTES]) - number(old[:DIGEST_BYTES])
+        self._digest += number(record[:DIGEST_BYTES]) - number(old[:DIGEST_BYTES])
         self.size_bytes += len(record) - len(old)
         self.expiries.add(key, expires_ms)
 
@@ -318,7 +338,7 @@ class Rows:
         data = _encoded(row.value, row.revision, row.expires_ms, row.created)
         hashed = hash_row(key, data)
         self._put_aside(key, hashed + data)
-        self.digest += number(hashed)
+        self._digest += number(hashed)
         self.size_bytes += len(data) + utf8_bytes(key)
         self.count += 1
         if row.expires_ms:
@@ -395,7 +415,7 @@ class Rows:
             self._tables[hash(key) % TABLES].pop(key, None)
         if self.holds:
             self._note(key, record)
-        self.digest -= number(record[:DIGEST_BYTES])
+        self._digest -= number(record[:DIGEST_BYTES])
         self.size_bytes -= len(record) - DIGEST_BYTES + utf8_bytes(key)
         if key >= "\x01":
             self.count -= 1
@@ -422,7 +442,7 @@ class Rows:
         if self.deletions:
             self._sort_out(records, before)
         self.order.settle(self.all_of)
-        self.digest += _sum(records)
+        self._digest += _sum(records)
         self.size_bytes += sum(map(len, records.values())) - DIGEST_BYTES * len(records) + utf8_bytes("".join(records))
 
     def _sort_out(self, records: Table, first: int) -> None:

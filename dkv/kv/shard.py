@@ -13,7 +13,8 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from dkv.kv import blocks, steps, transactions, votes
-from dkv.kv.answered import Answer, AnsweredIds
+from dkv.kv.answered import AnsweredIds
+from dkv.kv.answers import Answer
 from dkv.kv.commands import FINGERPRINT_BYTES, Code, Command, Op, Result, Row, utf8_bytes
 from dkv.kv.deletions import DELETIONS_MAX, EXPIRED_KEYS_MAX
 from dkv.kv.digest import hash_part

@@ -11,15 +11,17 @@ following entry, up to ``SWEEP_ROWS_MAX`` of them each, in an order that the sta
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
 from typing import ClassVar, Final
 
+from msgspec.structs import astuple
 from mypy_extensions import mypyc_attr
 
 from dkv.errors import FatalError
 from dkv.kv import blocks, deletions, features, settings, transactions
-from dkv.kv.answered import Answer, AnsweredIds
+from dkv.kv.answered import AnsweredIds
+from dkv.kv.answers import Answer
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.commands import (
     ANY_REVISION,
@@ -34,6 +36,7 @@ from dkv.kv.commands import (
     Op,
     Result,
     Row,
+    Value,
     decode_batch,
     fingerprint,
 )
@@ -55,9 +58,11 @@ SWEEP_ROWS_MAX = 1000
 PREPARE_STEP = 2000
 """Changes merged in a turn when a checkpoint is due: some two milliseconds."""
 
-RETIRE_STEP = 2000
+RETIRE_STEP: Final = 2000
 """Rows or ids; well below a millisecond."""
 
+_fields: Final[Callable[[Command], tuple[object, str, Value, int, int, str]]] = astuple
+"""Compiled code asks for each field of a Struct by its name, which costs as much as this does for all."""
 _SET: Final = Op.SET
 _GET: Final = Op.GET
 _CLOCK: Final = Op.CLOCK
@@ -146,7 +151,7 @@ class KeyValue:
             self.shard.close(index, rows.history.keys[known:])
         self._answered.close(index, clock_ms)
         rows.history.close(self.revision, len(payload))
-        rows.order.settle(rows.all_of)
+        rows.settle()
         if shard is not None:
             self.revision = index + shard.handoff.holding.lift
         if self._system is not rows.system or shard is not self.shard:
@@ -154,15 +159,17 @@ class KeyValue:
         return results
 
     def _run(self, commands: list[Command]) -> list[Result]:
-        rows, revision, clock_ms, answers = self._rows, self.revision, self.clock_ms, self._set_results
+        rows, revision, clock_ms = self._rows, self.revision, self.clock_ms
+        created, replaced = self._set_results
         results = []
         for command in commands:
-            if command.op is not _SET or command.id:
+            op, key, value, cas, ttl_ms, command_id = _fields(command)
+            if op is not _SET or command_id:
                 results.append(self.execute(command))
-            elif command.cas != ANY_REVISION or command.ttl_ms or rows.deletions:
+            elif cas != ANY_REVISION or ttl_ms or rows.deletions:
                 results.append(self._set(command))
             else:  # Most commands come here, and the call of ``_set`` would be a tenth of their cost.
-                results.append(answers[rows.put(command.key, command.value, revision, 0, clock_ms)])
+                results.append(replaced if rows.put(key, value, revision, 0, clock_ms) else created)
         return results
 
     def _run_admitted(self, batch: Batch, shard: Shard) -> list[Result]:
@@ -352,7 +359,7 @@ class KeyValue:
         """
         if self._rows.deletions:
             return 0
-        row_ms, lock_ms = self._rows.expiries.next_ms(), self.locks.next_expiry_ms()
+        row_ms, lock_ms = self._rows.expiries.next_ms(), self.locks.next_expiry_ms() if self.locks.count else None
         return row_ms if lock_ms is None or (row_ms is not None and row_ms < lock_ms) else lock_ms
 
     def digest(self) -> str:

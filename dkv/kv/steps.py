@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from dkv.kv.answered import Answer
+from dkv.kv.answers import Answer
 from dkv.kv.commands import SYSTEM_PREFIX, UNREADABLE, BadBatch, Command, Op, Result, Row
 from dkv.kv.footprints import NO_DELETION, Footprint, footprint_of
 from dkv.kv.transactions import Compare

@@ -73,28 +73,29 @@ class FrameDecoder:
         self._tail += data
         if len(self._tail) < self._needed_bytes:
             return []
-        frames, offset = self._cut(self._tail)
+        frames, offset = self._cut(bytes(self._tail))
         del self._tail[:offset]
         return frames
 
-    def _cut(self, data: bytes | bytearray) -> tuple[list[Frame], int]:
+    def _cut(self, data: bytes) -> tuple[list[Frame], int]:
         """The complete frames in ``data``, and where the incomplete one begins."""
         frames: list[Frame] = []
         offset, size = 0, len(data)
         self._needed_bytes = _HEADER_BYTES
-        with memoryview(data) as view:
-            while size - offset >= _HEADER_BYTES:
-                length, checksum, group = _HEADER.unpack_from(view, offset)
-                if length > BODY_BYTES_MAX:
-                    self._break(f"a frame that claims {length} bytes, the limit is {BODY_BYTES_MAX}")
-                end = offset + _HEADER_BYTES + length
-                if end > size:
-                    self._needed_bytes = end - offset
-                    break
-                if crc32(view[offset + _GROUP_OFFSET : end]) != checksum:
-                    self._break(f"a frame of {length} bytes for group {group} with a wrong checksum")
-                frames.append((group, bytes(view[offset + _HEADER_BYTES : end])))
-                offset = end
+        while size - offset >= _HEADER_BYTES:
+            header: tuple[int, int, int] = _HEADER.unpack_from(data, offset)
+            length, checksum, group = header
+            if length > BODY_BYTES_MAX:
+                self._break(f"a frame that claims {length} bytes, the limit is {BODY_BYTES_MAX}")
+            begin = offset + _HEADER_BYTES
+            if begin + length > size:
+                self._needed_bytes = _HEADER_BYTES + length
+                break
+            body = data[begin : begin + length]
+            if crc32(body, crc32(data[offset + _GROUP_OFFSET : begin])) != checksum:
+                self._break(f"a frame of {length} bytes for group {group} with a wrong checksum")
+            frames.append((group, body))
+            offset = begin + length
         return frames, offset
 
     def _break(self, why: str) -> None:

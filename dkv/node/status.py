@@ -49,8 +49,8 @@ if TYPE_CHECKING:
     from dkv.net.peers import Peers
     from dkv.node.backups import Backups
     from dkv.node.history_search import HistorySearch
-    from dkv.raft.data_directory import Disk
     from dkv.raft.replica import Replica
+    from dkv.raft.space import Disk
 
 
 log = logging.getLogger(__name__)

@@ -10,22 +10,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from typing import Literal
+from typing import Final, Literal
 
 from dkv.raft.contracts import Entry, NodeId
 from dkv.raft.messages import CONFIGURATION
 
 ChangeOp = Literal["add", "rem"]
 OPS: tuple[ChangeOp, ...] = ("add", "rem")
-NODE_ID = re.compile(r"[A-Za-z0-9_-]{1,64}\.[0-9a-f]{8}")
+NODE_ID: Final = re.compile(r"[A-Za-z0-9_-]{1,64}\.[0-9a-f]{8}")
 
 # Protocol 2: PROTO 2, EMPTY_LIST memo 0, MARK, BINUNICODE (4-byte length) memo 1, BINUNICODE memo 2, APPENDS,
 # STOP.
-_HEAD = bytes([CONFIGURATION]) + b"\x80\x02]q\x00(X\x03\x00\x00\x00"
-_MIDDLE = b"q\x01X"
-_TAIL = b"q\x02e."
-_OP_AT = slice(len(_HEAD), len(_HEAD) + 3)
-_NODE_AT = slice(len(_HEAD) + 3 + len(_MIDDLE) + 4, -len(_TAIL))
+_HEAD: Final = bytes([CONFIGURATION]) + b"\x80\x02]q\x00(X\x03\x00\x00\x00"
+_MIDDLE: Final = b"q\x01X"
+_TAIL: Final = b"q\x02e."
+_OP_AT: Final = slice(len(_HEAD), len(_HEAD) + 3)
+_NODE_AT: Final = slice(len(_HEAD) + 3 + len(_MIDDLE) + 4, -len(_TAIL))
 
 
 def encode_change(op: ChangeOp, node: NodeId) -> bytes:

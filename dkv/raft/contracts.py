@@ -11,6 +11,8 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
+import msgspec
+
 from dkv.errors import DkvError
 
 NodeId = str
@@ -44,6 +46,18 @@ class LoggedState:
     """A lower bound: the last one that was written along with something else."""
     base_voters: tuple[NodeId, ...]
     """The voters as of the first entry (before any later configuration entry)."""
+
+
+class GroupState(msgspec.Struct, frozen=True):
+    """All of a group's log that is not an entry. Entries ``first_index..last_index`` are the log; others are
+    debris."""
+
+    term: int
+    vote: NodeId | None
+    commit_index: int
+    base_voters: tuple[NodeId, ...]
+    first_index: int
+    last_index: int
 
 
 class GroupLog(Protocol):

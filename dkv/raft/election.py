@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING
 from dkv.clock import Clock
 from dkv.raft.contracts import NodeId
 from dkv.raft.guard import Guard
+from dkv.raft.library import Library
 from dkv.raft.log import Log, LogPosition
 from dkv.raft.membership_change import Learners
 from dkv.raft.messages import HigherTerm, Message, PreVote, PreVoteReply, RequestVote, TimeoutNow, Vote
 from dkv.raft.options import Options
-from dkv.raft.pysyncobj_engine import Library
 
 if TYPE_CHECKING:
     import random

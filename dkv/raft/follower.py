@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from dkv.clock import Clock
 from dkv.raft.contracts import NodeId, StateMachine
 from dkv.raft.election import Candidate
 from dkv.raft.guard import Guard, Judged
+from dkv.raft.library import Library
 from dkv.raft.log import Log
 from dkv.raft.messages import AppendEntries, AppendReply, Message, SnapshotNotice
-from dkv.raft.pysyncobj_engine import Library
 from dkv.raft.snapshots import ReadySnapshot
 from dkv.raft.state import State
 
 M = TypeVar("M", bound=StateMachine)
+
+ATTENTION_S: Final = 1.0
+"""For so long after a read a replica expects the next one."""
 
 
 class Follower(Generic[M]):
@@ -36,6 +39,9 @@ class Follower(Generic[M]):
         self._state, self._clock, self._send = state, clock, send
         self._answering: Judged | None = None
         self.heard_at = float("-inf")
+        self.was_read = False
+        """Since the last reply. A flag costs a read less than a look at the clock."""
+        self._read_at = float("-inf")
         self.owes_tick = False
         self.ticked_index = log.last_index
         """Where the log ended with the last tick."""
@@ -94,7 +100,12 @@ class Follower(Generic[M]):
         """The library's reply to what is being delivered, as it may leave; None if nobody waits for it."""
         if reply.success and self._answering is not None and self._answering.quiet:
             return None
-        return self._guard.judge_reply(reply, self._answering, self._library.commit_index)
+        if self.was_read:
+            self.was_read, self._read_at = False, self.heard_at
+        reply = self._guard.judge_reply(reply, self._answering, self._library.commit_index)
+        if reply.success and self.heard_at - self._read_at > ATTENTION_S:
+            return AppendReply(reply.term, reply.next_index, True, reply.reset, patient=True)
+        return reply
 
     def _hear(self) -> None:
         self.heard_at = self._clock.now()

@@ -8,8 +8,9 @@ here that closes it. The library still decides: it is only never shown a message
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
 from typing import Protocol
+
+import msgspec
 
 from dkv.errors import FatalError
 from dkv.raft.configuration import decode_change, is_change
@@ -27,8 +28,7 @@ class LogView(Protocol):
     def term_at(self, index: int) -> int | None: ...
 
 
-@dataclass(frozen=True, slots=True)
-class Judged:
+class Judged(msgspec.Struct, frozen=True, gc=False):
     """An append as the library may see it, and what a reply to it may claim.
 
     ``proven_index``: our log equals the leader's up to here, if the library accepts. ``mismatch``: the library will

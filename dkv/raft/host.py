@@ -15,14 +15,14 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from enum import StrEnum
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, TypeVar
 
-from dkv.clock import Clock
+from dkv.clock import NEVER, Clock
 from dkv.errors import DkvError, ShuttingDown
 from dkv.faults.points import Hit, pass_by
 from dkv.raft.contracts import DiskFull, GroupId, NodeId, Ticket
-from dkv.raft.data_directory import Disk, Room, Space, no_space
-from dkv.raft.messages import BadMessage, Message, decode, encode
+from dkv.raft.messages import BadMessage, Message, ReadProbe, ReadProbeReply, decode, encode
+from dkv.raft.space import Disk, Room, Space, no_space
 from dkv.raft.waiters import Waiter, Waiters
 
 if TYPE_CHECKING:
@@ -44,15 +44,20 @@ STALL_RETRY_S = 0.1
 COMMIT_S_MAX, SLOW_FOR_S = 0.1, 5.0
 """A disk whose commit took longer counts as slow for a while."""
 
-BACKGROUND_THREADS = 2
+BACKGROUND_THREADS: Final = 2
 """One checkpoint being written and one snapshot being verified; more would only fight for the disk."""
 
 ALL_GROUPS: GroupId = -1
-COMPANY_S = 0.03
+COMPANY_S: Final = 0.03
 """When a timer rings, the groups that would be due within this time take part too, and so stay in step: an idle node
 then makes one turn, and one write to each peer, for all of them."""
-TIMER_SLACK_S = 0.001
-"""uvloop's timers count in milliseconds and may ring one early."""
+TIMER_STEP_S: Final = 0.001
+"""uvloop's timers count in milliseconds. A shorter one would ring at once, again and again until its time has come."""
+LINGER_PASSES_MAX: Final = 4
+"""A turn waits only while each pass of the loop brings more writes, so the node is never idle for it. A commit costs as
+much as twenty sets; four passes bring back nearly all clients that the last one has answered."""
+FOLLOW_S: Final = 0.08
+"""Turns that only pass messages on call ``after_turn`` no more often. It would be a third of their cost."""
 
 
 class Durable(Disk, Protocol):
@@ -90,11 +95,21 @@ class Channel(Protocol):
 class _Seat:
     """A group in the turn. It takes part in the next one if it ``has_work``, or its timer is ``due``."""
 
-    __slots__ = ("due", "has_work", "lacking_bytes", "replica", "source")
+    __slots__ = ("applied_index", "due", "has_work", "lacking_bytes", "leads", "replica", "source")
 
     def __init__(self, replica: Replica[Any], source: Source) -> None:
         self.replica, self.source = replica, source
         self.due, self.has_work, self.lacking_bytes = float("-inf"), True, 0
+        self.applied_index, self.leads = -1, False
+
+
+class _Letter:
+    """A message that waits for the turn."""
+
+    __slots__ = ("message", "replica", "sender")
+
+    def __init__(self, replica: Replica[Any], sender: NodeId, message: Message) -> None:
+        self.replica, self.sender, self.message = replica, sender, message
 
 
 class Phase(StrEnum):
@@ -134,9 +149,9 @@ class Host:
         self._up: dict[NodeId, None] = {}
         self._working: dict[GroupId, int] = {}
         self.channels: dict[GroupId, Channel] = {}
-        self._inbox: list[Callable[[], None]] = []
+        self._inbox: list[_Letter | Callable[[], None]] = []
         self._inbox_bytes = 0
-        self._again = False
+        self._again = self._lingers = False
         self._phase = Phase.IDLE
         self._turn_handle: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -150,7 +165,9 @@ class Host:
         self.refused_frames: dict[str, int] = {}
         """Reason → how many."""
         self.after_turn: list[Callable[[], None]] = []
-        """Called at the end of each turn; must be cheap."""
+        """Called at the end of a turn that applied entries, changed who leads, or was asked for by ``wake()``, and
+        else every ``FOLLOW_S`` that has turns. They must be cheap."""
+        self._follow_due = -NEVER
 
     # ---- what comes in, at any time
 
@@ -176,6 +193,7 @@ class Host:
                 break
             await asyncio.sleep(STALL_RETRY_S)
         seat = self._seats.pop(group)
+        self.space.checkpoint_bytes -= seat.lacking_bytes
         seat.source.refuse(error)
         for _ in seat.replica.close(error):
             await asyncio.sleep(0)
@@ -193,12 +211,16 @@ class Host:
         seat = self._seats.get(group)
         if seat is None:  # That is usual for a moment, while a replica moves.
             self.refused_frames["unknown_group"] = self.refused_frames.get("unknown_group", 0) + 1
+        elif isinstance(message, ReadProbe) and self._is_resting and seat.replica.confirms(message):
+            self._hit("send.before")
+            self._send(sender, [(group, encode(ReadProbeReply(message.term, message.round)))])
+            self._hit("send.after")
         elif self._inbox_bytes + len(body) > INBOX_BYTES_MAX:
             self._refuse_frame("inbox_full", f"from {sender}: {self._inbox_bytes} bytes wait for a turn")
         else:
             self._inbox_bytes += len(body)
             replica, seat.has_work = seat.replica, True
-            self._inbox.append(partial(self._receive, replica, sender, message))
+            self._inbox.append(_Letter(replica, sender, message))
             if not replica.can_wait(sender, message):
                 self._schedule()
 
@@ -317,6 +339,7 @@ class Host:
         if group in self._seats:
             self._seats[group].has_work = True
         elif group == ALL_GROUPS:
+            self._follow_due = -NEVER
             for seat in self._seats.values():
                 seat.has_work = True
         self._schedule()
@@ -325,15 +348,30 @@ class Host:
         if self._phase is not Phase.IDLE:
             self._again = True
         elif self._turn_handle is None:
-            self._turn_handle = self._loop.call_soon(self._turn)
+            self._turn_handle = self._loop.call_soon(self._turn_or_linger, 0)
+
+    def linger(self) -> None:
+        """More requests are likely with the next pass of the loop, and the turn that is due should take them too."""
+        self._lingers = True
+
+    def _turn_or_linger(self, passes: int) -> None:
+        lingers, self._lingers = self._lingers, False
+        if lingers and passes < LINGER_PASSES_MAX:
+            self._turn_handle = self._loop.call_soon(self._turn_or_linger, passes + 1)
+        else:
+            self._turn()
 
     def wake_by(self, due: float, group: GroupId) -> None:
         """Let a turn follow at ``due`` (clock seconds), unless one comes earlier."""
         seat = self._seats.get(group)
         if seat is not None and due < seat.due:
             seat.due = due
-        if self._phase is Phase.IDLE and self._turn_handle is None:
+        if self._is_resting:
             self._arm(due)
+
+    @property
+    def _is_resting(self) -> bool:
+        return self._phase is Phase.IDLE and self._turn_handle is None
 
     def _turn(self) -> None:
         self._turn_handle = None
@@ -348,10 +386,13 @@ class Host:
 
     def _gather(self) -> None:
         inbox, self._inbox, self._inbox_bytes = self._inbox, [], 0
-        for call in inbox:
-            call()
-        soon = self._clock.now() + TIMER_SLACK_S
-        self._active = [seat for seat in self._seats.values() if seat.has_work or seat.due <= soon]
+        for each in inbox:
+            if isinstance(each, _Letter):
+                self._receive(each.replica, each.sender, each.message)
+            else:
+                each()
+        now = self._clock.now()
+        self._active = [seat for seat in self._seats.values() if seat.has_work or seat.due <= now]
         for seat in self._active:
             seat.has_work = False
             seat.source.hand_over(seat.replica)
@@ -362,7 +403,7 @@ class Host:
         # so while the disk is slow: whoever asks how this node is must not wait for it.
         started = self._clock.now()
         self.space.room()  # looks now and then, on followers too: their logs have to become sparing in time
-        if self.slow_commit_s:
+        if started < self._slow_until:
             self._phase = Phase.WRITING
             future = self._writer.submit(self._storage.commit)
             future.add_done_callback(partial(self._threadsafe, self._written, started))
@@ -398,11 +439,16 @@ class Host:
         self._hit("answer.before")
         short_of_room = self.space.room() is not Room.ALL
         for seat in self._active:
-            seat.replica.settle(short_of_room=short_of_room)
-            seat.lacking_bytes = seat.replica.lacking_bytes
-        self.space.checkpoint_bytes = sum([seat.lacking_bytes for seat in self._seats.values()])
-        for follow in self.after_turn:
-            follow()
+            replica = seat.replica
+            replica.settle(short_of_room=short_of_room)
+            self.space.checkpoint_bytes += replica.lacking_bytes - seat.lacking_bytes
+            seat.lacking_bytes = replica.lacking_bytes
+            if seat.applied_index != replica.applied_index or seat.leads != replica.is_leader:
+                seat.applied_index, seat.leads, self._follow_due = replica.applied_index, replica.is_leader, -NEVER
+        if (now := self._clock.now()) >= self._follow_due:
+            self._follow_due = now + FOLLOW_S
+            for follow in self.after_turn:
+                follow()
         for seat in self._active:
             if seat.has_work or seat.replica.more_to_do():
                 seat.has_work = self._again = True
@@ -453,7 +499,7 @@ class Host:
     # ---- timers
 
     def _next_timer(self) -> float:
-        due = float("inf")
+        due = NEVER
         for seat in self._seats.values():
             due = min(due, seat.due)
         return due
@@ -465,7 +511,7 @@ class Host:
         if self._timer is not None:
             self._timer.cancel()
         self._timer_due = due
-        self._timer = self._loop.call_later(self._clock.until(due), self._ring)
+        self._timer = self._loop.call_later(max(self._clock.until(due), TIMER_STEP_S), self._ring)
 
     def clock_changed(self) -> None:
         """The clock jumped or runs at another rate: what the timer was set for may be due already, or later."""
@@ -479,7 +525,7 @@ class Host:
         self._metrics.eventloop_lag.observe(max(0.0, now - self._timer_due))
         self._timer, self._timer_due = None, float("inf")
         due = self._next_timer()
-        if due > now + TIMER_SLACK_S:
+        if due > now:
             self._arm(due)
             return
         for seat in self._seats.values():

@@ -4,20 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from dkv.clock import Clock
 from dkv.errors import DkvError, LeadershipLost, MembershipRefused, Outcome
 from dkv.errors import Timeout as DeadlinePassed
 from dkv.raft.contracts import NodeId, Ticket
 from dkv.raft.guard import Guard
+from dkv.raft.library import Library
 from dkv.raft.log import Log
 from dkv.raft.membership_change import Learners
 from dkv.raft.messages import AppendReply
 from dkv.raft.options import Options
 from dkv.raft.outbox import Outbox
-from dkv.raft.pysyncobj_engine import FAIL_REASON, Library
+from dkv.raft.pysyncobj_engine import FAIL_REASON
 from dkv.raft.status import PeerProgress
+from dkv.raft.thrift import Thrift
+
+BEAT_SHARE: Final = 0.7
+"""A tick this far into the heartbeat's period sends it, so that the groups of one node beat together."""
 
 
 class Leader:
@@ -33,9 +38,14 @@ class Leader:
         outbox: Outbox,
         clock: Clock,
         up: Collection[NodeId],
+        options: Options,
     ) -> None:
         self._log, self._library, self._guard, self._learners = log, library, guard, learners
         self._outbox, self._clock, self._up = outbox, clock, up
+        self._heartbeat_s = options.heartbeat_s
+        self._thrift = Thrift(options)
+        self._patient: list[NodeId] = []
+        self._beat_at = 0.0
         self._term_start = 0
         self._sent_index = self._told_commit_index = 0
         self.owes_news = False
@@ -51,19 +61,57 @@ class Leader:
         """We just became the leader; the library appends the term's first entry next."""
         self._term_start = self._sent_index = self._log.last_index + 1
         self._outbox.forget_sent()
+        self._patient, self._beat_at = [], self._clock.now()
+        self._thrift.addressed(self._beat_at, everybody=True)
         self._replied_at = dict.fromkeys(self._log.voters, self._clock.now())
 
-    def replicate(self) -> None:
+    def replicate(self, now: float, *, hurries: bool) -> None:
         """Behind the library's tick: new entries go to everybody at once, news of a commit one turn later.
 
-        Whoever was just answered often writes again at once, and then the news rides with those entries.
+        Whoever was just answered often writes again at once, and then the news rides with those entries. A leader that
+        ``hurries`` leaves nobody out.
         """
         last_index, commit_index = self._log.last_index, self._library.commit_index
-        if last_index == self._sent_index and not self.owes_news:
-            self.owes_news = commit_index != self._told_commit_index
-            return
+        thrift = self._thrift
+        if hurries and self._patient:
+            self._patient, self.owes_news = [], self.owes_news or thrift.is_owing
+        spared: list[NodeId] = []
+        if last_index != self._sent_index:
+            needed = thrift.begin(self._log.voters, now)
+            if needed is not None:
+                spared = [node for node in self._patient if node not in needed]
+        elif now < thrift.due and now - self._beat_at < self._heartbeat_s * BEAT_SHARE:
+            if not self.owes_news and commit_index == self._told_commit_index:
+                return
+            if thrift.is_busy:
+                spared = self._patient
+            if spared and len(spared) == len(self._log.voters) - 1:  # Nobody waits for the news.
+                thrift.addressed(now, everybody=False)
+                self.owes_news = False
+                return
+            if not self.owes_news:
+                self.owes_news = True
+                return
         self._sent_index, self._told_commit_index, self.owes_news = last_index, commit_index, False
-        self._library.replicate()
+        self._beat_at = now
+        thrift.addressed(now, everybody=not spared)
+        self._library.replicate(spared)
+
+    def next_timer(self) -> float:
+        """For the next heartbeat, or for those who were left out."""
+        return min(self._beat_at + self._heartbeat_s, self._thrift.due)
+
+    def hurry(self, node: NodeId) -> None:
+        """Somebody waits at ``node``: it gets what it lacks with this turn."""
+        if node in self._patient:
+            self._patient.remove(node)
+            self.owes_news = self.owes_news or (self._thrift.is_owing and self._library.is_leader)
+
+    def lost(self, node: NodeId) -> None:
+        """Our link to ``node`` is gone, so the others may be needed."""
+        self._thrift.lost(node)
+        for patient in list(self._patient):
+            self.hurry(patient)
 
     def deposed(self) -> None:
         """Somebody else tells the news."""
@@ -71,10 +119,16 @@ class Leader:
 
     def on_append_reply(self, sender: NodeId, reply: AppendReply) -> None:
         """Count what this leadership's audience has."""
-        audience = [node for node in self._up if node in self._log.voters or node in self._learners]
+        audience = [sender] if sender in self._up and (sender in self._log.voters or sender in self._learners) else []
         if not self._library.is_leader or not self._guard.accepts_reply(reply, sender, self._library.term, audience):
             return
         self._replied_at[sender] = self._clock.now()
+        if not reply.patient:
+            self.hurry(sender)
+        elif sender not in self._patient and sender in self._log.voters:
+            self._patient.append(sender)
+        if reply.success and reply.next_index > self._library.commit_index + 1:
+            self._thrift.answered(sender)
         if self._outbox.replied(sender, lost=reply.reset):
             self._library.connected(sender, learner=sender in self._learners)
         self._library.deliver(sender, reply)
@@ -82,7 +136,7 @@ class Leader:
     def is_late(self, sender: NodeId, reply: AppendReply) -> bool:
         """For entries that a majority has confirmed already, from a peer that nobody waits for."""
         is_confirmed = reply.success and reply.next_index <= self._library.commit_index + 1
-        return is_confirmed and not self._outbox.is_paused(sender) and not self._learners.all()
+        return is_confirmed and not self._outbox.is_paused(sender) and self._learners.is_empty
 
     def progress(self) -> dict[NodeId, PeerProgress]:
         """Of every peer that we replicate to; empty if we do not lead."""

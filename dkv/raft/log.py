@@ -99,7 +99,7 @@ class Log:
     def reset(self, base: Sequence[Entry], voters: Sequence[NodeId]) -> None:
         """Start over from a snapshot's two base entries."""
         assert [entry.index - base[0].index for entry in base] == [0, 1], f"not a base: {[e[1:] for e in base]}"
-        self.entries = list(base)
+        self.entries[:] = base  # The library holds on to this very list.
         self._base_voters = tuple(voters)
         self.size_bytes = sum(len(entry.command) for entry in base)
         self._disk.reset(base, self._base_voters)

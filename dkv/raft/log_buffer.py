@@ -12,12 +12,13 @@ import struct
 import zlib
 from collections.abc import Callable, Sequence
 from enum import StrEnum
+from typing import Final
 
 import msgspec
 
-from dkv.raft.contracts import GENESIS, Entry, GroupId, LoggedState, NodeId
+from dkv.raft.contracts import GENESIS, Entry, GroupId, GroupState, LoggedState, NodeId
 
-COMMIT_INDEX_TURNS_MAX = 64
+COMMIT_INDEX_TURNS_MAX: Final = 64
 """The commit index is only a head start for the next boot, so it costs no fsync of its own, unless that many
 turns brought nothing else to write (some seconds of heartbeats)."""
 
@@ -31,18 +32,6 @@ class Deed(StrEnum):
     TRIM = "trim"
     INSTALL = "install"
     """The log is reset to a snapshot's base."""
-
-
-class GroupState(msgspec.Struct, frozen=True):
-    """All of a group's log that is not an entry. Entries ``first_index..last_index`` are the log; others are
-    debris."""
-
-    term: int
-    vote: NodeId | None
-    commit_index: int
-    base_voters: tuple[NodeId, ...]
-    first_index: int
-    last_index: int
 
 
 def genesis_state(base_voters: Sequence[NodeId]) -> GroupState:
@@ -156,7 +145,7 @@ class LogBuffer:
 
     def end_turn(self) -> bool:
         """Count a turn; whether it must write."""
-        if self.state.commit_index != self._stored.commit_index:
+        if self.state is not self._stored:
             self._commit_index_turns += 1
         return self._dirty or self.has_debris or self._commit_index_turns >= COMMIT_INDEX_TURNS_MAX
 

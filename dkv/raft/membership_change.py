@@ -9,19 +9,20 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from dkv.errors import DkvError, LeadershipLost, MembershipRefused
 from dkv.raft.configuration import ChangeOp, encode_change
 from dkv.raft.contracts import NodeId, Ticket
+from dkv.raft.library import Library
 from dkv.raft.log import Log
 from dkv.raft.options import Options
-from dkv.raft.pysyncobj_engine import FAIL_REASON, Library
+from dkv.raft.pysyncobj_engine import FAIL_REASON
 
-CAUGHT_UP_ENTRIES = 8
+CAUGHT_UP_ENTRIES: Final = 8
 """A learner this close to the commit index has the rest before its promotion is committed: a few turns' worth."""
 
-FOREVER = float("inf")
+FOREVER: Final = float("inf")
 
 
 class Learners:
@@ -37,6 +38,10 @@ class Learners:
 
     def __contains__(self, node: object) -> bool:
         return node in self._until
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._until
 
     def all(self) -> tuple[NodeId, ...]:
         return tuple(sorted(self._until))

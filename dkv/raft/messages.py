@@ -6,7 +6,8 @@ they have one. Nothing from the network is ever unpickled. Every message names i
 
 from __future__ import annotations
 
-from typing import Annotated, get_args
+from collections.abc import Callable
+from typing import Annotated, Final, get_args
 
 import msgspec
 
@@ -38,11 +39,15 @@ class AppendEntries(_Message, frozen=True, tag=1):
 
 
 class AppendReply(_Message, frozen=True, tag=2):
-    """``success``: the log equals the leader's before ``next_index``. ``reset``: send from ``next_index`` on."""
+    """``success``: the log equals the leader's before ``next_index``. ``reset``: send from ``next_index`` on.
+
+    ``patient``: nobody reads or watches at this replica, so it may be left out of rounds (``thrift``).
+    """
 
     next_index: Number
     success: bool
     reset: bool
+    patient: bool = False
 
 
 class RequestVote(_Message, frozen=True, tag=3):
@@ -151,7 +156,6 @@ replies to appends, may not."""
 NAMES: dict[int, str] = {kind.__struct_config__.tag: kind.__name__ for kind in get_args(Message)}
 """Tag → what a message is called."""
 
-_encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
 
 
@@ -159,9 +163,7 @@ class BadMessage(Exception):
     """Bytes that are no message of ours."""
 
 
-def encode(message: Message) -> bytes:
-    """Message → bytes."""
-    return _encoder.encode(message)
+encode: Final[Callable[[Message], bytes]] = msgspec.msgpack.Encoder().encode
 
 
 def decode(data: bytes) -> Message:

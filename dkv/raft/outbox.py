@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-import msgspec
+from msgspec.structs import replace
 
 from dkv.raft.contracts import Entry, NodeId
 from dkv.raft.messages import EARLY, AppendEntries, Message, SnapshotNotice
@@ -51,7 +51,7 @@ class Outflow:
         is_news = message.term == self.term and message.commit_index > self.told_commit_index
         self.term, self.told_commit_index = message.term, message.commit_index
         if not message.entries:
-            return msgspec.structs.replace(message, quiet=True) if is_news else message
+            return replace(message, quiet=True) if is_news else message
         self.in_flight_bytes += size_bytes(message.entries)
         return message
 
@@ -145,6 +145,8 @@ class Outbox:
         Only in a term that is on disk: a node that forgot it could lead it a second time, with other entries.
         """
         early: list[tuple[NodeId, Message]] = []
+        if not self._messages:
+            return early
         later: list[tuple[NodeId, Message]] = []
         for node, message in self._messages:
             (early if isinstance(message, EARLY) and message.term == durable_term else later).append((node, message))
@@ -154,6 +156,8 @@ class Outbox:
 
     def take(self) -> list[tuple[NodeId, Message]]:
         """All of it, in order."""
+        if not self._messages:
+            return []
         messages, self._messages, self._last_append = self._messages, [], {}
         return messages
 

@@ -11,11 +11,13 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
+from dkv.clock import NEVER
 from dkv.errors import NoLeader
 from dkv.raft.contracts import NodeId, Ticket
 from dkv.raft.election import is_majority
 from dkv.raft.messages import Message, ReadIndexReply, ReadIndexRequest, ReadProbe
 from dkv.raft.options import Options
+from dkv.raft.thrift import Thrift
 
 # ReadIndex: who waits for which index, confirmed by whom (Raft §8, thesis §6.4).
 #
@@ -173,6 +175,7 @@ class Readers:
         self._rounds: ReadRounds[Ticket | RemoteReader] = ReadRounds(me)
         self._remote: RemoteReads[Ticket] = RemoteReads(first_ticket)
         self._awaiting: list[tuple[int, int, Ticket]] = []
+        self._thrift = Thrift(options)
         self._sequence = 0
         self._leader: NodeId | None = None
 
@@ -189,7 +192,13 @@ class Readers:
 
     def confirmed(self, node: NodeId, number: int) -> None:
         """A voter stands by our term."""
+        if self._rounds.awaits(number):
+            self._thrift.answered(node)
         self._rounds.confirm(node, number)
+
+    def next_timer(self) -> float:
+        """When the round under way goes to those who were left out of it."""
+        return NEVER if self._rounds.idle else self._thrift.due
 
     def is_late(self, number: int) -> bool:
         """Whether this round has had its majority already."""
@@ -207,14 +216,21 @@ class Readers:
 
     def lead(self, term: int, commit_index: int, voters: Collection[NodeId], me: NodeId, now: float) -> None:
         """One step of a leader whose term's first entry is committed."""
+        if self._rounds.idle:
+            return
         self._serve(term, voters)
-        patience_s = 2 * self._options.heartbeat_s
-        number = self._rounds.next_round(commit_index, now) or self._rounds.resend(now, patience_s)
+        needed: list[NodeId] | None = None
+        number = self._rounds.next_round(commit_index, now)
         if number is not None:
-            for voter in voters:
-                if voter != me:
-                    self._send(voter, ReadProbe(term, number))
-            self._serve(term, voters)  # a lone voter is its own majority
+            needed = self._thrift.begin(voters, now)
+        else:
+            number = self._rounds.resend(now, 0.0 if now >= self._thrift.due else 2 * self._options.heartbeat_s)
+        if number is not None:
+            self._thrift.addressed(now, everybody=needed is None)
+            for voter in [voter for voter in voters if voter != me] if needed is None else needed:
+                self._send(voter, ReadProbe(term, number))
+            if len(voters) == 1:  # A lone voter is its own majority.
+                self._serve(term, voters)
 
     def _serve(self, term: int, voters: Collection[NodeId]) -> None:
         served = self._rounds.take_served(voters)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from dkv.clock import Clock
 from dkv.errors import DkvError, NotLeader
@@ -21,11 +21,12 @@ from dkv.raft.election import Candidate, Elections
 from dkv.raft.follower import Follower
 from dkv.raft.guard import Guard
 from dkv.raft.leader import Handover, Leader, Proposals
+from dkv.raft.library import Library, LibraryMessage
 from dkv.raft.log import Log
 from dkv.raft.membership_change import Changes, Learners
 from dkv.raft.options import PROPOSAL_BYTES_MAX, Options
 from dkv.raft.outbox import Outbox
-from dkv.raft.pysyncobj_engine import LEADER, Library, LibraryMessage
+from dkv.raft.pysyncobj_engine import LEADER
 from dkv.raft.read_index import TICKET_BITS, Readers, no_leader
 from dkv.raft.recovery import recovery_point
 from dkv.raft.snapshots import Background
@@ -66,6 +67,7 @@ class Dispatch:
                     self._readers.confirmed(sender, message.round)
             case m.ReadIndexRequest():
                 if self._library.is_leader:
+                    self._leading.hurry(sender)
                     self._readers.asked(sender, message.ticket)
             case m.ReadIndexReply():
                 self._readers.answered(message.ticket, message.index)
@@ -101,7 +103,8 @@ class Dispatch:
 
 M = TypeVar("M", bound=StateMachine)
 
-_ROLES = (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)
+_REGULAR: Final = bytes([m.REGULAR])
+_ROLES: Final = (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)
 
 
 class Replica(Generic[M]):
@@ -191,6 +194,7 @@ class Replica(Generic[M]):
             outbox=self._outbox,
             clock=clock,
             up=self._up,
+            options=options,
         )
         rooms = (self._candidacy, self._following, self._leading, self._readers, self._state)
         self._hearing = Dispatch(self._library, *rooms, clock, self._send)
@@ -216,6 +220,7 @@ class Replica(Generic[M]):
         if node in self._up:
             self._up.discard(node)
             self._outbox.link_down(node)
+            self._leading.lost(node)
             self._library.disconnected(node, learner=node in self._learners)
         if reset:
             self.peer_lost(node)
@@ -241,20 +246,30 @@ class Replica(Generic[M]):
         """Whether ``message`` needs no turn of its own: the next one, whenever it is, will do."""
         return self._hearing.can_wait(sender, message) and not self._handover.is_pending
 
+    def confirms(self, probe: m.ReadProbe) -> bool:
+        """Between two turns: whether the probe may be answered at once. That changes nothing here."""
+        return probe.term == self._durable_term == self._library.term
+
+    def attend(self) -> None:
+        """Somebody reads or watches here, so the leader should keep this replica level."""
+        self._following.was_read = True
+
     def propose(self, payload: bytes, ticket: Ticket) -> None:
         """Append ``payload`` in this turn, if we lead; the ticket gets what ``StateMachine.apply`` returned."""
         assert len(payload) <= PROPOSAL_BYTES_MAX, f"a payload of {len(payload)} bytes is beyond the limit"
         if self._library.is_leader:
-            self._proposals.add(bytes([m.REGULAR]) + payload, ticket)
+            self._proposals.add(_REGULAR + payload, ticket)
         else:
             self._finish(ticket, self._not_leading())
 
     def read(self, ticket: Ticket) -> None:
         """A linearizable read at this node, whoever leads; the ticket gets its index once that is applied here."""
+        self.attend()
         self._readers.begin(ticket, leading=self._library.is_leader, now=self._clock.now())
 
     def wait_applied(self, index: int, ticket: Ticket) -> None:
         """The ticket completes once ``index`` is applied here (read your writes)."""
+        self.attend()
         self._readers.await_applied(index, ticket)
 
     def add_voter(self, node: NodeId, ticket: Ticket) -> None:
@@ -301,7 +316,7 @@ class Replica(Generic[M]):
         self._handover.step(now)
         self._library.tick()
         if self._library.is_leader:
-            self._leading.replicate()
+            self._leading.replicate(now, hurries=self._is_rearranging)
         self._read_step(now)
         self._state.tick(self._library.term, now)
         self._last_tick_at = now
@@ -350,14 +365,30 @@ class Replica(Generic[M]):
 
     def more_to_do(self) -> bool:
         """Another turn should follow at once: there is progress to make without any input."""
-        alone_and_behind = self._log.voters == (self.me,) and self._log.last_index > self._library.commit_index
+        alone_and_behind = self._is_alone and self._log.last_index > self._library.commit_index
         return alone_and_behind or self._state.has_more_to_do or self._following.owes_tick or self._leading.owes_news
 
     def next_timer(self) -> float:
         """Clock time at which a tick is due even if nothing comes in."""
-        regular = self._last_tick_at + self._options.heartbeat_s / 2
-        stands = not self._library.is_leader and self.me in self._log.voters
-        return min(regular, self.elections.deadline) if stands else regular
+        heartbeat_s = self._options.heartbeat_s
+        regular = self._last_tick_at + heartbeat_s / 2
+        if self._library.is_leader:
+            due = self._leading.next_timer()
+            if self.can_serve_reads:
+                due = min(due, self._readers.next_timer())
+            return min(due, regular) if self._is_rearranging else due
+        # The leader's next heartbeat brings a turn, so the timer is for one that is late.
+        due = max(regular, self._following.heard_at + 1.25 * heartbeat_s)
+        return min(due, self.elections.deadline) if self.me in self._log.voters else due
+
+    @property
+    def _is_alone(self) -> bool:
+        return len(self._log.voters) == 1 and self._log.voters[0] == self.me
+
+    @property
+    def _is_rearranging(self) -> bool:
+        """Voters come or go, or the leadership does."""
+        return self._handover.is_pending or self._changes.node is not None or not self._learners.is_empty
 
     def _read_step(self, now: float) -> None:
         leading = self._library.is_leader
@@ -445,7 +476,7 @@ class Replica(Generic[M]):
         now = self._clock.now()
         if self._library.is_leader:
             stands_still = now - self._last_tick_at > self._options.check_quorum_s
-            return None if stands_still and self._log.voters != (self.me,) else self.me
+            return None if stands_still and not self._is_alone else self.me
         return self._library.leader if self.elections.hears_leader(now) else None
 
     @property

@@ -58,6 +58,8 @@ class SnapshotSender:
 
     def close_idle(self, now: float) -> None:
         """Close what nobody asked for lately."""
+        if not self._open:
+            return
         for index, (file, used_at) in list(self._open.items()):
             if now - used_at > self._options.snapshot_idle_s:
                 del self._open[index]
@@ -75,12 +77,11 @@ class _Transfer:
     verifying: bool = False
 
 
-@dataclass(frozen=True, slots=True)
 class ReadySnapshot(Generic[M]):
     """Durable under its name, verified, and loaded: what remains is to install it."""
 
-    header: CheckpointHeader
-    machine: M
+    def __init__(self, header: CheckpointHeader, machine: M) -> None:
+        self.header, self.machine = header, machine
 
 
 class SnapshotReceiver(Generic[M]):

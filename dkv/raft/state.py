@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from dkv.errors import StartupError
 from dkv.raft.contracts import (
@@ -33,10 +33,10 @@ from dkv.raft.snapshots import Background, ReadySnapshot, SnapshotReceiver, Snap
 # their room back.
 
 
-PAUSE_TURNS = 1000
+PAUSE_TURNS: Final = 1000
 """After one that found no room, unless there is room again before: seconds under load, a minute without."""
 
-SHRUNK = 1 / 32
+SHRUNK: Final = 1 / 32
 """Of the last checkpoint's bytes: what the next one has to give back to be written early."""
 
 

@@ -14,7 +14,7 @@ from functools import partial
 from itertools import accumulate
 from pathlib import Path
 from threading import RLock
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import apsw
 import msgspec
@@ -23,9 +23,9 @@ from dkv.errors import FatalError, StartupError
 from dkv.faults.disk_sqlite import FaultyVfs
 from dkv.faults.points import Hit, pass_by
 from dkv.faults.state import Faults, files_of
-from dkv.raft.contracts import GENESIS, CheckpointHeader, DiskFull, Entry, GroupId, NodeId
+from dkv.raft.contracts import GENESIS, CheckpointHeader, DiskFull, Entry, GroupId, GroupState, NodeId
 from dkv.raft.data_directory import DirectoryLock, default_reserve_bytes, disk_full, has_room, open_directory
-from dkv.raft.log_buffer import Deed, GroupState, LogBuffer, entry_crc, genesis_state, state_crc
+from dkv.raft.log_buffer import Deed, LogBuffer, entry_crc, genesis_state, state_crc
 
 if TYPE_CHECKING:
     from dkv.faults.disk import DiskFaults
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-PAGE_BYTES = 8192
-WAL_BYTES = 4 * 1024 * 1024
+PAGE_BYTES: Final = 8192
+WAL_BYTES: Final = 4 * 1024 * 1024
 WAL_PAGES = WAL_BYTES // PAGE_BYTES
 """The commit that makes the WAL this long copies its pages into the database before it returns. Measured on
 ext4 over a virtual disk: 4 MiB of 8 KiB pages stall that commit for 4-7 ms (of 4 KiB pages 6-8 ms; 16 MiB
@@ -48,10 +48,10 @@ ext4 over a virtual disk: 4 MiB of 8 KiB pages stall that commit for 4-7 ms (of 
 new blocks); hence a limit of twice as much, which cuts off only what an unusually large commit left behind.
 """
 
-SPARE_PAGES = 16
+SPARE_PAGES: Final = 16
 """Of the WAL's file: a small commit takes two of them."""
 
-BUSY_TIMEOUT_MS = 1000
+BUSY_TIMEOUT_MS: Final = 1000
 """Somebody who only looks at the file (a backup) may keep a start waiting for so long."""
 
 PRAGMAS = (
@@ -68,7 +68,7 @@ PRAGMAS = (
 DatabaseError = apsw.Error
 """What reading a damaged file raises, and opening one that cannot be used."""
 
-DAMAGED = (apsw.CorruptError, apsw.NotADBError)
+DAMAGED: Final = (apsw.CorruptError, apsw.NotADBError)
 """Those that speak of the file's content."""
 
 Binding = int | bytes
@@ -179,13 +179,13 @@ def _is_utf8(path: Path) -> bool:
 
 __all__ = ["CommitStats", "DiskFull", "Storage"]
 
-FORMAT = 1
+FORMAT: Final = 1
 """In which a new file begins."""
-FORMAT_MAX = 3
+FORMAT_MAX: Final = 3
 """The tables are the same; their commands are not all known to who knows format 1 only (``raise_format``)."""
-APPLICATION_ID = int.from_bytes(b"dkv\x01", "big")
+APPLICATION_ID: Final = int.from_bytes(b"dkv\x01", "big")
 
-INDEX_BITS = 40
+INDEX_BITS: Final = 40
 """A row's key is ``group << 40 | index``: one B-tree that grows at each group's right end (a compound key
 without a rowid made every commit a fifth slower). 40 bits last 34 years at 1,000 entries a second, and 8
 million groups fit above."""
@@ -196,7 +196,7 @@ SWEEP_BYTES_MAX = 1024 * 1024
 longer (at worst 11 ms), 2 MiB in rows of 6 KiB 9 ms (at worst 23 ms). A trim of 100,000 rows takes 50
 commits."""
 
-SCHEMA = (
+SCHEMA: Final = (
     "CREATE TABLE node (name TEXT PRIMARY KEY, value BLOB NOT NULL, crc INTEGER NOT NULL)",
     "CREATE TABLE groups (id INTEGER PRIMARY KEY, state BLOB NOT NULL, crc INTEGER NOT NULL)",
     "CREATE TABLE entries"
@@ -205,18 +205,18 @@ SCHEMA = (
     f"PRAGMA user_version = {FORMAT}",
 )
 
-REPLACE_THIS_NODE = (
+REPLACE_THIS_NODE: Final = (
     "if the other nodes of the cluster are well, move this one's whole data directory away and start it with "
     "--join: it comes back under a new identity and fetches everything from them"
 )
 
-BEFORE_COMMIT = {
+BEFORE_COMMIT: Final = {
     Deed.APPEND: "append.before_commit",
     Deed.VOTE: "vote.before_commit",
     Deed.TRIM: "trim.before_commit",
     Deed.INSTALL: "snapshot.before_install",
 }
-AFTER_COMMIT = {
+AFTER_COMMIT: Final = {
     Deed.APPEND: "append.after_commit",
     Deed.VOTE: "vote.after_commit",
     Deed.TRIM: "trim.after_commit",

@@ -116,10 +116,11 @@ class Feed:
         self.audience = audience
 
     def _follow(self) -> None:
+        if is_watched := self._followers and self.audience():
+            self._replica.attend()
         if self._groups is not None:
             self._groups.follow()
-            self.catch_up()
-        elif self._followers and self.audience():
+        if is_watched or self._groups is not None:
             self.catch_up()
 
     def catch_up(self) -> None:

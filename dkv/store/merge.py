@@ -8,7 +8,7 @@ a group that stands still holds up only what depends on it. A cluster of one gro
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from dkv.kv.history import CLEARED, Change, Crossing, History, Place, whole
 from dkv.kv.junctions import Arrived, Cleared, Left
@@ -16,7 +16,7 @@ from dkv.kv.junctions import Arrived, Cleared, Left
 Cursor = tuple[Place, ...]
 """The place in group 1, in group 2 and so on. Groups beyond its end are younger, and are read from ``START``."""
 
-START = Place(0)
+START: Final = Place(0)
 
 
 class Told(NamedTuple):

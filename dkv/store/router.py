@@ -7,12 +7,10 @@ log, or as ``unknown``.
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Callable, Sequence
-from itertools import accumulate
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
-from dkv.clock import Clock
+from dkv.clock import NEVER, Clock
 from dkv.directory import Directory
 from dkv.errors import Busy, DkvError, NoLeader, NotLeader, Outcome, SlotMoved, Timeout, UpgradePending
 from dkv.kv import features
@@ -22,14 +20,14 @@ from dkv.kv.log_clock import LogClock
 from dkv.kv.state_machine import KeyValue
 from dkv.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
-from dkv.raft.data_directory import Room
 from dkv.raft.host import Host, Phase
+from dkv.raft.space import Room
 from dkv.raft.waiters import Waiter
 from dkv.store.contract import Look, Looked, ReadReply, View
 from dkv.store.quota import KEY_OVERHEAD_BYTES, Quota, grows
 
 if TYPE_CHECKING:
-    from dkv.metrics import Distribution
+    from dkv.meters import Distribution
     from dkv.raft.replica import Replica
 
 
@@ -38,11 +36,11 @@ if TYPE_CHECKING:
 # Law: every ticket ends its request once, in the word of the log or in an error that says what became of it.
 
 
-CLOCK_PAUSE_S = 0.005
+CLOCK_PAUSE_S: Final = 0.005
 """Between two entries that only remove rows, of which a million takes a thousand or two: each keeps the node busy for
 some milliseconds, and whoever asks it for something else is to have a turn in between."""
 
-CLOCK_RETRY_S = 0.1
+CLOCK_RETRY_S: Final = 0.1
 """After a refused attempt to let keys expire: it must not be repeated in each turn."""
 
 
@@ -52,7 +50,7 @@ def elsewhere() -> SlotMoved:
     return SlotMoved(text, retry_after_s=0.05)
 
 
-_ELSEWHERE = Code.ELSEWHERE
+_ELSEWHERE: Final = Code.ELSEWHERE
 
 
 class Write(Waiter):
@@ -142,8 +140,7 @@ class Read:
         shard = machine.shard
         if shard is not None and not (shard.owns(self.keys) if self.level is Level.NONE else shard.shows(self.keys)):
             raise elsewhere()
-        get = machine.get
-        self.ticket.complete(ReadReply([get(key) for key in self.keys], index, self.level))
+        self.ticket.complete(ReadReply([machine.get(key) for key in self.keys], index, self.level))
 
 
 class StateRead(Read):
@@ -264,14 +261,14 @@ takes longer, several are under way."""
 WRITE_BYTES_MAX = 64 * 1024 * 1024
 """Of all writes under way: they are in memory three times (request, payload, log)."""
 
-CLOCK_PERIOD_MS = 60_000
+CLOCK_PERIOD_MS: Final = 60_000
 """While keys wait for their end the log hears of the time at least so often: what it has not heard of is lost when all
 nodes are started again, and a key that nobody writes beside would live that much longer each time."""
 
-RETRY_AFTER_S = 1.0
+RETRY_AFTER_S: Final = 1.0
 """An election takes about that long, and so does a full queue to drain."""
 
-ELECTION_PATIENCE_S = 0.3
+ELECTION_PATIENCE_S: Final = 0.3
 """A write that meets no leader waits so long for one. Where a leader's process died, its successor leads within some
 50 ms: whoever is told who it is goes there at once; whoever is told to come back loses ``RETRY_AFTER_S``."""
 
@@ -428,6 +425,8 @@ class Router:
             self._host.wake_by(self._gathering_until, self._group)
         else:
             self._host.wake(self._group)
+            if len(self._writes) > 1:
+                self._host.linger()
         return write
 
     def _within_quota(
@@ -512,12 +511,14 @@ class Router:
 
     def go_on(self, read: Read) -> None:
         """Its level's promise is kept: answer it, once what its session has seen is applied here. May raise."""
-        if read.min_index > self._replica.applied_index:
+        self._replica.attend()
+        applied_index = self._replica.applied_index
+        if read.min_index > applied_index:
             self._host.begin_wait_applied(self._group, read.min_index, read.deadline, read)
             return
         if read.level is Level.NONE and read.freshness_s is not None:
             self._require_fresh(read.freshness_s)
-        read.answer(self._replica.machine, self._replica.applied_index)
+        read.answer(self._replica.machine, applied_index)
 
     def _require_fresh(self, freshness_s: float) -> None:
         age_s = self._replica.status().leader_contact_s
@@ -555,8 +556,12 @@ class Router:
         waiting = [write for write in self._writes if not write.done]
         if len(waiting) < len(self._writes):
             self._ended([write for write in self._writes if write.done])
-        totals = accumulate([len(write.commands) for write in waiting])
-        count = max(1, bisect_right(list(totals), TURN_COMMANDS_MAX))
+        count = total = 0
+        for write in waiting:
+            total += len(write.commands)
+            if count and total > TURN_COMMANDS_MAX:
+                break
+            count += 1
         writes, self._writes = waiting[:count], waiting[count:]
         if self._writes:
             self._host.wake(self._group)
@@ -584,21 +589,22 @@ class Router:
         self._entries_under_way -= 1
         if self._writes:
             self._host.wake(self._group)
+            self._host.linger()  # The replies have yet to leave.
 
-    def committed(self, writes: Sequence[Write], began: float) -> None:
+    def committed(self, writes: list[Write], began: float) -> None:
         """One entry's writes were applied; ``began``: when it was proposed."""
         self.committed_count += len(writes)
         self._commit_duration.observe(self._clock.now() - began)
         self._ended(writes)
 
-    def failed(self, writes: Sequence[Write], error: DkvError) -> None:
+    def failed(self, writes: list[Write], error: DkvError) -> None:
         """Each gets an error of its own: who raises one adds its own traceback."""
         for write in writes:
             write.fail(self.explained(error))
         self.failed_count += len(writes)
         self._ended(writes)
 
-    def _ended(self, writes: Sequence[Write]) -> None:
+    def _ended(self, writes: list[Write]) -> None:
         self._writing -= len(writes)
         for write in writes:
             self._writing_bytes -= write.size_bytes
@@ -620,7 +626,7 @@ class Router:
         machine = replica.machine
         expiry_ms = machine.next_expiry_ms()
         if expiry_ms is None or self._clock_asked or not replica.is_leader:
-            return float("inf")
+            return NEVER
         now = self._clock.now()
         due_ms = min(expiry_ms, machine.clock_ms + CLOCK_PERIOD_MS)
         return max(self._clock_due, now + (due_ms - self._time_ms(replica, now)) / 1000)
@@ -635,7 +641,7 @@ class Router:
         self._clock_asked, self._clock_due = False, self._clock.now() + pause_s
 
 
-_SPARING = frozenset({Op.DELETE, Op.DELETE_PREFIX, Op.RENEW_LOCK, Op.UNLOCK})
+_SPARING: Final = frozenset({Op.DELETE, Op.DELETE_PREFIX, Op.RENEW_LOCK, Op.UNLOCK})
 """What brings room back; and what a lock's holder needs, who would lose it for want of some bytes."""
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Final, Protocol
 
 from dkv.kv.history import CHANGES_MAX
 from dkv.store.merge import Cursor, Merge, Told
@@ -21,18 +21,18 @@ from dkv.store.merge import Cursor, Merge, Told
 SLICE_WRITES = 32
 """Writes, or looks at the history, between two passes of the event loop: half a millisecond."""
 
-CHANGES_PER_WRITE = 8
+CHANGES_PER_WRITE: Final = 8
 """Made in the time that one write takes."""
 
 CHUNK_CHANGES = 64
 """Made into one write at most; what they come to in bytes is for ``Wording`` to bound."""
 
-BEAT_S = 0.1
+BEAT_S: Final = 0.1
 HEARTBEAT_S = 15.0
 """Each idle watcher hears this often that it is connected, and where it stands. Proxies cut what is silent for longer,
 mostly after a minute."""
 
-TURNOVER = 4
+TURNOVER: Final = 4
 """And before this part of the history has gone: its place is then still known when it comes back."""
 
 STUCK_BEATS = round(30.0 / BEAT_S)

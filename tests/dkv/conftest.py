@@ -16,7 +16,8 @@ from dkv.directory import Directory
 from dkv.errors import DkvError, NotLeader
 from dkv.faults.clock import FaultyClock
 from dkv.kv.state_machine import KeyValue
-from dkv.metrics import Distribution, Metrics
+from dkv.meters import Distribution
+from dkv.metrics import Metrics
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
 from dkv.raft.messages import Message
@@ -57,6 +58,9 @@ class MemoryReplica:
     def follow(self, leader: NodeId | None) -> None:
         """Become a follower."""
         self.role, self.leader = Role.FOLLOWER, leader
+
+    def attend(self) -> None:
+        pass
 
     def propose(self, payload: bytes, ticket: Any) -> None:
         self.entries.append((payload, ticket))

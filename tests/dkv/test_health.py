@@ -14,8 +14,8 @@ import pytest
 
 from dkv.health import CODES, Certificate, Condition, Memory, troubles
 from dkv.node.status import Components, NodeOperations, open_files
-from dkv.raft import data_directory
-from dkv.raft.data_directory import Room
+from dkv.raft import space as disk_space
+from dkv.raft.space import Room
 from dkv.raft.status import Role
 from tests.dkv.membership_stage import N2
 
@@ -111,7 +111,7 @@ async def test_readiness_does_not_wait_for_a_quorum(inside: Inside, leader: str 
 
 @pytest.mark.asyncio
 async def test_readiness_does_not_wait_for_a_full_disk(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(data_directory, "CHECK_S", 0.0)
+    monkeypatch.setattr(disk_space, "CHECK_S", 0.0)
     inside.replica.hold = inside.host.space.full = True
     checks = await readiness(inside)
     assert checks["disk"] == "n1's disk is full: writes are refused until there is room"

@@ -192,6 +192,7 @@ def fast_options(append_bytes: int) -> Options:
         leader_lost_jitter_s=0.03,
         append_bytes=append_bytes,
         window_bytes=4 * append_bytes,
+        busy_rounds=1,
         read_patience_s=0.3,
         checkpoint_bytes=1 << 30,
         checkpoint_entries=30,

@@ -11,9 +11,9 @@ import pytest
 from dkv.errors import DkvError, MembershipRefused
 from dkv.raft.contracts import Entry
 from dkv.raft.guard import Guard
+from dkv.raft.library import Library
 from dkv.raft.membership_change import Changes
 from dkv.raft.messages import AppendEntries, BadMessage, PreVoteReply, RequestVote, Vote
-from dkv.raft.pysyncobj_engine import Library
 from dkv.raft.status import Role
 from tests.sim.stage import A, Ask, B, C, D, E, Stage, with_checkpoints
 

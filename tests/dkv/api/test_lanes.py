@@ -6,7 +6,6 @@ import asyncio
 import random
 import re
 from dataclasses import dataclass
-from itertools import count
 from typing import Any
 
 import pytest
@@ -179,7 +178,7 @@ def conversation(rng: random.Random) -> Conversation:
 def with_ids_of_one_length(*edges: Any) -> None:
     """Ours are counted, and how many were taken is nobody's business."""
     for edge in edges:
-        edge.server._handling._request_ids = count(0x10_0000)
+        edge.server._handling._request_count = 1_000_000
 
 
 async def answers(edge: Any, said: Conversation, pauses: random.Random) -> bytes:

@@ -2,10 +2,10 @@
 
 from dataclasses import replace
 
+from dkv.raft.library import Library
 from dkv.raft.log import Log
 from dkv.raft.messages import AppendEntries, AppendReply, Vote
 from dkv.raft.options import Options
-from dkv.raft.pysyncobj_engine import Library
 from tests.dkv.raft.doubles import A, B, C
 from tests.sim.disk import Disk
 

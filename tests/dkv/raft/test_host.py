@@ -14,12 +14,12 @@ import pytest_asyncio
 from dkv.clock import MonotonicClock
 from dkv.errors import DkvError, FatalError, NoSpace, Outcome, ShuttingDown, Timeout
 from dkv.metrics import Metrics
-from dkv.raft import data_directory
 from dkv.raft import host as host_module
+from dkv.raft import space as disk_space
 from dkv.raft.contracts import DiskFull, NodeId
-from dkv.raft.data_directory import Room, room_on
-from dkv.raft.host import Host, Phase
-from dkv.raft.messages import HigherTerm, Message, Vote, encode
+from dkv.raft.host import LINGER_PASSES_MAX, Host, Phase
+from dkv.raft.messages import HigherTerm, Message, ReadProbe, Vote, encode
+from dkv.raft.space import Room, room_on
 
 pytestmark = pytest.mark.plain
 
@@ -76,7 +76,8 @@ class FakeReplica:
         outbox, self.outbox = self.outbox, []
         return outbox
 
-    lacking_bytes = 0
+    lacking_bytes = applied_index = 0
+    is_leader = False
 
     def make_room(self) -> None:
         self.diary.append("make room")
@@ -353,7 +354,7 @@ async def applied(scene: Scene, index: int, deadline: float) -> None:
 
 @pytest.mark.asyncio
 async def test_a_nearly_full_disk_refuses_writes_but_not_reads(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(data_directory, "CHECK_S", 0.0)
+    monkeypatch.setattr(disk_space, "CHECK_S", 0.0)
     scene.storage.free = 999
     with pytest.raises(NoSpace, match="sets are refused until there is room, deletes go on"):
         scene.host.space.check(1)
@@ -364,7 +365,7 @@ async def test_a_nearly_full_disk_refuses_writes_but_not_reads(scene: Scene, mon
 @pytest.mark.asyncio
 async def test_the_log_becomes_sparing_though_nobody_writes_here(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     """A follower: nobody asks it whether there is room."""
-    monkeypatch.setattr(data_directory, "CHECK_S", 0.0)
+    monkeypatch.setattr(disk_space, "CHECK_S", 0.0)
     for free, sparing in ((999, True), (1 << 30, False)):
         scene.storage.free, turns = free, scene.host.turns
         scene.host.wake()
@@ -376,7 +377,7 @@ async def test_the_log_becomes_sparing_though_nobody_writes_here(scene: Scene, m
 async def test_the_room_is_looked_at_again_after_so_many_bytes(scene: Scene) -> None:
     scene.host.space.check()
     scene.storage.free = 999
-    scene.host.space.check(data_directory.CHECK_BYTES)
+    scene.host.space.check(disk_space.CHECK_BYTES)
     with pytest.raises(NoSpace):
         scene.host.space.check(1)
 
@@ -384,8 +385,8 @@ async def test_the_room_is_looked_at_again_after_so_many_bytes(scene: Scene) -> 
 def test_what_is_too_large_for_the_rest_of_a_disk_leaves_room_for_others() -> None:
     disk = FakeStorage([])
     disk.free = 2000
-    room = data_directory.Space(disk, MonotonicClock()).room
-    assert [room(data_directory.CHECK_BYTES + 1), room(1)] == [Room.UPKEEP, Room.ALL]
+    room = disk_space.Space(disk, MonotonicClock()).room
+    assert [room(disk_space.CHECK_BYTES + 1), room(1)] == [Room.UPKEEP, Room.ALL]
 
 
 @pytest.mark.parametrize(
@@ -484,3 +485,26 @@ async def test_those_who_follow_a_turn_are_called_after_it_settled(scene: Scene)
     scene.host.wake()
     await scene.wait(lambda: "after" in scene.diary)
     assert scene.diary == [*TURN, "settle", "after"]
+
+
+@pytest.mark.asyncio
+async def test_a_turn_lingers_while_writes_come_and_no_longer_than_its_bound(scene: Scene) -> None:
+    scene.host.wake()
+    for _ in range(LINGER_PASSES_MAX + 1):
+        assert scene.host.turns == 1
+        scene.host.linger()
+        await asyncio.sleep(0)
+    assert scene.host.turns == 2
+
+
+@pytest.mark.asyncio
+async def test_a_probe_needs_no_turn_but_a_stalled_node_is_silent(scene: Scene) -> None:
+    scene.replica.confirms = lambda probe: True
+    scene.host.deliver("n2.bb", GROUP, encode(ReadProbe(1, 1)))
+    assert scene.diary == ["send n2.bb 1"]
+    scene.storage.errors = [DiskFull("full")] * 1000
+    scene.host.wake()
+    await scene.wait(lambda: scene.host.space.full)
+    scene.diary.clear()
+    scene.host.deliver("n2.bb", GROUP, encode(ReadProbe(1, 2)))
+    assert scene.diary == []

@@ -38,7 +38,8 @@ class Sleeper:
     def take_messages(self) -> list[Any]:
         return []
 
-    lacking_bytes = 0
+    lacking_bytes = applied_index = 0
+    is_leader = False
 
     def settle(self, *, short_of_room: bool = False) -> None: ...
 

@@ -19,9 +19,9 @@ from hypothesis import strategies as st
 
 from dkv.errors import FatalError, StartupError
 from dkv.raft import storage as storage_module
-from dkv.raft.contracts import GENESIS, LoggedState
+from dkv.raft.contracts import GENESIS, GroupState, LoggedState
 from dkv.raft.data_directory import RESERVE_BYTES_MAX
-from dkv.raft.log_buffer import GroupState, entry_crc, state_crc
+from dkv.raft.log_buffer import entry_crc, state_crc
 from dkv.raft.storage import PRAGMAS, SCHEMA, Database, Storage
 
 A, B = "a.00000001", "b.00000002"

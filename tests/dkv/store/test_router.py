@@ -21,7 +21,7 @@ from dkv.errors import (
 from dkv.kv import features, settings
 from dkv.kv.commands import VALUE_BYTES_MAX, Batch, Code, Command, Op, Row, decode_batch, encode_batch
 from dkv.levels import Level
-from dkv.raft import data_directory
+from dkv.raft import space as disk_space
 from dkv.raft.status import Role
 from dkv.raft.waiters import FutureTicket
 from dkv.store import router as router_module
@@ -261,8 +261,8 @@ async def test_what_a_nearly_full_disk_still_takes(
 ) -> None:
     """Deletes make room, and who belongs to the cluster has to be written. Reads go on whatever the disk says."""
     await write(inside, put("a"), put("b"))
-    monkeypatch.setattr(data_directory, "CHECK_S", 0.0)
-    monkeypatch.setattr(data_directory, "COPIES", 0)
+    monkeypatch.setattr(disk_space, "CHECK_S", 0.0)
+    monkeypatch.setattr(disk_space, "COPIES", 0)
     inside.storage.free = free
     requests = {
         "set": [put("c")],

@@ -70,6 +70,7 @@ class Profile:
             election_timeout_max_s=0.9,
             checkpoint_entries=self.checkpoint_entries,
             keep_entries=3,
+            busy_rounds=3,
             snapshot_retry_s=0.3,
             learner_patience_s=3.0,
             farewell_s=1.0,

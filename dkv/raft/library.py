@@ -1,0 +1,233 @@
+"""pysyncobj's engine in our words: our messages in and out, and a tick only when one can do something.
+
+``pysyncobj_engine`` has the classes that meet the library's own, which cannot be compiled; this file can.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Any, Final
+
+from dkv.clock import Clock
+from dkv.errors import FatalError
+from dkv.raft.contracts import CheckpointHeader, NodeId
+from dkv.raft.log import Log
+from dkv.raft.messages import AppendEntries, AppendReply, RequestVote, SnapshotNotice, TimeoutNow, Vote
+from dkv.raft.options import Options
+from dkv.raft.pysyncobj_engine import FAIL_REASON, LEADER, Peer, assemble
+
+REST_S: Final = 0.02
+"""With nothing new, a leader's tick could only find that its quorum is gone. It is left out if the last one was this
+recent."""
+
+LibraryMessage = AppendEntries | AppendReply | RequestVote | Vote | TimeoutNow | SnapshotNotice
+"""Those of our messages that the library itself knows."""
+
+
+def from_library(message: dict[str, Any], term: int) -> LibraryMessage | None:
+    """The library's → ours, or None for what is not to be sent. ``term``: stamped on replies, at their creation."""
+    kind = message["type"]
+    if kind == "append_entries":
+        if "prevLogIdx" not in message:
+            return SnapshotNotice(message["term"])
+        if "transmission" in message or message["prevLogIdx"] is None:
+            return None
+        return AppendEntries(
+            message["term"],
+            message["prevLogIdx"],
+            message["prevLogTerm"],
+            message["commit_index"],
+            message["entries"],
+        )
+    if kind == "next_node_idx":
+        return AppendReply(term, message["next_node_idx"], message["success"], message["reset"])
+    if kind == "request_vote":
+        return RequestVote(message["term"], message["last_log_index"], message["last_log_term"], transfer=False)
+    if kind == "response_vote":
+        return Vote(message["term"])
+    if kind == "timeout_now":
+        return TimeoutNow(message["term"])
+    # apply_command and its response: the library's forwarding can acknowledge what never reached a log. Only leaders
+    # propose here, so there is nothing to forward.
+    return None
+
+
+def to_library(message: LibraryMessage) -> dict[str, Any]:
+    """Ours → the library's."""
+    match message:
+        case AppendEntries():
+            return {
+                "type": "append_entries",
+                "term": message.term,
+                "commit_index": message.commit_index,
+                "entries": message.entries,
+                "prevLogIdx": message.previous_index,
+                "prevLogTerm": message.previous_term,
+            }
+        case SnapshotNotice():
+            # Registers the leader; commit_index 0 because a notice proves nothing about our log.
+            return {"type": "append_entries", "term": message.term, "commit_index": 0, "serialized": None}
+        case AppendReply():
+            return {
+                "type": "next_node_idx",
+                "next_node_idx": message.next_index,
+                "success": message.success,
+                "reset": message.reset,
+            }
+        case RequestVote():
+            return {
+                "type": "request_vote",
+                "term": message.term,
+                "last_log_index": message.last_index,
+                "last_log_term": message.last_term,
+            }
+        case Vote():
+            return {"type": "response_vote", "term": message.term}
+        case TimeoutNow():
+            return {"type": "timeout_now", "term": message.term}
+
+
+class Library:
+    """One member of one group, as pysyncobj plays it. Messages in and out are ours; the guard stands outside."""
+
+    def __init__(
+        self,
+        *,
+        me: NodeId,
+        log: Log,
+        options: Options,
+        clock: Clock,
+        send: Callable[[NodeId, LibraryMessage], None],
+        apply: Callable[[int, bytes], Any],
+        peer_joined: Callable[[NodeId], None],
+        role_changed: Callable[[int, int], None],
+    ) -> None:
+        self._me, self._send, self.apply, self.peer_joined = me, send, apply, peer_joined
+        self.is_leader = False
+        """Kept, because everybody asks: the library reports each change of its state at once."""
+        self._role_changed = role_changed
+        self._clock, self._ticked_at = clock, clock.now()
+        self._is_stirred = True
+        """Whether the library was told anything since its last tick that a tick acts on."""
+        self._append_bytes = options.append_bytes
+        self._engine: Any = assemble(self, me, log, options, clock)
+        self._seam = self._engine.seam
+        self._log = log
+        self._engine.doTick(0)  # no message may be delivered before the first tick: it aligns the library with the log
+        assert self.applied_index > log.first_index, "the library did not take the log as it is"
+
+    # ---- state
+
+    def state_changed(self, old: int, new: int) -> None:
+        self.is_leader = new == LEADER
+        self._role_changed(old, new)
+
+    @property
+    def leader(self) -> NodeId | None:
+        node = self._engine._SyncObj__raftLeader
+        return None if node is None else str(node.id)
+
+    @property
+    def term(self) -> int:
+        term: int = self._engine._SyncObj__raftCurrentTerm
+        return term
+
+    @property
+    def commit_index(self) -> int:
+        index: int = self._engine._SyncObj__raftCommitIndex
+        return index
+
+    @property
+    def applied_index(self) -> int:
+        index: int = self._engine._SyncObj__raftLastApplied
+        return index
+
+    @property
+    def others(self) -> Collection[NodeId]:
+        return {node.id for node in self._engine.otherNodes}
+
+    def match_indexes(self) -> dict[NodeId, int]:
+        """Leader: up to where each peer's log is known to equal ours. Through the public status: not for hot paths."""
+        prefix = "match_idx_server_"
+        return {k[len(prefix) :]: v for k, v in self._engine.getStatus().items() if k.startswith(prefix)}
+
+    # ---- events
+
+    def tick(self) -> None:
+        """Elections decided outside, commits, applies, appends what was proposed, heartbeats."""
+        now = self._clock.now()
+        if self.is_leader:  # A lone voter commits without a word from anybody.
+            is_alone = len(self._log.voters) == 1
+            has_work = not 0 <= now - self._ticked_at < REST_S or (
+                is_alone and self.applied_index < self._log.last_index
+            )
+        else:
+            has_work = self.applied_index < self.commit_index
+        if self._is_stirred or has_work:
+            self._is_stirred, self._ticked_at = False, now
+            self._engine.doTick(0)
+
+    def replicate(self, spared: Sequence[NodeId] = ()) -> None:
+        """Leader: send all but the ``spared`` what they lack, or else the commit index."""
+        connected: set[object] = self._engine._SyncObj__connectedNodes
+        hidden = [peer for node in spared if (peer := Peer(node)) in connected]
+        connected.difference_update(hidden)
+        self._engine._SyncObj__sendAppendEntries()
+        connected.update(hidden)
+
+    def propose(self, command: bytes, done: Callable[[Any, int], None]) -> None:
+        """Append ``command`` in the next tick; ``done(result, FAIL_REASON)`` when it was applied, or not at all."""
+        assert len(command) < self._append_bytes, f"a command of {len(command)} bytes would be fragmented"
+        self._is_stirred = True
+        self._engine._applyCommand(command, done, None)
+
+    def connected(self, node: NodeId, *, learner: bool = False) -> None:
+        peer, self._is_stirred = Peer(node), True
+        self._seam._onReadonlyNodeConnected(peer) if learner else self._seam._onNodeConnected(peer)
+
+    def disconnected(self, node: NodeId, *, learner: bool = False) -> None:
+        peer, self._is_stirred = Peer(node), True
+        self._seam._onReadonlyNodeDisconnected(peer) if learner else self._seam._onNodeDisconnected(peer)
+
+    def campaign(self) -> None:
+        """Start an election in the next tick: the library's own TimeoutNow, as if from the leader (None is fine)."""
+        self._tell(self._engine._SyncObj__raftLeader, {"type": "timeout_now", "term": self.term})
+
+    def adopt_term(self, node: NodeId, term: int) -> None:
+        """Learn that ``term`` exists: a vote request that nobody can grant (its log ends in term -1)."""
+        impossible = {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": -1}
+        self._tell(Peer(node), impossible)
+
+    def transfer(self, target: NodeId | None) -> bool:
+        """Send TimeoutNow to ``target`` (None: whoever is furthest); False if none is level with us."""
+        reasons: list[int] = []
+        node = None if target is None else Peer(target)
+        self._engine.transferLeadership(node, lambda _, reason: reasons.append(reason))
+        return reasons == [FAIL_REASON.SUCCESS]
+
+    def install(self, leader: NodeId, header: CheckpointHeader) -> None:
+        """Replace the log by the snapshot's base and go on from there (Raft §7); the caller replaces the state."""
+        self._engine.journal.snapshot, self._engine.dumps.installing = header, True
+        message = {
+            "type": "append_entries",
+            "term": self.term,
+            "commit_index": header.last.index,
+            "serialized": True,
+        }
+        self._tell(Peer(leader), message)
+        if self._engine.journal.snapshot is not None or self.applied_index != header.last.index:
+            raise FatalError(f"the snapshot at {header.last.index} was not installed")
+
+    def deliver(self, sender: NodeId, message: LibraryMessage) -> None:
+        """One judged message."""
+        self._tell(Peer(sender), to_library(message))
+
+    def _tell(self, sender: object, message: dict[str, Any]) -> None:
+        self._is_stirred = self._is_stirred or self.is_leader or message["type"] != "append_entries"
+        self._seam._onMessageReceived(sender, message)
+
+    def outgoing(self, node: NodeId, message: dict[str, Any]) -> None:
+        """One of the library's own messages, as it asks for it to be sent."""
+        ours = from_library(message, self.term)
+        if ours is not None:
+            self._send(node, ours)

@@ -1,0 +1,117 @@
+"""A busy leader leaves followers out of its rounds, and nobody waits long for that."""
+
+from dataclasses import replace
+
+import pytest
+
+from dkv.raft.messages import AppendReply, HigherTerm, ReadProbe, decode
+from tests.sim.stage import OPTIONS, A, Ask, B, C, D, E, Stage
+
+ROUND_S = OPTIONS.spare_s / 20
+ASKS = pytest.mark.parametrize("ask", [Stage.write, Stage.read])
+
+
+def round_of(stage, ask=Stage.write, gap_s=ROUND_S):
+    """One request at A, to its end: who was addressed for it."""
+    stage.time += gap_s
+    before, asked = dict(stage.bytes_sent), ask(stage, A, "k")
+    stage.turn(A)
+    stage.talk(*stage.players)
+    stage.talk(*stage.players)
+    assert asked.succeeded
+    return {node for node in stage.voters[1:] if stage.bytes_sent[A, node] > before[A, node]}
+
+
+def busy(ask=Stage.write, voters=(A, B, C), options=OPTIONS):
+    stage = Stage(*voters, options=options)
+    stage.elect(A, *voters[1:])
+    stage.run(0.3)
+    for _ in range(OPTIONS.busy_rounds + 2):
+        round_of(stage, ask)
+    return stage
+
+
+@ASKS
+@pytest.mark.parametrize("voters", [(A, B, C), (A, B, C, D), (A, B, C, D, E)], ids=len)
+def test_most_rounds_go_to_a_bare_majority(ask, voters):
+    stage = busy(ask, voters)
+    sizes = [len(round_of(stage, ask)) for _ in range(40)]
+    assert set(sizes) == {len(voters) // 2, len(voters) - 1}
+    assert sizes.count(len(voters) - 1) in (2, 3)
+    stage.reckon()
+
+
+@ASKS
+def test_everybody_is_addressed_after_a_rest_or_if_it_is_turned_off(ask):
+    stage, off = busy(ask), busy(ask, options=replace(OPTIONS, spare_s=0))
+    stage.run(OPTIONS.heartbeat_s)
+    assert [round_of(each, ask) for each in (stage, off) for _ in range(10)] == [{B, C}] * 20
+    assert stage[B].applied_index == stage[C].applied_index == stage[A].applied_index
+
+
+@ASKS
+def test_a_follower_that_stalls_holds_up_one_round_until_the_timer(ask):
+    stage = busy(ask)
+    assert round_of(stage, ask) == {B}
+    stage.isolate(B)
+    asked = ask(stage, A, "k")
+    stage.turn(A)
+    stage.talk(A, B, C)
+    assert not asked.ended
+    assert stage[A].next_timer() <= stage.time + OPTIONS.spare_s
+    stage.time = stage[A].next_timer()
+    stage.turn(A)
+    stage.talk(A, B, C)
+    assert asked.succeeded
+    assert round_of(stage, ask) == {C}
+
+
+def test_a_follower_that_dies_holds_up_no_write():
+    stage = busy()
+    asked = stage.write(A, "k")
+    stage.turn(A)
+    stage.crash(B)
+    stage.turn(A)
+    stage.talk(A, C)
+    assert asked.succeeded
+
+
+def test_all_are_level_soon_after_the_last_write():
+    stage = busy()
+    assert stage[C].applied_index < stage[B].applied_index < stage[A].applied_index
+    assert stage[A].next_timer() <= stage.time + OPTIONS.spare_s
+    stage.time = stage[A].next_timer()
+    stage.turn(A)
+    stage.talk(A, B, C)
+    assert stage[C].applied_index == stage[B].applied_index == stage[A].applied_index
+
+
+def test_a_read_at_a_follower_that_was_left_out_does_not_wait_and_keeps_it_level():
+    stage = busy()
+    asked = stage.read(C, "k")
+    stage.turn(C)
+    stage.talk(A, B, C)
+    assert asked.succeeded
+    for _ in range(30):
+        round_of(stage)
+        assert stage[C].applied_index == stage[A].applied_index
+
+
+def test_the_leadership_goes_at_once_to_a_follower_that_was_left_out():
+    stage = busy()
+    stage[A].transfer(C, Ask())
+    stage.turn(A)
+    stage.talk(A, B, C)
+    assert stage[C].is_leader
+
+
+def test_a_follower_of_an_older_version_is_never_patient():
+    assert decode(b"\x95\x02\x07\x09\xc3\xc2") == AppendReply(7, 9, success=True, reset=False, patient=False)
+
+
+def test_a_probe_is_confirmed_without_a_turn_only_in_the_term_that_is_on_disk():
+    stage = busy()
+    term = stage[A].term
+    assert [stage[B].confirms(ReadProbe(each, 1)) for each in (term - 1, term, term + 1)] == [False, True, False]
+    stage[B].receive(C, HigherTerm(term + 1))
+    assert not any(stage[B].confirms(ReadProbe(each, 1)) for each in (term, term + 1))
