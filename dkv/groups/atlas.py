@@ -87,7 +87,8 @@ class Atlas:
             self._frozen_epoch = max(self._frozen_epoch, move.epoch)
             self._route()
         elif attempt:
-            await self.pause(attempt - 1, deadline)
+            # A move ends within a few commits, and a pause that doubled each time would outlast it by as much again.
+            await self.pause(attempt - 1 if move is None else attempt // 8, deadline)
 
     async def _is_frozen(self, move: Move, deadline: float) -> bool:
         with suppress(DkvError):

@@ -162,7 +162,7 @@ def _judge(
     """The exit code."""
     from dkv_harness.cli import checking
 
-    gc.set_threshold(50_000, 20, 50)  # A history is millions of objects that stay, and has no cycles.
+    gc.set_threshold(1_000_000, 100, 100)  # A history is millions of objects that stay, and has no cycles.
     verdicts, results = [], Results()
     for number, file in enumerate(files):
         try:

@@ -16,6 +16,7 @@ from dkv_harness.bench.shards.trials import (
     BEFORE,
     CLIENTS,
     CLIENTS_PER_NODE,
+    FEW_CLIENTS,
     FIVES,
     MANY_CLIENTS,
     MOVED,
@@ -69,6 +70,7 @@ TARGETS = (
     Target(f"{len(MOVED)} slots move under full load: errors", (THREES, "moving-errors"), 0),
     Target(f"{len(MOVED)} slots move under full load: p99 / usual", (THREES, "moving-p99"), 3, (THREES, "usual-p99")),
     Target("pause of a moving slot, p99, ms", (THREES, "pause"), 50),
+    Target(f"the same with {FEW_CLIENTS} clients", (THREES, "pause-few"), 50),
 )
 
 FIGURES = {

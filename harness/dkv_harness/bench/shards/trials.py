@@ -24,7 +24,7 @@ BEFORE, ONE, THREES, FIVES, AUTO = "before", "1 group", "6 groups of 3", "6 grou
 SHAPES = {THREES: (6, 3), FIVES: (6, 5)}
 """Groups and replicas."""
 NODES = 5
-CLIENTS, MANY_CLIENTS = 64, 256
+FEW_CLIENTS, CLIENTS, MANY_CLIENTS = 8, 64, 256
 MOVED = range(0, SLOTS, 4)
 ZIPF = 1.2
 """The hottest key then has a fifth of all sets, which is just what one node of five should carry."""
@@ -110,6 +110,19 @@ class Trials:
                 note("moving-time", moving.duration_s, "s")
             if pauses_s:
                 self._note(nodes, "pause", percentile_ms(pauses_s, 99), "ms")
+            await self._pauses_without_queues(nodes)
+
+    async def _pauses_without_queues(self, nodes: ShardedNodes) -> None:
+        """Under full load a slot's slowest set has also queued for a core. Here few clients write, and only to the
+        slots that move, so that some of them meet each pause."""
+        work, pauses_s = [each for each in self._sets if each[0] in MOVED], []
+        for _ in self._rounds:
+            async with nodes.loaded(work, FEW_CLIENTS) as load:
+                moving = await nodes.measure(load, _move_on(nodes))
+            self._tell_failures(nodes, "while slots moved under few clients", moving)
+            pauses_s += [moving.tally.longest_s[slot] for slot in MOVED if moving.tally.longest_s[slot]]
+        if pauses_s:
+            self._note(nodes, "pause-few", percentile_ms(pauses_s, 99), "ms")
 
     async def hot(self) -> None:
         """Skewed keys, before and after the cluster has had time to balance them."""
