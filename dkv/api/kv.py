@@ -104,7 +104,7 @@ class KeyValueRoutes:
             rows = batch_replies(plan.commands, results, plan.forms)
             check_reply_size(rows, applied=True)
             return self._envelope.reply(exchange, encode(rows))
-        command, result = plan.commands[0], results[0]
+        (command,), (result,) = plan.commands, results
         tag = ""
         if exchange.argument:  # a key's own resource, not "/"
             if plan.condition and fails(plan.condition, command, result):
@@ -124,7 +124,7 @@ class KeyValueRoutes:
             rows = read_replies(read.rows, plan.forms, now_ms)
             check_reply_size(rows, applied=False)
             return self._envelope.reply(exchange, encode(rows), index=read.index, level=read.level)
-        row = read.rows[0]
+        (row,) = read.rows
         if row is None:
             raise key_not_found(plan.keys[0])
         tag = ""

@@ -378,7 +378,7 @@ class Method:
 def _command(exchange: Exchange, body: bytes) -> Plan:
     """``POST /``: one command, or an array of them."""
     if body.startswith(b"[") and (sets := plain_sets(body, exchange.header(IDEMPOTENCY_KEY))) is not None:
-        _level(exchange, None)
+        _level(exchange, None)  # This refuses an unknown level, as for any other batch.
         return WritePlan(sets, True)
     commands = parse_commands(body)
     if isinstance(commands, list):

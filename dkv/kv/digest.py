@@ -9,6 +9,7 @@ takes a fifth of BLAKE2b's time.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Final
 
@@ -40,18 +41,6 @@ def digest_hex(total: int) -> str:
     return f"{total % MODULUS:032x}"
 
 
-_GAP: Final = bytes(4)
-_LANE_BITS: Final = 8 * (DIGEST_BYTES + len(_GAP))
-
-
-def sum_of(hashes: list[bytes]) -> int:
-    """What they add together, in a fraction of the time that a number for each would take.
-
-    They are read as one long number, with a gap before each for the carries, whose halves are added until one is left.
-    """
-    total, lanes = number(_GAP.join(hashes)), len(hashes)
-    while lanes > 1:
-        lanes = (lanes + 1) // 2
-        bits = lanes * _LANE_BITS
-        total = (total >> bits) + (total & ((1 << bits) - 1))
-    return total
+def sum_of(hashes: Iterable[bytes]) -> int:
+    """What they add together."""
+    return sum(map(number, hashes))

@@ -85,7 +85,7 @@ def rehashed(records: Table) -> tuple[Table, int]:
 
 
 def _sum(records: Table) -> int:
-    return sum_of(list(map(_hash_of, records.values())))
+    return sum_of(map(_hash_of, records.values()))
 
 
 def _row(record: Record) -> Row:

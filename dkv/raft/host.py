@@ -193,7 +193,6 @@ class Host:
                 break
             await asyncio.sleep(STALL_RETRY_S)
         seat = self._seats.pop(group)
-        self.space.checkpoint_bytes -= seat.lacking_bytes
         seat.source.refuse(error)
         for _ in seat.replica.close(error):
             await asyncio.sleep(0)
@@ -441,10 +440,10 @@ class Host:
         for seat in self._active:
             replica = seat.replica
             replica.settle(short_of_room=short_of_room)
-            self.space.checkpoint_bytes += replica.lacking_bytes - seat.lacking_bytes
             seat.lacking_bytes = replica.lacking_bytes
             if seat.applied_index != replica.applied_index or seat.leads != replica.is_leader:
                 seat.applied_index, seat.leads, self._follow_due = replica.applied_index, replica.is_leader, -NEVER
+        self.space.checkpoint_bytes = sum([seat.lacking_bytes for seat in self._seats.values()])
         if (now := self._clock.now()) >= self._follow_due:
             self._follow_due = now + FOLLOW_S
             for follow in self.after_turn:

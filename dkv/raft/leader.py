@@ -21,8 +21,8 @@ from dkv.raft.pysyncobj_engine import FAIL_REASON
 from dkv.raft.status import PeerProgress
 from dkv.raft.thrift import Thrift
 
-BEAT_SHARE: Final = 0.7
-"""A tick this far into the heartbeat's period sends it, so that the groups of one node beat together."""
+EARLY_SHARE: Final = 0.3
+"""A tick sends the heartbeat up to this much of its period early, so that the groups of one node beat together."""
 
 
 class Leader:
@@ -42,10 +42,9 @@ class Leader:
     ) -> None:
         self._log, self._library, self._guard, self._learners = log, library, guard, learners
         self._outbox, self._clock, self._up = outbox, clock, up
-        self._heartbeat_s = options.heartbeat_s
+        self._early_s = options.heartbeat_s * EARLY_SHARE
         self._thrift = Thrift(options)
         self._patient: list[NodeId] = []
-        self._beat_at = 0.0
         self._term_start = 0
         self._sent_index = self._told_commit_index = 0
         self.owes_news = False
@@ -61,26 +60,26 @@ class Leader:
         """We just became the leader; the library appends the term's first entry next."""
         self._term_start = self._sent_index = self._log.last_index + 1
         self._outbox.forget_sent()
-        self._patient, self._beat_at = [], self._clock.now()
-        self._thrift.addressed(self._beat_at, everybody=True)
+        self._patient = []
+        self._thrift.addressed(self._clock.now(), everybody=True)
         self._replied_at = dict.fromkeys(self._log.voters, self._clock.now())
 
     def replicate(self, now: float, *, hurries: bool) -> None:
-        """Behind the library's tick: new entries go to everybody at once, news of a commit one turn later.
+        """Behind the library's tick: new entries leave at once, news of a commit one turn later.
 
         Whoever was just answered often writes again at once, and then the news rides with those entries. A leader that
         ``hurries`` leaves nobody out.
         """
         last_index, commit_index = self._log.last_index, self._library.commit_index
         thrift = self._thrift
-        if hurries and self._patient:
-            self._patient, self.owes_news = [], self.owes_news or thrift.is_owing
+        if hurries:
+            self._hurry_all()
         spared: list[NodeId] = []
         if last_index != self._sent_index:
             needed = thrift.begin(self._log.voters, now)
             if needed is not None:
                 spared = [node for node in self._patient if node not in needed]
-        elif now < thrift.due and now - self._beat_at < self._heartbeat_s * BEAT_SHARE:
+        elif now < thrift.due and now < self._library.heartbeat_due - self._early_s:
             if not self.owes_news and commit_index == self._told_commit_index:
                 return
             if thrift.is_busy:
@@ -93,13 +92,12 @@ class Leader:
                 self.owes_news = True
                 return
         self._sent_index, self._told_commit_index, self.owes_news = last_index, commit_index, False
-        self._beat_at = now
         thrift.addressed(now, everybody=not spared)
         self._library.replicate(spared)
 
     def next_timer(self) -> float:
         """For the next heartbeat, or for those who were left out."""
-        return min(self._beat_at + self._heartbeat_s, self._thrift.due)
+        return min(self._library.heartbeat_due, self._thrift.due)
 
     def hurry(self, node: NodeId) -> None:
         """Somebody waits at ``node``: it gets what it lacks with this turn."""
@@ -110,6 +108,9 @@ class Leader:
     def lost(self, node: NodeId) -> None:
         """Our link to ``node`` is gone, so the others may be needed."""
         self._thrift.lost(node)
+        self._hurry_all()
+
+    def _hurry_all(self) -> None:
         for patient in list(self._patient):
             self.hurry(patient)
 

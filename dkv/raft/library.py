@@ -102,7 +102,7 @@ class Library:
         peer_joined: Callable[[NodeId], None],
         role_changed: Callable[[int, int], None],
     ) -> None:
-        self._me, self._send, self.apply, self.peer_joined = me, send, apply, peer_joined
+        self._send, self.apply, self.peer_joined = send, apply, peer_joined
         self.is_leader = False
         """Kept, because everybody asks: the library reports each change of its state at once."""
         self._role_changed = role_changed
@@ -141,6 +141,11 @@ class Library:
     def applied_index(self) -> int:
         index: int = self._engine._SyncObj__raftLastApplied
         return index
+
+    @property
+    def heartbeat_due(self) -> float:
+        """Leader: a heartbeat's time after the last appends, whether a tick or ``replicate`` sent them."""
+        return float(self._engine._SyncObj__newAppendEntriesTime)
 
     @property
     def others(self) -> Collection[NodeId]:

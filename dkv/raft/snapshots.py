@@ -77,11 +77,12 @@ class _Transfer:
     verifying: bool = False
 
 
+@dataclass(frozen=True, slots=True)
 class ReadySnapshot(Generic[M]):
     """Durable under its name, verified, and loaded: what remains is to install it."""
 
-    def __init__(self, header: CheckpointHeader, machine: M) -> None:
-        self.header, self.machine = header, machine
+    header: CheckpointHeader
+    machine: M
 
 
 class SnapshotReceiver(Generic[M]):

@@ -43,9 +43,11 @@ def test_most_rounds_go_to_a_bare_majority(ask, voters):
 
 @ASKS
 def test_everybody_is_addressed_after_a_rest_or_if_it_is_turned_off(ask):
-    stage, off = busy(ask), busy(ask, options=replace(OPTIONS, spare_s=0))
+    off = busy(ask, options=replace(OPTIONS, spare_s=0))
+    assert [round_of(off, ask) for _ in range(10)] == [{B, C}] * 10
+    stage = busy(ask)  # One after the other, since the library has one clock in a process.
     stage.run(OPTIONS.heartbeat_s)
-    assert [round_of(each, ask) for each in (stage, off) for _ in range(10)] == [{B, C}] * 20
+    assert [round_of(stage, ask) for _ in range(10)] == [{B, C}] * 10
     assert stage[B].applied_index == stage[C].applied_index == stage[A].applied_index
 
 

@@ -12,3 +12,4 @@ def test_any_number_of_them(count):
     rng = random.Random(count)
     for hashes in ([rng.randbytes(DIGEST_BYTES) for _ in range(count)], [b"\xff" * DIGEST_BYTES] * count):
         assert sum_of(hashes) == sum(map(number, hashes))
+    assert sum_of([b"\xff" * DIGEST_BYTES] * count) == count * (2**128 - 1)
