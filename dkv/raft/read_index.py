@@ -229,8 +229,7 @@ class Readers:
             self._thrift.addressed(now, everybody=needed is None)
             for voter in [voter for voter in voters if voter != me] if needed is None else needed:
                 self._send(voter, ReadProbe(term, number))
-            if len(voters) == 1:  # A lone voter is its own majority.
-                self._serve(term, voters)
+            self._serve(term, voters)  # a lone voter is its own majority
 
     def _serve(self, term: int, voters: Collection[NodeId]) -> None:
         served = self._rounds.take_served(voters)

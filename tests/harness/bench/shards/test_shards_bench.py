@@ -70,5 +70,5 @@ def test_the_page_judges_ratios_by_their_median_and_errors_by_the_worst_round(tm
             files.figure(Figure(system=system, name=name, round=number, value=value, unit="", nodes=5))
     write_page(files.path)
     assert "| ≤ 0.65 | 0.600 (0.500–0.900) | met |" in (files.path / "summary.md").read_text()
-    assert "1 met, 2 missed, 19 not measured" in index.index(tmp_path)
+    assert "1 met, 2 missed, 20 not measured" in index.index(tmp_path)
     assert THREES in (files.path / "plots" / "cpu.svg").read_text()
