@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
+from mypy_extensions import mypyc_attr
+
 from dkv.clock import Clock
 from dkv.errors import FatalError
 from dkv.raft.contracts import CheckpointHeader, NodeId
@@ -87,6 +89,7 @@ def to_library(message: LibraryMessage) -> dict[str, Any]:
             return {"type": "timeout_now", "term": message.term}
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)  # The tests of those who use it have a double.
 class Library:
     """One member of one group, as pysyncobj plays it. Messages in and out are ours; the guard stands outside."""
 

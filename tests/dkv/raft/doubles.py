@@ -5,6 +5,7 @@ from typing import Any
 
 from dkv.errors import DkvError
 from dkv.raft.contracts import Entry, NodeId
+from dkv.raft.library import Library
 from dkv.raft.log import Log
 from dkv.raft.messages import Message
 from dkv.raft.pysyncobj_engine import FAIL_REASON
@@ -14,8 +15,10 @@ A, B, C, D, E = (f"{name}.{number:08x}" for number, name in enumerate("abcde", s
 """Five voters' identities."""
 
 
-class FakeLibrary:
+class FakeLibrary(Library):
     """The part of ``Library`` that candidacy, changes, handover and proposals use. ``calls``: what was asked of it."""
+
+    term = leader = commit_index = applied_index = others = None  # These hide properties, so that they can be set.
 
     def __init__(self, me: NodeId, *, term: int = 1, leader: NodeId | None = None) -> None:
         self.me, self.term, self.leader = me, term, leader
