@@ -18,7 +18,7 @@ A, B, C, D, E = (f"{name}.{number:08x}" for number, name in enumerate("abcde", s
 class FakeLibrary(Library):
     """The part of ``Library`` that candidacy, changes, handover and proposals use. ``calls``: what was asked of it."""
 
-    term = leader = commit_index = applied_index = others = None  # These hide properties, so that they can be set.
+    term = commit_index = None  # These hide properties, so that they can be set.
 
     def __init__(self, me: NodeId, *, term: int = 1, leader: NodeId | None = None) -> None:
         self.me, self.term, self.leader = me, term, leader
@@ -29,8 +29,12 @@ class FakeLibrary(Library):
         self.proposals: list[tuple[bytes, Callable[[Any, int], None]]] = []
 
     @property
-    def is_leader(self) -> bool:
-        return self.leader == self.me
+    def leader(self) -> NodeId | None:
+        return self._leader
+
+    @leader.setter
+    def leader(self, node: NodeId | None) -> None:
+        self._leader, self.is_leader = node, node == self.me
 
     def match_indexes(self) -> dict[NodeId, int]:
         return self.matches
