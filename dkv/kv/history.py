@@ -5,7 +5,8 @@ every node. What is between ``oldest`` and the last closed entry is here without
 nodes that remember more or less of it are equal all the same.
 
 A change is a key and the very bytes that its table holds, so a set costs two appends. Changes lie in segments that are
-dropped whole, oldest first. In a sharded cluster an entry's index here is its revision.
+packed while nobody reads them, and dropped whole, oldest first. In a sharded cluster an entry's index here is its
+revision.
 """
 
 from __future__ import annotations
@@ -41,6 +42,13 @@ JUNCTION_BYTES: Final = 500
 SEGMENT_CHANGES = 1000
 SEGMENT_BYTES: Final = 1024 * 1024
 """A segment ends with the entry that reaches one of these. To drop one takes a tenth of a millisecond."""
+
+PACKED_CHANGE_BYTES_MAX: Final = 256
+PACKED_CHANGES_MAX: Final = 4096
+"""Larger values stay shared with their rows, and so many are packed or unpacked in a third of a millisecond."""
+
+_pack: Final = msgspec.msgpack.Encoder().encode
+_unpack: Final = msgspec.msgpack.Decoder(tuple[list[str], list[bytes]]).decode
 
 SEGMENTS_PER_READ: Final = 4
 """A read looks at so many and then tells how far it came: each may have to be sorted first, in 0.2 ms."""
@@ -92,16 +100,41 @@ class Segment:
     """Whole entries. ``entries``: indexes of those that changed something; ``ends``: where the changes of each end;
     ``cleared``: where a whole prefix went."""
 
-    __slots__ = ("_order", "cleared", "ends", "entries", "keys", "records", "size_bytes")
+    __slots__ = ("_keys", "_order", "_packed", "_records", "cleared", "ends", "entries", "size_bytes")
 
     def __init__(self) -> None:
-        self.keys: list[str] = []
-        self.records: list[bytes] = []
+        self._keys: list[str] = []
+        self._records: list[bytes] = []
+        self._packed = b""
         self.entries = array("Q")
         self.ends = array("L")
         self.cleared: list[int] = []
         self.size_bytes = 0
         self._order: list[int] = []
+
+    @property
+    def keys(self) -> list[str]:
+        if self._packed:
+            self._unpack()
+        return self._keys
+
+    @property
+    def records(self) -> list[bytes]:
+        if self._packed:
+            self._unpack()
+        return self._records
+
+    def pack(self) -> None:
+        """Let a closed segment of small changes rest as one object, until somebody reads it.
+
+        Their memory then serves the next sets while it is in the processor's cache, which saves a fifth of a batch.
+        """
+        if self.size_bytes <= PACKED_CHANGE_BYTES_MAX * len(self._keys) and len(self._keys) <= PACKED_CHANGES_MAX:
+            self._packed, self._keys, self._records = _pack((self._keys, self._records)), [], []
+
+    def _unpack(self) -> None:
+        self._keys, self._records = _unpack(self._packed)
+        self._packed = b""
 
     def offset(self, place: Place) -> int:
         """Of the first change behind ``place``."""
@@ -237,6 +270,8 @@ class History:
         self.count += count - before
         segment.size_bytes += size_bytes + (count - before) * CHANGE_OVERHEAD_BYTES
         if count >= SEGMENT_CHANGES or segment.size_bytes >= SEGMENT_BYTES:
+            if self._closed:  # Watchers that keep up still need the newest.
+                self._closed[-1].pack()
             self._closed.append(segment)
             self._changes += count
             self._size_bytes += segment.size_bytes
@@ -245,7 +280,7 @@ class History:
 
     def _trim(self) -> None:
         while self._closed:
-            count = len(self._closed[0].keys)
+            count = self._closed[0].ends[-1]
             if self._changes - count < CHANGES_MAX and self._size_bytes <= HISTORY_BYTES_MAX:
                 return
             oldest = self._closed.popleft()
@@ -341,7 +376,7 @@ class History:
 
     def retire(self) -> Iterator[None]:
         """Drop everything in small steps."""
-        lists: list[list[Any]] = [part for segment in self._closed for part in (segment.keys, segment.records)]
+        lists: list[list[Any]] = [part for segment in self._closed for part in (segment._keys, segment._records)]
         lists += [self.keys, self.records, self._deletions]
         self._deletions, self._moves = [], []
         self._closed.clear()
@@ -461,7 +496,7 @@ def _blocks(
                 end = segment.ends[at]
                 for key, record in zip(segment.keys[start:end], segment.records[start:end], strict=True):
                     block.keys.append(key)
-                    block.records.append(None if record is current(key) else record)
+                    block.records.append(None if record == current(key) else record)
                     size_bytes += len(key) + (0 if block.records[-1] is None else len(record))
                 block.entries.append(segment.entries[at])
                 block.ends.append(len(block.keys))

@@ -172,3 +172,13 @@ def test_what_is_retired_reaches_nothing() -> None:
     for _ in machine.retire():
         pass
     assert len(machine.history) == 0
+
+
+@pytest.mark.parametrize(("value", "is_packed"), [("ü", True), (b"\xff", True), ("x" * 1000, False)])
+def test_small_changes_rest_packed_and_read_the_same(value: str | bytes, is_packed: bool) -> None:
+    machine = KeyValue()
+    for index in range(1, 4):
+        sets = [Command(Op.SET, f"{index}/é{number}", value) for number in range(1000)]
+        apply(machine, index, 1, *sets, Command(Op.DELETE, f"{index}/é7"))
+    assert [bool(segment._packed) for segment in machine.history._closed] == [is_packed, is_packed, False]
+    assert replay({}, read_all(machine.history, Place(0), count_max=1000)) == rows(machine)
