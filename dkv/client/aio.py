@@ -1,7 +1,6 @@
-"""The asyncio client, on aiohttp: the same surface as ``sync.Client``, awaited.
+"""The asyncio client: the same surface as ``sync.Client``, awaited.
 
-A thin shell: ``core.Operation`` decides, this file sends, waits and asks again. The only file of the client
-that knows aiohttp.
+A thin shell: ``core.Operation`` decides, this file sends, waits and asks again.
 """
 
 from __future__ import annotations
@@ -13,22 +12,22 @@ import socket
 import ssl
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
-from types import SimpleNamespace, TracebackType
+from types import TracebackType
 from typing import Any, TypeVar
 from weakref import WeakSet
 
 import aiohttp
 
 from dkv.access import new_token
-from dkv.certificates import explain
 from dkv.client import calls, tokens
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
-from dkv.client.core import Done, Event, Failed, Failure, Raise, Retry, Send
-from dkv.client.dialling import Trust, url_of
+from dkv.client.core import Done, Event, Raise, Retry, Send
+from dkv.client.dialling import Trust
 from dkv.client.forks import Forkable
 from dkv.client.history import History
 from dkv.client.locks import AsyncLock, Election, Holder, LockState, Terms
-from dkv.client.protocol import REPLY_BYTES_MAX, Answer, Reply, Value
+from dkv.client.pool_aio import CONNECTIONS_MAX, Pool
+from dkv.client.protocol import Answer, Value
 from dkv.client.scans import PAGE_KEYS_MAX, AsyncScan, Item, Page, Paging, key_of
 from dkv.client.session import Row, Session, address_of, row_of
 from dkv.client.sync import Client
@@ -38,9 +37,6 @@ from dkv.client.watch_aio import AsyncWatch
 from dkv.errors import DkvError
 
 T = TypeVar("T")
-
-CONNECTIONS_MAX = 1024
-"""To all nodes together; a task that waits for one longer than it may connect counts as ``NOT_SENT``."""
 
 
 class AsyncClient(Forkable):
@@ -348,47 +344,24 @@ class AsyncClient(Forkable):
                 raise step.error
             event: Event = None
             if isinstance(step, Send):
-                event = await self._exchange(step)
+                event = await (await self._lease()).pool.exchange(step)
             else:
                 await asyncio.sleep(step.seconds)
             with self._lock:
                 step = operation.advance(event, self._clock())
 
-    async def _exchange(self, send: Send) -> Reply | Failed:
-        timeout = aiohttp.ClientTimeout(
-            total=send.timeout_s, connect=send.connect_timeout_s, sock_connect=send.connect_timeout_s
-        )
-        request = send.request
-        left: list[bool] = []
-        try:
-            http = await self._connected()
-            async with http.request(
-                request.method,
-                url_of(send.node, request.path, self._session.tls),
-                data=request.body or None,
-                headers=request.headers,
-                timeout=timeout,
-                allow_redirects=False,
-                trace_request_ctx=left,
-            ) as response:
-                headers = {name.lower(): value for name, value in response.headers.items()}
-                return Reply(response.status, headers, await _read(response))
-        except (aiohttp.ClientError, OSError, ValueError) as error:  # a TimeoutError is an OSError
-            if not left:
-                return Failed(Failure.NOT_SENT, _reason(error))
-            if isinstance(error, TimeoutError):
-                return Failed(Failure.SILENT, "timed out")
-            return Failed(Failure.LOST, _reason(error))
-
     async def _connected(self) -> aiohttp.ClientSession:
+        return (await self._lease()).streams()
+
+    async def _lease(self) -> _Lease:
         loop = asyncio.get_running_loop()
         lease = self._leases.get(loop)
-        if lease is None or lease.http.closed:
+        if lease is None or lease.pool.is_closed:
             lease = self._leases[loop] = _Lease(self._session.tls)
             await anext(lease.end)
             for ended in [other for other in list(self._leases) if other.is_closed()]:
                 await self._leases.pop(ended).end.aclose()
-        return lease.http
+        return lease
 
     def _disinherit(self) -> None:
         for lease in self._leases.values():
@@ -401,16 +374,31 @@ class _Lease:
 
     def __init__(self, tls: ssl.SSLContext | None) -> None:
         self._sockets: WeakSet[socket.socket] = WeakSet()
-        watch = aiohttp.TraceConfig()
-        watch.on_request_headers_sent.append(_note_departure)
-        self.http = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=CONNECTIONS_MAX, socket_factory=self._make_socket, ssl=tls or True),
-            cookie_jar=aiohttp.DummyCookieJar(),
-            trace_configs=[watch],
-        )
-        # aiohttp itself sends DELETE and PUT again when a kept-alive connection breaks: retrying is ours.
-        self.http._retry_connection = False
-        self.end = _closing_with_the_loop(self.http)
+        self._tls = tls
+        self._streams: aiohttp.ClientSession | None = None
+        self._is_ours = True
+        self.pool = Pool(tls, self._make_socket)
+        self.end = self._closing_with_the_loop()
+
+    def streams(self) -> aiohttp.ClientSession:
+        """For watches."""
+        if self._streams is None:
+            connector = aiohttp.TCPConnector(
+                limit=CONNECTIONS_MAX, socket_factory=self._make_socket, ssl=self._tls or True
+            )
+            self._streams = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
+            self._streams._retry_connection = False  # Retrying is ours.
+        return self._streams
+
+    async def _closing_with_the_loop(self) -> AsyncGenerator[None, None]:
+        """Whoever ends an event loop, as ``asyncio.run`` does, first closes the generators that were begun in it."""
+        try:
+            yield
+        finally:
+            if self._is_ours:
+                await self.pool.close()
+                if self._streams is not None:
+                    await self._streams.close()
 
     def _make_socket(self, address: aiohttp.AddrInfoType) -> socket.socket:
         made = socket.socket(*address[:3])
@@ -426,37 +414,7 @@ class _Lease:
             for made in self._sockets:
                 if made.fileno() >= 0:
                     os.dup2(nothing.fileno(), made.fileno(), inheritable=False)
-        if self.http.connector is not None:
-            self.http.connector._closed = True  # it would complain that it was not closed
-        self.http.detach()
-
-
-async def _note_departure(_http: aiohttp.ClientSession, context: SimpleNamespace, _parameters: object) -> None:
-    """From here on something of the request may have left."""
-    context.trace_request_ctx.append(True)
-
-
-async def _closing_with_the_loop(http: aiohttp.ClientSession) -> AsyncGenerator[None, None]:
-    """Whoever ends an event loop, as ``asyncio.run`` does, first closes the generators that were begun in it."""
-    try:
-        yield
-    finally:
-        await http.close()
-
-
-async def _read(response: aiohttp.ClientResponse) -> bytes:
-    chunks: list[bytes] = []
-    size_bytes = 0
-    async for chunk in response.content.iter_any():
-        size_bytes += len(chunk)
-        if size_bytes > REPLY_BYTES_MAX:
-            raise ValueError(f"the reply has more than {REPLY_BYTES_MAX} bytes")
-        chunks.append(chunk)
-    return b"".join(chunks)
-
-
-def _reason(error: BaseException) -> str:
-    cause = getattr(error, "certificate_error", None) or getattr(error, "os_error", None) or error
-    if isinstance(cause, TimeoutError):
-        return "timed out"
-    return explain(cause)
+        self._is_ours = False
+        if self._streams is not None and self._streams.connector is not None:
+            self._streams.connector._closed = True  # it would complain that it was not closed
+            self._streams.detach()

@@ -96,7 +96,6 @@ class AsyncWatch:
                     headers=connect.headers,
                     timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_S, sock_read=SILENCE_S),
                     allow_redirects=False,
-                    trace_request_ctx=[],
                 )
                 headers = {name.lower(): value for name, value in response.headers.items()}
                 if response.status == 200 and response.content_type == "text/event-stream":

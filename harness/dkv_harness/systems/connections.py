@@ -8,9 +8,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Self
 
-import httptools
 import msgspec
 
+from dkv.client.http1 import ReplyReader
 from dkv_harness.systems.adapter import Connection
 
 READ_BYTES = 1 << 16
@@ -59,12 +59,12 @@ class HttpConnection(TcpConnection):
         lines = "".join(f"{name}: {value}\r\n" for name, value in (headers or {}).items())
         head = f"{method} {path} HTTP/1.1\r\nHost: {self.address}\r\n{lines}Content-Length: {len(body)}\r\n\r\n"
         self.send(head.encode() + body)
-        reply = _Reply()
-        while not reply.is_whole:
-            reply.feed(await self.reader.read(READ_BYTES))
-        if not reply.keeps_alive:
+        reader, reply = ReplyReader(REPLY_BYTES_MAX), None
+        while reply is None:
+            reply = reader.feed(await self.reader.read(READ_BYTES))
+        if not reader.keeps_alive:
             self.close()
-        return reply.status, bytes(reply.body)
+        return reply.status, reply.body
 
     async def json(self, method: str, path: str, document: Any = None) -> tuple[int, Any]:
         """The same with JSON both ways. An empty body is None."""
@@ -74,41 +74,3 @@ class HttpConnection(TcpConnection):
             return status, msgspec.json.decode(reply) if reply else None
         except msgspec.DecodeError as error:
             raise ConnectionError(f"status {status} with a body that is no JSON: {reply[:100]!r}") from error
-
-
-class _Reply:
-    """Collects one reply. The parser calls the methods that begin with ``on_``."""
-
-    def __init__(self) -> None:
-        self.status, self.body = 0, bytearray()
-        self.is_whole = self.keeps_alive = self._has_length = False
-        self._size_bytes = 0
-        self._parser = httptools.HttpResponseParser(self)
-
-    def feed(self, data: bytes) -> None:
-        self._size_bytes += len(data)
-        if self._size_bytes > REPLY_BYTES_MAX:
-            raise ConnectionError(f"a reply of more than {REPLY_BYTES_MAX} bytes")
-        if data:
-            try:
-                self._parser.feed_data(data)
-            except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
-                raise ConnectionError(f"the reply is no HTTP: {error}") from error
-        elif self.status >= 200 and not self._has_length:
-            self.is_whole = True
-        else:
-            raise ConnectionResetError("the server hung up before the end of its reply")
-        if self.is_whole:
-            del self._parser  # It refers to this object, and load generators run without the cycle collector.
-
-    def on_header(self, name: bytes, _: bytes) -> None:
-        self._has_length |= name.lower() in (b"content-length", b"transfer-encoding")
-
-    def on_headers_complete(self) -> None:
-        self.status, self.keeps_alive = self._parser.get_status_code(), self._parser.should_keep_alive()
-
-    def on_body(self, data: bytes) -> None:
-        self.body += data
-
-    def on_message_complete(self) -> None:
-        self.is_whole = self.status >= 200
