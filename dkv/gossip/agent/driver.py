@@ -258,6 +258,9 @@ class Listening:
         await writer.drain()
 
 
+TIMER_SLACK_S: Final = 0.0015
+"""uvloop rounds to milliseconds, and may ring so much too early. A third of all calls would then find nothing due."""
+
 LOOK_AGAIN_S: Final = 1.0
 """At the latest. The kernel wants to be called every half second anyway; a clock whose rate changes meanwhile could
 make us sleep much longer."""
@@ -357,7 +360,7 @@ class Driver:
             self._timer.cancel()
         if not self._closed:
             pause_s = min(self._clock.until(self._kernel.next_timer()), LOOK_AGAIN_S)
-            self._timer = asyncio.get_running_loop().call_later(pause_s, self._fire)
+            self._timer = asyncio.get_running_loop().call_later(pause_s + TIMER_SLACK_S, self._fire)
 
     def _fire(self) -> None:
         self._datagrams.drain()
