@@ -26,13 +26,8 @@ from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import MISMATCH, NEVER, Operation, Pairing
 from dkv_harness.history.records import Check, Validity
 
-# Keys judged side by side: each has its own search, and they take turns with growing budgets, easy ones first.
-#
-# So one key that cannot be decided does not hide a violation on another.
-
-
 STEPS_MAX = 3_000_000
-"""For one key: some ten to thirty seconds."""
+"""For each key, so that one that cannot be decided hides no violation on another: some ten to thirty seconds."""
 FIRST_ROUND, GROWTH = 2_000, 4
 
 
@@ -61,6 +56,16 @@ class KeyJudge:
             self.validity = Validity.VALID if decided else Validity.INVALID
         else:
             self.search = zones.search(model, actions, initial)
+
+    def settle(self, steps_max: int) -> KeyVerdict:
+        """With growing budgets, until it is decided or has had ``steps_max`` steps."""
+        allowance, spent = FIRST_ROUND, 0
+        while self.validity is None and spent < steps_max:
+            allowance = min(allowance, steps_max - spent)
+            self.advance(allowance)
+            spent += allowance
+            allowance *= GROWTH
+        return self.verdict()
 
     def advance(self, steps: int) -> None:
         """Go on until ``validity`` is known, for at most about so many steps."""
@@ -100,24 +105,9 @@ def partition(operations: Iterable[Operation]) -> dict[str | None, list[Operatio
     return keys
 
 
-def settle(judges: Sequence[KeyJudge], steps_max: int) -> None:
-    """Advance them in turns until each is decided or has had ``steps_max`` steps."""
-    waiting = sorted(judges, key=lambda judge: len(judge.operations))
-    allowance, spent = FIRST_ROUND, 0
-    while waiting and spent < steps_max:
-        allowance = min(allowance, steps_max - spent)
-        for judge in waiting:
-            judge.advance(allowance)
-        waiting = [judge for judge in waiting if judge.validity is None]
-        spent += allowance
-        allowance *= GROWTH
-
-
 def judge(model: Model, keys: Mapping[str | None, Sequence[Operation]], steps_max: int = STEPS_MAX) -> Judgement:
     """A whole history, by its keys. Raises HistoryError for operations that the model does not have."""
-    judges = [KeyJudge(model, key, operations) for key, operations in keys.items()]
-    settle(judges, steps_max)
-    return Judgement(model.name, {judge.key: judge.verdict() for judge in judges})
+    return Judgement(model.name, {key: KeyJudge(model, key, ours).settle(steps_max) for key, ours in keys.items()})
 
 
 CUT_AFTER = 128
@@ -194,21 +184,14 @@ class Checker:
         if model.is_whole is not None and model.is_whole(self.operations):
             self._keys = {None: _Key(None, NEVER, list(self.operations), list(self.operations))}
         touched = [key for key in self._keys.values() if key.touched or self._model is None]
-        judges = {}
-        for key in touched:
-            if key.verdict is None or key.verdict.validity is not Validity.INVALID:
-                if self._model and key.searched and not is_transactional(model) and model.machine is None:
-                    _cut(model.at(key.key), key, self._cut_after)
-                start = key.start if self._model else None
-                judges[key.key] = KeyJudge(model, key.key, key.recent if self._model else key.all, start)
-        settle(list(judges.values()), steps_max or self._steps_max)
-        for key in touched:
-            key.touched = False
-        for name, judge in judges.items():
-            key = self._keys[name]
-            key.touched = judge.validity is None
-            key.verdict = replace(judge.verdict(), operations=len(key.all))
-            key.searched = judge.search is not None
+        for key in touched:  # Each search is dropped before the next begins: all together are larger than the history.
+            if key.verdict is not None and key.verdict.validity is Validity.INVALID:
+                continue
+            if self._model and key.searched and not is_transactional(model) and model.machine is None:
+                _cut(model.at(key.key), key, self._cut_after)
+            judge = KeyJudge(model, key.key, key.recent if self._model else key.all, key.start if self._model else None)
+            key.verdict = replace(judge.settle(steps_max or self._steps_max), operations=len(key.all))
+            key.touched, key.searched = judge.validity is None, judge.search is not None
         return Judgement(model.name, {name: key.verdict for name, key in self._keys.items() if key.verdict})
 
 

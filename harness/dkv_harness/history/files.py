@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 import zlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -97,7 +97,7 @@ def parse(content: bytes) -> History:
         text = decoded(_unpacked(content))
     except NoText as error:
         raise HistoryError(str(error)) from error
-    if not text.strip():
+    if not text or text.isspace():
         return History("empty", None, ())
     found = _recognised(text)
     if found is None and COMMENT.search(text):  # the lines stay, for their numbers
@@ -153,13 +153,20 @@ def _unpacked(content: bytes) -> bytes:
         raise HistoryError(f"this begins like a file of gzip and is none: {error}") from error
 
 
+def _lines(text: str) -> Iterator[str]:
+    """With their ends, one at a time: millions at once would take more memory than their events."""
+    start = 0
+    while start < len(text):
+        end = text.find("\n", start) + 1 or len(text)
+        yield text[start:end]
+        start = end
+
+
 def _own(text: str) -> History:
-    written = text.split("\n")
-    whole = not written[-1].strip()  # a last line without its newline may be cut
     header: Header | None = None
     events: list[Event] = []
-    for number, line in enumerate(written, 1):
-        if not line.strip():
+    for number, line in enumerate(_lines(text), 1):
+        if line.isspace():
             continue
         try:
             if header is None:
@@ -167,7 +174,7 @@ def _own(text: str) -> History:
             else:
                 events.append(EVENTS.decode(line))
         except msgspec.MsgspecError as error:
-            if number == len(written) and not whole:
+            if not line.endswith("\n"):  # The last line may be cut.
                 break
             raise HistoryError(f"line {number} is no event of a history: {error}") from error
     if header is None or header.format != FORMAT or not 1 <= header.version <= VERSION:
