@@ -14,6 +14,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 import dkv
+from tests import loopback
 
 PROCESSES = (
     "tests/system/",
@@ -44,13 +45,19 @@ settings.register_profile("dev", TIMELESS)
 settings.load_profile("ci" if os.environ.get("CI") else "dev")
 
 
-def _scope(nodeid: str) -> str:
-    """The others go file by file: a module's fixtures are made once, and xdist counts all scopes after each test."""
-    return "processes" if nodeid.startswith(PROCESSES) and not nodeid.startswith(APART) else nodeid.partition("::")[0]
+def _starts_clusters(nodeid: str) -> bool:
+    return nodeid.startswith(PROCESSES) and not nodeid.startswith(APART)
 
 
-def pytest_configure() -> None:
-    """What a process ignores its children ignore: under a shell's background job none of them would heed Ctrl-C."""
+@pytest.hookimpl(optionalhook=True)
+def pytest_configure_node(node: Any) -> None:
+    node.workerinput["own_loopback"] = loopback.can_be_had()
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if getattr(config, "workerinput", {}).get("own_loopback"):
+        loopback.enter()
+    # What a process ignores its children ignore: under a shell's background job none of them would heed Ctrl-C.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -64,8 +71,8 @@ def pytest_sessionstart(session: pytest.Session) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Those that run one after the other first: together they take longest, and the rest finds room beside them."""
-    items.sort(key=lambda item: _scope(item.nodeid) != "processes")
+    """Those with clusters first: they take longest, and the rest finds room beside them."""
+    items.sort(key=lambda item: not _starts_clusters(item.nodeid))
 
 
 def pytest_collection_finish() -> None:
@@ -82,14 +89,14 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """Tests with real processes wait more than they work: the others run beside them (`-n 2`).
+    """Tests go file by file: a module's fixtures are made once, and xdist counts all scopes after each test.
 
-    Among themselves they run one after the other: they share this machine's ports, namespaces and processors.
+    Where the workers share their ports, all tests with clusters go to one worker, and the others run beside them.
     """
     from xdist.scheduler import LoadScopeScheduling
 
     class Scheduling(LoadScopeScheduling):
         def _split_scope(self, nodeid: str) -> str:
-            return _scope(nodeid)
+            return "processes" if _starts_clusters(nodeid) and not loopback.can_be_had() else nodeid.partition("::")[0]
 
     return Scheduling(config, log)
