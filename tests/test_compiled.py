@@ -18,6 +18,7 @@ BUILD = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["b
 MODULES = BUILD["targets"]["wheel"]["hooks"]["custom"]["modules"]
 NEVER_DECODED = {"Form", "Judged", "Payload", "WatchPlan"}
 """Structs that only carry values within a node, so that nothing reads the types of their fields."""
+LAZY = {"chain", "filter", "islice", "iter", "map", "zip"}
 
 
 def tree_of(module: str) -> ast.Module:
@@ -36,6 +37,10 @@ def traps(tree: ast.Module) -> Iterator[str]:
                 yield f"is {name}: tuples are copied"
             case ast.ClassDef(bases=[ast.Attribute(attr="Struct")]) if node.name not in NEVER_DECODED:
                 yield f"{node.name}: a Struct loses the types of its fields"
+            case ast.Return(value=ast.GeneratorExp()) | ast.Assign(targets=[ast.Name()], value=ast.GeneratorExp()):
+                yield f"line {node.lineno}: a generator expression is not lazy"
+            case ast.Call(func=ast.Name(id=name), args=args) if name in LAZY and ast.GeneratorExp in map(type, args):
+                yield f"line {node.lineno}: a generator expression is not lazy"
             case ast.FunctionDef() if "contextmanager" not in map(ast.unparse, node.decorator_list):
                 guarded = [
                     each for each in ast.walk(node) if isinstance(each, ast.With) or getattr(each, "finalbody", 0)
@@ -61,6 +66,8 @@ def test_a_hot_module_means_the_same_in_both_forms(module: str) -> None:
         "set(map(id, early))",
         "ALONE = ('',)\nkeys is ALONE",
         "class Body(msgspec.Struct): key: str",
+        "parts = chain([first], (encode(each) for each in records))",
+        "def parts(): return (encode(each) for each in records)",
         "def blocks():\n try: yield\n finally: thaw()",
     ],
 )

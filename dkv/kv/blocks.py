@@ -156,6 +156,16 @@ def locks_blocks(locks: Locks) -> Iterator[bytes]:
     return (encode(LocksBlock(token, part)) for part in chain(parts(items, BLOCK_ITEMS), () if items else ([],)))
 
 
+def shard_blocks(first: ShardBlock, records: list[Record], journal: dict[str, int]) -> Iterator[bytes]:
+    """Each is made when it is asked for, since the journal of a move may name every key of its slots."""
+    yield encode(first)
+    for record in records:
+        yield encode(ShardBlock(records=[record]))
+    changes = iter(journal.items())
+    while part := list(islice(changes, BLOCK_ITEMS)):
+        yield encode(ShardBlock(journal=part))
+
+
 def followed_by(blocks: Iterator[bytes], end: Callable[[], None]) -> Iterator[bytes]:
     """``blocks``, with a call of ``end`` when the iterator is exhausted, closed or dropped."""
 

@@ -7,7 +7,6 @@ read is answered, so a stale table costs another attempt and never a wrong answe
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain
 from typing import Final, Protocol
 
 from msgspec.structs import replace
@@ -194,17 +193,8 @@ class Shard:
 
     def freeze(self) -> Iterator[bytes]:
         """As of this call."""
-        records, journal, size = (
-            list(self.prepared.records.values()),
-            list(self.handoff.journal.items()),
-            blocks.BLOCK_ITEMS,
-        )
-        parts = chain(
-            [blocks.ShardBlock(self.handoff.holding, dict(self.prepared.floors))],
-            (blocks.ShardBlock(records=[record]) for record in records),
-            (blocks.ShardBlock(journal=journal[at : at + size]) for at in range(0, len(journal), size)),
-        )
-        return map(blocks.encode, parts)
+        first = blocks.ShardBlock(self.handoff.holding, dict(self.prepared.floors))
+        return blocks.shard_blocks(first, list(self.prepared.records.values()), self.handoff.journal.copy())
 
     def restore(self, block: blocks.ShardBlock) -> None:
         if block.holding is not None:
