@@ -146,6 +146,11 @@ class Membership:
             self._call_at = self._clock.now() + CALL_PAUSE_S
             self._gossip.call(name_in(identity))
 
+    def reached(self, identity: NodeId) -> None:
+        """Our link to ``identity`` is up. Gossip by itself would try one who has failed only every 30 s."""
+        if any(each.member.identity == identity and each.status is Status.FAILED for each in self._sightings):
+            self._gossip.call(name_in(identity))
+
     def caught_up(self) -> None:
         """This node's rows are as new as anybody's: hints have done their duty."""
         self._directory.follow(members_in(self._replica.machine.system), complete=True)

@@ -255,6 +255,8 @@ class Peers:
         self._me, self._cluster, self._secret = me, cluster, secret
         self.on_stranger: Callable[[NodeId], None] = lambda node: None
         """What answers at that node's address belongs to another cluster; called at each dial."""
+        self.on_reached: Callable[[NodeId], None] = lambda node: None
+        """Called behind each ``on_up``, for whoever else wants to know that the node can be reached."""
         self.on_caller: Callable[[NodeId], None] = lambda node: None
         """Somebody has dialled this node and proven itself under that name, member or not."""
         self._on_up, self._on_down = on_up, on_down
@@ -398,6 +400,7 @@ class Peers:
     def _link_up(self, node: NodeId) -> None:
         if not self._closing:
             self._on_up(node)
+            self.on_reached(node)
 
     def _link_down(self, node: NodeId, reset: bool) -> None:
         if not self._closing:

@@ -223,6 +223,25 @@ async def test_a_member_that_lost_its_data_is_called_until_it_knows_us(
 
 
 @pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("seen", "status", "called"),
+    [
+        (N3, Status.FAILED, ["n3"]),
+        (N3, Status.ALIVE, []),
+        (N3, Status.LEFT, []),
+        (member(3, "0000000b"), Status.FAILED, []),
+    ],
+)
+async def test_who_has_failed_in_gossip_is_called_when_its_link_comes_up(
+    cluster: Cluster, seen: MemberInfo, status: Status, called: list[str]
+) -> None:
+    cluster.gossip.see(seen, status)
+    cluster.membership.hear()
+    cluster.membership.reached(N3.identity)
+    assert cluster.gossip.called == called
+
+
+@pytest.mark.asyncio
 async def test_a_founder_is_alone_until_it_lets_somebody_in(inside: Any) -> None:
     written: list[bool] = []
     cluster = Cluster(inside, grow=lambda: written.append(cluster.membership.is_alone))
@@ -339,6 +358,13 @@ async def test_what_failed_is_tried_again_and_only_the_leader_tries(cluster: Clu
     assert [decision["member"] for decision in cluster.pilot.decisions()] == ["n2", "n3", "n4"]
 
 
+@pytest.fixture
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """To be named before ``cluster``, whose leader begins its tenure at once."""
+    for name in ("CRAMPED_S", "TENURE_S", "ASK_AGAIN_S"):
+        monkeypatch.setattr(autopilot, name, 0.0)
+
+
 @pytest.mark.parametrize(
     ("unready", "heir"),
     [((), N3), ((N3,), N2), ((N2, N3), None)],
@@ -346,10 +372,8 @@ async def test_what_failed_is_tried_again_and_only_the_leader_tries(cluster: Clu
 )
 @pytest.mark.asyncio
 async def test_a_leader_whose_disk_is_nearly_full_hands_over_to_a_voter_with_room(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, unready: tuple[MemberInfo, ...], heir: MemberInfo | None
+    impatient: None, cluster: Cluster, unready: tuple[MemberInfo, ...], heir: MemberInfo | None
 ) -> None:
-    for name in ("CRAMPED_S", "TENURE_S", "ASK_AGAIN_S"):
-        monkeypatch.setattr(autopilot, name, 0.0)
     cluster.unready.update(info.rest for info in unready)
     cluster.replica.match_index[N3.identity] = 100
     cluster.inside.storage.free = 500
