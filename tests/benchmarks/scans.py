@@ -7,6 +7,8 @@ Order: wrk saturates three real nodes with sets of new random keys, while a clie
 leader. Two clusters differ by more than the order costs, so one cluster is both sides: all its nodes keep the order in
 one tenth of a second and none in the next (``switching_node``). Pages of the first kind of slot come from among the new
 keys, and those of the second from keys that rest, so that all sorting falls on one side. Checkpoints are off.
+Chunks of the order are all divided at about the same time, once for each doubling of the keys. So the figure is fair
+only for a run that orders about as many keys as were there.
 """
 
 from __future__ import annotations
@@ -147,7 +149,8 @@ def order(folder: Path, keys: int, seconds: int) -> None:
     kept, bare = (Mark(*map(sum, zip(*side, strict=True))) for side in zip(*pairs, strict=True))
     print(f"{dkv.FORM} form, {len(pairs)} of {len(firsts)} pairs of slots, load average {os.getloadavg()[0]:.1f}")
     print(f"{'':32}{'order':>10}{'none':>10}  ratio (95 %)")
-    print(f"{'new keys that were ordered':32}{kept.ordered / kept.keys:10.1%}{bare.ordered / bare.keys:10.1%}")
+    print(f"{'new keys':32}{kept.keys:10,.0f}{bare.keys:10,.0f}")
+    print(f"{'of which were ordered':32}{kept.ordered / kept.keys:10.1%}{bare.ordered / bare.keys:10.1%}")
     print(row("sets a second", lambda mark: mark.keys / mark.at_s, pairs, rng))
     print(row("µs a set, all nodes", lambda mark: mark.processor_s * 1e6 / mark.keys, pairs, rng))
 
@@ -155,7 +158,7 @@ def order(folder: Path, keys: int, seconds: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.benchmarks.scans", description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000, help="written beforehand (1,000,000)")
-    parser.add_argument("--seconds", type=int, default=80, help="of load, for the order (80)")
+    parser.add_argument("--seconds", type=int, default=120, help="of load, for the order (120)")
     parser.add_argument("--only", choices=("pages", "order"))
     options = parser.parse_args()
     if options.only != "order":
