@@ -30,12 +30,12 @@ REQUEST_ID_CHARS_MAX: Final = 128
 class Limits:
     """What an operator (or a test) may change. Seconds and bytes."""
 
-    body_bytes_max: int = 8 * 1024 * 1024
-    """A value of 1 MiB may be 6 MiB of JSON escapes (``\\u0001``), and a batch has several."""
+    body_bytes_max: int = 12 * 1024 * 1024
+    """What one entry holds, 2 MiB, may be six times as much in JSON escapes (``\\u0001``)."""
     in_flight_max: int = 1024
     """Requests that wait here at once; more are told to come back (429) before they cost memory."""
     in_flight_body_bytes_max: int = 64 * 1024 * 1024
-    """Of all bodies held at once, else ``in_flight_max`` large ones would be 8 GiB."""
+    """Of all bodies held at once, else ``in_flight_max`` large ones would be 12 GiB."""
     connections_max: int = 10_000
     """Open at once, most of them idle: about 20 KB each. Fewer where the process may have fewer descriptors."""
     watchers_max: int = 10_000

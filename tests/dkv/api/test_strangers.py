@@ -251,7 +251,7 @@ SIZED = (b"Content-Length: 3",)
         (b"PUT /v1/kv/%zz", SIZED, 400),
         (b"PUT /v1/kv/", SIZED, 400),
         (b"PUT /v1/kv/" + b"k" * 4097, SIZED, 413),
-        (b"PUT /v1/kv/a", (b"Content-Length: 9000000",), 413),
+        (b"PUT /v1/kv/a", (b"Content-Length: 13000000",), 413),
         (b"PUT /v1/kv/a?ttl=nan", PIPED, 400),
         (b"PUT /v1/kv/a?cas=x", PIPED, 400),
         (b"PUT /v1/kv/a", (*PIPED, b"X-DKV-Timeout: inf"), 400),
