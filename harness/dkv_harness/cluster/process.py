@@ -87,6 +87,8 @@ class Child:
         self.ended = asyncio.Event()
         self.ended.set()
         self.asked = "nothing"
+        self.is_ending = False
+        """It still runs, but SIGKILL was sent or will be after a grace."""
         self.exit_code: int | None = None
         self.log_start = self.log_end = 0
         """Bytes of the log between which the last life wrote; the end is known when it is over."""
@@ -163,7 +165,7 @@ class Child:
             return
         if (exit_code := self._reap_together() if self._together else self._process.poll()) is None:
             return
-        self.exit_code = exit_code
+        self.exit_code, self.is_ending = exit_code, False
         with suppress(OSError):  # somebody deleted it: the process must be reaped all the same
             self.log_end = self._log.stat().st_size
         self.ended.set()
@@ -179,7 +181,7 @@ class Child:
 
     async def stop(self, grace_s: float) -> bool:
         """SIGTERM, and SIGKILL if it is still there after ``grace_s``. Whether it ended by itself."""
-        self.asked = "stop"
+        self.asked, self.is_ending = "stop", self.running
         self.signal(signal.SIGTERM)
         self.signal(signal.SIGCONT)  # a paused process would not see the SIGTERM
         try:

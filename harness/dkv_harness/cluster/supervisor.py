@@ -102,6 +102,7 @@ class Supervisor:
         self._held: list[ports.Held] = []
         """Of nodes that were added. What holds the ports of the first ones was inherited, and stays open by itself."""
         self._done = asyncio.Event()
+        self._is_going_down = False
         self._verbs: dict[str, Verb] = {
             "state": self._state,
             "start": self._start,
@@ -127,7 +128,7 @@ class Supervisor:
             await self._start_all()
             await self._done.wait()
         finally:
-            await self._stop({"names": list(self._children), "grace_s": GRACE_S})
+            await self._down({"grace_s": GRACE_S})
             self._run_dir.control.unlink(missing_ok=True)
             server.close()
 
@@ -175,9 +176,11 @@ class Supervisor:
             await self._start({"names": others})
 
     async def _start(self, request: Request) -> Request:
-        for name in request["names"]:
-            child = self._known(name)
-            if not child.running:
+        """Those that run are left alone, but one that is ending is waited for and started anew."""
+        for child in sorted(map(self._known, request["names"]), key=lambda child: child.is_ending):
+            if child.is_ending:
+                await child.ended.wait()
+            if not child.running and not self._is_going_down:
                 self._launch(child)
         return {}
 
@@ -187,6 +190,7 @@ class Supervisor:
         for child in children:
             if number not in _HARMLESS:
                 child.asked = "kill"
+            child.is_ending |= child.running and number == signal.SIGKILL
             child.signal(number)
         if number == signal.SIGKILL:
             waits = (asyncio.wait_for(child.ended.wait(), KILL_WAIT_S) for child in children)
@@ -229,6 +233,7 @@ class Supervisor:
         return {}
 
     async def _down(self, request: Request) -> Request:
+        self._is_going_down = True
         return await self._stop({"names": list(self._children), "grace_s": request["grace_s"]})
 
     def _known(self, name: str) -> Child:

@@ -270,17 +270,22 @@ class World:
                     await asyncio.sleep(POLL_S)
 
     async def heal_all(self) -> None:
-        """After the last fault: links, seams, paused and dead processes, whatever state the faults left."""
+        """After the last fault: links, seams, paused and dead processes, whatever state the faults left.
+
+        A fault that was broken off may have told a node to pause or to end, and the node may still look well. So all
+        are resumed and all are started, which does nothing to those that need neither.
+        """
         await self.links.heal()
-        samples = {sample.node: sample for sample in await self.system.observe()}
-        await self.system.resume([name for name, sample in samples.items() if sample.process == "paused"])
+        samples = await self.system.observe()
+        living = [sample.node for sample in samples if sample.process != "dead"]
+        await self.system.resume(living)
         if self.seams is not None:
-            for name in [name for name, sample in samples.items() if sample.process != "dead"]:
+            for name in living:
                 try:
                     await self.seams.heal(name)
                 except HarnessError:
                     continue  # it ended meanwhile: what it was told went with it
-        await self.launch([name for name, sample in samples.items() if sample.process == "dead"])
+        await self.launch([sample.node for sample in samples])
         self.claims.clear()
 
 

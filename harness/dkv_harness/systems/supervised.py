@@ -65,8 +65,8 @@ class Supervised:
         await self._ask("stop", GRACE_S + ANSWER_S, names=list(names), grace_s=GRACE_S)
 
     async def launch(self, names: Sequence[str]) -> None:
-        """Start those that do not run, from their data; returns at once."""
-        await self._ask("start", names=list(names))
+        """Start those that do not run, from their data. It waits only for those that are still ending."""
+        await self._ask("start", GRACE_S + ANSWER_S, names=list(names))
 
     async def pause(self, names: Sequence[str]) -> None:
         """SIGSTOP; returns when they stand still, which one in the middle of an fsync does a little later."""

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 import psutil
 import pytest
-from dkv_harness.chaos.rig import adapter_for
+from dkv_harness.chaos.rig import adapter_for, build
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Refused, UsageError
 from dkv_harness.systems import Ability, Adapter, Connection, Mismatch, Node, Version, registry
@@ -125,6 +126,36 @@ async def test_the_processes_of_a_node_share_its_fate(sidecar_crashes: bool, tmp
     finally:
         await system.stop()
     assert system.crashes() == (["n1 ended by signal 9 by itself"] if sidecar_crashes else [])
+
+
+class Lingering(Adapter):
+    """After SIGTERM it goes on until the file ``go`` is there, as etcd does while it hands its leadership over."""
+
+    def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
+        on_term = 'touch "$0/told"; until [ -e "$0/go" ]; do sleep 0.05; done; exit 0'
+        return ["sh", "-c", f"trap '{on_term}' TERM; echo $$ >> \"$0/lives\"; sleep 200 & wait", node.data_dir]
+
+    async def connect(self, node: Node, nodes: Sequence[Node]) -> Connection:
+        return Nowhere()
+
+
+@pytest.mark.asyncio
+async def test_healing_brings_back_a_node_whose_stop_was_broken_off(tmp_path: Path) -> None:
+    rig = build(Lingering, tmp_path / "cluster", 1, kernel=None, port_offset=int(PORT_OFFSET))
+    await rig.system.start()
+    try:
+        lives, told, go = (rig.system.layout[0].file(name) for name in ("lives", "told", "go"))
+        await until(lives.exists)
+        fault = asyncio.create_task(rig.system.terminate(["n1"]))
+        await until(told.exists)
+        fault.cancel()
+        asyncio.get_running_loop().call_later(0.5, go.touch)
+        await rig.world(time.monotonic).heal_all()
+        assert go.exists(), "healed while the node was still on its way out"
+        await until(lambda: len(lives.read_text().split()) == 2)
+    finally:
+        await rig.system.stop()
+    assert rig.system.crashes() == []
 
 
 @pytest.mark.asyncio
