@@ -1,6 +1,7 @@
 """Requests from one node to another, over the links that Raft uses.
 
-Law: a request is served at most once, even if a link repeats its frame. One that was refused before it left is "not
+Law: a request is served at most once, even if a link repeats its frame. A process remembers what it has served and its
+successor does not, so a request names the process that it is for. One that was refused before it left is "not
 applied"; after that, silence means "unknown". A request is known by the name of its class, which therefore stays.
 """
 
@@ -26,6 +27,7 @@ from dkv.errors import (
     LeadershipLost,
     NoLeader,
     Outcome,
+    Timeout,
     TooLarge,
     Unimplemented,
 )
@@ -53,6 +55,10 @@ class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The base of all requests. Later versions may add fields with defaults at the end."""
 
 
+class Hello(Request, frozen=True):
+    """It does nothing, so any process may serve it. Its answer, like every one, tells which process that was."""
+
+
 R = TypeVar("R", bound=Request)
 T = TypeVar("T")
 
@@ -72,6 +78,8 @@ class _Asked(msgspec.Struct, array_like=True, gc=False, tag=100):
     name: str
     timeout_s: float
     body: bytes
+    server_life: int | None = None
+    """None: whichever process gets it."""
 
 
 class _Told(msgspec.Struct, array_like=True, gc=False, tag=101):
@@ -79,6 +87,7 @@ class _Told(msgspec.Struct, array_like=True, gc=False, tag=101):
     number: int
     failure: _Failure | None
     body: bytes = b""
+    server_life: int | None = None
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -120,7 +129,10 @@ class Calls:
         self._pending: dict[int, tuple[NodeId, Waiter]] = {}
         self._seen: dict[int, _Seen] = {}
         self._outbox: dict[NodeId, list[tuple[GroupId, bytes]]] = {}
+        self._lives: dict[NodeId, int | None] = {}
+        """Of the process that answered last at each node, since its links came up."""
         self._number = self._serving = 0
+        self.serve(Hello, _nothing)
 
     def serve(self, kind: type[R], handler: Callable[[R, float], Awaitable[Any]]) -> None:
         """``handler(request, deadline)`` returns the answer, or raises a ``DkvError``."""
@@ -132,13 +144,27 @@ class Calls:
 
     async def ask(self, node: NodeId, request: Request, answer: type[T], deadline: float) -> T:
         """``node`` may be this one."""
-        name = type(request).__name__
-        value: T
         if node == self.me:
-            value = await self._handlers[name][1](request, deadline)
+            value: T = await self._handlers[type(request).__name__][1](request, deadline)
             return value
+        if node not in self._lives:
+            await self._greet(node, deadline)
+        if node not in self._lives:
+            raise _out_of_reach(node)
+        return await self._exchange(node, self._lives[node], request, answer, deadline)
+
+    async def _greet(self, node: NodeId, deadline: float) -> None:
+        try:
+            await self._exchange(node, None, Hello(), type(None), deadline)
+        except Timeout:
+            text = f"{name_in(node)} did not answer in time. Nothing was sent; try again shortly."
+            raise Timeout(text, outcome=Outcome.NOT_APPLIED) from None
+        except DkvError as error:  # A refusal tells the life as well.
+            log.debug("%s does not return our greeting: %s", node, error)
+
+    async def _exchange(self, node: NodeId, life: int | None, request: Request, answer: type[T], deadline: float) -> T:
         if not self._links.is_up(node):
-            raise NoLeader(f"{name_in(node)} cannot be reached. Nothing was sent; try again shortly.")
+            raise _out_of_reach(node)
         self._number = number = self._number + 1
 
         def begin(ticket: Ticket) -> Waiter:
@@ -147,17 +173,19 @@ class Calls:
             self._pending[number] = (node, waiter)
             self._waiters.add(waiter)
             left_s = deadline - self._clock.now()
-            self._send(node, _Asked(self.life, number, name, max(left_s - MARGIN_S, left_s / 2), _encode(request)))
+            timeout_s = max(left_s - MARGIN_S, left_s / 2)
+            self._send(node, _Asked(self.life, number, type(request).__name__, timeout_s, _encode(request), life))
             return waiter
 
         try:
-            value = _decoder_of(answer).decode(await self._waiters.outcome(begin))
+            value: T = _decoder_of(answer).decode(await self._waiters.outcome(begin))
             return value
         finally:
             del self._pending[number]
 
     def lost(self, node: NodeId) -> None:
         """A link to or from ``node`` has ended, and with it perhaps a request or its answer."""
+        self._lives.pop(node, None)
         for asked, waiter in list(self._pending.values()):
             if asked == node:
                 text = f"The link to {name_in(node)} ended after the request was sent; it may have taken effect."
@@ -177,10 +205,12 @@ class Calls:
                 self._tasks.spawn(self._answer(sender, frame))
         elif frame.life == self.life and frame.number in self._pending:
             waiter = self._pending[frame.number][1]
+            if not waiter.done:
+                self._lives[sender] = frame.server_life
             waiter.complete(frame.body) if frame.failure is None else waiter.fail(_error_of(frame.failure))
 
     async def _answer(self, sender: NodeId, asked: _Asked) -> None:
-        told = _Told(asked.life, asked.number, None)
+        told = _Told(asked.life, asked.number, None, server_life=self.life)
         self._serving += 1
         try:
             told.body = await self._carry_out(asked)
@@ -193,6 +223,9 @@ class Calls:
         self._send(sender, told)
 
     async def _carry_out(self, asked: _Asked) -> bytes:
+        if asked.server_life not in (None, self.life):
+            text = f"{name_in(self.me)} was restarted after the request was sent; it may have taken effect before."
+            raise LeadershipLost(text, retry_after_s=MARGIN_S)
         if self._serving > SERVED_MAX:
             raise Busy(f"{name_in(self.me)} serves {SERVED_MAX} requests of other nodes already. Nothing was done.")
         try:
@@ -218,6 +251,14 @@ class Calls:
         outbox, self._outbox = self._outbox, {}
         for node, frames in outbox.items():
             self._links.send(node, frames)
+
+
+async def _nothing(request: Hello, deadline: float) -> None:
+    return None
+
+
+def _out_of_reach(node: NodeId) -> NoLeader:
+    return NoLeader(f"{name_in(node)} cannot be reached. Nothing was sent; try again shortly.")
 
 
 def _error_of(failure: _Failure) -> DkvError:

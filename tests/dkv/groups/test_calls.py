@@ -22,11 +22,14 @@ class Zeros(Request, frozen=True):
 class Pair:
     def __init__(self):
         self.clock, self.copies, self.up, self.served = MonotonicClock(), 2, True, []
+        self.nodes, self.sent = {}, []
+        self.start("a", life=1)
+        self.start("b", life=2)
+
+    def start(self, name, life):
         waiters = Waiters(self.clock, asyncio.get_running_loop())
-        self.nodes = {
-            name: Calls(name, ord(name), self, waiters, Tasks(self.served.append), self.clock) for name in "ab"
-        }
-        self.nodes["b"].serve(Zeros, self.zeros)
+        self.nodes[name] = Calls(name, life, self, waiters, Tasks(self.served.append), self.clock)
+        self.nodes[name].serve(Zeros, self.zeros)
 
     async def zeros(self, request, deadline):
         self.served.append(request.count)
@@ -38,6 +41,7 @@ class Pair:
         return self.up
 
     def send(self, node, frames):
+        self.sent.append((node, frames))
         for _, body in frames[::-1] * self.copies:
             self.nodes[node].deliver("a" if node == "b" else "b", body)
 
@@ -48,7 +52,36 @@ class Pair:
 async def test_each_is_served_once_and_gets_its_own_answer():
     pair = Pair()
     assert await asyncio.gather(*(pair.ask(Zeros(count)) for count in range(3))) == [b"", b"\0", b"\0\0"]
-    assert pair.served == [2, 1, 0]
+    assert sorted(pair.served) == [0, 1, 2]
+
+
+async def test_a_frame_that_comes_again_after_a_restart_is_not_served_again():
+    pair = Pair()
+    await pair.ask(Zeros(1))
+    pair.start("b", life=3)
+    for node, frames in list(pair.sent):
+        pair.send(node, frames)
+    with pytest.raises(LeadershipLost) as unnoticed:
+        await pair.ask(Zeros(2))
+    assert unnoticed.value.outcome == "unknown"
+    await pair.ask(Zeros(3))
+    pair.start("b", life=4)
+    pair.nodes["a"].lost("b")
+    await pair.ask(Zeros(4))
+    assert pair.served == [1, 3, 4]
+
+
+async def test_nothing_leaves_before_the_other_process_is_known():
+    pair = Pair()
+    pair.copies = 0
+    waiting = asyncio.ensure_future(pair.ask(Zeros(1)))
+    with pytest.raises(Timeout) as late:
+        await pair.ask(Zeros(1), within_s=0)
+    pair.nodes["a"].lost("b")
+    with pytest.raises(NoLeader) as cut:
+        await waiting
+    assert [each.value.outcome for each in (late, cut)] == ["not_applied"] * 2
+    assert not any(b"Zeros" in body for _, frames in pair.sent for _, body in frames)
 
 
 async def test_an_error_arrives_as_it_was_raised():
@@ -69,6 +102,7 @@ async def test_what_cannot_be_served_is_refused_and_ends_no_node():
 
 async def test_the_outcome_is_unknown_once_it_has_left():
     pair = Pair()
+    await pair.ask(Zeros(0))
     pair.copies = 0
     waiting = asyncio.ensure_future(pair.ask(Zeros(1)))
     with pytest.raises(Timeout) as late:
