@@ -36,6 +36,11 @@ def run(program: str, words: str, folder: Path | str) -> str:
     return done.stdout.strip()
 
 
+def version(program: str) -> str:
+    """By the ``dkv`` beside it, since the testbed of 0.1 does not tell."""
+    return run(str(Path(program).with_name("dkv")), "--version", ".")
+
+
 def check_s(program: str, history: Path) -> float:
     began_s = time.monotonic()
     run(program, f"check {history.name}", history.parent)
@@ -69,7 +74,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5, help="of some 40 s for each build (5)")
     options = parser.parse_args()
     programs = {name: os.path.abspath(path) for name, _, path in (each.partition("=") for each in options.builds)}
-    versions = "; ".join(f"{name}: {run(program, '--version', '.')}" for name, program in programs.items())
+    versions = "; ".join(f"{name}: {version(program)}" for name, program in programs.items())
     taken: dict[str, list[Sequence[float]]] = {name: [] for name in programs}
     with tempfile.TemporaryDirectory() as folder:
         history = Path(folder, "history.jsonl")

@@ -22,6 +22,7 @@ from pathlib import Path
 
 import psutil
 
+import dkv
 from dkv.client import Client
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.history import CHANGES_MAX, History
@@ -140,7 +141,8 @@ def main() -> None:
     asked = parser.parse_args()
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    measure_apply()
+    if dkv.FORM == "plain":  # The compiled history takes no double.
+        measure_apply()
     measure_node(asked.watchers, asked.groups)
 
 
