@@ -51,8 +51,10 @@ class Pair:
 
 async def test_each_is_served_once_and_gets_its_own_answer():
     pair = Pair()
+    await pair.ask(Zeros(0))
+    pair.served.clear()
     assert await asyncio.gather(*(pair.ask(Zeros(count)) for count in range(3))) == [b"", b"\0", b"\0\0"]
-    assert sorted(pair.served) == [0, 1, 2]
+    assert pair.served == [2, 1, 0]
 
 
 async def test_a_frame_that_comes_again_after_a_restart_is_not_served_again():
