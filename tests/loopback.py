@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import ctypes
-import os
 import subprocess
 import sys
 from functools import cache
 
-CLONE_NEWNET = 0x40000000
+from dkv_harness.systems.network_kernel import unshare_network
 
 
 def enter() -> None:
-    """For this thread, and the threads and processes that it starts. ``os.unshare`` came with Python 3.12."""
-    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET):
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    """For this thread, and the threads and processes that it starts."""
+    unshare_network()
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True, timeout=60)
 
 

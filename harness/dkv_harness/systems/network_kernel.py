@@ -88,11 +88,16 @@ T = TypeVar("T")
 _CLONE_NEWNET = 0x40000000
 
 
+def unshare_network() -> None:
+    """Move this thread, and all that it starts from now on, into a fresh network namespace. Raises OSError."""
+    _call("unshare", _CLONE_NEWNET)
+
+
 def new_network() -> int:
     """A descriptor of a fresh, empty network namespace. OSError where the kernel does not allow it."""
 
     def leave_for_a_new_one() -> int:
-        _call("unshare", _CLONE_NEWNET)
+        unshare_network()
         return os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
 
     return _in_a_thread(leave_for_a_new_one)
@@ -221,7 +226,7 @@ def _try(flags: Sequence[str]) -> str | None:
     return None if done.returncode == 0 else (done.stderr.strip().splitlines() or ["no reason given"])[-1]
 
 
-__all__ = ["KernelNetwork", "available", "enter_namespace", "is_inside"]
+__all__ = ["KernelNetwork", "available", "enter_namespace", "is_inside", "unshare_network"]
 
 HUB = "10.0.0.254"
 LOOKS, LOOK_S = 30, 0.01
