@@ -1,142 +1,200 @@
-"""A fault for each alert: the testbed's own where it has one, else what a user or an operator would do wrong."""
+"""A fault for each alert: the catalog's where it has one, else what a user or an operator would do wrong."""
 
 from __future__ import annotations
 
 import asyncio
-import socket
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
-from dkv_harness.systems.fault_port import FaultPorts
+from dkv_harness.faults.disks import DiskKind
+from dkv_harness.faults.fault import Draft, Fault, Injection, Kind, Terrain
+from dkv_harness.faults.world import World
+from dkv_harness.plan.drawing import WARM_UP_S
 
-from dkv.client import Client, DkvError, Retry
+from dkv.client import AsyncClient, DkvError, Retry
 from dkv.errors import NoSpace
 from tests.alerts.node import FILES_MAX, STATE_BYTES_MAX
-from tests.alerts.trial import Again, Fault, Stage
+from tests.alerts.trial import FIRING_S, POLL_S, Stage, Trial
 from tests.pki import Pki
-from tests.system.processes import eventually
+from tests.system.processes import PATIENCE_S
+
+Lasting = Callable[..., AbstractAsyncContextManager[None]]
+"""Takes the stage and the names of the nodes that are hit. The fault lasts while it is entered."""
 
 
-@contextmanager
-def verbs(breaking: str, mending: str, stage: Stage) -> Iterator[Again]:
-    stage.testbed.verb(*breaking.split())
-    yield None
-    stage.testbed.verb(*mending.split())
+class Mistake(Kind):
+    """A kind of fault that is written as a context manager."""
+
+    def __init__(self, lasting: Lasting, stage: Stage) -> None:
+        self._lasting, self._stage, self._stack = lasting, stage, AsyncExitStack()
+
+    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+        raise NotImplementedError("a trial plans its faults itself")
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        await self._stack.enter_async_context(self._lasting(self._stage, *nodes))
+        return Injection(nodes, at_s=world.clock())
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        return None
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        await self._stack.aclose()
 
 
-@contextmanager
-def disk(stage: Stage, **state: Any) -> Iterator[Again]:
-    roster, leader = stage.testbed.run_dir.load(), stage.testbed.healthy().name
-    assert roster is not None
-    follower = next(node for node in roster.nodes if node.name != leader)
-    asyncio.run(FaultPorts(lambda _: follower.fault).disk(follower.name, state))
-    yield None
-    stage.testbed.verb("heal")
+@asynccontextmanager
+async def repeated(deed: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
+    async def repeat() -> None:
+        for _ in range(round(FIRING_S / POLL_S)):
+            with suppress(DkvError):
+                await deed()
+            await asyncio.sleep(POLL_S)
+
+    async with asyncio.TaskGroup() as group:
+        task = group.create_task(repeat())
+        yield
+        task.cancel()
 
 
-@contextmanager
-def transfers(stage: Stage) -> Iterator[Again]:
-    def again() -> None:
-        with suppress(DkvError):
-            stage.client.transfer()
-
-    yield again
-
-
-@contextmanager
-def filled(percent: int, stage: Stage) -> Iterator[Again]:
-    with suppress(NoSpace):
-        for number in range(percent):
-            stage.client.set(f"ballast/{number}", "v" * (STATE_BYTES_MAX // 100))
-    yield None
-    stage.client.delete_prefix("ballast/")
+@asynccontextmanager
+async def filled(stage: Stage, percent: int) -> AsyncIterator[None]:
+    async with stage.system.session(stage.system.nodes, PATIENCE_S) as client:
+        with suppress(NoSpace):
+            for number in range(percent):
+                await client.set(f"ballast/{number}", "v" * (STATE_BYTES_MAX // 100))
+        yield
+        await client.delete_prefix("ballast/")
 
 
-@contextmanager
-def ageing(stage: Stage) -> Iterator[Again]:
-    stage.pki.issue("n3", days=20 / 86_400)
-    yield None
-    stage.pki.issue("n3")
+@asynccontextmanager
+async def certified(stage: Stage, name: str, **validity: float) -> AsyncIterator[None]:
+    stage.pki.issue(name, **validity)
+    yield
+    stage.pki.issue(name)
 
 
-@contextmanager
-def misrenewed(stage: Stage) -> Iterator[Again]:
-    stage.pki.bad_files("n3", "expired")
-    yield None
-    stage.pki.issue("n3")
+@asynccontextmanager
+async def misconfigured(stage: Stage, **settings: Any) -> AsyncIterator[None]:
+    addresses = [node.rest for node in stage.system.roster.nodes]
+    client = AsyncClient(addresses, retry=Retry(max_attempts=1), **settings)
+    async with client, repeated(partial(client.get, "key")):
+        yield
 
 
-@contextmanager
-def misconfigured(stage: Stage, **settings: Any) -> Iterator[Again]:
-    def again() -> None:
-        with suppress(DkvError):
-            client.get("key")
+@asynccontextmanager
+async def leaking(stage: Stage, name: str) -> AsyncIterator[None]:
+    host, _, port = stage.system.roster.node(name).rest.rpartition(":")
 
-    with Client(stage.testbed.addresses, retry=Retry(max_attempts=1), **settings) as client:
-        yield again
-
-
-@contextmanager
-def leaking(stage: Stage) -> Iterator[Again]:
-    host, _, port = stage.testbed.addresses[-1].rpartition(":")
-
-    def again() -> None:
-        stack.enter_context(socket.create_connection((host, int(port)), 10)).sendall(
-            b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
-        )
+    async def leak() -> None:
+        _, writer = await asyncio.wait_for(asyncio.open_connection(host, int(port)), PATIENCE_S)
+        stack.callback(writer.close)
+        writer.write(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
 
     with ExitStack() as stack:
         for _ in range(FILES_MAX // 2):
-            again()
-        yield again
+            await leak()
+        async with repeated(leak):
+            yield
 
 
-@contextmanager
-def upgraded(stage: Stage) -> Iterator[Again]:
-    mark = stage.pki.directory / "n3.upgraded"
+@asynccontextmanager
+async def upgraded(stage: Stage, name: str) -> AsyncIterator[None]:
+    async def restart() -> None:
+        await stage.system.terminate([name])
+        await stage.system.launch([name])
+
+    mark = stage.pki.directory / f"{name}.upgraded"
     mark.touch()
-    stage.testbed.verb("restart", "n3")
-    yield None
+    await restart()
+    yield
     mark.unlink()
-    stage.testbed.verb("restart", "n3")
+    await restart()
 
 
-@contextmanager
-def group_lost(stage: Stage) -> Iterator[Again]:
-    """The home group keeps its majority. The cluster stays sharded, so this fault comes last."""
-    stage.client.set_shards(groups=4, replicas=2)
-    eventually(lambda: len((table := stage.client.shards())["groups"]) == 4 and table["settled"], True)
-    with verbs("kill n3", "start n3", stage):
-        yield None
+def planned(kind: str, *targets: str, times: int = 1, **parameters: Any) -> tuple[Fault, ...]:
+    """One a second. They take no time in the plan, because the last one lasts until the alerts fire."""
+    return tuple(
+        Fault(number=n + 1, kind=kind, start_s=WARM_UP_S + n, duration_s=0.0, targets=targets, parameters=parameters)
+        for n in range(times)
+    )
 
 
-FAULTS = {
-    "kill": Fault("`kill n3`", {"DkvNodeDown"}, partial(verbs, "kill n3", "start n3")),
-    "majority": Fault("`kill n2,n3`", {"DkvMajorityLost"}, partial(verbs, "kill n2,n3", "start n2,n3")),
-    "all": Fault("`kill all`", {"DkvMajorityLost"}, partial(verbs, "kill all", "start all")),
-    "isolate": Fault(
-        "`isolate follower`",
+def mistake(lasting: Lasting, **arguments: Any) -> Callable[[Stage], Kind]:
+    return partial(Mistake, partial(lasting, **arguments))
+
+
+TRIALS = {
+    "kill": Trial("a follower dies", {"DkvNodeDown"}, planned("kill-follower", "follower")),
+    "majority": Trial("both followers die", {"DkvMajorityLost"}, planned("kill", "follower", "follower")),
+    "all": Trial("all nodes die", {"DkvMajorityLost"}, planned("kill-all", "all")),
+    "isolate": Trial(
+        "a follower is cut off",
         {"DkvNoLeader", "DkvVoterUnreachable", "DkvFollowerBehind"},
-        partial(verbs, "isolate follower", "heal"),
+        planned("isolate-follower", "follower"),
     ),
-    "slow": Fault("`slow leader 150ms`", {"DkvWritesSlow"}, partial(verbs, "slow leader 150ms", "heal")),
-    "transfers": Fault("the leadership is handed on and on", {"DkvLeaderChanges"}, transfers),
-    "disk-low": Fault("a disk has 200 MB left", {"DkvDiskLow"}, partial(disk, free_bytes=200_000_000)),
-    "disk-full": Fault("a disk is full", {"DkvDiskFull"}, partial(disk, full=True)),
-    "disk-slow": Fault("each fsync of a node takes 0.2 s", {"DkvDiskSlow"}, partial(disk, fsync_delay_s=0.2)),
-    "nearly-full": Fault("values fill 85 % of the store", {"DkvMemoryNearlyFull"}, partial(filled, 85)),
-    "full": Fault("values fill the store", {"DkvMemoryFull", "DkvRequestsFail"}, partial(filled, 101)),
-    "expiry": Fault("a certificate has 20 s left", {"DkvCertificateExpiring", "DkvCertificateExpired"}, ageing),
-    "renewal": Fault("a certificate is replaced by an expired one", {"DkvCertificateUnusable"}, misrenewed),
-    "authority": Fault(
+    "slow": Trial(
+        "the leader's links take 150 ms", {"DkvWritesSlow"}, planned("delay", "leader", shape={"delay_s": 0.15})
+    ),
+    "transfers": Trial(
+        "the leadership is handed on 10 times", {"DkvLeaderChanges"}, planned("transfer", "follower", times=10)
+    ),
+    "disk-full": Trial("a disk is full", {"DkvDiskFull"}, planned("disk-full", "follower", full=True)),
+    "disk-slow": Trial(
+        "each fsync of a node takes 0.2 s", {"DkvDiskSlow"}, planned("slow-fsync", "follower", fsync_delay_s=0.2)
+    ),
+    "group": Trial(
+        "a node dies under 4 groups of 2 replicas",
+        {"DkvGroupNoLeader", "DkvShardsUnsettled"},
+        planned("kill-group-leader", "group-leader"),
+        groups=4,
+        replicas=2,
+    ),
+    "disk-low": Trial(
+        "a disk has 200 MB left",
+        {"DkvDiskLow"},
+        planned("disk-low", "follower", free_bytes=200_000_000),
+        lambda _: DiskKind(),
+    ),
+    "nearly-full": Trial(
+        "values fill 85 % of the store", {"DkvMemoryNearlyFull"}, planned("ballast"), mistake(filled, percent=85)
+    ),
+    "full": Trial(
+        "values fill the store", {"DkvMemoryFull", "DkvRequestsFail"}, planned("ballast"), mistake(filled, percent=101)
+    ),
+    "expiry": Trial(
+        "a certificate has 20 s left",
+        {"DkvCertificateExpiring", "DkvCertificateExpired"},
+        planned("short-certificate", "follower"),
+        mistake(certified, days=20 / 86_400),
+    ),
+    "renewal": Trial(
+        "a certificate is replaced by an expired one",
+        {"DkvCertificateUnusable"},
+        planned("expired-certificate", "follower"),
+        mistake(certified, made_in_days=-2, days=1),
+    ),
+    "authority": Trial(
         "a client believes another authority",
         {"DkvHandshakesFail"},
-        lambda stage: misconfigured(stage, ca=Pki(stage.pki.directory / "other").ca),
+        planned("wrong-authority"),
+        mistake(lambda stage: misconfigured(stage, ca=Pki(stage.pki.directory / "other").ca)),
     ),
-    "token": Fault("a client has an unknown token", {"DkvAccessDenied"}, partial(misconfigured, token="x" * 32)),
-    "leak": Fault("a client never closes its connections", {"DkvClientsTurnedAway"}, leaking),
-    "version": Fault("a node restarts with another version number", {"DkvVersionsDiffer"}, upgraded),
-    "group": Fault("`kill n3`, with groups of two", {"DkvGroupNoLeader", "DkvShardsUnsettled"}, group_lost),
+    "token": Trial(
+        "a client has an unknown token",
+        {"DkvAccessDenied"},
+        planned("wrong-token"),
+        mistake(misconfigured, token="x" * 32),
+    ),
+    "leak": Trial(
+        "a client never closes its connections", {"DkvClientsTurnedAway"}, planned("leak", "follower"), mistake(leaking)
+    ),
+    "version": Trial(
+        "a node restarts with another version number",
+        {"DkvVersionsDiffer"},
+        planned("other-version", "follower"),
+        mistake(upgraded),
+    ),
 }

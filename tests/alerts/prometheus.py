@@ -18,6 +18,7 @@ from tests.system.processes import PATIENCE_S, eventually
 MONITORING = Path(__file__).parents[2] / "dkv" / "docs" / "monitoring"
 RULES = (MONITORING / "alerts.yml").read_text()
 ALERTS = frozenset(re.findall(r"- alert: (\w+)", RULES))
+FIRING = 'ALERTS{alertstate="firing"}'
 SPEED = 30
 UNIT_MS = {"s": 1000, "m": 60_000, "h": 3_600_000}
 
@@ -35,23 +36,27 @@ def dashboard_queries() -> list[str]:
 
 
 class Prometheus:
-    """It runs until ``close``."""
+    """It runs until ``close``. It looks for targets only 5 s after its start, so it starts before the nodes do."""
 
-    def __init__(self, directory: Path, targets: Sequence[str]) -> None:
+    def __init__(self, directory: Path) -> None:
         directory.mkdir()
         settings = scaled((MONITORING / "prometheus.yml").read_text())
-        (directory / "prometheus.yml").write_text(re.sub("targets: .*", f"targets: {json.dumps(targets)}", settings))
+        settings = re.sub(r"static_configs:\s+- targets: .*", "file_sd_configs: [{files: [targets.json]}]", settings)
+        (directory / "prometheus.yml").write_text(settings)
         (directory / "alerts.yml").write_text(scaled(RULES))
-        self._log, self._began_s, self._targets = directory / "log", time.time(), len(targets)
+        self._log, self._began_s, self._targets = directory / "log", time.time(), directory / "targets.json"
         self.address = ""
         flags = ["--config.file=prometheus.yml", "--storage.tsdb.path=data", "--web.listen-address=127.0.0.1:0"]
         with self._log.open("w") as log:
             self._child = subprocess.Popen(["prometheus", *flags], cwd=directory, stderr=log)
 
-    def wait_ready(self) -> None:
-        """Until it has scraped every node."""
+    def scrape(self, targets: Sequence[str]) -> None:
+        """Returns when it has scraped each of them."""
+        draft = self._targets.with_suffix(".new")
+        draft.write_text(json.dumps([{"targets": targets}]))
+        draft.replace(self._targets)
         eventually(self._serves, True)
-        eventually(lambda: len(self._ask("query", query="up == 1")), self._targets)
+        eventually(lambda: len(self._ask("query", query="up == 1")), len(targets))
 
     def _serves(self) -> bool:
         log = self._log.read_text()
@@ -64,11 +69,16 @@ class Prometheus:
         self._child.kill()
         self._child.wait()
 
-    def firing(self, since_s: float | None = None) -> set[str]:
-        """The alerts that fire now, or all that did since then."""
-        window = "" if since_s is None else f"[{int((time.time() - since_s) * 1000) + 1}ms]"
-        series = self._ask("query", query=f'ALERTS{{alertstate="firing"}}{window}')
-        return {each["metric"]["alertname"] for each in series}
+    def firing(self) -> set[str]:
+        """The alerts that fire now."""
+        return {each["metric"]["alertname"] for each in self._ask("query", query=FIRING)}
+
+    def fired(self, since_s: float) -> dict[str, float]:
+        """Each alert that has fired since that time, and how many seconds after it it first did."""
+        now_s = time.time()
+        series = self._ask("query", query=f"{FIRING}[{int((now_s - since_s) * 1000) + 1}ms]", time=now_s)
+        firsts = [(max(0.0, each["values"][0][0] - since_s), each["metric"]["alertname"]) for each in series]
+        return {alert: after_s for after_s, alert in sorted(firsts, reverse=True)}
 
     def without_data(self, queries: Sequence[str]) -> list[str]:
         """Those that would draw nothing for the whole run."""

@@ -10,14 +10,13 @@ from pathlib import Path
 import pytest
 
 from dkv.health import CODES
-from tests.alerts.faults import FAULTS
+from tests.alerts.faults import TRIALS
 from tests.alerts.prometheus import ALERTS, MONITORING, RULES, dashboard_queries, scaled
-from tests.alerts.trial import staged, suffer
-from tests.system.processes import eventually
+from tests.alerts.trial import conduct
 
 
 def test_each_alert_has_a_fault() -> None:
-    assert {alert for fault in FAULTS.values() for alert in fault.alerts} == ALERTS
+    assert {alert for trial in TRIALS.values() for alert in trial.alerts} == ALERTS
 
 
 def test_rules_name_troubles_that_exist() -> None:
@@ -40,7 +39,9 @@ def test_prometheus_takes_the_files_as_they_are() -> None:
 @pytest.mark.skipif(shutil.which("prometheus") is None, reason="prometheus is not installed")
 @pytest.mark.timeout(400)
 def test_an_alert_fires_and_ends_and_every_query_has_data(tmp_path: Path) -> None:
-    with staged(tmp_path) as stage:
-        assert "DkvMemoryFull" not in suffer(stage, FAULTS["nearly-full"])
-        queries = [*dashboard_queries(), *set(re.findall(r"\bdkv_\w+", RULES)), "dkv_no_such_metric"]
-        eventually(lambda: stage.prometheus.without_data(queries), ["dkv_no_such_metric"])
+    queries = [*dashboard_queries(), *set(re.findall(r"\bdkv_\w+", RULES)), "dkv_no_such_metric"]
+    outcome = conduct(TRIALS["nearly-full"], tmp_path, queries)
+    assert outcome.flaws == []
+    assert "DkvMemoryNearlyFull" in outcome.fired
+    assert "DkvMemoryFull" not in outcome.fired
+    assert outcome.without_data == ["dkv_no_such_metric"]

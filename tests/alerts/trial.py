@@ -1,87 +1,161 @@
-"""Three nodes of the testbed under load, watched by Prometheus, and how one fault is tried on them."""
+"""One chaos run that Prometheus watches: its fault lasts until its alerts fire, and its clients until they end."""
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 import shlex
 import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+from dkv_harness.chaos.commands import Setting, execute
+from dkv_harness.chaos.rig import Rig
 from dkv_harness.cluster.waking import Patience
+from dkv_harness.faults.fault import Fault, Kind
+from dkv_harness.history.records import Validity, Verdict
+from dkv_harness.plan.drawing import draw
+from dkv_harness.systems.dkv import DkvSystem
 
-from dkv.client import Client
 from tests.alerts import node
 from tests.alerts.prometheus import Prometheus
 from tests.pki import Pki
-from tests.system.load import Load
-from tests.system.testbed import PATIENCE_S, Testbed
 
+NODES = ("n1", "n2", "n3")
+SEED, CLIENTS, RATE = 1, 6, 60.0
 FIRING_S = 120.0
-"""Twice the longest ``for`` of the rules, as it is scaled."""
+"""An alert has this long to fire, and as long to end. It is twice the longest ``for`` of the rules, as it is scaled."""
+SLACK_S = 60.0
+"""The plan's clients have work for so much longer, since to inject and to heal take time too."""
+POLL_S = 0.2
 
 
 class Stage(NamedTuple):
-    """All that a fault can use."""
+    """What a fault that is not the catalog's can use."""
 
-    testbed: Testbed
+    system: DkvSystem
     pki: Pki
-    client: Client
-    prometheus: Prometheus
 
 
-Again = Callable[[], object] | None
-"""What is done over and over while a fault lasts."""
+@dataclass(frozen=True)
+class Trial:
+    """``alerts`` must fire under ``faults``. ``kind`` makes their kind if the catalog lacks it.
 
-
-class Fault(NamedTuple):
-    """``alerts`` must fire while ``lasting`` is entered, and end after it."""
+    The clients go on for at least ``quiet_s`` after the faults.
+    """
 
     what: str
     alerts: set[str]
-    lasting: Callable[[Stage], AbstractContextManager[Again]]
+    faults: tuple[Fault, ...]
+    kind: Callable[[Stage], Kind] | None = None
+    groups: int = 1
+    replicas: int | None = None
+    quiet_s: float = 0.0
 
 
-@contextmanager
-def staged(directory: Path) -> Iterator[Stage]:
-    """Everything runs while it is entered."""
+@dataclass(frozen=True)
+class Outcome:
+    """``fired`` has the seconds from when the first fault was in place. A trial without ``flaws`` has passed."""
+
+    verdict: Verdict
+    fired: Mapping[str, float]
+    flaws: list[str]
+    without_data: list[str]
+
+
+def conduct(trial: Trial, directory: Path, queries: Sequence[str]) -> Outcome:
+    """Do the run in ``directory``, and ask Prometheus afterwards which of the queries would draw nothing."""
     pki = Pki(directory / "pki")
-    for name in ("n1", "n2", "n3"):
+    for name in NODES:
         pki.issue(name)
     (pki.directory / "token").write_text(secrets.token_hex())
-    testbed = Testbed(directory / "run", shlex.join([sys.executable, node.__file__, str(pki.directory)]))
-    with ExitStack() as stack:
-        stack.callback(testbed.down)
-        testbed.up(3)
-        addresses = testbed.addresses
-        prometheus = stack.enter_context(closing(Prometheus(directory / "prometheus", addresses)))
-        stack.enter_context(Load(addresses, writers=2, readers=1, pace_s=0.03))
-        prometheus.wait_ready()
-        yield Stage(testbed, pki, stack.enter_context(Client(addresses, PATIENCE_S)), prometheus)
+    plan, operations = draw(
+        seed=SEED,
+        duration_s=trial.quiet_s + 2 * FIRING_S + SLACK_S,
+        nodes=len(NODES),
+        kinds=(),
+        workload="register",
+        clients=CLIENTS,
+        rate=RATE,
+    )
+    # The nodes get their certificates from node.py, because the run's own TLS would renew those that faults spoil.
+    setting = Setting(
+        kernel=None,
+        network="hook",
+        node_command=shlex.join([sys.executable, node.__file__, str(pki.directory)]),
+        port_offset=0,
+        keep_going=False,
+        hold=False,
+        as_json=True,
+        groups=trial.groups,
+        replicas=trial.replicas,
+    )
+    with closing(Prometheus(directory / "prometheus")) as prometheus:
+        watcher = Watcher(trial, pki, prometheus)
+        pair = msgspec.structs.replace(plan, faults=trial.faults), operations
+        verdict = execute(pair, directory / "run", setting, watcher.direct)
+        flaws = watcher.flaws if verdict.validity is Validity.VALID else [verdict.sentence, *watcher.flaws]
+        return Outcome(verdict, watcher.fired, flaws, prometheus.without_data(queries))
 
 
-def suffer(stage: Stage, fault: Fault) -> dict[str, float]:
-    """Each alert that fired → after how many seconds. Fails unless the fault's own are among them, and end again."""
-    wait_silent(stage, fault.alerts)
-    fired: dict[str, float] = {}
-    with fault.lasting(stage) as again:
-        began_s, patience = time.monotonic(), Patience(FIRING_S)
-        while missing := fault.alerts - fired.keys():
-            assert not patience.is_over, f"{fault.what}: {sorted(missing)} did not fire, only {sorted(fired)}"
-            if again is not None:
-                again()
-            time.sleep(0.2)
-            fired = dict.fromkeys(stage.prometheus.firing(), time.monotonic() - began_s) | fired
-    wait_silent(stage, fault.alerts)
-    return fired
+@dataclass
+class Watcher:
+    """The run's ``Director``. It notes flaws and raises none, so that the history is judged in any case."""
+
+    trial: Trial
+    pki: Pki
+    prometheus: Prometheus
+    kinds: Mapping[str, Kind] = field(default_factory=dict)
+    fired: Mapping[str, float] = field(default_factory=dict)
+    _system: DkvSystem = field(init=False)
+    _since_s: float = 0.0
+    _early: set[str] = field(default_factory=set)
+    _missing: set[str] = field(default_factory=set)
+    _stuck: set[str] | None = None
+
+    def direct(self, rig: Rig) -> Watcher:
+        assert isinstance(rig.system, DkvSystem)
+        self._system, self._missing = rig.system, self.trial.alerts
+        if self.trial.kind is not None:
+            self.kinds = {self.trial.faults[0].kind: self.trial.kind(Stage(rig.system, self.pki))}
+        return self
+
+    async def begin(self) -> None:
+        self._since_s = time.time()
+        await asyncio.to_thread(self.prometheus.scrape, [each.rest for each in self._system.roster.nodes])
+        self._early = await asyncio.to_thread(self.prometheus.firing)
+
+    async def prolong(self, fault: Fault) -> None:
+        if fault is self.trial.faults[0]:
+            self._since_s = time.time()
+        if fault is self.trial.faults[-1]:
+            self._missing = await _wait_empty(lambda: self.trial.alerts - self.prometheus.fired(self._since_s).keys())
+
+    async def end(self) -> None:
+        await asyncio.sleep(self.trial.quiet_s)
+        self._stuck = await _wait_empty(self.prometheus.firing)
+        self.fired = await asyncio.to_thread(self.prometheus.fired, self._since_s)
+
+    @property
+    def flaws(self) -> list[str]:
+        if self._stuck is None:
+            return ["the run was over before its alerts were"]
+        unfounded = self._early if self.trial.faults else self.fired
+        return [
+            *(f"{alert} fired without a fault" for alert in sorted(unfounded)),
+            *(f"{alert} did not fire" for alert in sorted(self._missing)),
+            *(f"{alert} did not end" for alert in sorted(self._stuck)),
+        ]
 
 
-def wait_silent(stage: Stage, alerts: set[str]) -> None:
-    """Until none of these fires."""
+async def _wait_empty(alerts: Callable[[], set[str]]) -> set[str]:
+    """Returns those that are left after FIRING_S. Prometheus is asked in a thread, so that no client has to wait."""
     patience = Patience(FIRING_S)
-    while firing := stage.prometheus.firing() & alerts:
-        assert not patience.is_over, f"{sorted(firing)} fire without a fault"
-        time.sleep(0.2)
+    while (left := await asyncio.to_thread(alerts)) and not patience.is_over:  # noqa: ASYNC110
+        await asyncio.sleep(POLL_S)
+    return left

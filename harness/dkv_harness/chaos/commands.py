@@ -30,7 +30,7 @@ from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.files import CLUSTER, Manifest, RunFiles, load_manifest, load_plan, load_verdict
 from dkv_harness.chaos.live import ChildJudge
 from dkv_harness.chaos.rig import Rig, abilities, adapter_for, build
-from dkv_harness.chaos.run import Glance, Run
+from dkv_harness.chaos.run import Director, Glance, Run
 from dkv_harness.chaos.shrink import Outcome, Shrinker
 from dkv_harness.cluster import foreground
 from dkv_harness.cluster.layout import Layout
@@ -310,8 +310,8 @@ def _numbers(settings: Sequence[str]) -> dict[str, int]:
     return {name: int(number) for name, _, number in pairs}
 
 
-def execute(pair: Pair, out: Path, setting: Setting) -> Verdict:
-    """One run into ``out``, with its reports."""
+def execute(pair: Pair, out: Path, setting: Setting, direct: Callable[[Rig], Director] | None = None) -> Verdict:
+    """One run into ``out``, with its reports. ``direct`` makes its director, if it is to have one."""
     plan, operations = pair
     versions = {"dkv": dkv.BUILD, "python": platform.python_version()}
     if plan.system != "dkv":
@@ -350,10 +350,12 @@ def execute(pair: Pair, out: Path, setting: Setting) -> Verdict:
     if not setting.as_json:
         print(opening(plan, out), file=sys.stderr, flush=True)
     with watching(as_json=setting.as_json) as watch:
-        return _run(rig, pair, files, watch, setting)
+        return _run(rig, pair, files, watch, setting, direct(rig) if direct else None)
 
 
-def _run(rig: Rig, pair: Pair, files: RunFiles, watch: Watch, setting: Setting) -> Verdict:
+def _run(
+    rig: Rig, pair: Pair, files: RunFiles, watch: Watch, setting: Setting, director: Director | None = None
+) -> Verdict:
     async def body() -> Verdict:
         if setting.kernel is not None:
             await setting.kernel.heal()  # a run that was stopped at a violation leaves its cuts to the next one
@@ -366,6 +368,7 @@ def _run(rig: Rig, pair: Pair, files: RunFiles, watch: Watch, setting: Setting) 
             keep_going=setting.keep_going,
             hold=setting.hold,
             backups=setting.backups,
+            director=director,
         )
         return await run.run()
 

@@ -15,7 +15,7 @@ from dkv_harness.chaos import judge, shard_checks
 from dkv_harness.chaos.observer import Observer
 from dkv_harness.chaos.rig import Rig
 from dkv_harness.errors import HarnessError
-from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.catalog import chosen
 from dkv_harness.faults.fault import Family
 from dkv_harness.faults.membership import agreed_voters
 from dkv_harness.faults.world import World
@@ -194,7 +194,7 @@ class Finale:
     async def settle_groups(self) -> list[Check]:
         """The checks of a sharded cluster at rest, asked until all hold or their bound is reached."""
         system, checks = self.rig.shards, list[Check]()
-        may_drain = any(KINDS[fault.kind].family is Family.MEMBERS for fault in self.plan.faults)
+        may_drain = not {fault.kind for fault in self.plan.faults}.isdisjoint(chosen([Family.MEMBERS]))
         give_up, version = self.recorder.clock() + self.bound_s + may_drain * DRAINED_S, 0
         while system is not None and self.observer.safety.groups:
             samples = await self.observer.look(digests=True)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import inf
 
@@ -32,12 +32,17 @@ TICK_S = 0.001
 
 @dataclass
 class Nemesis:
-    """``clock``: the run's. ``record`` gets the lines of faults.jsonl. ``active``: what is on just now, in words."""
+    """``clock``: the run's. ``record`` gets the lines of faults.jsonl. ``active``: what is on just now, in words.
+
+    ``own_kinds`` are those that the catalog lacks. A fault whose time is over stays until ``prolong`` returns.
+    """
 
     world: World
     seed: int
     clock: Callable[[], float]
     record: Callable[[FaultRecord], None]
+    own_kinds: Mapping[str, Kind] = field(default_factory=dict)
+    prolong: Callable[[Fault], Awaitable[None]] | None = None
     active: dict[int, str] = field(default_factory=dict)
     skipped: set[int] = field(default_factory=set)
 
@@ -68,7 +73,7 @@ class Nemesis:
 
     async def _live(self, fault: Fault) -> None:
         await self._until(fault.start_s)
-        kind = KINDS[fault.kind]
+        kind = self.own_kinds.get(fault.kind) or KINDS[fault.kind]
         self.active[fault.number] = f"{fault.kind} {','.join(fault.targets)}"
         try:
             injection = await self._inject(kind, fault)
@@ -77,6 +82,8 @@ class Nemesis:
             hit = injection.nodes or tuple(sorted({name for link in injection.links for name in link}))
             self.active[fault.number] = f"{fault.kind} {','.join(hit)}"
             await self._until(fault.end_s)
+            if self.prolong is not None:
+                await self.prolong(fault)
             await self._probe(kind, fault, injection)
             await self._heal(kind, fault, injection)
         finally:

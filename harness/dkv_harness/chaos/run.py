@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from dkv_harness.chaos import judge
 from dkv_harness.chaos.backups import BackupTaker
@@ -28,6 +28,7 @@ from dkv_harness.chaos.safety import Safety
 from dkv_harness.chaos.shard_audit import ShardAudit
 from dkv_harness.cluster.waking import WakingClock
 from dkv_harness.errors import HarnessError
+from dkv_harness.faults.fault import Fault, Kind
 from dkv_harness.faults.shards import AddGroup
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import pair
@@ -73,6 +74,21 @@ class Glance:
     violation: str
 
 
+class Director(Protocol):
+    """Paces a run by what only it can see, such as an alert. ``kinds`` are its own faults, which the plan may name."""
+
+    kinds: Mapping[str, Kind]
+
+    async def begin(self) -> None:
+        """The system serves, and the clients begin when this returns."""
+
+    async def prolong(self, fault: Fault) -> None:
+        """The fault's time is over, and it is healed when this returns."""
+
+    async def end(self) -> None:
+        """All faults are healed. The clients stop when this returns, or when the plan's time is over."""
+
+
 class Run:
     """``watch`` is told twice a second. ``keep_going``: a violation does not end it.
 
@@ -92,18 +108,19 @@ class Run:
         keep_going: bool = False,
         hold: bool = False,
         backups: int = 0,
+        director: Director | None = None,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self._rig, self._plan, self._operations = rig, plan, operations
         self._files, self._court, self._watch = files, court, watch
-        self._keep_going, self._hold = keep_going, hold
+        self._keep_going, self._hold, self._director = keep_going, hold, director
         self._now = WakingClock(now)
         self._origin_s = self._now()
         self._events: list[Event] = []
         self._records: list[FaultRecord] = []
         self._recent: dict[str, None] = {}
         self._held: list[Assumption] = []
-        self._stop = asyncio.Event()
+        self._stop, self._enough = asyncio.Event(), asyncio.Event()
         self._stopped_at_s: float | None = None
         self._crashed = False
         self._phase = "starting"
@@ -183,6 +200,9 @@ class Run:
     async def _run(self) -> Verdict:
         self._held.append(judge.healthy("healthy before", await self._ready()))
         self._held.append(judge.empty(await self._found()))
+        if self._director is not None:
+            self._nemesis.own_kinds, self._nemesis.prolong = self._director.kinds, self._director.prolong
+            await self._director.begin()
         self._origin_s = self._now()
         checks: list[Check] = []
         async with self._group as group:
@@ -232,14 +252,13 @@ class Run:
         return found
 
     async def _chaos(self) -> None:
-        """Clients and faults, until both are done or something is violated."""
+        """Clients and faults, until both are done, something is violated or the director has seen enough."""
         self._phase = "chaos"
         async with asyncio.TaskGroup() as group:
-            work = group.create_task(self._work())
-            stop = group.create_task(self._stop.wait())
-            await asyncio.wait((work, stop), return_when=asyncio.FIRST_COMPLETED)
-            work.cancel()
-            stop.cancel()
+            tasks = [group.create_task(each) for each in (self._work(), self._stop.wait(), self._enough.wait())]
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in tasks:
+                task.cancel()
 
     async def _work(self) -> None:
         async with asyncio.TaskGroup() as group:
@@ -261,6 +280,9 @@ class Run:
             await self._nemesis.run_steadily(self._plan.faults, self._plan.duration_s)
         else:
             await self._nemesis.run(self._plan.faults)
+        if self._director is not None:
+            await self._director.end()
+            self._enough.set()
 
     async def _finish(self, observing: asyncio.Task[None]) -> list[Check]:
         """Heal, wait for progress, read everything everywhere; the checks that need it."""
