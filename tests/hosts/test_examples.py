@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.hosts import examples
 from tests.hosts.network import NotAllowed
@@ -96,3 +97,14 @@ def test_kubernetes_moves_one_pod_then_all_and_loses_the_first_volume(deploy: De
     assert [who for who in before if before[who] != after[who]] == ["dkv-0"]
     assert "founding cluster" not in site.log("dkv-0")
     assert site.run_inside("dkv-0", "dkv", "get", "colour", *PATIENTLY) == "green"
+
+
+def test_the_recovery_pod_sees_a_volume_as_its_node_does() -> None:
+    pods = examples.spec("StatefulSet")
+    node = pods["template"]["spec"]
+    recovery = yaml.safe_load((examples.DEPLOY / "kubernetes-recover.yaml").read_text())["spec"]
+    (theirs,), (ours,), (volume,) = node["containers"], recovery["containers"], recovery["volumes"]
+    assert (recovery["securityContext"], ours["image"]) == (node["securityContext"], theirs["image"])
+    assert ours["volumeMounts"] == [each for each in theirs["volumeMounts"] if each["name"] == volume["name"]]
+    claim = pods["volumeClaimTemplates"][0]["metadata"]["name"]
+    assert volume["persistentVolumeClaim"]["claimName"].startswith(f"{claim}-dkv-")
