@@ -6,6 +6,9 @@ in one pass of the loop.
 
 The protocol is told of its connection before the handshake, so its own limits on number and time cover that too. What
 it writes meanwhile waits, and is never sent to a peer whose certificate was refused.
+
+A short record costs less for its cipher than for all that the processor has to fetch from memory. So the connections of
+a port share their buffers, and what they receive in one pass of the loop is decrypted in one go.
 """
 
 from __future__ import annotations
@@ -27,8 +30,11 @@ HELLO: Final = b"\x16"
 RECORD_BYTES: Final = 16 * 1024
 """The most that one record holds, so one read of this size leaves nothing of a record behind."""
 
+SHORT_BYTES: Final = 448
+"""A read of this size takes its room from Python's pools, where a whole record's would come from ``malloc``."""
+
 SLICE_BYTES: Final = 4 * RECORD_BYTES
-"""Encrypted at once. A memory buffer never shrinks, so this is what a large write leaves with an idle connection."""
+"""Encrypted at once. A memory buffer never shrinks, so this is what a large write leaves behind."""
 
 STEPS_PER_PASS: Final = 4
 """A step of a handshake takes up to a millisecond. Hundreds in one pass would hold the loop until elections begin."""
@@ -44,12 +50,41 @@ class NoTls(TlsRefused):
     """The other side did not say a word of TLS."""
 
 
-class Pacer:
-    """Lets handshakes take turns with all else. Each connection waits here once at most, so their limit bounds it."""
+class Buffers:
+    """OpenSSL's way in and out. Law: a connection leaves both empty before it calls anything but OpenSSL, so that any
+    number of connections in one thread may share them."""
 
     def __init__(self) -> None:
+        self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self.feed, self.take_back, self.drain = self.incoming.write, self.incoming.read, self.outgoing.read
+
+
+class Pacer:
+    """Gives the connections of one port their turns: a few handshakes with each pass of the loop, and all short reads
+    together. Each connection waits here once at most, so their limit bounds it."""
+
+    def __init__(self) -> None:
+        self.buffers = Buffers()
         self._waiting: deque[Callable[[], None]] = deque()
         self._soon: asyncio.Handle | None = None
+        self._readers: list[TlsLayer] = []
+
+    def read_soon(self, layer: TlsLayer) -> None:
+        if not self._readers:
+            asyncio.get_running_loop().call_soon(self._read)
+        self._readers.append(layer)
+
+    def _read(self) -> None:
+        readers, self._readers = self._readers, []
+        for layer in readers:
+            layer.decrypt()
+        for layer in readers:
+            try:
+                layer.deliver()
+            except Exception as error:  # As under the loop itself, a protocol's error ends its own connection alone.
+                layer.abort()
+                context = {"message": "a protocol failed on what it received", "exception": error}
+                asyncio.get_running_loop().call_exception_handler(context)
 
     def add(self, step: Callable[[], None]) -> None:
         self._waiting.append(step)
@@ -81,15 +116,16 @@ class TlsLayer(asyncio.Protocol):
         pacer: Pacer | None = None,
     ) -> None:
         self._protocol, self._on_refusal, self._takes_plain, self._pacer = protocol, on_refusal, takes_plain, pacer
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, context.protocol is ssl.PROTOCOL_TLS_SERVER)
+        self._buffers = buffers = Buffers() if pacer is None else pacer.buffers
+        self._tls = context.wrap_bio(buffers.incoming, buffers.outgoing, context.protocol is ssl.PROTOCOL_TLS_SERVER)
         # SSLObject's read and write are Python functions that only pass the call on.
         inner = getattr(self._tls, "_sslobj", self._tls)
         self._decrypt: Callable[[int], bytes] = inner.read
         self._encrypt: Callable[[bytes | bytearray | memoryview], int] = inner.write
-        self._feed, self._drain = self._incoming.write, self._outgoing.read
-        self._has_heard = self._is_secure = self._is_plain = self._is_given_up = False
+        self._has_heard = self._is_secure = self._is_plain = self._is_given_up = self._has_ended = False
         self._early = b""
+        self._received = self._decrypted = b""
+        """What OpenSSL has not seen yet, and what the protocol has not."""
         self._error: Exception | None = None
 
     # What the socket's transport calls
@@ -103,13 +139,17 @@ class TlsLayer(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self._is_secure:
-            self._feed(data)
-            self._read()
+            if self._pacer is None or self._received or len(data) > RECORD_BYTES:
+                self._received += data
+                self._read()
+            else:
+                self._received = data
+                self._pacer.read_soon(self)
         elif self._is_plain:
             self._protocol.data_received(data)
         elif self._has_heard or data.startswith(HELLO) or not self._tls.server_side:
             self._has_heard = True
-            self._feed(data)
+            self._received += data
             if self._pacer is None:
                 self._shake_hands()
             else:
@@ -122,6 +162,10 @@ class TlsLayer(asyncio.Protocol):
             self._protocol.data_received(data)
 
     def eof_received(self) -> bool | None:
+        if self._is_secure and self._received:
+            self._read()
+            if self._raw.is_closing():
+                return None
         return self._protocol.eof_received() if self._is_secure or self._is_plain else None
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -150,6 +194,8 @@ class TlsLayer(asyncio.Protocol):
             self._shake_hands()
 
     def _shake_hands(self) -> None:
+        self._buffers.feed(self._received)
+        self._received = b""
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -157,39 +203,62 @@ class TlsLayer(asyncio.Protocol):
         except ssl.SSLError as error:
             self._refuse(TlsRefused(explain(error)))
         else:
-            self._is_secure = True
+            self._is_secure, self._received = True, self._buffers.take_back()
+            self._flush()
             early, self._early = self._early, b""
             if early:
                 self.write(early)
-            self._flush()
             self._read()
 
     def _read(self) -> None:
-        data, has_ended = b"", False
+        self.decrypt()
+        self.deliver()
+
+    def decrypt(self) -> None:
+        """All that was received. OpenSSL keeps the beginning of a record whose rest is still on its way."""
+        received, self._received = self._received, b""
+        if not received or self._raw.is_closing():
+            return
+        buffers, size = self._buffers, SHORT_BYTES if len(received) <= SHORT_BYTES else RECORD_BYTES
+        buffers.feed(received)
         try:
-            while self._incoming.pending and not has_ended:
-                record = self._decrypt(RECORD_BYTES)
-                data = data + record if data else record
-                has_ended = not record
-        except ssl.SSLWantReadError:  # The rest of a record is still on its way.
-            self._flush()
+            while record := self._decrypt(size):
+                self._decrypted = self._decrypted + record if self._decrypted else record
+                if len(record) != SHORT_BYTES and not buffers.incoming.pending:
+                    break
+                size = RECORD_BYTES
+            else:
+                self._has_ended = True
+                buffers.take_back()
+        except ssl.SSLWantReadError:
+            pass
         except ssl.SSLError as error:  # In TLS 1.3 a dialler hears only here that its certificate was refused.
             self._refuse(TlsRefused(explain(error)))
+        self._flush()  # A record may call for an answer of TLS's own.
+
+    def deliver(self) -> None:
+        """All that was decrypted, unless the connection was closed meanwhile."""
+        data, self._decrypted = self._decrypted, b""
+        if self._raw.is_closing():
             return
+        has_ended, self._has_ended = self._has_ended, False
         if data:
             self._protocol.data_received(data)
         if has_ended and not self._protocol.eof_received():
             self.close()
 
     def _flush(self) -> None:
-        if self._outgoing.pending and not self._raw.is_closing():
-            with suppress(RuntimeError):  # After ``write_eof`` TLS cannot have a last word.
-                self._raw.write(self._drain())
+        if self._buffers.outgoing.pending:
+            data = self._buffers.drain()
+            if not self._raw.is_closing():
+                with suppress(RuntimeError):  # After ``write_eof`` TLS cannot have a last word.
+                    self._raw.write(data)
 
     def _refuse(self, error: TlsRefused) -> None:
         self._error = error
-        self._on_refusal(self._host, str(error))
+        self._buffers.take_back()
         self._flush()  # This is the alert that tells the other side why.
+        self._on_refusal(self._host, str(error))
         self._raw.close()
 
     # What the protocol calls
@@ -202,8 +271,11 @@ class TlsLayer(asyncio.Protocol):
         elif not self._is_secure:
             self._early += data
         elif len(data) <= SLICE_BYTES:
-            self._encrypt(data)
-            self._raw.write(self._drain())
+            try:
+                self._encrypt(data)
+            finally:
+                records = self._buffers.drain()
+            self._raw.write(records)
         else:
             whole = memoryview(data)
             for start in range(0, len(whole), SLICE_BYTES):
