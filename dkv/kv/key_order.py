@@ -20,19 +20,19 @@ from typing import Any, Final
 
 from dkv.kv.remains import emptied
 
-CHUNK_KEYS = 2048
-"""A chunk is divided at twice as many. To sort one takes a millisecond at most; a million keys have 300 to 400."""
+CHUNK_KEYS = 4096
+"""A chunk is divided at twice as many. To sort one takes two milliseconds at most; a million keys have 150 to 200."""
 
-WAITING_MAX = 4096
-"""Keys that came or went and are not in their chunks yet: so many are placed together in one or two milliseconds, some
-ten in each chunk, which costs a third of placing each alone."""
+WAITING_MAX = 8192
+"""Keys that came or went and are not in their chunks yet: so many are placed together in two or three milliseconds,
+some forty in each chunk. With half as many, and chunks half as long, a new key cost a third more."""
 
 RUN_KEYS, RUNS_MAX = 256, 16
 """A run takes no more keys once it has so many, and a page looks into each run."""
 
 ATTENDED_MAX: Final = 2
 """Chunks divided or tidied with an entry. They fill at the same pace, so that all of them are due at nearly the same
-time: 400 in a row would take half a second."""
+time: 200 in a row would take half a second."""
 
 LAST_CHARACTER: Final = "\U0010ffff"
 

@@ -7,18 +7,20 @@ Order: wrk saturates three real nodes with sets of new random keys, while a clie
 leader. Two clusters differ by more than the order costs, so one cluster is both sides: all its nodes keep the order in
 one tenth of a second and none in the next (``switching_node``). Pages of the first kind of slot come from among the new
 keys, and those of the second from keys that rest, so that all sorting falls on one side. Checkpoints are off.
-Chunks of the order are all divided at about the same time, once for each doubling of the keys. So the figure is fair
-only for a run that orders about as many keys as were there.
+Chunks of the order are all divided at about the same time, once for each doubling of the keys. So a round goes on until
+it has ordered as many keys as were there.
 """
 
 from __future__ import annotations
 
 import argparse
 import http.client
+import itertools
 import operator
 import os
 import random
 import shlex
+import signal
 import statistics
 import subprocess
 import sys
@@ -39,6 +41,7 @@ from tests.system.testbed import PATIENCE_S, Testbed
 RESTING_KEYS = 20_000
 PAGES_PER_S = 50
 WARM_UP_S = 2
+LOAD_S_MAX = 900
 NEW_KEYS = """
 function request()
   local key = string.format("%07x%07x", math.random(0, 0xfffffff), math.random(0, 0xfffffff))
@@ -83,26 +86,31 @@ def scatter(address: str, keys: int, rng: random.Random) -> None:
             client.batch(sets, idempotent=False)
 
 
-def load(address: str, folder: Path, seconds: int, rng: random.Random) -> range:
+def load(address: str, folder: Path, is_done: Callable[[], bool], rng: random.Random) -> range:
     """Write and read; returns the first slot of each pair that counts."""
     (folder / "load.lua").write_text(NEW_KEYS)
     (folder / "begin").touch()
-    command = [wrk.find(), "-t1", "-c64", f"-d{WARM_UP_S + seconds}s", "-s", folder / "load.lua", f"http://{address}"]
+    command = [wrk.find(), "-t1", "-c64", f"-d{LOAD_S_MAX}s", "-s", folder / "load.lua", f"http://{address}"]
     began_s = time.monotonic() + WARM_UP_S
     with (
         subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as writer,
         closing(http.client.HTTPConnection(address, timeout=PATIENCE_S)) as reader,
     ):
-        while time.monotonic() < began_s + seconds:
+        for number in itertools.count():
+            if number % PAGES_PER_S == 0 and is_done():
+                break
+            assert writer.poll() is None, f"the keys did not double in {LOAD_S_MAX} s; give it fewer --keys"
             time.sleep((0.5 - time.monotonic() * PAGES_PER_S) % 1 / PAGES_PER_S)  # This avoids the edges of slots.
             among_new = keeps_order(int(time.monotonic() / SLOT_S))
             after = f"{rng.getrandbits(56):014x}" if among_new else f"key{rng.randrange(RESTING_KEYS - 100):08d}"
             reader.request("GET", f"/v1/kv?limit=100&after={after}")
             page = reader.getresponse().read()
             assert page.count(b'"key":') == 100, page
+        ended_s = time.monotonic()
+        writer.send_signal(signal.SIGINT)
         told = writer.communicate(timeout=PATIENCE_S)[0]
     assert not (writer.returncode or "Non-2xx" in told or "errors" in told), told  # noqa: PT018
-    return range(int(began_s / SLOT_S) // 2 * 2, int((began_s + seconds) / SLOT_S) - 2, 2)
+    return range(int(began_s / SLOT_S) // 2 * 2, int(ended_s / SLOT_S) - 2, 2)
 
 
 def paired(nodes: Sequence[dict[int, Mark]], firsts: range) -> list[Pair]:
@@ -127,8 +135,8 @@ def row(what: str, of: Callable[[Mark], float], pairs: Sequence[Pair], rng: rand
     return f"{what:32}{kept:10,.1f}{bare:10,.1f}  {kept / bare:.3f} ({drawn[25]:.3f} to {drawn[-26]:.3f})"
 
 
-def order(folder: Path, keys: int, seconds: int) -> None:
-    rng, config = random.Random(1), folder / "dkv.toml"
+def one_doubling(folder: Path, keys: int, rng: random.Random) -> list[Pair]:
+    config = folder / "dkv.toml"
     config.write_text(f"[raft_options]\ncheckpoint_entries = {NEVER}\ncheckpoint_bytes = {NEVER}\n")
     command = [sys.executable, "-m", "tests.benchmarks.switching_node", str(folder), "serve", "--config", str(config)]
     testbed = Testbed(
@@ -136,18 +144,31 @@ def order(folder: Path, keys: int, seconds: int) -> None:
     )
     try:
         testbed.up(3)
-        print(f"writing {keys:,} keys, then measuring for {seconds} s", file=sys.stderr)
+        print(f"writing {keys:,} keys, then measuring until as many more are ordered", file=sys.stderr)
         fill(testbed.healthy().rest, RESTING_KEYS)
         scatter(testbed.healthy().rest, keys, rng)
         leader = testbed.healthy()
-        firsts = load(leader.rest, folder, seconds, rng)
+
+        def has_doubled() -> bool:
+            return (folder / str(leader.pid)).exists() and any(
+                mark.ordered >= 2 * keys + RESTING_KEYS for mark in marks(folder, leader.pid).values()
+            )
+
+        firsts = load(leader.rest, folder, has_doubled, rng)
         assert testbed.healthy().pid == leader.pid, "the leadership moved; measure again"
         pids = sorted((member.pid for member in testbed.survey().members), key=lambda pid: pid != leader.pid)
-        pairs = paired([marks(folder, pid) for pid in pids], firsts)
+        return paired([marks(folder, pid) for pid in pids], firsts)
     finally:
         testbed.down()
+
+
+def order(keys: int, rounds: int) -> None:
+    rng, pairs = random.Random(1), []
+    for _ in range(rounds):
+        with tempfile.TemporaryDirectory() as folder:
+            pairs += one_doubling(Path(folder), keys, rng)
     kept, bare = (Mark(*map(sum, zip(*side, strict=True))) for side in zip(*pairs, strict=True))
-    print(f"{dkv.FORM} form, {len(pairs)} of {len(firsts)} pairs of slots, load average {os.getloadavg()[0]:.1f}")
+    print(f"{dkv.FORM} form, {rounds} rounds, {len(pairs)} pairs of slots, load average {os.getloadavg()[0]:.1f}")
     print(f"{'':32}{'order':>10}{'none':>10}  ratio (95 %)")
     print(f"{'new keys':32}{kept.keys:10,.0f}{bare.keys:10,.0f}")
     print(f"{'of which were ordered':32}{kept.ordered / kept.keys:10.1%}{bare.ordered / bare.keys:10.1%}")
@@ -158,7 +179,7 @@ def order(folder: Path, keys: int, seconds: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.benchmarks.scans", description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000, help="written beforehand (1,000,000)")
-    parser.add_argument("--seconds", type=int, default=120, help="of load, for the order (120)")
+    parser.add_argument("--rounds", type=int, default=1, help="doublings for the order, each with a new cluster (1)")
     parser.add_argument("--only", choices=("pages", "order"))
     options = parser.parse_args()
     if options.only != "order":
@@ -167,8 +188,7 @@ def main() -> None:
             print(f"{options.keys} keys filled in {fill(address, options.keys):.0f} s", flush=True)
             pages(address, options.keys)
     if options.only != "pages":
-        with tempfile.TemporaryDirectory() as folder:
-            order(Path(folder), options.keys, options.seconds)
+        order(options.keys, options.rounds)
 
 
 if __name__ == "__main__":
