@@ -1,39 +1,39 @@
 """``python -m tests.benchmarks.security FOLDER``: what tokens and TLS cost a cluster of three nodes.
 
 Four clusters run side by side: a plain one, one that asks for tokens, one with TLS towards clients and between nodes,
-and a second plain one, whose difference from the first is noise. wrk loads one leader at a time over 64 connections
-that stay open, in short blocks whose order is shuffled each round. Ratios are taken within a round, so that what slows
-the whole machine cancels out. FOLDER gets summary.md and samples.jsonl.
+and a second plain one, whose difference from the first is noise. Each has a wrk whose 64 connections stay open, and
+which is stopped except in its slots.
+
+Two kinds of noise are larger than what a token costs. A shared machine changes its speed from one second to the next,
+so slots are short and shuffled. And two clusters of one kind differ for as long as they live, so each round has new
+ones, and intervals are taken over the rounds. FOLDER gets summary.md and samples.jsonl.
 """
 
 from __future__ import annotations
 
 import argparse
-import asyncio
 import json
-import operator
 import os
 import platform
 import random
-import re
 import secrets
+import signal
 import ssl
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import NamedTuple
-from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
+import msgspec
 import psutil
 from dkv_harness.bench import wrk
 from dkv_harness.bench.dialects import DkvDialect
-from dkv_harness.bench.statistics import of_median
 from dkv_harness.bench.traffic import Traffic, key
 
 import dkv
@@ -41,55 +41,45 @@ from dkv.client import Client
 from tests.pki import Pki
 from tests.system.processes import PATIENCE_S, Process, eventually
 
-VARIANTS = ("plain", "plain again", "token", "TLS")
-LOADS = {"sets": 1, "batches of 10": 10}
+PLAIN = "plain"
+VARIANTS = (PLAIN, "plain again", "token", "TLS")
 NODES, CONNECTIONS, KEYS, VALUE = 3, 64, 10_000, "v" * 100
-BLOCK_S = 2
-WARM_REQUESTS = 10 * CONNECTIONS
-"""wrk connects anew for each block, and its handshakes take tenths of a second. Counting begins after so many."""
-APPLIED = re.compile(r"^dkv_server_proposals_applied\S* (\S+)$", re.MULTILINE)
+SLOT_S, SLOTS = 0.1, 30
+"""Of each cluster in a round. A slot has some thousand requests, so the 64 at its edges hardly count."""
+REST_S = 0.01
+"""After a slot: what is under way gets its answer before another cluster's turn."""
+WARM_UP_S = 1.0
+"""For the handshakes, and to write each key for the first time."""
+ROUND_S_MAX = 120
+SCRIPT = f"""
+dofile({str(wrk.SCRIPT)!r})
+local report = done
+function done(summary) report(summary, {{}}) end
+"""
+"""Without latencies: those of a wrk that is stopped mean nothing, and it takes half a minute to list them."""
 
 
-class Reading(NamedTuple):
-    """The leader's counters at one moment."""
-
-    sets: int
-    at_s: float
-    cpu_s: float
-
-
-@dataclass(frozen=True)
-class Block:
-    """``is_sound``: no request failed, the leader stayed, and enough of the block was left after the warm-up."""
+@dataclass
+class Sample:
+    """The sums over a cluster's slots in one round. ``is_sound``: no request failed, and the leader stayed."""
 
     round: int
-    load: str
     variant: str
-    sets: int
-    failed: int
-    duration_s: float
-    leader_cpu_s: float
-    wrk_cpu_s: float
-    is_sound: bool
-
-    @property
-    def rate(self) -> float:
-        return self.sets / self.duration_s
-
-    @property
-    def leader_us(self) -> float:
-        return self.leader_cpu_s * 1e6 / self.sets
+    sets: int = 0
+    duration_s: float = 0.0
+    leader_cpu_s: float = 0.0
+    wrk_cpu_s: float = 0.0
+    is_sound: bool = False
 
 
 class Variant:
-    """One cluster, which ``stack`` ends."""
+    """One cluster and its load, which ``stack`` ends."""
 
-    def __init__(self, name: str, stack: ExitStack) -> None:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+    def __init__(self, name: str, batch: int, stack: ExitStack) -> None:
+        self._folder = folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         pki = Pki(folder / "pki") if name == "TLS" else None
         root = secrets.token_hex(16) if name == "token" else None
-        self.name, self._scheme = name, "https" if pki else "http"
-        self._opener = build_opener(ProxyHandler({}), HTTPSHandler(context=pki and pki.trusting()))
+        self.name, self._batch, self._scheme, self._stack = name, batch, "https" if pki else "http", stack
         common = ["--groups", "1"]
         if root:
             (folder / "root").touch(0o600)
@@ -106,33 +96,58 @@ class Variant:
         self._pids = {node.ready["rest"]: node.child.pid for node in nodes}
         self._client = stack.enter_context(Client(list(self._pids), PATIENCE_S, token=root, ca=pki and pki.ca))
         eventually(lambda: len(self._client.status()["voters"]), NODES)
-        token = self._client.create_token("bench", read=["k"], write=["k"]) if root else ""
-        self._traffic = {load: traffic(size, token) for load, size in LOADS.items()}
+        self._token = self._client.create_token("bench", read=["k"], write=["k"]) if root else ""
 
-    def measure(self, number: int, load: str) -> Block:
+    def warm_up(self) -> None:
         self._client.set(key(0), VALUE)  # This waits for a leader.
-        leader = self._client.status()["leader"]["rest"]
-        before = self._client.status(leader)
-        with ThreadPoolExecutor(1) as pool:
-            end_s = time.monotonic() + BLOCK_S  # wrk begins a little later, so it still runs then.
-            loading = pool.submit(
-                asyncio.run, wrk.load([leader], CONNECTIONS, self._traffic[load], BLOCK_S, self._scheme)
-            )
-            warm = self._read(leader).sets + WARM_REQUESTS * LOADS[load]
-            while (first := self._read(leader)).sets < warm and first.at_s < end_s:
-                time.sleep(0.05)
-            time.sleep(max(end_s - time.monotonic(), 0))
-            sets, duration_s, cpu_s = map(operator.sub, self._read(leader), first)
-            counted = loading.result()
-        after = self._client.status(leader)
-        has_led = before["role"] == after["role"] == "leader" and before["term"] == after["term"]
-        is_sound = has_led and not counted.failed and sets > 0 and duration_s >= BLOCK_S / 4
-        return Block(number, load, self.name, sets, counted.failed, duration_s, cpu_s, counted.cpu_s, is_sound)
+        self._address = self._client.status()["leader"]["rest"]
+        self._term = self._client.status(self._address)["term"]
+        script, requests = self._folder / "load.lua", self._folder / "traffic"
+        script.write_text(SCRIPT)
+        requests.write_bytes(wrk.encode(traffic(self._batch, self._token), self._address))
+        options = ["-t1", f"-c{CONNECTIONS}", f"-d{ROUND_S_MAX}s", "--timeout", f"{ROUND_S_MAX}s", "-s", script]
+        self._child = subprocess.Popen(
+            [wrk.find(), *options, f"{self._scheme}://{self._address}"],
+            stdout=subprocess.DEVNULL,
+            env={**os.environ, "DKV_BENCH_TRAFFIC": str(requests), "DKV_BENCH_REPORT": str(self._folder / "report")},
+        )
+        self._stack.enter_context(self._child)
+        self._stack.callback(self._child.kill)
+        self._leader, self._wrk = psutil.Process(self._pids[self._address]), psutil.Process(self._child.pid)
+        time.sleep(WARM_UP_S)
+        self._wrk.suspend()
 
-    def _read(self, leader: str) -> Reading:
-        with self._opener.open(f"{self._scheme}://{leader}/metrics", timeout=PATIENCE_S) as reply:
-            (applied,) = APPLIED.findall(reply.read().decode())
-        return Reading(int(float(applied)), time.monotonic(), sum(psutil.Process(self._pids[leader]).cpu_times()[:2]))
+    def take_slot(self, sample: Sample) -> None:
+        """wrk makes one call of ``write`` for a request, with TLS too, and the kernel counts these calls."""
+        writes, leader_s, wrk_s = self._wrk.io_counters().write_count, cpu_s(self._leader), cpu_s(self._wrk)
+        began_s = time.monotonic()
+        self._wrk.resume()
+        time.sleep(SLOT_S)
+        self._wrk.suspend()
+        sample.duration_s += time.monotonic() - began_s
+        time.sleep(REST_S)
+        sample.sets += (self._wrk.io_counters().write_count - writes) * self._batch
+        sample.leader_cpu_s += cpu_s(self._leader) - leader_s
+        sample.wrk_cpu_s += cpu_s(self._wrk) - wrk_s
+
+    def end(self) -> bool:
+        """Whether all was sound."""
+        writes = self._wrk.io_counters().write_count
+        self._wrk.resume()
+        time.sleep(SLOT_S)  # Only its main thread may get the signal, which is so once that sleeps again.
+        self._wrk.send_signal(signal.SIGINT)
+        self._child.wait(PATIENCE_S)
+        report = msgspec.json.decode((self._folder / "report").read_bytes(), type=wrk.Report)
+        failed = report.status + report.connect + report.read + report.write + report.timeout
+        # Each connection has one request without an answer, and two or three writes of its handshake.
+        assert failed or writes <= report.requests + 4 * CONNECTIONS, f"{writes} writes, {report.requests} requests"
+        status = self._client.status(self._address)
+        return not failed and (status["role"], status["term"]) == ("leader", self._term)
+
+
+def cpu_s(process: psutil.Process) -> float:
+    """Of all its threads, by its processor-time clock (``clock_getcpuclockid``): /proc counts in steps of 10 ms."""
+    return time.clock_gettime(~process.pid << 3 | 2)
 
 
 def traffic(size: int, token: str) -> Traffic:
@@ -143,88 +158,93 @@ def traffic(size: int, token: str) -> Traffic:
     return Traffic(tuple(replace(request, token=token) for request in made), tuple(range(len(made))))
 
 
-def rounds(variants: Sequence[Variant], until_s: float, *, with_batches: bool) -> Iterator[Block]:
-    """Two rounds of sets to one of batches, as long as a whole round fits."""
-    rng, (sets, batches) = random.Random(1), LOADS
-    for variant in variants:
-        variant.measure(0, batches)  # This writes the keys for the first time, and does not count.
-    number, round_s = 0, 0.0
-    while (began_s := time.monotonic()) + round_s < until_s:
-        number += 1
-        load = batches if with_batches and number % 3 == 2 else sets
-        print(f"round {number}: {load}, {until_s - began_s:.0f} s left", file=sys.stderr)
-        for variant in rng.sample(variants, len(variants)):
-            yield variant.measure(number, load)
-        round_s = time.monotonic() - began_s
+def one_round(number: int, names: Sequence[str], batch: int) -> list[Sample]:
+    rng = random.Random(number)
+    with ExitStack() as stack:
+        with ThreadPoolExecutor() as pool:
+            variants = list(pool.map(lambda name: Variant(name, batch, stack), rng.sample(names, len(names))))
+        for variant in variants:
+            variant.warm_up()
+        samples = {variant: Sample(number, variant.name) for variant in variants}
+        for _ in range(SLOTS):
+            for variant in rng.sample(variants, len(variants)):
+                variant.take_slot(samples[variant])
+        for variant, sample in samples.items():
+            sample.is_sound = variant.end()
+    return list(samples.values())
 
 
 def ratio(values: Sequence[float]) -> str:
-    interval = of_median(values, random.Random(1))
-    spread = f"{interval.low:.3f} to {interval.high:.3f}" if interval.says_something else "too few rounds"
-    return f"{statistics.median(values):.3f} ({spread})"
+    rng = random.Random(1)
+    drawn = sorted(statistics.geometric_mean(rng.choices(values, k=len(values))) for _ in range(1000))
+    spread = f"{drawn[25]:.3f} to {drawn[-26]:.3f}" if len(values) >= 5 else "too few rounds"
+    return f"{statistics.geometric_mean(values):.3f} ({spread})"
 
 
-def rows(blocks: Sequence[Block]) -> Iterator[str]:
-    plain = {block.round: block for block in blocks if block.variant == "plain" and block.is_sound}
-    paired = [block for block in blocks if block.is_sound and block.round in plain]
-    for load in LOADS:
-        for variant in VARIANTS:
-            ours = [block for block in paired if (block.load, block.variant) == (load, variant)]
-            if not any((block.load, block.variant) == (load, variant) for block in blocks):
-                continue
-            cells = [load, variant, str(len(ours))]
-            for of, style in ((lambda block: block.rate, ",.0f"), (lambda block: block.leader_us, ".1f")):
-                ratios = [of(block) / of(plain[block.round]) for block in ours]
-                cells.append(format(statistics.median(map(of, ours)), style) if ours else "")
-                cells.append(ratio(ratios) if ours and variant != "plain" else "")
+FIGURES: tuple[tuple[Callable[[Sample], float], str], ...] = (
+    (lambda sample: sample.sets / sample.duration_s, ",.0f"),
+    (lambda sample: sample.leader_cpu_s * 1e6 / sample.sets, ".1f"),
+    (lambda sample: sample.wrk_cpu_s * 1e6 / sample.sets, ".1f"),
+)
+
+
+def rows(samples: Sequence[Sample]) -> Iterator[str]:
+    plain = {sample.round: sample for sample in samples if sample.variant == PLAIN and sample.is_sound}
+    for variant in VARIANTS:
+        ours = [sample for sample in samples if sample.variant == variant and sample.is_sound and sample.round in plain]
+        if ours:
+            cells = [variant, str(len(ours))]
+            for of, style in FIGURES:
+                cells.append(format(statistics.median(map(of, ours)), style))
+                cells.append("" if variant == PLAIN else ratio([of(each) / of(plain[each.round]) for each in ours]))
             yield f"| {' | '.join(cells)} |"
 
 
-def summary(blocks: Sequence[Block], flags: str, load_before: float) -> str:
-    table = "\n".join(rows(blocks))
+def summary(samples: Sequence[Sample], batch: int, flags: str, load_before: float) -> str:
+    table = "\n".join(rows(samples))
     return f"""# What tokens and TLS cost
 
-`python -m tests.benchmarks.security FOLDER {flags}` on {os.cpu_count()} cores ({platform.machine()}),
+> {"Single sets" if batch == 1 else f"Batches of {batch}"} with a token and with TLS, beside plain clusters.
+
+`python -m tests.benchmarks.security FOLDER{flags}` on {os.cpu_count()} cores ({platform.machine()}),
 which wrk and all nodes share; dkv {dkv.BUILD}, {ssl.OPENSSL_VERSION},
 Python {platform.python_version()}, {wrk.version()}.
 The load average was {load_before:.1f} before it began.
 
-{NODES} nodes, {CONNECTIONS} connections to the leader, {KEYS:,} keys of {len(VALUE)} bytes,
-blocks of {BLOCK_S} s in turn.
+{NODES} nodes, {CONNECTIONS} connections to the leader that stay open, {KEYS:,} keys of {len(VALUE)} bytes.
+Each round starts new clusters and loads each for {SLOTS} slots of {SLOT_S} s, in shuffled turns.
 The token is not the root token and has rights on one prefix. TLS is on towards clients and between nodes.
-Sets are counted at the leader after a block's first {WARM_REQUESTS} requests, which leaves the handshakes out.
 "plain again" is a second plain cluster and shows the noise.
 
-| load | cluster | rounds | sets/s | rate / plain | leader's processor, µs a set | processor / plain |
-|---|---|--:|--:|---|--:|---|
+| cluster | rounds | sets/s | rate / plain | leader's processor, µs a set | / plain | wrk's, µs a set | / plain |
+|---|--:|--:|---|--:|---|--:|---|
 {table}
 
-Figures are medians. Ratios are taken within each round and have a 95 % bootstrap interval. Left out for a failed
-request, a change of leader or too slow a start: {sum(not block.is_sound for block in blocks)} of {len(blocks)} blocks.
-All are in `samples.jsonl`.
+Figures are medians of the rounds. Ratios are taken within a round, and stand as their geometric mean with a 95 %
+bootstrap interval. Left out for a failed request or a change of leader:
+{sum(not sample.is_sound for sample in samples)} of {len(samples)} samples. All are in `samples.jsonl`.
 """
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.benchmarks.security", description=__doc__)
     parser.add_argument("folder", type=Path, metavar="FOLDER")
-    parser.add_argument("--seconds", type=int, default=235, help="for the whole run (235)")
-    parser.add_argument("--tls", action="store_true", help="only single sets with and without TLS: more rounds of them")
+    parser.add_argument("--rounds", type=int, default=20, help="of about 20 s each (20)")
+    parser.add_argument("--batch", type=int, default=1, help="sets in a request (1)")
+    parser.add_argument("--only", choices=VARIANTS[1:], help="this one beside the plain cluster")
     options = parser.parse_args()
-    names = ("plain", "TLS") if options.tls else VARIANTS
+    names = (PLAIN, options.only) if options.only else VARIANTS
     wrk.find()
     options.folder.mkdir(parents=True, exist_ok=True)
-    until_s, load_before, blocks = time.monotonic() + options.seconds, os.getloadavg()[0], []
-    with ExitStack() as stack, (options.folder / "samples.jsonl").open("w") as samples:
-        print(f"starting {len(names)} clusters", file=sys.stderr)
-        with ThreadPoolExecutor() as pool:
-            variants = list(pool.map(lambda name: Variant(name, stack), names))
-        for block in rounds(variants, until_s, with_batches=not options.tls):
-            blocks.append(block)
-            print(json.dumps(asdict(block)), file=samples, flush=True)
-    if not blocks:
-        sys.exit("The time was up before the first round; give it more --seconds.")
-    text = summary(blocks, f"--seconds {options.seconds}{' --tls' * options.tls}", load_before)
+    load_before, samples = os.getloadavg()[0], []
+    with (options.folder / "samples.jsonl").open("w") as kept:
+        for number in range(1, options.rounds + 1):
+            print(f"round {number} of {options.rounds}", file=sys.stderr)
+            for sample in one_round(number, names, options.batch):
+                samples.append(sample)
+                print(json.dumps(asdict(sample)), file=kept, flush=True)
+    flags = f" --rounds {options.rounds} --batch {options.batch}" + f" --only {options.only}" * bool(options.only)
+    text = summary(samples, options.batch, flags, load_before)
     (options.folder / "summary.md").write_text(text)
     print(text)
 
