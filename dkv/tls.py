@@ -78,13 +78,16 @@ class Pacer:
         readers, self._readers = self._readers, []
         for layer in readers:
             layer.decrypt()
-        for layer in readers:
+        self._deliver(readers)
+
+    def _deliver(self, readers: list[TlsLayer]) -> None:
+        for place, layer in enumerate(readers):
             try:
                 layer.deliver()
-            except Exception as error:  # As under the loop itself, a protocol's error ends its own connection alone.
+            except Exception:  # As under the loop itself, a protocol's error ends its own connection alone.
                 layer.abort()
-                context = {"message": "a protocol failed on what it received", "exception": error}
-                asyncio.get_running_loop().call_exception_handler(context)
+                asyncio.get_running_loop().call_soon(self._deliver, readers[place + 1 :])
+                raise
 
     def add(self, step: Callable[[], None]) -> None:
         self._waiting.append(step)
@@ -162,7 +165,7 @@ class TlsLayer(asyncio.Protocol):
             self._protocol.data_received(data)
 
     def eof_received(self) -> bool | None:
-        if self._is_secure and self._received:
+        if self._is_secure and (self._received or self._decrypted):
             self._read()
             if self._raw.is_closing():
                 return None
