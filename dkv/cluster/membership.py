@@ -451,7 +451,7 @@ class Succession:
 
 
 class AutopilotRunner:
-    """``run`` it on every node; only the leader's does anything."""
+    """``run`` it on every node, and ``follow`` after each turn; only the leader's does anything."""
 
     def __init__(
         self,
@@ -469,6 +469,16 @@ class AutopilotRunner:
         self._clock, self._wall_ms = clock, wall_ms
         self._autopilot: Autopilot | None = None
         self._written: deque[dict[str, str]] = deque(maxlen=DECISIONS_MAX)
+        self._leads = asyncio.Event()
+
+    def follow(self) -> None:
+        if self._replica.is_leader:
+            self._leads.set()
+
+    async def _until_leader(self) -> None:
+        """A follower sleeps, since each wake-up costs an idle node more than the look itself."""
+        self._leads.clear()
+        await self._leads.wait()
 
     def decisions(self) -> list[dict[str, str]]:
         """The last ones of this node: ``at``, ``member``, ``decision``, ``reason``."""
@@ -483,6 +493,7 @@ class AutopilotRunner:
         while True:
             if not self._replica.is_leader:
                 tenure = None
+                await self._until_leader()
             else:
                 tenure, trouble = tenure or Tenure(self._clock.now()), self._succession.trouble
                 if tenure.is_over(self._clock.now(), has_room=trouble is None):
@@ -506,7 +517,9 @@ class AutopilotRunner:
         while True:
             if not self._replica.is_leader:
                 self._autopilot = None
-            elif not self._membership.is_changing:
+                await self._until_leader()
+                continue
+            if not self._membership.is_changing:
                 self._autopilot = self._autopilot or self._new_autopilot()
                 await self._look(self._autopilot)
                 await self._advance()

@@ -300,7 +300,7 @@ class Node:
         components.membership.refresh()
         components.membership.follow()
         components.membership.hear()
-        components.host.after_turn += [components.membership.follow, self._follow_role]
+        components.host.after_turn += [components.membership.follow, components.pilot.follow, self._follow_role]
         components.host.add(components.replica, components.router)
 
     def _open(self, components: Components, label: str) -> None:

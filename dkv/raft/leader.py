@@ -132,6 +132,8 @@ class Leader:
             self._thrift.answered(sender)
         if self._outbox.replied(sender, lost=reply.reset):
             self._library.connected(sender, learner=sender in self._learners)
+        if reply.success and reply.next_index > self._log.last_index:
+            self._outbox.found_level(sender, self._replied_at[sender])
         self._library.deliver(sender, reply)
 
     def is_late(self, sender: NodeId, reply: AppendReply) -> bool:

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 from msgspec.structs import replace
 
+from dkv.clock import NEVER
 from dkv.raft.contracts import Entry, NodeId
 from dkv.raft.messages import EARLY, AppendEntries, Message, SnapshotNotice
 from dkv.raft.options import Options
+
+CONTACT_S: Final = 0.45
+"""A leader hears a level peer at least so often, and twice within ``check_quorum_s``. The heartbeats between ask for no
+reply, which saves an idle node of six groups a quarter of its work. Heirs are chosen by a contact within a second."""
 
 # What the leader has under way to one peer: nothing twice on one link, a bounded window, few and large messages.
 #
@@ -30,15 +36,18 @@ class Outflow:
     """How far the peer may have committed by what the link carries."""
     paused_until: float | None = None
     """While set, the library believes the peer disconnected, so that it stops sending."""
+    quiet_until: float = -NEVER
+    """The peer has confirmed all that the link carries, and need not say so again before this time."""
 
     def forget(self) -> None:
         """What was sent may be lost: the next append goes out whole."""
-        self.term, self.sent_index, self.told_commit_index = -1, -1, -1
+        self.term, self.sent_index, self.told_commit_index, self.quiet_until = -1, -1, -1, -NEVER
 
-    def admit(self, message: AppendEntries) -> AppendEntries:
+    def admit(self, message: AppendEntries, now: float) -> AppendEntries:
         """``message`` without the entries that are under way already; counts the rest.
 
-        What is left with nothing but the news of a commit needs no answer; a heartbeat, which has none, does.
+        What is left with nothing but the news of a commit needs no answer; a heartbeat, which has none, does,
+        unless the peer has just given one.
         """
         end = message.previous_index + len(message.entries)
         if message.term == self.term and message.entries and message.previous_index < self.sent_index:
@@ -51,7 +60,8 @@ class Outflow:
         is_news = message.term == self.term and message.commit_index > self.told_commit_index
         self.term, self.told_commit_index = message.term, message.commit_index
         if not message.entries:
-            return replace(message, quiet=True) if is_news else message
+            return replace(message, quiet=True) if is_news or now < self.quiet_until else message
+        self.quiet_until = -NEVER
         self.in_flight_bytes += size_bytes(message.entries)
         return message
 
@@ -85,6 +95,8 @@ class Outbox:
 
     def __init__(self, options: Options) -> None:
         self._options = options
+        # The heartbeat that asks may be one period later, and its reply may wait for the turn of the next.
+        self._quiet_s = min(CONTACT_S, options.check_quorum_s / 2) - 2 * options.heartbeat_s
         self._messages: list[tuple[NodeId, Message]] = []
         self._last_append: dict[NodeId, int] = {}
         self._flows: dict[NodeId, Outflow] = {}
@@ -104,7 +116,7 @@ class Outbox:
             self._place(node, message)
             return False
         flow = self._flow(node)
-        message = flow.admit(message)
+        message = flow.admit(message, now)
         whole = merged(previous, message, self._options.append_bytes) if isinstance(previous, AppendEntries) else None
         if whole is not None:
             assert position is not None, "merged with the message there"
@@ -124,6 +136,10 @@ class Outbox:
             flow.forget()
         paused, flow.paused_until = flow.paused_until is not None, None
         return paused
+
+    def found_level(self, node: NodeId, now: float) -> None:
+        """``node`` has just confirmed the whole log."""
+        self._flow(node).quiet_until = now + self._quiet_s
 
     def is_paused(self, node: NodeId) -> bool:
         """Its window was full: the sender waits for a reply."""

@@ -102,7 +102,7 @@ class Cluster:
             clock=inside.clock,
             wall_ms=lambda: 0,
         )
-        inside.host.after_turn.append(self.membership.follow)
+        inside.host.after_turn += [self.membership.follow, self.pilot.follow]
         self.piloting = asyncio.ensure_future(self.pilot.run())
 
     def new_membership(self, grow: Callable[[], None] | None = None) -> Membership:

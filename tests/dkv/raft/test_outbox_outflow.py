@@ -36,32 +36,32 @@ def append(previous, last, *, term=TERM, commit=0, quiet=False):
 )
 def test_nothing_goes_twice_over_one_link(first, second, left):
     flow = Outflow(1000)
-    assert flow.admit(first) == first
-    assert flow.admit(second) == left
+    assert flow.admit(first, 0) == first
+    assert flow.admit(second, 0) == left
 
 
 def test_what_was_forgotten_goes_again():
     flow = Outflow(1000)
-    flow.admit(append(1, 5))
+    flow.admit(append(1, 5), 0)
     flow.forget()
-    assert flow.admit(append(1, 5)) == append(1, 5)
+    assert flow.admit(append(1, 5), 0) == append(1, 5)
 
 
 def test_a_shorter_message_does_not_make_the_link_forget_the_longer_one():
     flow = Outflow(1000)
-    flow.admit(append(1, 8))
-    flow.admit(append(1, 3))
-    assert flow.admit(append(3, 9)) == append(8, 9)
+    flow.admit(append(1, 8), 0)
+    flow.admit(append(1, 3), 0)
+    assert flow.admit(append(3, 9), 0) == append(8, 9)
 
 
 def test_the_window_counts_what_is_under_way_until_any_answer():
     each = size_bytes(LOG[:1])
     flow = Outflow(3 * each)
-    flow.admit(append(1, 4))
+    flow.admit(append(1, 4), 0)
     assert not flow.is_full, "exactly the window"
-    flow.admit(append(1, 4))
+    flow.admit(append(1, 4), 0)
     assert flow.in_flight_bytes == 3 * each, "a repetition is not under way twice"
-    flow.admit(append(4, 5))
+    flow.admit(append(4, 5), 0)
     assert flow.is_full
     flow.acknowledged()
     assert not flow.is_full
@@ -73,7 +73,7 @@ def test_a_sender_that_rewinds_at_will_sends_everything_once(steps):
     flow, last, received = Outflow(1 << 20), 1, []
     for back, length in steps:
         previous = max(1, last - back)
-        sent = flow.admit(append(previous, min(previous + length, 10)))
+        sent = flow.admit(append(previous, min(previous + length, 10)), 0)
         assert sent.previous_index == 1 or LOG[sent.previous_index - 2].term == sent.previous_term
         received += [entry.index for entry in sent.entries]
         last = max(last, min(previous + length, 10))
