@@ -1,8 +1,9 @@
 """Requests over several groups, from the side of the node that was asked: prepare in all, then finish in all.
 
 The first attempt asks all groups at once and waits in none. If keys are taken, the next one asks the groups in their
-order and waits in each, which cannot deadlock. This node keeps nothing that matters: if it dies, the leader of any of
-the groups collects the votes and finishes (``settle``). ``dkv.kv.votes`` decides.
+order and waits in each, which cannot deadlock; so does the first, for keys that were just found taken. This node keeps
+nothing that matters: if it dies, the leader of any of the groups collects the votes and finishes (``settle``).
+``dkv.kv.votes`` decides.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from dkv.directory import name_in
 from dkv.errors import DkvError, LeadershipLost, Outcome, TooLarge
 from dkv.groups.atlas import ATTEMPT_S, Atlas
 from dkv.groups.calls import Request
+from dkv.groups.contention import Contention
 from dkv.groups.tasks import Tasks, outcomes, successes, values
 from dkv.groups.writes import Writes
 from dkv.kv.steps import Branch, Finish, Part, Placed, Prepare, Resolve, Stand, TxnId, Verdict, Vote
@@ -62,12 +64,18 @@ class Commits:
         self._preparing: dict[int, None] = {}
         self._finished: dict[GroupId, deque[TxnId]] = defaultdict(lambda: deque(maxlen=FORGET_MAX))
         self._at_work: set[TxnId] = set()
+        self._contention = Contention()
         atlas.calls.serve(StillAtWork, self._still_at_work)
 
     async def commit(self, parts: Mapping[GroupId, Part], deadline: float, *, is_patient: bool) -> Ended:
         """One attempt. Raises ``SlotMoved`` if it certainly had no effect and another one may succeed."""
+        clock, contention = self._atlas.clock, self._contention
+        is_patient = is_patient or contention.is_likely(map(Part.footprint, parts.values()), clock.now())
         with self._attempt() as txn:
-            return await self._conclude(await self._prepare(txn, parts, deadline, is_patient), deadline)
+            ballot = await self._prepare(txn, parts, deadline, is_patient)
+            if taken := [parts[group] for group, vote in ballot.votes.items() if vote.stand is Stand.BLOCKED]:
+                contention.note(map(Part.footprint, taken), clock.now())
+            return await self._conclude(ballot, deadline)
 
     async def _conclude(self, ballot: _Ballot, deadline: float) -> Ended:
         verdict = ballot.verdict
