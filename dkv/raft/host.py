@@ -53,9 +53,10 @@ COMPANY_S: Final = 0.03
 then makes one turn, and one write to each peer, for all of them."""
 TIMER_STEP_S: Final = 0.001
 """uvloop's timers count in milliseconds. A shorter one would ring at once, again and again until its time has come."""
-LINGER_PASSES_MAX: Final = 4
-"""A turn waits only while each pass of the loop brings more writes, so the node is never idle for it. A commit costs as
-much as twenty sets; four passes bring back nearly all clients that the last one has answered."""
+LINGER_PASSES, LINGER_PASSES_MAX = 2, 8
+"""A turn waits only while passes of the loop bring more writes, so the node never sleeps for it. It allows them two,
+because what comes by TLS is served a pass after it was read. A commit costs as much as twenty sets; eight passes bring
+back nearly all clients that the last one has answered."""
 FOLLOW_S: Final = 0.08
 """Turns that only pass messages on call ``after_turn`` no more often. It would be a third of their cost."""
 
@@ -151,7 +152,9 @@ class Host:
         self.channels: dict[GroupId, Channel] = {}
         self._inbox: list[_Letter | Callable[[], None]] = []
         self._inbox_bytes = 0
-        self._again = self._lingers = False
+        self._again = False
+        self._lingers = 0
+        """For how many more passes of the loop."""
         self._phase = Phase.IDLE
         self._turn_handle: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -350,14 +353,15 @@ class Host:
             self._turn_handle = self._loop.call_soon(self._turn_or_linger, 0)
 
     def linger(self) -> None:
-        """More requests are likely with the next pass of the loop, and the turn that is due should take them too."""
-        self._lingers = True
+        """More requests are likely with the next passes of the loop, and the turn that is due should take them too."""
+        self._lingers = LINGER_PASSES
 
     def _turn_or_linger(self, passes: int) -> None:
-        lingers, self._lingers = self._lingers, False
-        if lingers and passes < LINGER_PASSES_MAX:
+        if self._lingers and passes < LINGER_PASSES_MAX:
+            self._lingers -= 1
             self._turn_handle = self._loop.call_soon(self._turn_or_linger, passes + 1)
         else:
+            self._lingers = 0
             self._turn()
 
     def wake_by(self, due: float, group: GroupId) -> None:

@@ -498,6 +498,17 @@ async def test_a_turn_lingers_while_writes_come_and_no_longer_than_its_bound(sce
 
 
 @pytest.mark.asyncio
+async def test_a_turn_lingers_over_one_pass_without_a_write_and_not_over_two(scene: Scene) -> None:
+    scene.host.wake()
+    scene.host.linger()
+    turns = []
+    for _ in range(3):
+        await asyncio.sleep(0)
+        turns.append(scene.host.turns)
+    assert turns == [1, 1, 2]
+
+
+@pytest.mark.asyncio
 async def test_a_probe_needs_no_turn_but_a_stalled_node_is_silent(scene: Scene) -> None:
     scene.replica.confirms = lambda probe: True
     scene.host.deliver("n2.bb", GROUP, encode(ReadProbe(1, 1)))
