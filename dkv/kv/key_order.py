@@ -1,8 +1,8 @@
 """Keys in the order of their UTF-8 bytes, beside tables that have none: what pages of a scan are read from.
 
-Chunks of a few thousand keys, each a sorted part and a tail of whatever came since. A key is put into its chunk and not
-into its place, for most keys are written far more often than anybody looks at them; a reader sorts the tail that it
-comes to. So no call sorts more than one chunk, neither under a million new keys nor while a state is loaded.
+Chunks of a few thousand keys, each some sorted parts and a tail of whatever came since. A key is put into its chunk and
+not into its place, for most keys are written far more often than anybody looks at them; a reader makes a part of the
+tail that it comes to. So no call sorts more than one chunk, under a million new keys or while a state is loaded.
 
 A key that goes is only counted: its name stays until as many of a chunk are gone as it was made for. Readers pass over
 names without a row, and over one that stands twice because its key went and came back. Law: a chunk's names less those
@@ -28,7 +28,7 @@ WAITING_MAX = 8192
 some forty in each chunk. With half as many, and chunks half as long, a new key cost a third more."""
 
 RUN_KEYS, RUNS_MAX = 256, 16
-"""A run takes no more keys once it has so many, and a page looks into each run."""
+"""A run, or a part of a chunk, takes no more keys once it has so many. A page looks into each of them."""
 
 ATTENDED_MAX: Final = 2
 """Chunks divided or tidied with an entry. They fill at the same pace, so that all of them are due at nearly the same
@@ -43,15 +43,19 @@ def end_of(prefix: str) -> str | None:
     return stem[:-1] + chr(ord(stem[-1]) + 1) if stem else None
 
 
-def _merged(chunk: list[str], count: int, tail: list[str], first: str, size: int) -> Iterator[list[str]]:
-    """From ``first`` on, ``size`` of the chunk's first ``count`` names at a time, with those of ``tail`` among them."""
-    taken = bisect_left(tail, first)
-    for begin in range(bisect_left(chunk, first, 0, count), count, size):
-        names = chunk[begin : min(begin + size, count)]
-        stop = bisect_right(tail, names[-1], taken)
-        yield sorted(names + tail[taken:stop]) if taken < stop else names
-        taken = stop
-    yield tail[taken:]
+def _merged(chunk: list[str], ends: list[int], first: str, size: int) -> Iterator[list[str]]:
+    """From ``first`` on, ``size`` names of the chunk's first part at a time, with those of its others among them."""
+    taken = [bisect_left(chunk, first, ends[part - 1] if part else 0, ends[part]) for part in range(len(ends))]
+    for begin in range(taken[0], ends[0], size):
+        names = chunk[begin : min(begin + size, ends[0])]
+        last = names[-1]
+        for part in range(1, len(ends)):
+            start, taken[part] = taken[part], bisect_right(chunk, last, taken[part], ends[part])
+            names += chunk[start : taken[part]]
+        if len(ends) > 1:
+            names.sort()
+        yield names
+    yield sorted([name for part in range(1, len(ends)) for name in chunk[taken[part] : ends[part]]])
 
 
 class KeyOrder:
@@ -60,7 +64,7 @@ class KeyOrder:
     ``with_rows``: those of some names that have a row. It is asked for a whole chunk, to save a call for each name.
     """
 
-    __slots__ = ("_bounds", "_chunks", "_due", "_gone", "_sorted", "fresh", "lost", "runs")
+    __slots__ = ("_bounds", "_chunks", "_due", "_ends", "_gone", "fresh", "lost", "runs")
 
     def __init__(self) -> None:
         self.fresh: list[str] = []
@@ -72,8 +76,8 @@ class KeyOrder:
         self._bounds = [""]
         """What each chunk begins with, at the least; the lists beside it go by the same places."""
         self._chunks: list[list[str]] = [[]]
-        self._sorted = [0]
-        """How many names at the beginning of a chunk are sorted."""
+        self._ends = [[0]]
+        """Where each sorted part of a chunk ends. There is always a first one, which may be empty."""
         self._gone = [0]
         self._due: list[str] = []
         """A name of each chunk that has become too long, or has too many names without a row."""
@@ -95,8 +99,8 @@ class KeyOrder:
             if end is not None and self._bounds[place] >= end:
                 return
             self._complete(place)
-            tail = self._sorted_tail(place)
-            for names in _merged(self._chunks[place], self._sorted[place], tail, first, size):
+            self._make_parts(place)
+            for names in _merged(self._chunks[place], self._ends[place], first, size):
                 stop = len(names) if end is None else bisect_left(names, end)
                 for begin in range(0, stop, size):
                     yield names[begin : min(begin + size, stop)]
@@ -132,7 +136,7 @@ class KeyOrder:
             taken += part
             if len(part) < len(chunk):
                 del chunk[: len(part)]
-                self._sorted[0] = len(chunk)
+                self._ends[0] = [len(chunk)]
             else:
                 self._drop(0)
         self._be_whole()
@@ -141,7 +145,7 @@ class KeyOrder:
     def retire(self) -> Iterator[None]:
         """Drop all names, a chunk a step, and the last ones slowly."""
         chunks = self._chunks
-        self._bounds, self._chunks, self._sorted, self._gone = [""], [[]], [0], [0]
+        self._bounds, self._chunks, self._ends, self._gone = [""], [[]], [[0]], [0]
         self._due, self.fresh, self.lost, self.runs = [], [], [], []
         yield from emptied(chunks)
 
@@ -201,23 +205,27 @@ class KeyOrder:
             yield place - 1, keys[start:stop]
             start = stop
 
-    def _sorted_tail(self, place: int) -> list[str]:
-        """A short tail that still grows stays apart: sorting it in would fetch each name of the chunk from memory."""
-        chunk, count = self._chunks[place], self._sorted[place]
-        if len(chunk) - count <= CHUNK_KEYS // 2:
-            found = chunk[count:]
-            tail = sorted(found)
-            if tail != found or len(tail) <= CHUNK_KEYS // 32:
-                chunk[count:] = tail
-                return tail
-        self._sort(place)
-        return []
+    def _make_parts(self, place: int) -> None:
+        """Leave no tail. Parts stay apart while the chunk grows: to join them would fetch each name from memory."""
+        chunk, ends = self._chunks[place], self._ends[place]
+        if ends[-1] == len(chunk):
+            if len(chunk) - ends[0] > CHUNK_KEYS // 32:
+                self._sort(place)
+        elif len(ends) > RUNS_MAX or len(chunk) > 2 * ends[0]:
+            self._sort(place)
+        else:
+            if len(ends) > 1 and ends[-1] - ends[-2] < RUN_KEYS:
+                ends.pop()
+            tail = chunk[ends[-1] :]
+            tail.sort()
+            chunk[ends[-1] :] = tail
+            ends.append(len(chunk))
 
     def _sort(self, place: int) -> list[str]:
         chunk = self._chunks[place]
-        if self._sorted[place] < len(chunk):
+        if self._ends[place][0] < len(chunk):
             chunk.sort()
-            self._sorted[place] = len(chunk)
+            self._ends[place] = [len(chunk)]
         return chunk
 
     def _attend(self, name: str, with_rows: Callable[[list[str]], list[str]]) -> None:
@@ -239,7 +247,7 @@ class KeyOrder:
         """Keep each key that has a row, once."""
         chunk = self._chunks[place]
         left = with_rows(chunk) if self._gone[place] < len(chunk) else ()
-        self._chunks[place], self._sorted[place], self._gone[place] = list(set(left)), 0, 0
+        self._chunks[place], self._ends[place], self._gone[place] = list(set(left)), [0], 0
 
     def _begin_chunk(self, name: str, with_rows: Callable[[list[str]], list[str]]) -> int:
         """Let a chunk begin at ``name``: its place."""
@@ -252,21 +260,21 @@ class KeyOrder:
         start = bisect_left(chunk, name)
         upper = chunk[start:]
         del chunk[start:]
-        self._sorted[place] = start
-        for column, value in zip(self._columns(), (name, upper, len(upper), 0), strict=True):
+        self._ends[place] = [start]
+        for column, value in zip(self._columns(), (name, upper, [len(upper)], 0), strict=True):
             column.insert(place + 1, value)
         return place + 1
 
     def _columns(self) -> tuple[list[Any], ...]:
         """The lists that go by the same places."""
-        return self._bounds, self._chunks, self._sorted, self._gone
+        return self._bounds, self._chunks, self._ends, self._gone
 
     def _be_whole(self) -> None:
         """After a cut: every key has a chunk to go to."""
         if self._chunks:
             self._bounds[0] = ""
         else:
-            for column, value in zip(self._columns(), ("", [], 0, 0), strict=True):
+            for column, value in zip(self._columns(), ("", [], [0], 0), strict=True):
                 column.append(value)
 
     def _drop(self, place: int) -> None:
@@ -278,5 +286,5 @@ class KeyOrder:
         parts = [chunk[start : start + size] for start in range(0, len(chunk), size)]
         self._bounds[place + 1 : place + 1] = [part[0] for part in parts[1:]]
         self._chunks[place : place + 1] = parts
-        self._sorted[place : place + 1] = map(len, parts)
+        self._ends[place : place + 1] = [[len(part)] for part in parts]
         self._gone[place : place + 1] = [0] * len(parts)

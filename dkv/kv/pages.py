@@ -32,6 +32,8 @@ PAGE_NAMES_MAX = 10_000
 """Names looked at for one page, with a row or without: some 3 ms."""
 
 SLICE_NAMES = 256
+SLICE_NAMES_MIN: Final = 32
+"""A short page takes about as many names from the order as it needs, since each may have to be fetched from memory."""
 
 
 _row = msgspec.msgpack.Decoder(Row).decode
@@ -72,7 +74,8 @@ def _is_seen(key: str, row: Row, clock_ms: int, hold: Hold | None) -> bool:
 
 def _names(query: Query, rows: Rows, hold: Hold | None) -> Iterator[str]:
     first, end = max(query.prefix, f"{query.after}\0" if query.after else ""), end_of(query.prefix)
-    names = chain.from_iterable(rows.order.slices(first, end, SLICE_NAMES))
+    size = min(SLICE_NAMES, max(SLICE_NAMES_MIN, query.limit + 1))
+    names = chain.from_iterable(rows.order.slices(first, end, size))
     if hold is None:
         return names
     others = [hold.names(first, end, SLICE_NAMES)]

@@ -127,6 +127,26 @@ def test_chunks_stay_short_and_few_whatever_comes_and_goes(monkeypatch: pytest.M
     assert ordered.read("") == sorted(ordered.keys)
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_pages_between_writes_are_right_and_leave_few_parts(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    monkeypatch.setattr(key_order, "CHUNK_KEYS", 128)
+    monkeypatch.setattr(key_order, "WAITING_MAX", 16)
+    monkeypatch.setattr(key_order, "RUN_KEYS", 3)
+    rng, ordered, parts = random.Random(seed), Ordered(), set()
+    for _ in range(300):
+        for _ in range(rng.randrange(8)):
+            (ordered.add if rng.random() < 0.8 else ordered.remove)(f"{rng.randrange(1000):03}")
+        ordered.settle()
+        first = f"{rng.randrange(1000):03}"
+        end = f"{first[0]}x"
+        assert ordered.read(first, end, rng.choice((1, 7))) == sorted(key for key in ordered.keys if first <= key < end)
+        parts.update(map(len, ordered.order._ends))
+    assert 4 <= max(parts) <= key_order.RUNS_MAX + 1
+    ordered.read("")
+    ordered.read("")
+    assert max(map(len, ordered.order._ends)) <= 3, "chunks at rest are joined, but for a few names"
+
+
 def test_a_queue_of_keys_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     """New ones at the end, old ones go at the beginning: as of jobs, or of times."""
     monkeypatch.setattr(key_order, "CHUNK_KEYS", 16)
