@@ -6,7 +6,8 @@ gets, in turn over connections that stay open.
 Order: wrk saturates three real nodes with sets of new random keys, while a client reads 50 pages a second at the
 leader. Two clusters differ by more than the order costs, so one cluster is both sides: all its nodes keep the order in
 one tenth of a second and none in the next (``switching_node``). Pages of the first kind of slot come from among the new
-keys, and those of the second from keys that rest, so that all sorting falls on one side. Checkpoints are off.
+keys, and those of the second from keys that rest, so that all sorting falls on one side. Both lie scattered in memory,
+so that fetching a page's rows costs the same on both sides. Checkpoints are off.
 Chunks of the order are all divided at about the same time, once for each doubling of the keys. So a round goes on until
 it has ordered as many keys as were there.
 """
@@ -38,7 +39,7 @@ from tests.benchmarks.recovery import BATCH, NEVER, cluster, fill
 from tests.benchmarks.switching_node import SLOT_S, Mark, keeps_order, marks
 from tests.system.testbed import PATIENCE_S, Testbed
 
-RESTING_KEYS = 20_000
+RESTING_KEYS = 100_000
 PAGES_PER_S = 50
 WARM_UP_S = 2
 LOAD_S_MAX = 900
@@ -79,10 +80,12 @@ def pages(address: str, keys: int) -> None:
 
 
 def scatter(address: str, keys: int, rng: random.Random) -> None:
-    """Keys like those that wrk adds."""
+    """Keys like those that wrk adds, and among them those that rest."""
+    names = [f"{rng.getrandbits(56):014x}" for _ in range(keys)] + [f"key{each:011d}" for each in range(RESTING_KEYS)]
+    rng.shuffle(names)
     with Client([address], timeout=PATIENCE_S) as client:
-        for _ in range(keys // BATCH):
-            sets = [{"cmd": "set", "key": f"{rng.getrandbits(56):014x}", "val": "x" * 16} for _ in range(BATCH)]
+        for first in range(0, len(names), BATCH):
+            sets = [{"cmd": "set", "key": name, "val": "x" * 16} for name in names[first : first + BATCH]]
             client.batch(sets, idempotent=False)
 
 
@@ -102,7 +105,7 @@ def load(address: str, folder: Path, is_done: Callable[[], bool], rng: random.Ra
             assert writer.poll() is None, f"the keys did not double in {LOAD_S_MAX} s; give it fewer --keys"
             time.sleep((0.5 - time.monotonic() * PAGES_PER_S) % 1 / PAGES_PER_S)  # This avoids the edges of slots.
             among_new = keeps_order(int(time.monotonic() / SLOT_S))
-            after = f"{rng.getrandbits(56):014x}" if among_new else f"key{rng.randrange(RESTING_KEYS - 100):08d}"
+            after = f"{rng.getrandbits(56):014x}" if among_new else f"key{rng.randrange(RESTING_KEYS - 100):011d}"
             reader.request("GET", f"/v1/kv?limit=100&after={after}")
             page = reader.getresponse().read()
             assert page.count(b'"key":') == 100, page
@@ -145,7 +148,6 @@ def one_doubling(folder: Path, keys: int, rng: random.Random) -> list[Pair]:
     try:
         testbed.up(3)
         print(f"writing {keys:,} keys, then measuring until as many more are ordered", file=sys.stderr)
-        fill(testbed.healthy().rest, RESTING_KEYS)
         scatter(testbed.healthy().rest, keys, rng)
         leader = testbed.healthy()
 
