@@ -229,7 +229,7 @@ bootstrap interval. Left out for a failed request or a change of leader:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.benchmarks.security", description=__doc__)
     parser.add_argument("folder", type=Path, metavar="FOLDER")
-    parser.add_argument("--rounds", type=int, default=20, help="of about 20 s each (20)")
+    parser.add_argument("--rounds", type=int, default=20, help="of about 25 s each (20)")
     parser.add_argument("--batch", type=int, default=1, help="sets in a request (1)")
     parser.add_argument("--only", choices=VARIANTS[1:], help="this one beside the plain cluster")
     options = parser.parse_args()
