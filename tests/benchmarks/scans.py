@@ -28,7 +28,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 from dkv_harness.bench import wrk
@@ -98,7 +98,9 @@ def load(address: str, folder: Path, is_done: Callable[[], bool], rng: random.Ra
     with (
         subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as writer,
         closing(http.client.HTTPConnection(address, timeout=PATIENCE_S)) as reader,
+        ExitStack() as stack,
     ):
+        stack.callback(writer.kill)  # After a failure nobody waits for the rest of its time.
         for number in itertools.count():
             if number % PAGES_PER_S == 0 and is_done():
                 break

@@ -35,6 +35,7 @@ import psutil
 from dkv_harness.bench import wrk
 from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.traffic import Traffic, key
+from dkv_harness.cluster.process import die_with_parent
 
 import dkv
 from dkv.client import Client
@@ -110,6 +111,7 @@ class Variant:
             [wrk.find(), *options, f"{self._scheme}://{self._address}"],
             stdout=subprocess.DEVNULL,
             env={**os.environ, "DKV_BENCH_TRAFFIC": str(requests), "DKV_BENCH_REPORT": str(self._folder / "report")},
+            preexec_fn=die_with_parent(os.getpid()),  # A wrk that is stopped would never reach its own end.
         )
         self._stack.enter_context(self._child)
         self._stack.callback(self._child.kill)
