@@ -122,6 +122,8 @@ class KeyOrder:
             del ours[low:high]
         self._be_whole()
         taken._be_whole()
+        self._join_if_short(low)  # Else each cut would leave a short chunk more.
+        self._join_if_short(low - 1)
         return taken
 
     def take(self, count: int, with_rows: Callable[[list[str]], list[str]]) -> list[str]:
@@ -239,8 +241,15 @@ class KeyOrder:
         chunk = self._sort(place)
         if len(chunk) >= 2 * CHUNK_KEYS:
             self._divide(place, chunk)
-        elif place and len(chunk) + len(self._chunks[place - 1]) < CHUNK_KEYS:
-            self._chunks[place - 1] += chunk
+        else:
+            self._join_if_short(place)
+
+    def _join_if_short(self, place: int) -> None:
+        """With the chunk before it."""
+        chunks, gone = self._chunks, self._gone
+        if 0 < place < len(chunks) and len(chunks[place - 1]) + len(chunks[place]) < CHUNK_KEYS:
+            chunks[place - 1] += chunks[place]
+            gone[place - 1] += gone[place]
             self._drop(place)
 
     def _tidy(self, place: int, with_rows: Callable[[list[str]], list[str]]) -> None:

@@ -181,6 +181,17 @@ def test_a_key_that_went_and_came_back_is_counted_once_where_its_chunk_is_divide
     ordered.check_counts()
 
 
+def test_prefixes_that_are_cut_out_leave_no_chunks_behind() -> None:
+    ordered = Ordered()
+    for number in range(300):
+        for key in (f"job/{number}/a", f"job/{number}/b", f"job/{number}x"):
+            ordered.add(key)
+        ordered.cut(f"job/{number}/", f"job/{number}0")
+        ordered.check_counts()
+    assert len(ordered.order._chunks) == 1
+    assert ordered.read("") == sorted(ordered.keys)
+
+
 def test_an_order_is_taken_apart_in_steps() -> None:
     ordered = Ordered()
     for number in range(20_000):
