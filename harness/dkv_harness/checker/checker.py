@@ -172,6 +172,11 @@ class Checker:
         """What the operations are taken to mean. Raises HistoryError if that cannot be inferred."""
         return self._model or starting_with(infer(self.operations), self._initial)
 
+    def adopt(self, model: Model) -> None:
+        """A model that was chosen by the operations, before the first verdict."""
+        assert all(key.verdict is None for key in self._keys.values()), "keys were judged by another model"
+        self._model = model
+
     def history(self, key: str | None) -> Sequence[Operation]:
         """A key's operations."""
         return self._keys[key].all

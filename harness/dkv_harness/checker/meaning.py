@@ -16,7 +16,7 @@ from dkv_harness.checker.models import MODELS, infer, starting_with
 from dkv_harness.checker.transactions import TRANSACTIONS, are_lists
 from dkv_harness.checker.verdicts import Judgement
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.history.operations import HistoryError, pair
+from dkv_harness.history.operations import HistoryError, Operation
 from dkv_harness.history.records import Validity
 
 READS = ("read", "get")
@@ -45,13 +45,13 @@ AS_TOLD = Meaning()
 
 def judge(events: Iterable[Event], meaning: Meaning, steps_max: int) -> tuple[Checker, Judgement]:
     """A whole history. Raises HistoryError."""
-    taken = _nil_unknown(events) if meaning.nil_unknown else list(events)
-    checker = fed(taken, _model(taken, meaning), steps_max)
+    checker = fed(_nil_unknown(events) if meaning.nil_unknown else events, steps_max=steps_max)
+    checker.adopt(_model(checker.operations, meaning))
     return checker, checker.verdict()
 
 
-def _model(events: Sequence[Event], meaning: Meaning) -> Model:
-    model = meaning.model or infer(pair(events))
+def _model(operations: Sequence[Operation], meaning: Meaning) -> Model:
+    model = meaning.model or infer(operations)
     if isinstance(model, str):
         if model not in MODELS:
             raise HistoryError(f"there is no model {model!r}, only {', '.join(sorted(MODELS))}")
@@ -62,7 +62,7 @@ def _model(events: Sequence[Event], meaning: Meaning) -> Model:
         model = BANK_WITH_OVERDRAFTS
     by_key = meaning.initial_values
     if model is TRANSACTIONS and (by_key or meaning.promise):
-        actions = model.actions(pair(events))
+        actions = model.actions(operations)
         if by_key and are_lists(actions):
             raise HistoryError("--initial-values is for registers, and these transactions append to lists")
         # Otherwise a key begins with whatever is read first, even with the value of a transaction that failed.
