@@ -6,7 +6,9 @@ import json
 import logging
 import os
 import re
+import select
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -93,6 +95,11 @@ def flooded() -> Iterator[tuple[logs.Log, logging.Logger, int]]:
     logger.setLevel(logging.INFO)
     logger.addHandler(log.entrance)
     try:
+        # The writer may not get to run during the flood, and would then leave room in the pipe.
+        deadline = time.monotonic() + 30
+        while select.select([], [writer], [], 0)[1]:
+            assert time.monotonic() < deadline, "the pipe does not fill"
+            logger.info("x" * 1000)
         for _ in range(2000):
             logger.info("x" * 1000)
         yield log, logger, reader
