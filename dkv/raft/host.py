@@ -112,6 +112,19 @@ class _Letter:
     def __init__(self, replica: Replica[Any], sender: NodeId, message: Message) -> None:
         self.replica, self.sender, self.message = replica, sender, message
 
+    @property
+    def group(self) -> GroupId:
+        return self.replica.group
+
+
+class _Call:
+    """Anything else that waits for the turn. It goes with its ``group``, and then its ``waiter`` is told."""
+
+    __slots__ = ("call", "group", "waiter")
+
+    def __init__(self, group: GroupId, call: Callable[[], None], waiter: Waiter | None = None) -> None:
+        self.group, self.call, self.waiter = group, call, waiter
+
 
 class Phase(StrEnum):
     """Where the turn stands."""
@@ -150,8 +163,10 @@ class Host:
         self._up: dict[NodeId, None] = {}
         self._working: dict[GroupId, int] = {}
         self.channels: dict[GroupId, Channel] = {}
-        self._inbox: list[_Letter | Callable[[], None]] = []
+        self._inbox: list[_Letter | _Call] = []
         self._inbox_bytes = 0
+        self._awaiting_end: list[asyncio.Future[None]] = []
+        """Those who wait for the end of a turn."""
         self._again = False
         self._lingers = 0
         """For how many more passes of the loop."""
@@ -178,24 +193,31 @@ class Host:
         """Take a group into the turn."""
         assert replica.group not in self._seats, f"group {replica.group} is already on this node"
         self._seats[replica.group] = _Seat(replica, source)
-        self._inbox += [partial(replica.peer_up, node) for node in self._up]
+        self._inbox += [_Call(replica.group, partial(replica.peer_up, node)) for node in self._up]
         self.wake(replica.group)
 
     async def between_turns(self) -> None:
         """Until the caller awaits anything else, all that the groups have recorded is on disk."""
-        while self._phase is not Phase.IDLE:  # noqa: ASYNC110 - rare, and only while the disk is slow or full
-            await asyncio.sleep(STALL_RETRY_S / 10)
+        while self._phase is not Phase.IDLE:
+            await self._end_of_turn()
+
+    def _end_of_turn(self) -> asyncio.Future[None]:
+        """Whoever awaits it goes on before the next turn. Polling would not do: on a slow disk a busy node is between
+        two turns for a single pass of the loop."""
+        ended = self._loop.create_future()
+        self._awaiting_end.append(ended)
+        return ended
 
     async def remove(self, group: GroupId, error: DkvError) -> None:
-        """Take a group out, and give its readers ``error``. On return nothing touches its files any more."""
-        while True:
-            await self.between_turns()
-            self.wake(group)
-            self._turn()  # What has come for it must not be left in the inbox.
-            if self._phase is Phase.IDLE and not self._working.get(group):
-                break
-            await asyncio.sleep(STALL_RETRY_S)
+        """Take a group out, and give ``error`` to all who wait for it. On return nothing touches its files any more."""
+        while self._phase is not Phase.IDLE or self._working.get(group):
+            await self._end_of_turn()
         seat = self._seats.pop(group)
+        ours = [each for each in self._inbox if each.group == group]
+        self._inbox = [each for each in self._inbox if each.group != group]
+        for each in ours:  # To Raft, the letters among them are lost messages.
+            if isinstance(each, _Call) and each.waiter is not None:
+                each.waiter.fail(error)
         seat.source.refuse(error)
         for _ in seat.replica.close(error):
             await asyncio.sleep(0)
@@ -240,21 +262,21 @@ class Host:
     def peer_up(self, node: NodeId) -> None:
         """Our sending link to ``node`` is established."""
         self._up[node] = None
-        for seat in self._seats.values():
-            self._call(partial(seat.replica.peer_up, node))
+        for group, seat in self._seats.items():
+            self._call(group, partial(seat.replica.peer_up, node))
 
     def peer_down(self, node: NodeId, *, reset: bool) -> None:
         """Our sending link to ``node`` ended; ``reset``: its process closed it."""
         self._up.pop(node, None)
-        for seat in self._seats.values():
-            self._call(partial(seat.replica.peer_down, node, reset=reset))
+        for group, seat in self._seats.items():
+            self._call(group, partial(seat.replica.peer_down, node, reset=reset))
         for channel in self.channels.values():
             channel.lost(node)
 
     def peer_lost(self, node: NodeId) -> None:
         """The process of ``node`` closed the link by which it sent to us."""
-        for seat in self._seats.values():
-            self._call(partial(seat.replica.peer_lost, node))
+        for group, seat in self._seats.items():
+            self._call(group, partial(seat.replica.peer_lost, node))
         for channel in self.channels.values():
             channel.lost(node)
 
@@ -278,7 +300,7 @@ class Host:
         error = future.exception()
         if isinstance(error, Exception) or error is None:
             outcome = error if error is not None else future.result()
-            self._threadsafe(self._call, partial(done, outcome))
+            self._threadsafe(self._call, ALL_GROUPS, partial(done, outcome))
         else:
             self._threadsafe(self._broken, error)
 
@@ -286,8 +308,8 @@ class Host:
         if not self._loop.is_closed():
             self._loop.call_soon_threadsafe(function, *arguments)
 
-    def _call(self, call: Callable[[], None]) -> None:
-        self._inbox.append(call)
+    def _call(self, group: GroupId, call: Callable[[], None], waiter: Waiter | None = None) -> None:
+        self._inbox.append(_Call(group, call, waiter))
         self.wake()
 
     # ---- what callers ask for
@@ -295,24 +317,31 @@ class Host:
     def begin_wait_applied(self, group: GroupId, index: int, deadline: float, ticket: Ticket) -> Waiter:
         """Read your writes: the ticket completes once ``index`` is applied here."""
         call = partial(self._seats[group].replica.wait_applied, index)
-        return self._begin(f"wait for index {index}", deadline, call, ticket, appends=False)
+        return self._begin(group, f"wait for index {index}", deadline, call, ticket, appends=False)
 
     async def add_voter(self, group: GroupId, node: NodeId, deadline: float) -> None:
-        await self._ask("addition of a voter", deadline, partial(self._seats[group].replica.add_voter, node))
+        await self._ask(group, "addition of a voter", deadline, partial(self._seats[group].replica.add_voter, node))
 
     async def remove_voter(self, group: GroupId, node: NodeId, deadline: float) -> None:
-        await self._ask("removal of a voter", deadline, partial(self._seats[group].replica.remove_voter, node))
+        await self._ask(group, "removal of a voter", deadline, partial(self._seats[group].replica.remove_voter, node))
 
     async def transfer(self, group: GroupId, target: NodeId | None, deadline: float) -> None:
         """Completes when another leader is known."""
         call = partial(self._seats[group].replica.transfer, target)
-        await self._ask("transfer of the leadership", deadline, call)
+        await self._ask(group, "transfer of the leadership", deadline, call)
 
-    async def _ask(self, what: str, deadline: float, ask: Callable[[Ticket], None]) -> Any:
-        return await self.waiters.outcome(lambda ticket: self._begin(what, deadline, ask, ticket, appends=True))
+    async def _ask(self, group: GroupId, what: str, deadline: float, ask: Callable[[Ticket], None]) -> Any:
+        return await self.waiters.outcome(lambda ticket: self._begin(group, what, deadline, ask, ticket, appends=True))
 
     def _begin(
-        self, what: str, deadline: float, ask: Callable[[Ticket], None], ticket: Ticket, *, appends: bool
+        self,
+        group: GroupId,
+        what: str,
+        deadline: float,
+        ask: Callable[[Ticket], None],
+        ticket: Ticket,
+        *,
+        appends: bool,
     ) -> Waiter:
         waiter = Waiter(what, deadline, ticket)
 
@@ -322,7 +351,7 @@ class Host:
                 ask(waiter)
 
         self.waiters.add(waiter)
-        self._call(hand_over)
+        self._call(group, hand_over, waiter)
         return waiter
 
     # ---- the turn
@@ -393,7 +422,7 @@ class Host:
             if isinstance(each, _Letter):
                 self._receive(each.replica, each.sender, each.message)
             else:
-                each()
+                each.call()
         now = self._clock.now()
         self._active = [seat for seat in self._seats.values() if seat.has_work or seat.due <= now]
         for seat in self._active:
@@ -434,6 +463,10 @@ class Host:
             log.warning("there is room on the disk again: this node goes on")
         self._phase, self.space.full = Phase.IDLE, False
         self.turns += 1
+        while self._awaiting_end:  # They come first in the loop's queue, before anything here schedules a turn.
+            ended = self._awaiting_end.pop()
+            if not ended.cancelled():
+                ended.set_result(None)
         if commit_s is not None:
             self._metrics.fsync_duration.observe(commit_s)
             if commit_s > COMMIT_S_MAX:

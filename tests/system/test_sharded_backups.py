@@ -79,9 +79,6 @@ def saved_under_load(nodes):
 def old(tmp_path_factory):
     """A cluster that was backed up and then killed. ``n1`` had all groups at first, and has closed one."""
     home, flags = tmp_path_factory.mktemp("old"), ("--groups", "3", "--replicas", "1")
-    # A removed replica gets the log for a while, and one whose disk is slow closes late: its copy would not be old.
-    (home / "dkv.toml").write_text("[raft_options]\nfarewell_s = 0.001\n")
-    flags += ("--config", str(home / "dkv.toml"))
     with closing(Process(home, "n1", *flags)) as first, client_of(first.wait_ready()) as client:
         settle(client)
         with closing(Process(home, "n2", *flags, "--join", first.ready["gossip"])) as second:

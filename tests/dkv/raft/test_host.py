@@ -20,6 +20,7 @@ from dkv.raft.contracts import DiskFull, NodeId
 from dkv.raft.host import LINGER_PASSES_MAX, Host, Phase
 from dkv.raft.messages import HigherTerm, Message, ReadProbe, Vote, encode
 from dkv.raft.space import Room, room_on
+from dkv.raft.waiters import FutureTicket
 
 pytestmark = pytest.mark.plain
 
@@ -256,12 +257,47 @@ async def test_a_group_goes_only_when_its_files_are_at_rest(scene: Scene) -> Non
     scene.replica.close = lambda error: scene.diary.append("close") or ()
     scene.host.background(may_end.wait, lambda outcome: scene.diary.append("flushed"), GROUP)
     removal = asyncio.ensure_future(scene.host.remove(GROUP, ShuttingDown("It moves.")))
+    scene.host.wake()
     await scene.wait(lambda: "settle" in scene.diary)
     may_end.set()
     await removal
     assert [each for each in scene.diary if each in ("flushed", "close")] == ["flushed", "close"]
     scene.host.deliver("n2.bb", GROUP, encode(Vote(term=1)))
     assert scene.host.refused_frames == {"unknown_group": 1}
+
+
+@pytest.mark.asyncio
+async def test_what_waited_for_a_group_goes_with_it(scene: Scene) -> None:
+    other, moved = FakeReplica([]), ShuttingDown("It moves.")
+    other.group, scene.replica.close = 2, lambda error: ()
+    scene.host.add(other, FakeSource())
+    scene.host.peer_up("n2.bb")
+    for group in (GROUP, 2):
+        scene.host.deliver("n2.bb", group, encode(Vote(term=1)))
+    ticket = FutureTicket(asyncio.get_running_loop())
+    scene.host.begin_wait_applied(GROUP, 7, float("inf"), ticket)
+    await scene.host.remove(GROUP, moved)
+    assert ticket.future.exception() is moved
+    await scene.wait(lambda: "settle" in other.diary)
+    assert other.diary[:2] == ["up n2.bb", "receive n2.bb"]
+    assert (scene.diary, scene.replica.tickets) == (["commit", "send n2.bb 1"], [])
+
+
+@pytest.mark.asyncio
+async def test_groups_come_and_go_while_a_slow_disk_is_always_busy(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(host_module, "COMMIT_S_MAX", -1.0)
+    scene.storage.wrote, scene.replica.busy_turns = True, 10**9
+    scene.replica.close = lambda error: scene.diary.append("close") or ()
+    scene.host.wake()
+    for waiting in (scene.host.between_turns, lambda: scene.host.remove(GROUP, ShuttingDown("It moves."))):
+        await scene.wait(lambda: scene.host.phase is Phase.WRITING)
+        turns = scene.host.turns
+        async with asyncio.timeout(60):
+            await waiting()
+        assert (scene.host.phase, scene.host.turns) == (Phase.IDLE, turns + 1)
+    assert scene.diary[-2:] == ["settle", "close"]
 
 
 @pytest.mark.asyncio
