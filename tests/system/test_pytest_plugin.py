@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import shlex
 import subprocess
 import sys
@@ -105,10 +106,12 @@ def test_what_no_cluster_can_be_is_refused(wrong: dict[str, Any], told: str, dkv
 
 
 def test_faults_by_plan_and_by_hand(dkv_cluster: MakeCluster) -> None:
-    cluster = dkv_cluster(n=3, faults="kill,pause", seed=3, time_s=10.0, port_offset=4500)
+    cluster = dkv_cluster(n=3, faults="kill,pause", seed=3, time_s=5.0, port_offset=4500)
     done = 0
     with cluster.client(timeout_s=10.0) as client, cluster.client(timeout_s=10.0) as other:
-        for number in range(150):
+        for number in itertools.count():
+            if not cluster.tormented:
+                break
             try:
                 client.set(f"k{number % 5}", f"v{number}")
                 assert other.get(f"k{number % 5}") == f"v{number}"
