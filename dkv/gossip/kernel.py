@@ -91,6 +91,7 @@ class Kernel:
             profile=profile,
             envelope=Envelope(label, keyring),
             get_broadcasts=self.serf.get_broadcasts,
+            has_broadcasts=self.serf.has_broadcasts,
             local_state=self.serf.local_state,
             ack_payload=ack_payload,
             identity_in=partial(_tag_in, identity_tag),

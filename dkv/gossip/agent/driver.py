@@ -262,8 +262,7 @@ TIMER_SLACK_S: Final = 0.0015
 """uvloop rounds to milliseconds, and may ring so much too early. A third of all calls would then find nothing due."""
 
 LOOK_AGAIN_S: Final = 1.0
-"""At the latest. The kernel wants to be called every half second anyway; a clock whose rate changes meanwhile could
-make us sleep much longer."""
+"""At the latest: a clock whose rate changes meanwhile could make us sleep much too long."""
 
 
 class Driver:

@@ -64,6 +64,7 @@ class Swim:
         envelope: Envelope = PLAIN,
         compressed: bool = False,
         get_broadcasts: GetBroadcasts = lambda overhead_bytes, limit_bytes: [],
+        has_broadcasts: Callable[[], bool] = lambda: False,
         local_state: Callable[[bool], bytes] = lambda join: b"",
         ack_payload: Callable[[], bytes] = lambda: b"",
         identity_in: Callable[[bytes], str] = lambda meta: "",
@@ -71,8 +72,9 @@ class Swim:
         """``address``: where others reach us. ``new_nonce``: 12 fresh random bytes, needed with a keyring.
 
         Of the layer above: ``get_broadcasts(overhead_bytes, limit_bytes)`` gives payloads to gossip, each of which
-        costs its size and the overhead; ``local_state(join)`` its part of a push/pull; ``ack_payload()`` what goes
-        with our acks (a coordinate); ``identity_in(meta)`` who a member is at any address, if it says so.
+        costs its size and the overhead; ``has_broadcasts()`` whether it has any; ``local_state(join)`` its part of a
+        push/pull; ``ack_payload()`` what goes with our acks (a coordinate); ``identity_in(meta)`` who a member is at
+        any address, if it says so.
         """
         assert address.port, "members are told a port of 0 as their own"
         _check_meta(meta)
@@ -80,6 +82,9 @@ class Swim:
         self.awareness = Awareness(profile.awareness_max_multiplier)
         self._profile, self._rng, self._name, self._address = profile, rng, name, address
         self._ack_payload, self._identity_in = ack_payload, identity_in
+        self._has_broadcasts = has_broadcasts
+        self._silent_since: float | None = None
+        """The last round of gossip, while the next waits for something to tell."""
         self._events: deque[Event] = deque()
         self._sequence = rng.getrandbits(31)
         self._timers, self._members, self._broadcasts = Timers(), Members(rng), Broadcasts()
@@ -114,6 +119,7 @@ class Swim:
 
     def packets_to_send(self, now: float) -> list[tuple[bytes, Address]]:
         """Datagrams, in this order, each with its destination."""
+        self._resume_gossip(now)
         return self._outbox.drain()
 
     def send_user_message(self, payload: bytes, address: Address, now: float) -> None:
@@ -159,7 +165,7 @@ class Swim:
     # --- time and events ------------------------------------------------------------------------------------------
 
     def next_timer(self) -> float:
-        """When ``fire_timer`` is due, at the latest after the next gossip interval."""
+        """When ``fire_timer`` is due, at the latest after the next probe interval."""
         return self._timers.next_due()
 
     def fire_timer(self, now: float) -> None:
@@ -327,6 +333,9 @@ class Swim:
 
     def _gossip(self, now: float) -> None:
         """To a few members at random, the lately dead among them: they may be alive, and then object."""
+        if not self._has_gossip():
+            self._silent_since = now  # An idle node would wake for each empty round.
+            return
         self._timers.set(Timer.GOSSIP, now + self._profile.gossip_interval_s)
 
         def listens(node: NodeState) -> bool:
@@ -337,6 +346,16 @@ class Swim:
         for node in self._members.pick(self._profile.gossip_nodes, listens):
             if not self._outbox.gossip_to(node):
                 break
+
+    def _has_gossip(self) -> bool:
+        return bool(self._broadcasts) or self._has_broadcasts()
+
+    def _resume_gossip(self, now: float) -> None:
+        """In the old rhythm, so that those who hear the same news do not all pass it on at once."""
+        if self._silent_since is not None and self._has_gossip():
+            interval_s = self._profile.gossip_interval_s
+            self._timers.set(Timer.GOSSIP, now + interval_s - (now - self._silent_since) % interval_s)
+            self._silent_since = None
 
     def _our_ping(self, target: str) -> Ping:
         self._sequence = (self._sequence + 1) & U32_MAX

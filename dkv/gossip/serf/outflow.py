@@ -45,6 +45,10 @@ class Outflow:
     def farewell_is_told(self) -> bool:
         return _LEAVE not in self.intents
 
+    @property
+    def is_empty(self) -> bool:
+        return not (self.intents or self.queries or self.events)
+
     def take(self, overhead_bytes: int, limit_bytes: int, members: int) -> list[bytes]:
         """Payloads for one packet; each costs its size and the overhead. ``members``: how many there are."""
         transmits_max = self._profile.retransmit_limit(members)

@@ -121,6 +121,9 @@ class Serf:
         """Payloads to gossip, Serf's type byte first; each costs its size and the overhead."""
         return self._outflow.take(overhead_bytes, limit_bytes, max(1, len(self._presence.roster)))
 
+    def has_broadcasts(self) -> bool:
+        return not self._outflow.is_empty
+
     def local_state(self, join: bool) -> bytes:
         """Our part of a push/pull, whatever ``join`` says. Strangers' events and names cannot make it too large."""
         roster = self._presence.roster

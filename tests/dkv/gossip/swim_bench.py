@@ -36,6 +36,7 @@ class Bench:
             new_nonce=lambda: bytes(12),
             envelope=envelope,
             get_broadcasts=self.get_broadcasts,
+            has_broadcasts=lambda: bool(self.extra),
             local_state=lambda join: b"serf's",
             ack_payload=lambda: b"coordinate",
             **options,  # type: ignore[arg-type]

@@ -185,3 +185,19 @@ def test_a_direct_message_takes_no_gossip_with_it() -> None:
     bench.swim.send_user_message(b"an answer", B, bench.now)
     assert bench.sent() == [(User(payload=b"an answer"), B)]
     assert bench.extra == [b"a query"]
+
+
+def test_rounds_of_gossip_rest_while_there_is_nothing_to_tell_and_keep_their_rhythm() -> None:
+    bench = Bench("b", profile=replace(LAN, probe_interval_s=100.0, push_pull_interval_s=100.0))
+    first_s, interval_s = bench.swim.next_timer(), LAN.gossip_interval_s
+    assert list(bench.run(10.0))
+    assert bench.swim.next_timer() >= 100.0
+    for news in (lambda: bench.extra.append(b"an event"), lambda: bench.hear(alive("c"))):
+        news()
+        assert bench.sent() == []
+        due_s = bench.swim.next_timer()
+        assert bench.now < due_s <= bench.now + interval_s
+        assert (due_s - first_s) / interval_s == pytest.approx(round((due_s - first_s) / interval_s))
+        assert list(bench.run(interval_s))
+        list(bench.run(10.03))
+        assert bench.swim.next_timer() >= 100.0

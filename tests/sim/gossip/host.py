@@ -65,6 +65,7 @@ class Host:
             envelope=settings.envelope,
             compressed=settings.compressed,
             get_broadcasts=self._get_broadcasts,
+            has_broadcasts=lambda: bool(self.user),
             local_state=lambda join: b"\x02\x80",
         )
         self.take_events()
