@@ -9,21 +9,20 @@ from __future__ import annotations
 import json
 import re
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, BinaryIO
 
 import msgspec
 
-from dkv_harness.history import edn, intervals, jepsen, porcupine, tables, times
+from dkv_harness.history import edn, intervals, jepsen, lines, porcupine, tables, times
 from dkv_harness.history.events import FORMAT, VERSION, Event, Header
 from dkv_harness.history.operations import HistoryError
 from dkv_harness.history.text import NoText, decoded
 from dkv_harness.history.times import Ordered
 
 ENCODER = msgspec.json.Encoder()
-EVENTS = msgspec.json.Decoder(Event, strict=False)  # spreadsheets and scripts make texts of numbers
 HEADERS = msgspec.json.Decoder(Header, strict=False)
 JSON_START = re.compile(r'\s*\[?\s*\{\s*"')
 OWN = re.compile(r'\s*\{[^{}\n]*"format"')
@@ -153,34 +152,15 @@ def _unpacked(content: bytes) -> bytes:
         raise HistoryError(f"this begins like a file of gzip and is none: {error}") from error
 
 
-def _lines(text: str) -> Iterator[str]:
-    """With their ends, one at a time: millions at once would take more memory than their events."""
-    start = 0
-    while start < len(text):
-        end = text.find("\n", start) + 1 or len(text)
-        yield text[start:end]
-        start = end
-
-
 def _own(text: str) -> History:
-    header: Header | None = None
-    events: list[Event] = []
-    for number, line in enumerate(_lines(text), 1):
-        if line.isspace():
-            continue
-        try:
-            if header is None:
-                header = HEADERS.decode(line)
-            else:
-                events.append(EVENTS.decode(line))
-        except msgspec.MsgspecError as error:
-            if not line.endswith("\n"):  # The last line may be cut.
-                break
-            raise HistoryError(f"line {number} is no event of a history: {error}") from error
+    start = lines.end_of_line(text, text.index("{"))
+    header = next(iter(lines.records(HEADERS, text, 0, start)), None)
+    events = lines.Events(text, start)
     if header is None or header.format != FORMAT or not 1 <= header.version <= VERSION:
         header = header or Header()
         raise HistoryError(
             f"this is a {header.format} of version {header.version}; "
             f"this program reads {FORMAT} up to version {VERSION}: use a newer one"
         )
-    return _history(f"{FORMAT} {header.version}", header, times.ordered(events, [event.time_s for event in events]))
+    told = Ordered(events) if events.in_order else times.ordered(list(events), [event.time_s for event in events])
+    return _history(f"{FORMAT} {header.version}", header, told)

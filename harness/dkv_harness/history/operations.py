@@ -96,6 +96,8 @@ class Pairing:
     operations: list[Operation] = field(default_factory=list)
     events: int = 0
     _open: dict[int, Operation] = field(default_factory=dict)
+    _names: dict[str, str] = field(default_factory=dict)
+    """Each once. A decoder makes a new text of each name, and they would be a third of an operation's memory."""
 
     def feed(self, event: Event) -> Operation | None:
         """The operation that this event begins or ends; None for one that belongs to no operation. May raise
@@ -131,10 +133,14 @@ class Pairing:
                 f"event {position + 1}: process {event.process} begins a {event.f} "
                 f"while its {before.f} from event {before.invoked + 1} has not ended"
             )
-        operation = Operation(event.process, event.f, event.key, event.value, position, event.time_s, node=event.node)
+        f, key = self._shared(event.f), None if event.key is None else self._shared(event.key)
+        operation = Operation(event.process, f, key, event.value, position, event.time_s, node=event.node)
         self._open[event.process] = operation
         self.operations.append(operation)
         return operation
+
+    def _shared(self, name: str) -> str:
+        return self._names.setdefault(name, name)
 
 
 def pair(events: Iterable[Event]) -> list[Operation]:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from dkv_harness.history import files
+from dkv_harness.history import files, lines
 from dkv_harness.history.events import Event, EventType, Header
 from dkv_harness.history.operations import MISMATCH, NEVER, HistoryError, Operation, pair
 
@@ -412,14 +412,29 @@ def test_every_cut_of_the_last_line_is_passed_over(tmp_path: Path) -> None:
 
 
 def test_a_broken_line_in_the_middle_is_not() -> None:
-    lines = [
+    rows = [
         b'{"format":"dkv-history","version":1}',
         b'{"process":0,"ty',
         b'{"process":0,"type":"invoke","f":"read"}',
         b"",
     ]
     with pytest.raises(HistoryError, match="line 2"):
-        files.parse(b"\n".join(lines))
+        files.parse(b"\n".join(rows))
+
+
+@pytest.mark.parametrize("block_characters", [1, 150, 10_000])
+def test_blocks_of_lines_do_not_show(block_characters: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lines, "BLOCK_CHARACTERS", block_characters)
+    files.write(tmp_path / "history", Header(), EVENTS)
+    header, a, b, c, d = (tmp_path / "history").read_bytes().splitlines(keepends=True)
+    events = files.parse(b"\n" + header + a + b" \n" + b + c + d + b"\n").events
+    assert list(events) == list(events) == [events[place] for place in range(len(events))] == EVENTS
+    assert (events[-1], events[1:3]) == (EVENTS[-1], EVENTS[1:3])
+    for shuffled in (b + a + c + d, a + c + b + d, a + b + d + c):
+        assert list(files.parse(header + shuffled).events) == EVENTS
+    for broken in (c[:20] + b"\n", c.strip() + c, c[:13] + b"\n" + c[13:]):
+        with pytest.raises(HistoryError, match="line 4 "):
+            files.parse(header + a + b + broken + d)
 
 
 def test_a_process_that_vanished_leaves_an_operation_of_unknown_outcome() -> None:
