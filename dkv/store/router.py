@@ -24,6 +24,7 @@ from dkv.raft.host import Host, Phase
 from dkv.raft.space import Room
 from dkv.raft.waiters import Waiter
 from dkv.store.contract import Look, Looked, ReadReply, View
+from dkv.store.gathering import Gathering
 from dkv.store.quota import KEY_OVERHEAD_BYTES, Quota, grows
 
 if TYPE_CHECKING:
@@ -253,11 +254,6 @@ TURN_COMMANDS_MAX = 2048
 """Handed over in one turn (or one request's, if that alone has more): what a turn appends, a later one applies, and
 meanwhile nobody is answered. The rest goes with the next turn."""
 
-GATHERING_S = 0.002
-"""While an entry is on its way, writes gather for the next one, so that a busy node makes few entries and fsyncs, and
-an idle one waits for nothing (Nagle's rule). No longer than this, about an entry's way on a local network: where it
-takes longer, several are under way."""
-
 WRITE_BYTES_MAX = 64 * 1024 * 1024
 """Of all writes under way: they are in memory three times (request, payload, log)."""
 
@@ -306,8 +302,7 @@ class Router:
         self._writing = 0
         self._writing_bytes = 0
         self._writing_commands = 0
-        self._entries_under_way = 0
-        self._gathering_until = float("-inf")
+        self._gathering = Gathering()
         self._clock_asked = False
         self._clock_due = float("-inf")
 
@@ -421,8 +416,8 @@ class Router:
         self._writing_bytes += size_bytes
         self._writes.append(write)
         self._host.waiters.add(write)
-        if self._is_gathering():
-            self._host.wake_by(self._gathering_until, self._group)
+        if self._gathering.holds(self._clock.now()):
+            self._host.wake_by(self._gathering.until, self._group)
         else:
             self._host.wake(self._group)
             if len(self._writes) > 1:
@@ -449,10 +444,6 @@ class Router:
                 "renewal, bytes as a value, or the deletion of a prefix). Nothing was changed; GET /status says who "
                 "holds it back."
             )
-
-    def _is_gathering(self) -> bool:
-        """Whether writes wait for the entry that is on its way."""
-        return self._entries_under_way > 0 and self._clock.now() < self._gathering_until
 
     def _knows_leader(self) -> bool:
         """Whether a write can be taken here, or sent on."""
@@ -534,7 +525,7 @@ class Router:
         self._log_clock.follow(machine.applied_index, machine.clock_ms, self._clock.now(), leads=replica.is_leader)
         if self._leaderless:
             self._release_leaderless()
-        if self._writes and not self._is_gathering():
+        if self._writes and not self._gathering.holds(self._clock.now()):
             self._hand_over_writes(replica)
         if self._readers:
             readers = [reader for reader in self._readers if not reader.done]
@@ -566,13 +557,12 @@ class Router:
         if self._writes:
             self._host.wake(self._group)
         start, now = 0, self._clock.now()
-        self._gathering_until = now + GATHERING_S
         for payload in form_payloads([(write.commands, write.size_bytes) for write in writes]):
             sharing = writes[start : start + len(payload.lengths)]
             start += len(sharing)
             for write in sharing:
                 write.appended = True
-            self._entries_under_way += 1
+            self._gathering.proposed(now)
             lengths = None if replica.machine.shard is None else payload.lengths
             batch = Batch(self._time_ms(replica, now), payload.commands, lengths)
             replica.propose(encode_batch(batch), EntryTicket(self, sharing, now))
@@ -586,7 +576,7 @@ class Router:
 
     def entry_ended(self) -> None:
         """One of those under way was applied, or is lost to us: whoever gathered meanwhile may go."""
-        self._entries_under_way -= 1
+        self._gathering.ended()
         if self._writes:
             self._host.wake(self._group)
             self._host.linger()  # The replies have yet to leave.
@@ -594,7 +584,9 @@ class Router:
     def committed(self, writes: list[Write], began: float) -> None:
         """One entry's writes were applied; ``began``: when it was proposed."""
         self.committed_count += len(writes)
-        self._commit_duration.observe(self._clock.now() - began)
+        now = self._clock.now()
+        self._commit_duration.observe(now - began)
+        self._gathering.applied(now - began, now)
         self._ended(writes)
 
     def failed(self, writes: list[Write], error: DkvError) -> None:
@@ -613,7 +605,7 @@ class Router:
     def next_timer(self, replica: Replica[KeyValue]) -> float:
         """When a turn is due though nothing arrives: for writes that gathered, or keys that expire. Clock seconds."""
         due = self._expiry_due(replica)
-        return min(due, self._gathering_until) if self._writes else due
+        return min(due, self._gathering.until) if self._writes else due
 
     # ---- time to live
 

@@ -1,0 +1,39 @@
+"""How long writes wait for the entry that is on its way."""
+
+import pytest
+
+from dkv.store.gathering import Gathering
+
+
+@pytest.mark.parametrize(
+    ("ways_s", "later_s", "patience_s"),
+    [
+        ([], 0.0, 0.002),
+        ([0.02, 0.021, 0.02], 0.0, 0.002),
+        ([0.001], 0.0, 0.01),
+        ([0.008, 0.002, 0.009, 0.05], 5.0, 0.01),
+        ([0.001, 0.05], 11.0, 0.002),
+    ],
+    ids=["nothing known", "far", "near", "near and queueing", "no longer near"],
+)
+def test_patience_goes_by_the_quickest_recent_entry(ways_s, later_s, patience_s):
+    gathering, now = Gathering(), 100.0
+    for way_s in ways_s:
+        gathering.proposed(now)
+        now += way_s
+        gathering.applied(way_s, now)
+        gathering.ended()
+    now += later_s
+    assert not gathering.holds(now)
+    gathering.proposed(now)
+    assert [gathering.holds(now + patience_s * share) for share in (0, 0.99, 1.01)] == [True, True, False]
+
+
+def test_writes_go_when_the_last_entry_has_ended():
+    gathering = Gathering()
+    gathering.proposed(0.0)
+    gathering.proposed(0.0)
+    gathering.ended()
+    assert gathering.holds(0.0)
+    gathering.ended()
+    assert not gathering.holds(0.0)
