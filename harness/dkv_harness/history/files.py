@@ -155,12 +155,12 @@ def _unpacked(content: bytes) -> bytes:
 def _own(text: str) -> History:
     start = lines.end_of_line(text, text.index("{"))
     header = next(iter(lines.records(HEADERS, text, 0, start)), None)
-    events = lines.Events(text, start)
     if header is None or header.format != FORMAT or not 1 <= header.version <= VERSION:
         header = header or Header()
         raise HistoryError(
             f"this is a {header.format} of version {header.version}; "
             f"this program reads {FORMAT} up to version {VERSION}: use a newer one"
         )
+    events = lines.Events(text, start)
     told = Ordered(events) if events.in_order else times.ordered(list(events), [event.time_s for event in events])
     return _history(f"{FORMAT} {header.version}", header, told)
