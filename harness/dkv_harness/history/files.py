@@ -162,5 +162,8 @@ def _own(text: str) -> History:
             f"this program reads {FORMAT} up to version {VERSION}: use a newer one"
         )
     events = lines.Events(text, start)
-    told = Ordered(events) if events.in_order else times.ordered(list(events), [event.time_s for event in events])
+    told = Ordered(events)
+    if not events.in_order:
+        kept = list(events)
+        told = times.ordered(kept, [event.time_s for event in kept])
     return _history(f"{FORMAT} {header.version}", header, told)

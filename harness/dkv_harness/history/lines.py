@@ -36,7 +36,8 @@ def records(decoder: msgspec.json.Decoder[T], text: str, start: int, end: int) -
     block = text[start:end]
     try:
         found = decoder.decode_lines(block)
-        if len(found) == block.count("\n"):  # It would also take two that share a line.
+        # It would also take two that share a line, and one that has several.
+        if block.endswith("\n") and len(found) == block.count("\n") == block.count("}\n{") + 1:
             return found
     except msgspec.MsgspecError:
         pass  # It does not say in which line.

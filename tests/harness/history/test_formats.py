@@ -432,7 +432,7 @@ def test_blocks_of_lines_do_not_show(block_characters: int, tmp_path: Path, monk
     assert (events[-1], events[1:3]) == (EVENTS[-1], EVENTS[1:3])
     for shuffled in (b + a + c + d, a + c + b + d, a + b + d + c):
         assert list(files.parse(header + shuffled).events) == EVENTS
-    for broken in (c[:20] + b"\n", c.strip() + c, c[:13] + b"\n" + c[13:]):
+    for broken in (c[:20] + b"\n", c.strip() + c, c.strip() + c + b"\n", c[:13] + b"\n" + c[13:]):
         with pytest.raises(HistoryError, match="line 4 "):
             files.parse(header + a + b + broken + d)
 
