@@ -156,7 +156,8 @@ class Switch:
                     return await self._writes.write(group, commands, deadline)
                 return await self._commit(commands, deadline, is_patient=attempt > 0)
             except SlotMoved:
-                await self._atlas.catch_up(attempt, deadline)
+                pass
+            await self._atlas.catch_up(attempt, deadline)
 
     async def _commit(self, commands: Sequence[Command], deadline: float, *, is_patient: bool) -> list[Result]:
         first = commands[0]
