@@ -19,6 +19,8 @@ MODULES = BUILD["targets"]["wheel"]["hooks"]["custom"]["modules"]
 NEVER_DECODED = {"Form", "Judged", "Payload", "WatchPlan"}
 """Structs that only carry values within a node, so that nothing reads the types of their fields."""
 LAZY = {"chain", "filter", "islice", "iter", "map", "zip"}
+NEVER_WAIT = ("asyncio.timeout(", "asyncio.timeout_at(")
+"""Asynchronous contexts whose exit does not suspend."""
 
 
 def tree_of(module: str) -> ast.Module:
@@ -35,18 +37,31 @@ def traps(tree: ast.Module) -> Iterator[str]:
                 yield "id(): tuples and numbers are copied"
             case ast.Compare(ops=[ast.Is() | ast.IsNot()], comparators=[ast.Name(id=name)]) if name in tuples:
                 yield f"is {name}: tuples are copied"
+            case ast.AnnAssign(annotation=ast.Name(id="Final"), value=ast.Tuple(elts=[ast.Constant(float()), *_])):
+                yield f"line {node.lineno}: a final tuple that begins with a float counts as not set"
+            case ast.Call(func=ast.Name(id="field")) if "init=False" in ast.unparse(node):
+                yield f"line {node.lineno}: a field that is no argument loses its default"
             case ast.ClassDef(bases=[ast.Attribute(attr="Struct")]) if node.name not in NEVER_DECODED:
                 yield f"{node.name}: a Struct loses the types of its fields"
             case ast.Return(value=ast.GeneratorExp()) | ast.Assign(targets=[ast.Name()], value=ast.GeneratorExp()):
                 yield f"line {node.lineno}: a generator expression is not lazy"
             case ast.Call(func=ast.Name(id=name), args=args) if name in LAZY and ast.GeneratorExp in map(type, args):
                 yield f"line {node.lineno}: a generator expression is not lazy"
+            case ast.ExceptHandler(body=body) | ast.Try(finalbody=body) if waits(body):
+                yield f"line {node.lineno}: while it waits, the exception that it handles is that of all tasks"
+            case ast.AsyncWith(items=items) if not all(ast.unparse(each).startswith(NEVER_WAIT) for each in items):
+                yield f"line {node.lineno}: its exit may wait while it handles an exception"
             case ast.FunctionDef() if "contextmanager" not in map(ast.unparse, node.decorator_list):
                 guarded = [
                     each for each in ast.walk(node) if isinstance(each, ast.With) or getattr(each, "finalbody", 0)
                 ]
                 if any(isinstance(inner, ast.Yield | ast.YieldFrom) for each in guarded for inner in ast.walk(each)):
                     yield f"{node.name}: a generator that is dropped does not clean up"
+
+
+def waits(body: list[ast.stmt]) -> bool:
+    kinds = ast.Await | ast.AsyncWith | ast.AsyncFor | ast.Yield | ast.YieldFrom
+    return any(isinstance(inner, kinds) for each in body for inner in ast.walk(each))
 
 
 def has_variable(tree: ast.Module, name: str) -> bool:
@@ -65,6 +80,11 @@ def test_a_hot_module_means_the_same_in_both_forms(module: str) -> None:
     [
         "set(map(id, early))",
         "ALONE = ('',)\nkeys is ALONE",
+        "LIMITS_S: Final = (0.01, 60.0)",
+        "writes: int = field(default=0, init=False)",
+        "async def cas():\n try: write()\n except Mismatch: await read(); raise",
+        "async def work():\n try: read()\n finally: await close()",
+        "async def run():\n async with asyncio.TaskGroup(): work()",
         "class Body(msgspec.Struct): key: str",
         "parts = chain([first], (encode(each) for each in records))",
         "def parts(): return (encode(each) for each in records)",

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from dkv.client.core import Retry
 from dkv.client.history import Event, EventType, History
 from dkv.client.locks import AsyncLock, Election, Holder, Lock, LockState
 from dkv.client.protocol import Answer, Overloaded
+from dkv.client.retry import Retry
 from dkv.client.scans import AsyncScan, Item, Scan
 from dkv.client.session import Row
 from dkv.client.sync import Client

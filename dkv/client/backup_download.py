@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from http.client import HTTPException, HTTPResponse
 from pathlib import Path
 from typing import Any, Final, cast
@@ -18,9 +19,10 @@ from dkv.backup_format import PREPARE_S_MAX, BadBackup, Checked
 from dkv.certificates import explain
 from dkv.client.arguments import credentials
 from dkv.client.commands import TIMEOUT_S, Options, rows_of
-from dkv.client.core import CONNECT_TIMEOUT_S, Retry
 from dkv.client.dialling import dial
 from dkv.client.protocol import Reply, parse_refusal
+from dkv.client.retry import Retry
+from dkv.client.steps import CONNECT_TIMEOUT_S
 from dkv.errors import (
     DkvError,
     Forbidden,
@@ -119,8 +121,11 @@ class Download:
 
         self._waiting(node)
         try:
-            with dial(node, self._left_s(CONNECT_TIMEOUT_S), self._options.tls) as sock:
-                response = self._ask(node, sock)
+            with (
+                dial(node, self._left_s(CONNECT_TIMEOUT_S), self._options.tls) as sock,
+                HTTPResponse(cast(socket.socket, _Reader(partial(self._receive, node, sock)))) as response,
+            ):
+                self._ask(node, sock, response)
                 checked = backup_format.Reader(read).check(self._progress)
         except (OSError, HTTPException, UnicodeError) as error:
             raise Unreachable(f"{node} sent no whole backup: {explain(error)}. Nothing was saved.") from None
@@ -131,15 +136,14 @@ class Download:
             raise WrongCluster(text, retryable=False)
         return checked
 
-    def _ask(self, node: str, sock: socket.socket) -> HTTPResponse:
+    def _ask(self, node: str, sock: socket.socket, response: HTTPResponse) -> None:
         host, _, port = node.rpartition(":")
         headers = {"Host": f"{host.encode('idna').decode()}:{port}", **credentials(self._options.token)}
         lines = ("GET /v1/backup HTTP/1.1", *(f"{name}: {text}" for name, text in headers.items()), "", "")
         sock.sendall("\r\n".join(lines).encode("ascii"))
-        response = HTTPResponse(cast(socket.socket, _Reader(lambda buffer: self._receive(node, sock, buffer))))
         response.begin()
         if response.status == 200:
-            return response
+            return
         error = parse_refusal(Reply(response.status, {}, response.read(REFUSAL_BYTES_MAX))).error
         if isinstance(error, RouteNotFound):
             raise UpgradePending(f"{node} runs a version of dkv that makes no backups. Upgrade it, or ask another.")

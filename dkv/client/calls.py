@@ -8,11 +8,11 @@ into each command (``id``), so a batch may be sent again as freely as a single c
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeVar
 from urllib.parse import quote
 
 import msgspec
+from msgspec.structs import replace
 
 from dkv.client import arguments, routes
 from dkv.client.protocol import (
@@ -40,8 +40,7 @@ Command = dict[str, Any]
 """``{"cmd", "key", "val"?, "level"?, "cas"?, "ttl"?, "id"?}``."""
 
 
-@dataclass(frozen=True, slots=True)
-class Call(Generic[T]):
+class Call(msgspec.Struct, Generic[T], frozen=True):
     """``mutation``: it can change something. ``resendable``: sending it twice has the effect of sending it
     once.
 

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from dkv.client.commands import Options, client_command, exit_code, print_line, rows_of
-from dkv.client.core import Retry
+from dkv.client.retry import Retry
 from dkv.client.shard_commands import shard_commands
 from dkv.client.tolerance import ask_tolerance
 from dkv.errors import DkvError

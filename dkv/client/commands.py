@@ -29,9 +29,9 @@ from dkv.access import first_token_in
 from dkv.certificates import explain
 from dkv.client import arguments
 from dkv.client.calls import CHANGE_TIMEOUT_S
-from dkv.client.core import Retry
 from dkv.client.dialling import tls_for
 from dkv.client.nodes import parse_addresses
+from dkv.client.retry import Retry
 from dkv.client.sync import Client
 from dkv.errors import ClientExit, DkvError, Timeout, UnknownOutcome, Unreachable, exit_codes
 

@@ -8,125 +8,40 @@ with the last refusal; nothing is begun that could hardly be answered before the
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from enum import Enum, StrEnum
-from typing import TYPE_CHECKING, Generic, TypeVar
+from enum import Enum
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from dkv import slots
-from dkv.client import arguments, routes
+from dkv.client import routes
 from dkv.client.calls import Call
 from dkv.client.nodes import SHUN_S, Nodes
 from dkv.client.protocol import Garbage, Refusal, Reply, Request, garbled, last_index, parse_refusal
-from dkv.errors import BadArgument, DkvError, Outcome, Timeout, UnknownOutcome, Unreachable, WrongCluster
+from dkv.client.retry import Retry
+from dkv.client.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
+from dkv.errors import DkvError, Outcome, Timeout, UnknownOutcome, Unreachable, WrongCluster
 
 if TYPE_CHECKING:
     import random
 
 T = TypeVar("T")
 
-HOPS_MAX = 3
+HOPS_MAX: Final = 3
 """Redirects followed without a pause. One is the rule, two happen in an election; more is a loop."""
 
-SERVER_TIMEOUT_S = (0.01, 60.0)
+SERVER_TIMEOUT_S_MIN: Final = 0.01
+SERVER_TIMEOUT_S_MAX: Final = 60.0
 """What a node accepts as ``X-DKV-Timeout``."""
 
-CONNECT_TIMEOUT_S = 1.0
-"""For the connection alone: a host that is switched off must not use up the time that the others need."""
-
-LAST_ATTEMPT_S = 0.15
+LAST_ATTEMPT_S: Final = 0.15
 """With less time than this no further attempt is begun: its answer would come too late, and turn a plain refusal into
 "nobody knows". Some fifty times what a node takes, for machines that are busy.
 """
 
-TABLE_TIMEOUT_S = 0.25
+TABLE_TIMEOUT_S: Final = 0.25
 """For a new copy of the table of slots. An operation can do without one, so it waits only briefly."""
 
-IDS_KEPT_S = 300.0
+IDS_KEPT_S: Final = 300.0
 """How long an idempotency id surely protects. Nodes keep ids for ten minutes, but a request may reach them late."""
-
-
-@dataclass(frozen=True, slots=True)
-class Retry:
-    """How often, and how patiently. ``max_attempts``: requests sent in all. Pauses have full jitter:
-    uniform between 0 and ``base_s`` · 2ⁿ, at most ``max_s``; seconds. The default rides out an election.
-    """
-
-    max_attempts: int = 20
-    base_s: float = 0.02
-    max_s: float = 1.0
-
-    def __post_init__(self) -> None:
-        rule = "Retry takes at least one attempt, and 0 < base_s <= max_s"
-        for name in ("max_attempts", "base_s", "max_s"):
-            arguments.number(f"{rule}: {name}", getattr(self, name), "a finite number")
-        if self.max_attempts < 1 or self.base_s > self.max_s:
-            raise BadArgument(f"{rule}, not {self}.")
-
-    def pause_s(self, pauses: int, rng: random.Random) -> float:
-        """The pause after ``pauses`` earlier ones."""
-        return rng.uniform(0.0, min(self.max_s, self.base_s * 2 ** min(pauses, 30)))
-
-
-class Failure(StrEnum):
-    """How an exchange can end without a reply."""
-
-    NOT_SENT = "not_sent"
-    """No connection came about: the request never left."""
-    LOST = "lost"
-    """It left, wholly or in part, and the connection ended before a whole reply."""
-    SILENT = "silent"
-    """It left, and no whole reply came in the time given."""
-
-
-@dataclass(frozen=True, slots=True)
-class Failed:
-    """The exchange failed; ``reason`` is the transport's own words."""
-
-    failure: Failure
-    reason: str
-
-
-@dataclass(frozen=True, slots=True)
-class Send:
-    """Send ``request`` to ``node`` (``host:port``) and report the ``Reply`` or ``Failed`` within
-    ``timeout_s``.
-    """
-
-    node: str
-    request: Request
-    timeout_s: float
-
-    @property
-    def connect_timeout_s(self) -> float:
-        """The part of ``timeout_s`` that connecting may take."""
-        return min(self.timeout_s, CONNECT_TIMEOUT_S)
-
-
-@dataclass(frozen=True, slots=True)
-class Wait:
-    """Do nothing for so long, then go on."""
-
-    seconds: float
-
-
-@dataclass(frozen=True, slots=True)
-class Done(Generic[T]):
-    """``index``: how far the node that answered had applied; 0 if it did not say."""
-
-    value: T
-    node: str
-    index: int
-
-
-@dataclass(frozen=True, slots=True)
-class Raise:
-    """The end, with ``error.outcome`` and ``error.node`` set."""
-
-    error: DkvError
-
-
-Event = Reply | Failed | None
-"""What became of the last step; None after a ``Wait``."""
 
 
 class _Reaction(Enum):
@@ -135,7 +50,7 @@ class _Reaction(Enum):
     PAUSE = "nobody will do better just now"
 
 
-_REACTIONS = {
+_REACTIONS: Final = {
     "NOT_LEADER": _Reaction.FOLLOW,
     "BUSY": _Reaction.ELSEWHERE,
     "SHUTTING_DOWN": _Reaction.ELSEWHERE,
@@ -146,15 +61,15 @@ _REACTIONS = {
 }
 """By code; every other retryable code pauses."""
 
-_OF_ONE_GROUP = frozenset({"NO_LEADER", "TIMEOUT"})
+_OF_ONE_GROUP: Final = frozenset({"NO_LEADER", "TIMEOUT"})
 """Codes that say nothing of the node's other groups, whose keys must not wait because of them."""
 
-_SHARDS = slots.HEADER.lower()
+_SHARDS: Final = slots.HEADER.lower()
 
-_SERVED = frozenset({200, 404, 409})
+_SERVED: Final = frozenset({200, 404, 409})
 """Statuses that tell something of a cluster's data."""
 
-_VERDICTS = frozenset({"CAS_MISMATCH", "TXN_FAILED", "LOCKED", "LOCK_LOST"})
+_VERDICTS: Final = frozenset({"CAS_MISMATCH", "TXN_FAILED", "LOCKED", "LOCK_LOST"})
 """Codes that the state machine itself gives. Under an idempotency id they are the verdict on *all* attempts,
 since the replicated table of answered ids gives each of them the same answer.
 """
@@ -315,7 +230,7 @@ class Operation(Generic[T]):
         """
         most_s = self._deadline - now - 2 * self._least_s  # twice: who sleeps on a busy machine wakes late
         seconds = max(min(self._retry.pause_s(self._pauses, self._rng), most_s), retry_after_s or 0.0)
-        if seconds > most_s or self._attempts >= self._retry.max_attempts:
+        if seconds > most_s or not self._retry.allows(self._attempts):
             return self._give_up()
         self._pauses += 1
         return Wait(seconds)
@@ -323,21 +238,22 @@ class Operation(Generic[T]):
     def _send(self, node: str, now: float) -> Step[T]:
         left_s = self._deadline - now
         least_s = self._least_s if self._attempts else 0.0
-        if left_s <= least_s or self._attempts >= self._retry.max_attempts:
+        if left_s <= least_s or not self._retry.allows(self._attempts):
             return self._give_up()
         self._attempts += 1
         self._node, self._sent_at = node, now
         timeout_s = left_s / 2 if self._may_ask_another() else left_s
-        least_s, most_s = SERVER_TIMEOUT_S
-        headers = {**self._call.request.headers, "X-DKV-Timeout": f"{min(max(timeout_s, least_s), most_s):.3f}"}
+        told_s = min(max(timeout_s, SERVER_TIMEOUT_S_MIN), SERVER_TIMEOUT_S_MAX)
+        request = self._call.request
+        headers = {**request.headers, "X-DKV-Timeout": f"{told_s:.3f}"}
         if self._only is None:
             headers |= self._nodes.cluster_header()
-        return Send(node, replace(self._call.request, headers=headers), timeout_s)
+        return Send(node, Request(request.method, request.path, request.body, headers), timeout_s)
 
     def _may_ask_another(self) -> bool:
         """Then one silent node gets half of the time that is left, and the others the rest."""
         others = self._only is None and len(self._nodes) > 1
-        return others and self._call.resendable and self._attempts < self._retry.max_attempts
+        return others and self._call.resendable and self._retry.allows(self._attempts)
 
     def _choose(self, now: float) -> str:
         return self._only or self._nodes.choose(now, at_leader=self._call.at_leader, slot=self._slot)
@@ -362,9 +278,6 @@ class Operation(Generic[T]):
 
     def _is_verdict(self, error: DkvError) -> bool:
         return self._call.resendable and error.code in _VERDICTS and error.outcome is Outcome.NOT_APPLIED
-
-
-Step = Send | Wait | Done[T] | Raise
 
 
 def _as_error(failed: Failed, node: str, last_words: str) -> DkvError:

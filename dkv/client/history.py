@@ -14,8 +14,8 @@ from types import TracebackType
 from typing import Any, Protocol
 
 from dkv.client.calls import Call
-from dkv.client.core import Done
 from dkv.client.protocol import Answer
+from dkv.client.steps import Done
 from dkv.errors import DkvError, Outcome
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import httptools
 
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply, Request
 
-HEAD_BYTES_MAX = 1024 * 1024
+HEAD_BYTES_MAX: Final = 1024 * 1024
 """A node's head has some hundred bytes. This ends one that never ends, and is more than one read brings."""
 
 
@@ -35,7 +37,7 @@ class ReplyReader:
         self._headers: dict[str, str] = {}
         self._body: list[bytes] = []
         self._reply: Reply | None = None
-        self._parser = httptools.HttpResponseParser(self)
+        self._parser: httptools.HttpResponseParser | None = httptools.HttpResponseParser(self)
 
     def feed(self, data: bytes) -> Reply | None:
         """The reply, once it is whole; ``b""`` is the end of the connection. Raises ``ConnectionError``."""
@@ -46,10 +48,11 @@ class ReplyReader:
         else:
             raise ConnectionResetError("the server hung up before the end of its reply")
         if self._reply is not None:
-            del self._parser  # It refers to this object, and load generators run without the cycle collector.
+            self._parser = None  # It refers to this object, and load generators run without the cycle collector.
         return self._reply
 
     def _parse(self, data: bytes) -> None:
+        assert self._parser is not None, "a reader takes one reply"
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
@@ -70,6 +73,7 @@ class ReplyReader:
         self._headers[name.decode("latin-1").lower()] = value.decode("latin-1").rstrip()
 
     def on_headers_complete(self) -> None:
+        assert self._parser is not None, "it is the parser that calls"
         self._status, self.keeps_alive = self._parser.get_status_code(), self._parser.should_keep_alive()
 
     def on_body(self, data: bytes) -> None:

@@ -42,18 +42,18 @@ def parse_addresses(text: str) -> list[str]:
     """Several, as people keep them in ``DKV_NODES``: with commas or blanks between them, in any number, line ends and
     quotes. ``ValueError`` as of ``parse_address``.
     """
-    parts = (part.strip(_AROUND) for part in _BETWEEN.split(text.strip(_AROUND)))
+    parts = [part.strip(_AROUND) for part in _BETWEEN.split(text.strip(_AROUND))]
     addresses = [parse_address(part) for part in parts if part]
     if not addresses:
         raise ValueError(f"{text!r} names no node; {EXAMPLE}")
     return addresses
 
 
-def parse_address(text: str) -> str:
+def parse_address(given: object) -> str:
     """``http(s)://host:port``, ``host:port`` or ``[v6]:port`` → ``host:port``; ``ValueError`` with a hint if it
     is none.
     """
-    text = arguments.text("the address of a node", text)
+    text = arguments.text("the address of a node", given)
     bare = text.strip().strip(_AROUND)
     try:
         url = urlsplit(bare if "://" in bare else f"//{bare}", scheme="http")
@@ -81,7 +81,7 @@ class Nodes:
     each.
     """
 
-    def __init__(self, addresses: Iterable[str], rng: random.Random) -> None:
+    def __init__(self, addresses: Iterable[object], rng: random.Random) -> None:
         self._known = list(dict.fromkeys(parse_address(address) for address in addresses))
         if not self._known:
             raise ValueError("a client needs the address of at least one node, such as 127.0.0.1:30001")
@@ -117,6 +117,8 @@ class Nodes:
         if slot is not None and (without := self.routes.without_replica.get(slot)):
             nodes = [node for node in nodes if node not in without and not self.is_shunned(node, now, slot)] or nodes
         first = self._turn % len(nodes)
+        if not self._shunned_until:
+            return nodes[first]
         return min(nodes[first:] + nodes[:first], key=lambda node: self._free_at(node, now, slot))
 
     def is_shunned(self, node: str, now: float, slot: int | None = None) -> bool:

@@ -11,14 +11,15 @@ import socket
 import ssl
 from collections import defaultdict, deque
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import cast
 
 from aiohappyeyeballs import AddrInfoType, SocketFactoryType, start_connection
 
 from dkv.certificates import explain
-from dkv.client.core import Failed, Failure, Send
 from dkv.client.http1 import ReplyReader, encoded, host_header
 from dkv.client.protocol import Reply, Request
+from dkv.client.steps import Failed, Failure, Send
 
 CONNECTIONS_MAX = 1024
 """In use, to all nodes together; a task that waits for one longer than it may connect counts as ``NOT_SENT``."""
@@ -36,6 +37,7 @@ class _Connection(asyncio.Protocol):
     def __init__(self, host: str) -> None:
         self._host, self._loop = host, asyncio.get_running_loop()
         self._outcome: asyncio.Future[Reply | Failed] | None = None
+        self._reader: ReplyReader | None = None
         self.is_open = True
         self.idle_since_s = 0.0
 
@@ -68,19 +70,18 @@ class _Connection(asyncio.Protocol):
 
     def _end(self, result: Reply | Failed) -> None:
         outcome, self._outcome = self._outcome, None
-        if outcome is not None:
-            del self._reader  # An idle connection holds no reply.
-            if not outcome.done():
-                outcome.set_result(result)
+        self._reader = None  # An idle connection holds no reply.
+        if outcome is not None and not outcome.done():
+            outcome.set_result(result)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's has its methods, not its type.
 
     def data_received(self, data: bytes) -> None:
-        if self._outcome is None:
+        reader = self._reader
+        if reader is None:
             self.close()
             return
-        reader = self._reader
         try:
             reply = reader.feed(data)
         except ConnectionError as error:
@@ -171,7 +172,6 @@ class Pool:
 
     async def _resolve(self, host: str, port: int) -> Sequence[AddrInfoType]:
         """An address needs no thread."""
-        try:
+        with suppress(socket.gaierror):
             return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-        except socket.gaierror:
-            return await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        return await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)

@@ -13,10 +13,10 @@ import threading
 import time
 
 from dkv.certificates import explain
-from dkv.client.core import Failed, Failure, Send
 from dkv.client.dialling import dial
 from dkv.client.http1 import ReplyReader, encoded, host_header
 from dkv.client.protocol import Reply, Request
+from dkv.client.steps import Failed, Failure, Send
 
 READ_BYTES = 64 * 1024
 

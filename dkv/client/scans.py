@@ -17,8 +17,8 @@ import msgspec
 
 from dkv.client import arguments
 from dkv.client.calls import LEADER_LEVELS, Call
-from dkv.client.core import Done
 from dkv.client.protocol import Garbage, Reply, Request
+from dkv.client.steps import Done
 from dkv.errors import BadArgument
 
 T = TypeVar("T")

@@ -9,18 +9,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
+
+from msgspec.structs import replace
 
 from dkv.client import arguments, calls, scans
 from dkv.client.calls import Call, Command
-from dkv.client.core import Done, Operation, Retry
+from dkv.client.core import Operation
 from dkv.client.dialling import Trust, tls_for
 from dkv.client.history import History, Recording
 from dkv.client.locks import LockState, look
 from dkv.client.nodes import Nodes, parse_address, parse_addresses
 from dkv.client.protocol import Answer, Value, find_rest
+from dkv.client.retry import Retry
 from dkv.client.scans import Page, Paging
+from dkv.client.steps import Done
 from dkv.client.txn import Txn
 from dkv.client.watching import Watching
 from dkv.errors import DkvError, MembershipRefused

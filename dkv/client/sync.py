@@ -14,15 +14,16 @@ from typing import Any, TypeVar
 from dkv.access import new_token
 from dkv.client import calls, tokens
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
-from dkv.client.core import Done, Event, Raise, Retry, Send
 from dkv.client.dialling import Trust
 from dkv.client.forks import Forkable
 from dkv.client.history import History
 from dkv.client.locks import Election, Holder, Lock, LockState, Terms
 from dkv.client.pool_sync import Pool
 from dkv.client.protocol import Answer, Value
+from dkv.client.retry import Retry
 from dkv.client.scans import PAGE_KEYS_MAX, Item, Page, Paging, Scan, key_of
 from dkv.client.session import Row, Session, address_of, row_of
+from dkv.client.steps import Done, Event, Raise, Send
 from dkv.client.tokens import Prefixes, TokenInfo
 from dkv.client.txn import Txn, TxnResult
 from dkv.client.watch_sync import Watch

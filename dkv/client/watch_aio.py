@@ -11,9 +11,9 @@ from types import TracebackType
 
 import aiohttp
 
-from dkv.client.core import CONNECT_TIMEOUT_S, Raise, Wait
 from dkv.client.dialling import url_of
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply
+from dkv.client.steps import CONNECT_TIMEOUT_S, Raise, Wait
 from dkv.client.watching import SILENCE_S, BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
 from dkv.errors import WrongCluster
 

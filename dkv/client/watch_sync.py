@@ -13,9 +13,9 @@ from http.client import HTTPException, HTTPResponse
 from types import TracebackType
 
 from dkv.certificates import explain
-from dkv.client.core import CONNECT_TIMEOUT_S, Raise, Wait
 from dkv.client.dialling import dial
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply
+from dkv.client.steps import CONNECT_TIMEOUT_S, Raise, Wait
 from dkv.client.watching import SILENCE_S, BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
 from dkv.errors import WrongCluster
 

@@ -15,9 +15,10 @@ from urllib.parse import urlencode, urlsplit
 import msgspec
 
 from dkv.client import arguments
-from dkv.client.core import Raise, Retry, Wait
 from dkv.client.nodes import Nodes, parse_address
 from dkv.client.protocol import Reply, parse_refusal
+from dkv.client.retry import Retry
+from dkv.client.steps import Raise, Wait
 from dkv.errors import BadArgument, DkvError, InternalError, Unreachable
 
 if TYPE_CHECKING:

@@ -10,13 +10,17 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 from dkv_harness.history.events import Event
 from dkv_harness.history.records import NodeSample
 
 Link = tuple[str, str]
 """A directed pair of nodes: from the sender to the receiver."""
+
+Token = Any
+"""A number of whichever type an adapter gives. Compiled code would refuse a float for an int, and round an int that
+was declared a float."""
 
 
 class Ability(StrEnum):
@@ -80,7 +84,7 @@ class Version:
     """A key's value (None: absent) and the token by which a cas names it."""
 
     value: str | None
-    token: int = 0
+    token: Token = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,8 +18,9 @@ from dkv_harness.system import Ability, Backups, Certificates, Client, Gossip, M
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem, abilities_of
 from dkv_harness.systems.adapter import Adapter
-from dkv_harness.systems.dkv import DkvClient, DkvSystem, MakeClient
+from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.systems.dkv_backups import DkvBackups
+from dkv_harness.systems.dkv_client import DkvClient, MakeClient
 from dkv_harness.systems.dkv_lock import LockClient, Shelf
 from dkv_harness.systems.dkv_txn import TxnClient
 from dkv_harness.systems.network_kernel import KernelNetwork

@@ -6,18 +6,17 @@ import asyncio
 import random
 import subprocess
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
-from dkv.client import AsyncClient, CasMismatch, DkvError, Event, Outcome
+from dkv.client import AsyncClient, DkvError
 from dkv.client.watch_aio import AsyncWatch
 from dkv_harness.cluster import growth, moves, observe, security, shards, startup
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.exchange import (
     ANONYMOUS,
-    Credentials,
     KeptConnections,
     Reply,
     Unanswered,
@@ -31,8 +30,9 @@ from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import statuses
 from dkv_harness.errors import Undecided
 from dkv_harness.history.records import NodeSample, ReplicaSample
-from dkv_harness.system import Ability, Change, Link, Mismatch, Network, NotApplied, Shape, Unknown, Version
+from dkv_harness.system import Ability, Change, Link, Network, NotApplied, Shape, Unknown
 from dkv_harness.systems import crashes, network_kernel
+from dkv_harness.systems.dkv_client import DkvClient, MakeClient
 from dkv_harness.systems.fault_port import Call, FaultPorts
 from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.systems.supervised import Supervised
@@ -91,8 +91,6 @@ class HookNetwork:
             self.untold = await self._ports.each(nodes, documents(nodes, self._cuts, self._shapes))
 
 
-T = TypeVar("T")
-
 CHANGE_S = 15.0
 """For a change of members in the midst of other faults: a chaos run has no half minute to wait for one."""
 
@@ -100,62 +98,6 @@ MOVE_S = 5.0
 """A move that other faults hold up for longer goes on with nobody waiting for it."""
 ASKED_S = 2.0
 """For a node that was asked alone: it has done what it can long before."""
-
-
-class DkvClient:
-    """See ``base.Client``: an operation is one series of attempts under one id, as any user's."""
-
-    def __init__(
-        self,
-        addresses: Sequence[str],
-        timeout_s: float,
-        name_of: Callable[[str], str],
-        credentials: Credentials = ANONYMOUS,
-    ) -> None:
-        self.node: str | None = None
-        self._name_of = name_of
-        self._client = AsyncClient(
-            addresses, timeout=timeout_s, history=self._hear, token=credentials.token, ca=credentials.ca
-        )
-
-    async def read(self, key: str) -> Version:
-        row = await self._do(self._client.get_row(key))
-        return Version(None, 0) if row is None else Version(row.value, row.revision)
-
-    async def write(self, key: str, value: str) -> Version:
-        return Version(value, await self._do(self._client.set(key, value)))
-
-    async def cas(self, key: str, expected: Version, value: str) -> Version:
-        return Version(value, await self._do(self._client.set(key, value, cas=expected.token)))
-
-    async def delete(self, key: str) -> bool | None:
-        return await self._do(self._client.delete(key))
-
-    async def close(self) -> None:
-        await self._client.close()
-
-    async def _do(self, operation: Awaitable[T]) -> T:
-        try:
-            return await operation
-        except DkvError as error:
-            raise as_outcome(error, self.node) from error
-
-    def _hear(self, event: Event) -> None:
-        """The client's history tells who answered; an invocation nobody has answered yet."""
-        self.node = None if event.node is None else self._name_of(event.node)
-
-
-MakeClient = Callable[[Sequence[str], float, Callable[[str], str], Credentials], DkvClient]
-"""Takes what ``DkvClient`` takes."""
-
-
-def as_outcome(error: DkvError, node: str | None) -> NotApplied | Unknown:
-    """The client's error in the testbed's words. An unknown outcome is called by what brought it about."""
-    cause = error.__cause__
-    code = cause.code if isinstance(cause, DkvError) else error.code
-    if error.outcome is Outcome.UNKNOWN:
-        return Unknown(code, node)
-    return Mismatch(code, node) if isinstance(error, CasMismatch) else NotApplied(code, node)
 
 
 class SplitNetwork:

@@ -14,7 +14,8 @@ from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Refused
 from dkv_harness.system import NotApplied, Unrestorable
-from dkv_harness.systems.dkv import DkvClient, DkvSystem
+from dkv_harness.systems.dkv import DkvSystem
+from dkv_harness.systems.dkv_client import DkvClient
 
 SILENCE_S = 3.0
 """A run's state is saved within a fraction of a second. A node that is silent for longer is paused or cut off."""

@@ -13,7 +13,7 @@ from typing import Any
 
 from dkv.client import DkvError, LockLost
 from dkv_harness.system import Mismatch, NotApplied, Version
-from dkv_harness.systems.dkv import DkvClient, as_outcome
+from dkv_harness.systems.dkv_client import DkvClient, as_outcome
 
 TTL_S = 1.0
 """About an election: some holders lose their lock."""

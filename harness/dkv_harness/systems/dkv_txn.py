@@ -15,7 +15,7 @@ from typing import Any
 from dkv.client import Answer, Delete, DkvError, Get, Item, Set, TxnFailed
 from dkv_harness.history.requests import LOST
 from dkv_harness.system import Mismatch, Version
-from dkv_harness.systems.dkv import DkvClient
+from dkv_harness.systems.dkv_client import DkvClient
 
 ABSENT = Version(None, 0)
 PARTS = ("a", "b", "c")

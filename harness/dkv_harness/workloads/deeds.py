@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from dkv_harness.history.events import EventType
 from dkv_harness.plan.plan import Operation
@@ -21,7 +21,7 @@ ATTEMPTS_MAX = 20
 """Of a read–cas loop; one that lost so many races ends as CONTENTION, certainly not applied."""
 CONTENTION = "CONTENTION"
 CAS_MISMATCH = "CAS_MISMATCH"
-ABSENT = Version(None, 0)
+ABSENT: Final = Version(None, 0)
 
 
 @dataclass
@@ -39,13 +39,11 @@ class Known:
             self.versions[key] = version
 
 
-@dataclass(frozen=True, slots=True)
 class Deed:
     """``invoked``: the history's value of the invocation; ``run`` gives that of the completion."""
 
-    invoked: Any
-    run: Callable[[], Awaitable[Any]]
-    effect: bool = True
+    def __init__(self, invoked: Any, run: Callable[[], Awaitable[Any]], effect: bool = True) -> None:
+        self.invoked, self.run, self.effect = invoked, run, effect
 
 
 async def perform(operation: Operation, workload: str, client: Client, actor: Actor, known: Known) -> EventType:
@@ -141,13 +139,15 @@ async def _cas(client: Client, key: str, expected: Version, value: str, known: K
     before = known.order.before(key)
     try:
         version = await client.cas(key, expected, value)
-    except Mismatch:
-        if known.versions.get(key, ABSENT) == expected:  # whoever tries next would be refused as well
-            known.saw(key, await _seen(client, key, expected))
-        raise
-    known.order.acknowledged(before, key, version.token, client.node)
-    known.saw(key, version)
-    return [expected.value, value]
+    except Mismatch as error:
+        mismatch = error
+    else:
+        known.order.acknowledged(before, key, version.token, client.node)
+        known.saw(key, version)
+        return [expected.value, value]
+    if known.versions.get(key, ABSENT) == expected:  # whoever tries next would be refused as well
+        known.saw(key, await _seen(client, key, expected))
+    raise mismatch
 
 
 async def _seen(client: Client, key: str, otherwise: Version) -> Version:

@@ -10,11 +10,11 @@ import itertools
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.system import Record
+from dkv_harness.system import Record, Token
 
 
 @dataclass
@@ -75,23 +75,19 @@ class Actor:
 NAME = "revision order"
 
 
-@dataclass(frozen=True, slots=True)
 class Numbered:
     """A write that was acknowledged. ``node``: by whom."""
 
-    revision: int
-    key: str
-    node: str
-    time_s: float
+    def __init__(self, revision: Token, key: str, node: str, time_s: float) -> None:
+        self.revision, self.key, self.node, self.time_s = revision, key, node, time_s
 
     def told(self) -> str:
         return f"{self.key} at revision {self.revision} ({self.node or 'a node'}, {self.time_s:.3f} s)"
 
 
-NOTHING = Numbered(0, "", "", 0.0)
+NOTHING: Final = Numbered(0, "", "", 0.0)
 
 
-@dataclass
 class Order:
     """``newest``: the highest that was acknowledged. ``violation``: the first. ``clock``: the run's.
 
@@ -99,19 +95,21 @@ class Order:
     are compared, as in a sharded cluster.
     """
 
-    clock: Callable[[], float] = lambda: 0.0
-    is_promised: bool = True
-    by_key: bool = False
-    newest: Numbered = NOTHING
-    violation: Check | None = None
-    writes: int = field(default=0, init=False)
-    _newest_of: dict[str, Numbered] = field(default_factory=dict, init=False)
+    def __init__(self, clock: Callable[[], float] = float, is_promised: bool = True, by_key: bool = False) -> None:
+        self.clock, self.is_promised, self.by_key = clock, is_promised, by_key
+        self.newest = NOTHING
+        self.floor = NOTHING
+        """Below every write from now on, whatever its key: the newest of a cluster that this one took over from."""
+        self.violation: Check | None = None
+        self.writes = 0
+        self._newest_of: dict[str, Numbered] = {}
 
     def before(self, key: str) -> Numbered:
         """What a write of this key that begins now has to exceed."""
-        return self._newest_of.get(key, NOTHING) if self.by_key else self.newest
+        newest = self._newest_of.get(key, NOTHING) if self.by_key else self.newest
+        return self.floor if self.floor.revision > newest.revision else newest
 
-    def acknowledged(self, before: Numbered, key: str, revision: int, node: str | None) -> None:
+    def acknowledged(self, before: Numbered, key: str, revision: Token, node: str | None) -> None:
         """``before``: what ``before`` gave when this write began."""
         self.writes += 1
         write = Numbered(revision, key, node or "", self.clock())

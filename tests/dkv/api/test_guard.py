@@ -9,7 +9,7 @@ from dkv.api.guard import Policy
 from dkv.api.handling import OnFollower
 from dkv.api.openapi_operations import OPERATIONS
 from dkv.client import AsyncClient, WrongCluster
-from dkv.client.core import Retry
+from dkv.client.retry import Retry
 from dkv.errors import LeaderHint, NoLeader, NotLeader
 from dkv.kv.state_machine import KeyValue
 from tests.dkv.api.conftest import FakeStore

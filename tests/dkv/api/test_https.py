@@ -24,7 +24,7 @@ ONCE = Retry(max_attempts=1)
 
 @pytest.fixture
 def pki(tmp_path, monkeypatch):
-    monkeypatch.setattr("dkv.client.core.CONNECT_TIMEOUT_S", 30)
+    monkeypatch.setattr("dkv.client.steps.CONNECT_TIMEOUT_S", 30)
     return Pki(tmp_path)
 
 

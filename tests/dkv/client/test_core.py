@@ -13,22 +13,11 @@ from hypothesis import strategies as st
 
 from dkv.client import calls
 from dkv.client.calls import Call
-from dkv.client.core import (
-    IDS_KEPT_S,
-    LAST_ATTEMPT_S,
-    Done,
-    Event,
-    Failed,
-    Failure,
-    Operation,
-    Raise,
-    Retry,
-    Send,
-    Step,
-    Wait,
-)
+from dkv.client.core import IDS_KEPT_S, LAST_ATTEMPT_S, Operation
 from dkv.client.nodes import Nodes
 from dkv.client.protocol import ABSENT, ERRORS, Answer, Reply, last_index, parse_refusal
+from dkv.client.retry import Retry
+from dkv.client.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
 from dkv.errors import Outcome
 
 A, B, C = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"

@@ -10,10 +10,12 @@ import pytest
 
 from dkv.client import calls
 from dkv.client.calls import Call
-from dkv.client.core import Event, Failed, Failure, Operation, Retry, Send, Wait
+from dkv.client.core import Operation
 from dkv.client.nodes import Nodes
 from dkv.client.protocol import Reply
+from dkv.client.retry import Retry
 from dkv.client.routes import PATH, RENEW_S
+from dkv.client.steps import Event, Failed, Failure, Send, Wait
 from dkv.client.tolerance import tolerance
 from dkv.slots import SLOTS, slot_of
 

@@ -8,9 +8,9 @@ import random
 import pytest
 
 from dkv.client import Client, Compacted, Retry, Unreachable
-from dkv.client.core import Raise, Wait
 from dkv.client.nodes import Nodes
 from dkv.client.protocol import Reply
+from dkv.client.steps import Raise, Wait
 from dkv.client.watching import (
     AWAY_S,
     BLOCK_BYTES_MAX,

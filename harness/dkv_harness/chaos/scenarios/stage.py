@@ -30,7 +30,7 @@ from dkv_harness.system import Unrestorable
 from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.workloads.clients import NodeReads
 from dkv_harness.workloads.deeds import Known, perform
-from dkv_harness.workloads.recorder import NOTHING, Numbered, Order, Recorder
+from dkv_harness.workloads.recorder import Order, Recorder
 
 WORKLOAD = "register"
 CLIENTS, PAUSE_S = 6, 0.02
@@ -47,15 +47,6 @@ STEPS = "every step worked"
 Script = Callable[["Stage"], Awaitable[None]]
 
 
-class _Order(Order):
-    """Where only the revisions of one key are in order, a new cluster's still lie above all of the old one's."""
-
-    floor = NOTHING
-
-    def before(self, key: str) -> Numbered:
-        return max(super().before(key), self.floor, key=lambda write: write.revision)
-
-
 class Stage:
     """A script acts on ``system`` and adds to ``checks``. ``say`` tells a person of each step."""
 
@@ -68,7 +59,7 @@ class Stage:
         self._plan, self._files, self._say = plan, files, say
         self._rig, self._court, self._now = dkv_rig(system), ChildJudge(), WakingClock()
         self._origin_s = self._now()
-        self._order = _Order(self.clock, by_key=groups > 1)
+        self._order = Order(self.clock, by_key=groups > 1)
         self._known = Known(order=self._order)
         self._recorder = Recorder(self.clock, (self.events.append, files.event, self._court.feed))
         self.reads = NodeReads(self._recorder, WORKLOAD, lambda node: self._rig.client_at(node, READ_S), self._known)

@@ -1,0 +1,38 @@
+"""How often a client tries again, and how long it pauses in between. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from dkv.client import arguments
+from dkv.errors import BadArgument
+
+if TYPE_CHECKING:
+    import random
+
+
+@dataclass(frozen=True, slots=True)
+class Retry:
+    """How often, and how patiently. ``max_attempts``: requests sent in all. Pauses have full jitter:
+    uniform between 0 and ``base_s`` · 2ⁿ, at most ``max_s``; seconds. The default rides out an election.
+    """
+
+    max_attempts: int = 20
+    base_s: float = 0.02
+    max_s: float = 1.0
+
+    def __post_init__(self) -> None:
+        rule = "Retry takes at least one attempt, and 0 < base_s <= max_s"
+        for name in ("max_attempts", "base_s", "max_s"):
+            arguments.number(f"{rule}: {name}", getattr(self, name), "a finite number")
+        if self.max_attempts < 1 or self.base_s > self.max_s:
+            raise BadArgument(f"{rule}, not {self}.")
+
+    def allows(self, attempts: int) -> bool:
+        """Whether another attempt may follow so many."""
+        return bool(attempts < self.max_attempts)
+
+    def pause_s(self, pauses: int, rng: random.Random) -> float:
+        """The pause after ``pauses`` earlier ones."""
+        return rng.uniform(0.0, min(self.max_s, self.base_s * 2 ** min(pauses, 30)))
