@@ -158,14 +158,15 @@ class Joiner:
 
     async def _ask_until_let_in(self) -> JoinAnswer:
         refused, complaints = 0, _Complaints(self._clock)
+        refuser: tuple[str, ...] = ()  # A node whose name is taken falls silent in gossip, and sees nobody any more.
         while True:
             found = search(self._gossip.members(), self._me.name, self._targets)
             problem = found.problem
-            for target in found.rest:
+            for target in found.rest or refuser:
                 try:
                     return await self._ask(target)
                 except MembershipRefused as error:
-                    refused += 1
+                    refused, refuser = refused + 1, (target,)
                     if refused >= REFUSED_MAX:
                         raise StartupError(f"{target} does not let this node in: {error.message}") from None
                     problem = error.message

@@ -121,6 +121,20 @@ async def test_a_refusal_ends_the_start(monkeypatch: pytest.MonkeyPatch, error: 
 
 
 @pytest.mark.asyncio
+async def test_who_refused_is_asked_on_when_gossip_falls_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As it does at a node whose name is taken."""
+    monkeypatch.setattr(residence_module, "RETRY_S", 0.0)
+    seen, members = Seen(A), Members(p1=[MembershipRefused("n2 is alive")])
+
+    async def call(*arguments: Any) -> Any:
+        seen.rest = ()
+        return await members.call(*arguments)
+
+    with pytest.raises(StartupError, match="n2 is alive"):
+        await asyncio.wait_for(Joiner(ME, TARGETS, seen, call, MonotonicClock()).join(), 20)
+
+
+@pytest.mark.asyncio
 async def test_a_refusal_counts_once_a_round(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(residence_module, "RETRY_S", 0.0)
     refusals = [MembershipRefused("n2 is alive")] * (residence_module.REFUSED_MAX - 1)
