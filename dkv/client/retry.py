@@ -31,7 +31,7 @@ class Retry:
 
     def allows(self, attempts: int) -> bool:
         """Whether another attempt may follow so many."""
-        return bool(attempts < self.max_attempts)
+        return bool(attempts < self.max_attempts)  # NumPy's truth would not do for compiled callers.
 
     def pause_s(self, pauses: int, rng: random.Random) -> float:
         """The pause after ``pauses`` earlier ones."""

@@ -95,7 +95,9 @@ class Order:
     are compared, as in a sharded cluster.
     """
 
-    def __init__(self, clock: Callable[[], float] = float, is_promised: bool = True, by_key: bool = False) -> None:
+    def __init__(
+        self, clock: Callable[[], float] = lambda: 0.0, is_promised: bool = True, by_key: bool = False
+    ) -> None:
         self.clock, self.is_promised, self.by_key = clock, is_promised, by_key
         self.newest = NOTHING
         self.floor = NOTHING
