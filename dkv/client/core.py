@@ -11,6 +11,8 @@ from __future__ import annotations
 from enum import Enum
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
+from msgspec.structs import replace
+
 from dkv import slots
 from dkv.client import routes
 from dkv.client.calls import Call
@@ -244,11 +246,10 @@ class Operation(Generic[T]):
         self._node, self._sent_at = node, now
         timeout_s = left_s / 2 if self._may_ask_another() else left_s
         told_s = min(max(timeout_s, SERVER_TIMEOUT_S_MIN), SERVER_TIMEOUT_S_MAX)
-        request = self._call.request
-        headers = {**request.headers, "X-DKV-Timeout": f"{told_s:.3f}"}
+        headers = {**self._call.request.headers, "X-DKV-Timeout": f"{told_s:.3f}"}
         if self._only is None:
             headers |= self._nodes.cluster_header()
-        return Send(node, Request(request.method, request.path, request.body, headers), timeout_s)
+        return Send(node, replace(self._call.request, headers=headers), timeout_s)
 
     def _may_ask_another(self) -> bool:
         """Then one silent node gets half of the time that is left, and the others the rest."""

@@ -117,8 +117,6 @@ class Nodes:
         if slot is not None and (without := self.routes.without_replica.get(slot)):
             nodes = [node for node in nodes if node not in without and not self.is_shunned(node, now, slot)] or nodes
         first = self._turn % len(nodes)
-        if not self._shunned_until:
-            return nodes[first]
         return min(nodes[first:] + nodes[:first], key=lambda node: self._free_at(node, now, slot))
 
     def is_shunned(self, node: str, now: float, slot: int | None = None) -> bool:
