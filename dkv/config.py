@@ -85,6 +85,22 @@ class AutopilotOptions:
         assert self.remove_failed_after_s > 0, "remove_failed_after_s is more than 0"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class IntegrityOptions:
+    """How a running node looks for damage."""
+
+    scrub_interval_s: float = 3600.0
+    """From the end of one reading of its files to the next. Disks go bad over months."""
+    scrub_bytes_per_s: int = 4 * 1024 * 1024
+    """A few per cent of the slowest disk, and a gigabyte in four minutes."""
+    compare_interval_s: float = 30.0
+    """Between two comparisons of its digests with the others'. Each costs one small request to each member."""
+
+    def __post_init__(self) -> None:
+        for each in dataclasses.fields(self):
+            assert getattr(self, each.name) > 0, f"{each.name} is more than 0"
+
+
 class Endpoint(NamedTuple):
     """Where one of a node's three services listens, and what others are told. An advertised port of 0 stands for the
     port that it listens on."""
@@ -127,6 +143,8 @@ class Config:
     secret_file: Path | None = None
     secret: bytes | None = field(default=None, repr=False)
     on_follower: str = "redirect"
+    on_damage: str = "mend"
+    """Whether a node with damaged data joins anew by itself, or refuses to run."""
     value_bytes_max: int | None = None
     """The largest value that clients may set, at all nodes of the cluster; None: as the others have it."""
     cors_origin: tuple[str, ...] = ()
@@ -153,6 +171,7 @@ class Config:
     """Where tests tell this node what to suffer; None: nowhere."""
     raft_options: Options = field(default_factory=Options)
     autopilot: AutopilotOptions = field(default_factory=AutopilotOptions)
+    integrity: IntegrityOptions = field(default_factory=IntegrityOptions)
 
     @property
     def replace_failed_after_s(self) -> float:
@@ -280,6 +299,7 @@ class Config:
             "gossip_rpc_auth": "***" if self.gossip_rpc_token else None,
             "secret": "***" if self.secret else None,
             "on_follower": self.on_follower,
+            "on_damage": self.on_damage,
             "value_bytes_max": self.value_bytes_max,
             "cors_origin": list(self.cors_origin),
             "tls_cert": _shown(self.tls_cert),
@@ -296,6 +316,7 @@ class Config:
             "log_level": self.log_level,
             "fault_port": self.fault_port,
             "raft_options": dataclasses.asdict(self.raft_options),
+            "integrity": dataclasses.asdict(self.integrity),
             "autopilot": {
                 **dataclasses.asdict(self.autopilot),
                 "stabilization_s": self.stabilization_s,
@@ -656,6 +677,7 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "gossip_rpc_auth": _path,
     "secret_file": _path,
     "on_follower": _one_of("redirect", "forward"),
+    "on_damage": _one_of("mend", "stop"),
     "value_bytes_max": _value_bytes_max,
     "cors_origin": _origins,
     "tls_cert": _path,
@@ -674,5 +696,6 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "fault_port": _port,
     "raft_options": _raft_options,
     "autopilot": _autopilot,
+    "integrity": _table(IntegrityOptions),
 }
 """Setting → how its text (or TOML value) is understood."""

@@ -9,6 +9,7 @@ hint; who is a member, the rows alone say once they are known to be complete.
 from __future__ import annotations
 
 import logging
+import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
@@ -45,11 +46,12 @@ class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class JoinAnswer(msgspec.Struct, frozen=True):
-    """The cluster's id, its founder's identity, and the leader's where it is known."""
+    """The cluster's id, its founder's identity, the leader's where it is known, and the feature level."""
 
     cluster: str
     founder: str
     leader: str | None = None
+    feature_level: int = 1
 
 
 def recall_targets(path: Path, targets: Sequence[str], files: Files) -> tuple[str, ...]:
@@ -175,12 +177,24 @@ def checked(member: MemberInfo) -> MemberInfo:
     return member
 
 
+class _Hint(MemberInfo, frozen=True):
+    """A member in ``members.json``. Older versions write no ``crc``, and ignore it."""
+
+    crc: int | None = None
+
+
+def _crc(member: MemberInfo) -> int:
+    return zlib.crc32(msgspec.json.encode([member.identity, member.name, member.rest, member.raft]))
+
+
 def load_hints(path: Path) -> list[MemberInfo]:
-    """What ``save_hints`` wrote; nothing if there is no such file, or an unreadable one: they are hints."""
+    """What ``save_hints`` wrote; nothing of what is missing or damaged, lest a stranger's address is dialled."""
     try:
-        return msgspec.json.decode(path.read_bytes(), type=list[MemberInfo])
-    except (OSError, msgspec.DecodeError):
+        hints = msgspec.json.decode(path.read_bytes(), type=list[_Hint])
+    except (OSError, msgspec.DecodeError, UnicodeDecodeError):
         return []
+    whole = [each for each in hints if each.crc in (None, _crc(each))]
+    return [MemberInfo(each.identity, each.name, each.rest, each.raft) for each in whole]
 
 
 class HintsFile:
@@ -222,4 +236,5 @@ class HintsFile:
 
 def save_hints(path: Path, members: Iterable[MemberInfo], files: Files = OS_FILES) -> None:
     """Replace the file in one step, durable on return. Raises ``OSError``."""
-    replace_file(files, path, msgspec.json.format(msgspec.json.encode(list(members)), indent=1))
+    hints = [_Hint(each.identity, each.name, each.rest, each.raft, _crc(each)) for each in members]
+    replace_file(files, path, msgspec.json.format(msgspec.json.encode(hints), indent=1))

@@ -16,6 +16,9 @@ from typing import Protocol
 WRITEBACK_BYTES = 1024 * 1024
 """How much is written before the disk is told to begin with it."""
 
+_sync_data = getattr(os, "fdatasync", os.fsync)
+"""It leaves the file's times out, which would take a second write to the disk."""
+
 
 class Writable(Protocol):
     """A new file that grows at its end. Every method but ``close`` raises ``OSError``."""
@@ -24,6 +27,18 @@ class Writable(Protocol):
 
     def sync(self) -> None:
         """Everything written is on disk on return; the name is not yet."""
+        ...
+
+    def close(self) -> None: ...
+
+
+class Overwritable(Protocol):
+    """A file whose bytes are replaced where they are. Every method but ``close`` raises ``OSError``."""
+
+    def write_at(self, offset: int, data: bytes) -> None: ...
+
+    def sync(self) -> None:
+        """Everything written is on disk on return."""
         ...
 
     def close(self) -> None: ...
@@ -46,6 +61,10 @@ class Files(Protocol):
 
     def create(self, path: Path) -> Writable:
         """An empty file at ``path``, in the place of any other."""
+        ...
+
+    def overwrite(self, path: Path) -> Overwritable:
+        """A file that exists."""
         ...
 
     def open(self, path: Path) -> Readable: ...
@@ -105,11 +124,28 @@ def write_all(fd: int, data: bytes) -> None:
         rest = rest[os.write(fd, rest) :]
 
 
+def write_all_at(fd: int, offset: int, data: bytes) -> None:
+    """The same at ``offset``."""
+    done = os.pwrite(fd, data, offset)
+    while done < len(data):
+        done += os.pwrite(fd, data[done:], offset + done)
+
+
+def drop_cache(path: Path) -> None:
+    """Let the next read of ``path`` come from the disk and not from memory, where the system offers that."""
+    if hasattr(os, "posix_fadvise"):
+        with suppress(OSError), path.open("rb", buffering=0) as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 class OsFiles:
     """``Files`` as the operating system has them."""
 
     def create(self, path: Path) -> Writable:
         return _NewFile(path)
+
+    def overwrite(self, path: Path) -> Overwritable:
+        return _OldFile(path)
 
     def open(self, path: Path) -> Readable:
         return _OpenFile(path)
@@ -157,6 +193,20 @@ class _NewFile:
 
     def sync(self) -> None:
         os.fsync(self._fd)
+
+    def close(self) -> None:
+        os.close(self._fd)
+
+
+class _OldFile:
+    def __init__(self, path: Path) -> None:
+        self._fd = os.open(path, os.O_WRONLY)
+
+    def write_at(self, offset: int, data: bytes) -> None:
+        write_all_at(self._fd, offset, data)
+
+    def sync(self) -> None:
+        _sync_data(self._fd)
 
     def close(self) -> None:
         os.close(self._fd)

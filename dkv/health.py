@@ -6,8 +6,8 @@ serves, and somebody should look all the same.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from dkv.memory import format_size
@@ -31,6 +31,8 @@ RENEWAL_SHARE: Final = 0.2
 by themselves do so earlier, also where certificates last only a day."""
 
 CODES: Final = (
+    "damaged",
+    "digests_differ",
     "disk_full",
     "disk_nearly_full",
     "no_leader",
@@ -92,6 +94,13 @@ class Condition:
     memory: Memory | None = None
     certificate: Certificate | None = None
     groups: Sequence[GroupFigures] = ()
+    dissenters: Mapping[int, Collection[str]] = field(default_factory=dict)
+    """Group → the members whose digest differs from this node's."""
+
+
+def damaged(name: str, what: str, waiting_for: str) -> Trouble:
+    """The only trouble of a node that waits to mend itself."""
+    return Trouble("damaged", f"{name} is damaged ({what}), and waits to join anew: {waiting_for}", "started")
 
 
 def troubles(node: Condition) -> list[Trouble]:
@@ -100,6 +109,9 @@ def troubles(node: Condition) -> list[Trouble]:
 
 
 def _troubles(node: Condition) -> Iterator[Trouble]:
+    if node.dissenters:
+        whose = "; ".join(f"{', '.join(sorted(names))} in group {group}" for group, names in node.dissenters.items())
+        yield Trouble("digests_differ", f"{node.name} has another state at the same index than {whose}")
     if node.room is not Room.ALL:
         code = "disk_full" if node.room is Room.NONE else "disk_nearly_full"
         yield Trouble(code, f"{node.name}'s {REFUSALS[node.room]}", "disk")

@@ -90,6 +90,10 @@ class Figures:
     is_settled: bool | None = None
     moving_slots: int | None = None
     slot_moves: int | None = None
+    mended_at_s: float | None = None
+    scrubs: int | None = None
+    repairs: int | None = None
+    digests_compared: int | None = None
 
 
 _Row = tuple[str, str, str]
@@ -119,6 +123,11 @@ _GAUGES: Final = (
         "When the certificate in use or its authority expires, in Unix time.",
         "certificate_expires_at_s",
     ),
+    (
+        "dkv_disk_mended_timestamp_seconds",
+        "When this node last set damaged data aside, in Unix time; 0 if it keeps none.",
+        "mended_at_s",
+    ),
 )
 
 _COUNTERS: Final = (
@@ -127,6 +136,13 @@ _COUNTERS: Final = (
     ("dkv_server_proposals_applied", "Commands applied at this node, whoever proposed them.", "proposals_applied"),
     ("dkv_server_proposals_failed", "Writes proposed at this node that failed.", "proposals_failed"),
     ("dkv_tls_handshakes_failed", "TLS handshakes that failed, with clients and nodes.", "failed_handshakes"),
+    ("dkv_disk_scrubs", "Times that this node has read all its files again.", "scrubs"),
+    ("dkv_disk_repairs", "Files that were found bad and written anew, with nothing lost.", "repairs"),
+    (
+        "dkv_server_digests_compared",
+        "Digests of other replicas that were held against this node's.",
+        "digests_compared",
+    ),
 )
 
 _GROUP_GAUGES: Final = (

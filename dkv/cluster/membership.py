@@ -193,7 +193,7 @@ class Membership:
             if self._directory.row(joiner.identity) != joiner:
                 await self._write_row(joiner, deadline)
                 log.info("%s joins as %s", joiner.name, joiner.identity)
-        return JoinAnswer(self._cluster, self._founder, self._replica.leader)
+        return JoinAnswer(self._cluster, self._founder, self._replica.leader, self._replica.machine.feature_level)
 
     def _refuse_copy(self, joiner: MemberInfo) -> None:
         """A member may move, but not while it still answers where it was: two copies would vote twice."""
@@ -253,18 +253,21 @@ class Membership:
         return lagging(self._replica.me, {*members, *self._replica.status().voters}, self._sightings, level)
 
     async def advance(self, deadline: float) -> None:
-        """The leader goes on to the latest feature level, if all members speak it; and writes down what its own
+        """The leader goes on to the highest feature level that all members speak; and writes down what its own
         settings say of the whole cluster."""
         if self._value_bytes_max > self._replica.machine.value_bytes_max:
             setting = Command(Op.SET, settings.VALUE_BYTES_MAX_KEY, str(self._value_bytes_max))
             await self._router.write([setting], deadline=deadline)
-        if self._replica.machine.feature_level >= features.LATEST or self.lagging():
+        if self._next_level() is None:
             return
         async with self._one_change(deadline):  # or else an older node might just be let in
-            if not self.lagging() and self._replica.machine.feature_level < features.LATEST:
-                level = Command(Op.SET, features.KEY, str(features.LATEST))
-                await self._router.write([level], deadline=deadline)
-                log.info("the cluster goes on to feature level %s", features.LATEST)
+            if (level := self._next_level()) is not None:
+                await self._router.write([Command(Op.SET, features.KEY, str(level))], deadline=deadline)
+                log.info("the cluster goes on to feature level %s", level)
+
+    def _next_level(self) -> int | None:
+        higher = [level for level in features.AUTOMATIC if level > self._replica.machine.feature_level]
+        return next((level for level in higher if not self.lagging(level)), None)
 
     async def begin_sharding(self, commands: Sequence[Command], deadline: float) -> None:
         """Write the first table, behind the feature level that it needs. Raises ``UpgradePending``."""
@@ -272,7 +275,8 @@ class Membership:
             if behind := self.lagging(features.SHARDED):
                 told = "; ".join(f"{name}: {why}" for name, why in behind.items())
                 raise UpgradePending(f"Sharding needs version 0.5 at every member ({told}). Nothing was changed.")
-            await self._router.write([Command(Op.SET, features.KEY, str(features.SHARDED))], deadline=deadline)
+            if self._replica.machine.feature_level <= features.SHARDED:
+                await self._router.write([Command(Op.SET, features.KEY, str(features.SHARDED))], deadline=deadline)
             await self._router.write(commands, deadline=deadline)
             log.info("the cluster is sharded from now on")
 

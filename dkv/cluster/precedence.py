@@ -17,6 +17,12 @@ from dkv.cluster.identity import is_older
 from dkv.directory import MemberInfo
 
 
+class Gossiping(msgspec.Struct, frozen=True):
+    """What gossip knows of a member."""
+
+    address: str
+
+
 class Listed(msgspec.Struct, frozen=True):
     """A member in ``GET /nodes``; ``id`` is its name."""
 
@@ -26,6 +32,8 @@ class Listed(msgspec.Struct, frozen=True):
     raft: str
     leader: bool
     reachable: bool
+    voter: bool = True
+    gossip: Gossiping | None = None
 
 
 class Nodes(msgspec.Struct, frozen=True):
@@ -39,6 +47,11 @@ class Nodes(msgspec.Struct, frozen=True):
     def leader(self) -> Listed | None:
         """As far as the answering node knows."""
         return next((member for member in self.members if member.leader), None)
+
+    @property
+    def is_leaders(self) -> bool:
+        """Whether the leader itself has answered."""
+        return self.leader is not None and self.leader.id == self.node
 
 
 class Ours(NamedTuple):
@@ -94,7 +107,7 @@ def judge(ours: Ours, theirs: Nodes) -> Judgement:
             f"{known}, at this very address, but is younger than this node's own ({ours.cluster}), which therefore "
             f"stays. If the other one is right: stop this node, move its --data-dir away, and start it with --join.",
         )
-    if theirs.leader is None or theirs.leader.id != theirs.node:
+    if not theirs.is_leaders:
         meanwhile = (
             f"Until then it goes on with its own cluster, {ours.cluster}, of which the others know nothing."
             if ours.cluster

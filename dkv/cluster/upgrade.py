@@ -1,7 +1,7 @@
 """How a cluster goes on to the next feature level (``dkv.kv.features``) once all of its members run a newer version.
 
 The leader writes the level when every member and voter is alive in gossip and speaks it; a dead one holds it back,
-since nobody knows which version it will come back with. From then on older versions are not let in, and the log file of
+since nobody knows which version it will come back with. From then on older versions are not let in, and the log of
 each node that has applied the row refuses to be opened by one.
 """
 
@@ -52,7 +52,7 @@ class Machine(Protocol):
 
 
 class FileFormat:
-    """Keeps the log file's format at the cluster's level. ``follow`` runs after each turn."""
+    """Keeps the log's format at the cluster's level. ``follow`` runs after each turn."""
 
     def __init__(
         self,

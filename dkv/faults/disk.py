@@ -29,7 +29,7 @@ from typing import Annotated, Any, Protocol
 import msgspec
 
 from dkv.faults.points import Points
-from dkv.files import OS_FILES, Readable, Writable
+from dkv.files import OS_FILES, Overwritable, Readable, Writable, write_all_at
 
 # Renames that no fsync of their directory has made durable: a program sees them, a power loss undoes them.
 #
@@ -243,9 +243,7 @@ class OsRawFile:
         return os.pread(self.fd, size_bytes, offset)
 
     def write_at(self, offset: int, data: bytes) -> None:
-        done = 0
-        while done < len(data):
-            done += os.pwrite(self.fd, data[done:], offset + done)
+        write_all_at(self.fd, offset, data)
 
     def truncate(self, size_bytes: int) -> None:
         os.ftruncate(self.fd, size_bytes)
@@ -257,7 +255,7 @@ class OsRawFile:
         os.fsync(self.fd)
 
 
-# ``dkv.files.Files`` on a faulty disk: for checkpoints, snapshots and hints.
+# ``dkv.files.Files`` on a faulty disk: for the log's own files, checkpoints, snapshots and hints.
 #
 # A file whose last handle was closed before it was flushed stays unflushed, as in a page cache: it is kept here,
 # open, until somebody flushes or deletes it, or the process dies.
@@ -272,7 +270,7 @@ class FaultyFiles:
     def __init__(self, disk: DiskFaults) -> None:
         self._disk = disk
         self._renames = Renames()
-        self._written: dict[Inode, _NewFile] = {}
+        self._written: dict[Inode, _WrittenFile] = {}
         """Open for writing, or not flushed."""
 
     def create(self, path: Path) -> Writable:
@@ -281,10 +279,17 @@ class FaultyFiles:
             self._disk.check_io()
             self._settle(path)
             self._forget(path)
-            fd = os.open(path, os.O_CREAT | os.O_TRUNC | os.O_RDWR, 0o600)
-            inode = _inode(os.fstat(fd))
-            file = self._written[inode] = _NewFile(self, inode, OsRawFile(fd), self._disk)
-            return file
+            return self._track(os.open(path, os.O_CREAT | os.O_TRUNC | os.O_RDWR, 0o600))
+
+    def overwrite(self, path: Path) -> Overwritable:
+        """As in ``Files``."""
+        with self._disk.lock:
+            return self._track(os.open(self._on_disk(path), os.O_RDWR))
+
+    def _track(self, fd: int) -> _WrittenFile:
+        inode = _inode(os.fstat(fd))
+        file = self._written[inode] = _WrittenFile(self, inode, OsRawFile(fd), self._disk)
+        return file
 
     def open(self, path: Path) -> Readable:
         """As in ``Files``."""
@@ -366,8 +371,8 @@ class FaultyFiles:
             file.deleted()
 
 
-class _NewFile:
-    """A file that grows at its end; ``dkv.files.Writable``."""
+class _WrittenFile:
+    """A ``dkv.files.Writable`` and ``Overwritable``."""
 
     def __init__(self, files: FaultyFiles, inode: Inode, raw: OsRawFile, disk: DiskFaults) -> None:
         self.file = FaultyFile(raw, disk)
@@ -378,6 +383,9 @@ class _NewFile:
     def write(self, data: bytes) -> None:
         self.file.write_at(self._at, bytes(data))
         self._at += len(data)
+
+    def write_at(self, offset: int, data: bytes) -> None:
+        self.file.write_at(offset, data)
 
     def sync(self) -> None:
         self.file.sync()

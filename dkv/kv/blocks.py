@@ -101,7 +101,7 @@ Block = Meta | ShardBlock | DeletionsBlock | RowsBlock | IdsBlock | LocksBlock |
 
 def format_at(feature_level: int) -> int:
     """What a cluster's checkpoints are written in: all of its members have to read them."""
-    return FORMAT if feature_level >= features.LATEST else FORMAT_OF_LEVEL_1
+    return FORMAT if feature_level >= features.TRANSACTIONS else FORMAT_OF_LEVEL_1
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -8,7 +8,10 @@ reads such an entry has read the row before it.
 Level 2: transactions, locks, renewals of keys, deletions of prefixes, bytes as values, the revision at which a key was
 created, and the checkpoints that hold these.
 
-Level 3: several groups. It is written only when the cluster is sharded, so one that is not can go back to 0.4.
+Level 3: several groups. It is written only when a cluster below level 4 is sharded.
+
+Level 4: each node keeps its log in a journal and segments, in which damage is noticed (``dkv.raft.log_files``), and the
+members compare their digests. It includes level 3, whether the cluster is sharded or not.
 """
 
 from __future__ import annotations
@@ -23,12 +26,16 @@ KEY: Final = SYSTEM_PREFIX + "feature-level"
 """The system row; its value is the level in decimal digits."""
 
 FIRST: Final = 1
-LATEST: Final = 2
-"""Where a cluster goes by itself."""
+TRANSACTIONS: Final = 2
 SHARDED: Final = 3
+JOURNAL: Final = 4
+LATEST: Final = JOURNAL
 """What this version speaks, and all levels below it."""
 
-_SPOKEN_SINCE: Final = (((0, 5), 3), ((0, 3), 2))
+AUTOMATIC: Final = (JOURNAL, TRANSACTIONS)
+"""Where a cluster goes by itself, highest first."""
+
+_SPOKEN_SINCE: Final = (((0, 6), 4), ((0, 5), 3), ((0, 3), 2))
 """Version of dkv → the level that it speaks, newest first. Nodes tell their version in gossip and when they join."""
 
 _VERSION: Final = re.compile(r"(\d{1,6})\.(\d{1,6})")
@@ -51,8 +58,13 @@ def level_in(system: Mapping[str, Row]) -> int:
     return FIRST if row is None else int(row.value)
 
 
+def unsharded(level: int) -> int:
+    """Of a cluster with one group that is made from the data of a cluster at ``level``."""
+    return TRANSACTIONS if level == SHARDED else level
+
+
 def needed_by(command: Command) -> int:
     """The least level at which it may be proposed. A new group has no level until its first step is applied."""
     if command.op is Op.SHARD:
         return FIRST
-    return LATEST if command.op >= Op.TXN or isinstance(command.value, bytes) else FIRST
+    return TRANSACTIONS if command.op >= Op.TXN or isinstance(command.value, bytes) else FIRST

@@ -61,6 +61,11 @@ PREPARE_STEP = 2000
 RETIRE_STEP: Final = 2000
 """Rows or ids; well below a millisecond."""
 
+MARK_ENTRIES: Final = 256
+MARKS_KEPT: Final = 16
+"""Busy replicas are never at the same entry, so they compare their digests at these. They have one in common as long
+as they are some seconds apart at most."""
+
 _fields: Final[Callable[[Command], tuple[object, str, Value, int, int, str]]] = astuple
 """Compiled code asks for each field of a Struct by its name, which costs as much as this does for all."""
 _SET: Final = Op.SET
@@ -87,6 +92,7 @@ class KeyValue:
         "clock_ms",
         "feature_level",
         "locks",
+        "marks",
         "revision",
         "shard",
         "value_bytes_max",
@@ -107,6 +113,8 @@ class KeyValue:
         self._answered = AnsweredIds()
         self.locks = Locks()
         """Changed by ``apply`` alone."""
+        self.marks: dict[int, str] = {}
+        """Index → ``digest`` as of that entry, for the latest multiples of ``MARK_ENTRIES``. No checkpoint has them."""
         self._freezing = False
         self._set_results = (Result(_OK, 0, False), Result(_OK, 0, True))
         """What every set of the entry that is being applied answers, by whether its key had a value."""
@@ -156,6 +164,8 @@ class KeyValue:
             self.revision = index + shard.handoff.holding.lift
         if self._system is not rows.system or shard is not self.shard:
             self._follow_system()
+        if index % MARK_ENTRIES == 0:
+            self.marks = dict([*self.marks.items(), (index, self.digest())][-MARKS_KEPT:])
         return results
 
     def _run(self, commands: list[Command]) -> list[Result]:
@@ -185,8 +195,8 @@ class KeyValue:
 
     def _follow_system(self) -> None:
         self._system = self._rows.system
-        self.feature_level = features.level_in(self._system) if self.shard is None else features.SHARDED
-        self._rows.keeps_created = self.feature_level >= features.LATEST
+        self.feature_level = max(features.level_in(self._system), 0 if self.shard is None else features.SHARDED)
+        self._rows.keeps_created = self.feature_level >= features.TRANSACTIONS
         # Only home has settings. Values for the other groups are checked against them before they are sent there.
         is_home = self.shard is None or bool(self._system)
         self.value_bytes_max = settings.value_bytes_max(self._system) if is_home else VALUE_BYTES_MOST

@@ -123,7 +123,7 @@ class Reunion:
             theirs = await self._nodes(cluster, rest)
             if theirs is not None and theirs.leader is not None and theirs.leader.id != theirs.node:
                 theirs = await self._nodes(cluster, theirs.leader.rest) or theirs
-            if theirs is not None and theirs.leader is not None and theirs.leader.id == theirs.node:
+            if theirs is not None and theirs.is_leaders:
                 return theirs
             other = theirs or other
         return other

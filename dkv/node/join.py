@@ -23,6 +23,7 @@ from dkv.directory import JoinAnswer, JoinRequest, MemberInfo
 from dkv.errors import DkvError, MembershipRefused, Outcome, StartupError
 from dkv.gossip.agent.views import MemberView
 from dkv.gossip.wire.internal_queries import Status
+from dkv.kv import features
 from dkv.levels import Level
 from dkv.node.status import Components
 
@@ -137,6 +138,8 @@ class Joiner:
         """``targets``: gossip addresses of members, from ``--join``."""
         self._me, self._targets, self._gossip = me, targets, gossip
         self._call, self._clock = call, clock
+        self.feature_level = features.FIRST
+        """The cluster's, once ``join`` has returned."""
 
     async def is_to_found(self, initial_members: Sequence[str]) -> bool:
         """For an empty data directory. The first of the initial members waits here until gossip has shown it."""
@@ -150,13 +153,15 @@ class Joiner:
             await asyncio.sleep(RETRY_S)
         return missing is not None
 
-    async def join(self) -> Identity:
-        """For an empty data directory: who we are."""
-        answer = await self._ask_until_let_in()
+    async def join(self, *, returns: bool = False) -> Identity:
+        """For an empty data directory: who we are. A member that ``returns`` outlasts any number of refusals, since its
+        name is its own, and another change of members may take long."""
+        answer = await self._ask_until_let_in(returns)
+        self.feature_level = answer.feature_level
         log.info("let into cluster %s by %s", answer.cluster, answer.leader)
         return Identity(cluster=answer.cluster, name=self._me.name, identity=self._me.identity, founder=answer.founder)
 
-    async def _ask_until_let_in(self) -> JoinAnswer:
+    async def _ask_until_let_in(self, returns: bool) -> JoinAnswer:
         refused, complaints = 0, _Complaints(self._clock)
         refuser: tuple[str, ...] = ()  # A node whose name is taken falls silent in gossip, and sees nobody any more.
         while True:
@@ -167,7 +172,7 @@ class Joiner:
                     return await self._ask(target)
                 except MembershipRefused as error:
                     refused, refuser = refused + 1, (target,)
-                    if refused >= REFUSED_MAX:
+                    if refused >= REFUSED_MAX and not returns:
                         raise StartupError(f"{target} does not let this node in: {error.message}") from None
                     problem = error.message
                     break  # the leader has spoken; the others would only send us to it again

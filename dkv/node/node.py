@@ -4,6 +4,8 @@ Order of start: the fault port (where one is asked for), storage, HTTP (``/livez
 refused), gossip, identity (from disk, by founding, or by joining), recovery, links, requests. Order of stop: refuse,
 finish what is in flight, hand the leadership over, close HTTP, gossip (with a farewell if we do not come back), links,
 turn, storage. Law: a data directory that names its cluster outweighs every flag.
+
+Whatever finds the node ``Damaged`` ends this life, and the next ``Node`` waits to mend itself (``mending``).
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ import random
 import signal
 import socket
 import time
-from collections.abc import Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -48,7 +50,7 @@ from dkv.metrics import Metrics
 from dkv.net.door import LISTEN_BACKLOG
 from dkv.net.peers import Peers
 from dkv.net.strangers import callers, prove
-from dkv.node import set_aside
+from dkv.node import damage, set_aside
 from dkv.node.backups import Backups
 from dkv.node.credentials import Credentials
 from dkv.node.founding import Reunion
@@ -56,12 +58,14 @@ from dkv.node.group_flags import apply_flags
 from dkv.node.history_search import HistorySearch
 from dkv.node.join import REMOVED, RETRY_S, Joiner
 from dkv.node.listeners import Listeners, listen
+from dkv.node.mending import Mending, former_self
 from dkv.node.replacement import Herald, Lookout
 from dkv.node.set_aside import SetAside
-from dkv.node.status import Components, NodeOperations
+from dkv.node.status import DAMAGED, Components, NodeOperations
 from dkv.node.wiring import Wiring
 from dkv.raft import messages
-from dkv.raft.contracts import DiskFull
+from dkv.raft.contracts import Damaged, DiskFull
+from dkv.raft.data_directory import open_directory
 from dkv.raft.status import Role
 from dkv.raft.storage import Storage
 from dkv.slots import HOME
@@ -96,9 +100,10 @@ log = logging.getLogger(__name__)
 class Node:
     """``run`` returns when the node was told to stop."""
 
-    def __init__(self, config: Config, raft: socket.socket | None = None) -> None:
-        """``raft``: its address, taken already; see ``dkv.node.process``."""
-        self._config, self._early = config, raft
+    def __init__(self, config: Config, raft: socket.socket | None = None, damage: Damaged | None = None) -> None:
+        """``raft``: its address, taken already; see ``dkv.node.process``. ``damage``: what the last life found."""
+        self._config, self._raft_socket = config, raft
+        self.damage = damage
         self._hints = config.data_dir / "members.json"
         self._rng = random.Random()
         self._faults: Faults | None = None
@@ -136,7 +141,7 @@ class Node:
         self._stopped: asyncio.Future[str]
         self._faults_at: int | None = None
         self._gossip_agent: GossipAgent | None = None
-        self._is_leaving = self._gives_way = False
+        self._is_leaving = self._starts_anew = False
         self._components: Components | None = None
         self._group: asyncio.TaskGroup
         self._tasks: set[asyncio.Task[None]] = set()
@@ -155,7 +160,7 @@ class Node:
     async def run(self) -> bool:
         """Start, serve until ``stop``, end in order. ``StartupError`` comes alone, or in an exception group.
 
-        True: its cluster gave way to another, and a new ``Node`` with the same configuration is to join that one.
+        True: a new ``Node`` with the same configuration is to follow, which mends itself or joins another cluster.
         """
         self._stopped = asyncio.get_running_loop().create_future()
         self._handle_signals()
@@ -166,20 +171,35 @@ class Node:
             if self._fault_port is not None:
                 await self._fault_port.stop()
         log.info("stopped")
-        return self._gives_way
+        return self._starts_anew
 
     async def _reside(self) -> None:
         set_aside.finish(self._config.data_dir, files_of(self._faults))
-        storage = Storage(self._config.data_dir / "log.db", faults=self._faults)
+        try:
+            if self.damage is not None:
+                raise self.damage
+            storage = damage.open_storage(self._config.data_dir, self._faults)
+        except Damaged as found:
+            if self._config.on_damage == "stop":
+                raise
+            self.damage = found
+            lock = open_directory(self._config.data_dir, files_of(self._faults))
+            await self._run_until_stopped(self._mend(found), lock.release)
+        else:
+            await self._run_until_stopped(self._live(storage), storage.close)
+
+    async def _run_until_stopped(self, life: Coroutine[Any, Any, None], release: Callable[[], None]) -> None:
         try:
             async with asyncio.TaskGroup() as self._group:
                 self._spawn(self._credentials.follow())
-                self._spawn(self._live(storage))
+                self._spawn(life)
                 await self._stopped
                 await self._end()
         finally:
             await self._calls.close()
-            storage.close()
+            if self._raft_socket is not None:  # The links have closed it, if it came to any.
+                self._raft_socket.close()
+            release()
 
     # ---- start
 
@@ -195,17 +215,20 @@ class Node:
         if identity is None:
             config = self._config = dataclasses.replace(config, join=self._targets(map(str, config.join)))
         hints = load_hints(self._hints)
-        listeners = await listen(config, self._server.start, self._early, files_of(self._faults))
+        listeners = await self._listen()
         me_identity = identity.identity if identity else identities.draw(config.id)
         me = MemberInfo(me_identity, config.id, str(listeners.rest), str(listeners.raft))
         gossip_agent = await self._gossip(me, identity, listeners, hints)
         reunion = Reunion(gossip_agent, self._calls.call, partial(self._prove, me), self._clock)
-        founded = identity is None and not config.join and await self._may_found(reunion, me, listeners.raft_socket)
+        returns = set_aside.was_member(config.data_dir)
+        may_found = identity is None and not returns
+        founded = may_found and not config.join and await self._may_found(reunion, me, listeners.raft_socket)
         joiner = Joiner(me, self._config.join, gossip_agent, self._calls.call, self._clock)
         if identity is None:
-            founded = founded or await joiner.is_to_found(config.initial_members)
-            identity = self._found(me) if founded else await joiner.join()
+            founded = founded or (may_found and await joiner.is_to_found(config.initial_members))
+            identity = self._found(me) if founded else await joiner.join(returns=returns)
             storage.write_identity(identities.encode(identity))
+            storage.raise_format(joiner.feature_level)
             gossip_agent.belong(identity.cluster)
         if HOME not in storage.groups:
             storage.found_group(HOME, (identity.founder,))
@@ -225,6 +248,8 @@ class Node:
         settled = asyncio.Event()
         self._spawn(joiner.reside(components, settled, self.stop_for_good))
         self._spawn(components.pilot.run())
+        self._spawn(components.scrubber.run())
+        self._spawn(components.comparer.run())
         self._spawn(apply_flags(self._config, components.sharding))
         if identity.alone:
             self._spawn(self._watch(reunion, components, founded))
@@ -233,6 +258,11 @@ class Node:
                 await settled.wait()
         self._announce(components, gossip_agent)
         await self._sample_round_trips(components.peers)
+
+    async def _listen(self) -> Listeners:
+        listeners = await listen(self._config, self._server.start, self._raft_socket, files_of(self._faults))
+        self._raft_socket = listeners.raft_socket
+        return listeners
 
     def _targets(self, told: Iterable[str]) -> tuple[Address, ...]:
         """Whom a newcomer joins: who it is ``told``, which is kept for later starts, or was told by an earlier one."""
@@ -255,6 +285,9 @@ class Node:
 
     def _wall_ms(self) -> int:
         return time.time_ns() // 1_000_000 if self._faults is None else self._faults.clock.wall_ms()
+
+    def _wall_text(self) -> str:
+        return datetime.fromtimestamp(self._wall_ms() / 1000, UTC).isoformat(timespec="seconds")
 
     async def _prove(self, me: MemberInfo, raft: str, cluster: str, identity: str) -> None:
         source = loopback_source(self._config.raft.host)
@@ -291,6 +324,7 @@ class Node:
             hints=self._hints,
             call=self._calls.call,
             gossip=gossip_agent,
+            fail=self._fail,
             certificates=self._certificates,
         )
 
@@ -337,7 +371,7 @@ class Node:
     # ---- while it runs
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = self._group.create_task(_sound(work))
+        task = self._group.create_task(self._sound(work))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -360,27 +394,34 @@ class Node:
             if not membership.is_alone:
                 return
             await asyncio.sleep(RETRY_S)
-        self._gate.close()
+        self._gate.close("This node is a member of an older cluster, and joins it now.")
         await self._drain(components)
         plan = SetAside(
             node=me.name,
             cluster=components.cluster,
             elder=elder.cluster,
             keys=sum(local.replica.machine.count for local in components.sharding.groups()),
-            at=datetime.fromtimestamp(self._wall_ms() / 1000, UTC).isoformat(timespec="seconds"),
+            at=self._wall_text(),
         )
-        while True:
-            try:
-                self._targets(elder.gossip)
-                set_aside.begin(self._config.data_dir, plan, files_of(self._faults))
-                break
-            except (StartupError, OSError) as error:
-                log.warning("this node cannot join cluster %s yet, and takes no writes: %s", elder.cluster, error)
-                await asyncio.sleep(DISK_RETRY_S)
-        self._gives_way = not self._stopped.done()  # or else somebody wants it to end
-        self.stop(
+        await self._plan(plan, elder.gossip)
+        self._start_anew(
             f"cluster {components.cluster} gives way to the older {elder.cluster}, of which this node is a member"
         )
+
+    async def _plan(self, plan: SetAside, targets: Iterable[str]) -> None:
+        """Write down that the next life sets the data aside, and whom it joins."""
+        while True:
+            try:
+                self._targets(targets)
+                set_aside.begin(self._config.data_dir, plan, files_of(self._faults))
+                return
+            except (StartupError, OSError) as error:
+                log.warning("this node cannot join cluster %s yet, and takes no writes: %s", plan.elder, error)
+                await asyncio.sleep(DISK_RETRY_S)
+
+    def _start_anew(self, why: str) -> None:
+        self._starts_anew = not self._stopped.done()  # or else somebody wants it to end
+        self.stop(why)
 
     async def _give_up(self, storage: Storage, identity: Identity, lookout: Lookout) -> None:
         """Stop for good once another cluster has taken the place of ours: no client may meet both."""
@@ -425,15 +466,71 @@ class Node:
             assert self._faults is not None, "a way that nobody can cut"
             await self._faults.links.passage(name)
 
+    # ---- damage
+
+    async def _sound(self, work: Coroutine[Any, Any, None]) -> None:
+        """``work``; if its invariants or its disk are broken the node ends there and then, also while it starts."""
+        try:
+            await work
+        except DiskFull as error:  # only while it starts: later the turn waits for room
+            raise StartupError(f"{error} with the next start") from error
+        except (Damaged, FatalError, AssertionError) as error:
+            self._fail(error)
+
+    def _fail(self, error: BaseException) -> None:
+        """From this call on the node neither votes, leads, sends nor serves."""
+        if not isinstance(error, Damaged):
+            die(error)
+        if self.damage is not None:
+            return
+        self.damage = Damaged(error.what)  # without its traceback, which holds on to the whole state
+        self._gate.close(DAMAGED)
+        if self._components is not None:  # Before that, the files show it again at every start.
+            self._components.host.halt()
+            self._components.host.channels.clear()
+            try:
+                damage.record(self._config.data_dir, error, files_of(self._faults))
+            except OSError as failure:
+                log.error("the damage cannot be written down, so a restart would forget it: %s", failure)
+        self._start_anew(f"this node is damaged: {error.what}")
+
+    async def _mend(self, found: Damaged) -> None:
+        config, files, hints = self._config, files_of(self._faults), load_hints(self._hints)
+        former = former_self(config.id, config.data_dir, files)
+        mending = Mending(found.what, former, hints, self._calls.call, self._clock)
+        log.error("this node is damaged: %s. It joins anew once the other members can do without it", found.what)
+        self._gate.close(DAMAGED)
+        self._operations.mend(mending)
+        listeners = await self._listen()
+        me = MemberInfo(identities.draw(config.id), config.id, str(listeners.rest), str(listeners.raft))
+        gossip_agent = await self._gossip(me, None, listeners, hints)
+        _tell({"event": "damaged", "id": me.name, "rest": me.rest, "pid": os.getpid(), "what": found.what})
+        permit = await mending.wait_permit(gossip_agent)
+        if permit is None:
+            self.stop_for_good(REMOVED)
+            return
+        plan = SetAside(
+            node=config.id,
+            cluster=permit.cluster,
+            elder=permit.cluster,
+            keys=None,
+            at=self._wall_text(),
+            identity=permit.identity,
+            damage=found.what,
+        )
+        await self._plan(plan, permit.gossip)
+        self.damage = None
+        self._start_anew("healthy majorities answer, so its damaged data are set aside")
+
     # ---- stop
 
     def _handle_signals(self) -> None:
         loop = asyncio.get_running_loop()
 
         def told(name: str) -> None:
-            if self._stopped.done() and name == "SIGINT" and not self._gives_way:
+            if self._stopped.done() and name == "SIGINT" and not self._starts_anew:
                 os._exit(NodeExit.INTERRUPTED)  # twice means now
-            self._gives_way = False
+            self._starts_anew = False
             self.stop(name)
 
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -442,7 +539,7 @@ class Node:
     async def _end(self) -> None:
         self._server.drain()
         components = self._components
-        if components is not None:
+        if components is not None and self.damage is None:
             await self._hand_over(components)
         await self._server.stop()
         if self._gossip_agent is not None:
@@ -482,13 +579,3 @@ def _tell(event: Mapping[str, Any]) -> None:
         os.write(1, f"{json.dumps(event)}\n".encode())
     except OSError as error:
         log.warning("the event %r could not be written to standard output: %s", event["event"], error.strerror)
-
-
-async def _sound(work: Coroutine[Any, Any, None]) -> None:
-    """``work``; if its invariants or its disk are broken the node ends there and then, also while it starts."""
-    try:
-        await work
-    except DiskFull as error:  # only while it starts: later the turn waits for room
-        raise StartupError(f"{error} with the next start") from error
-    except (FatalError, AssertionError) as error:
-        die(error)

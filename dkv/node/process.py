@@ -43,7 +43,7 @@ def _listen_early(config: Config) -> socket.socket | None:
     """Where a founder is dialled by those who know it: if it lost its data, and they live, they do so while the rest of
     the program is imported, which is most of a start; so no start has to wait for them. None: not needed, or not
     possible, which the node finds out by itself."""
-    places = ("log.db", "join.json", set_aside.PLAN)
+    places = ("log.db", "journal", "members.json", "join.json", set_aside.PLAN)
     if config.join or not config.raft.port or any(os.path.exists(config.data_dir / name) for name in places):
         return None
     with suppress(StartupError):
@@ -77,8 +77,9 @@ async def _node(config: Config, raft: socket.socket | None) -> None:
     gc.freeze()
     gc.enable()
     asyncio.get_running_loop().set_exception_handler(_unhandled)
-    while await Node(config, raft).run():
-        raft = None
+    node = Node(config, raft)
+    while await node.run():
+        node = Node(config, damage=node.damage)
         gc.unfreeze()  # what the node had until now is garbage
         gc.collect()
 

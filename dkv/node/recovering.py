@@ -1,6 +1,6 @@
 """Makes a survivor of a lost majority the only member of a new cluster, in its own data directory.
 
-One transaction of the log decides. Before it the old files are kept in a folder and the new checkpoint is written,
+One commit of the log decides. Before it the old files are kept in a folder and the new checkpoint is written,
 which the old log ignores because it lies beyond its end (``dkv.raft.recovery``). So whenever the command is killed, the
 directory is wholly of the old cluster or wholly of the new one.
 """
@@ -27,7 +27,7 @@ from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.net.handshake import HandshakeRefused, Refusal
 from dkv.net.strangers import prove
 from dkv.node.restoring import Founded, first_header, first_revision, write_checkpoint
-from dkv.node.stopped import LOG_FILES, Stopped
+from dkv.node.stopped import Stopped, log_paths
 from dkv.node.survivors import Survivors
 
 PROBE_S: Final = 3.0
@@ -111,7 +111,7 @@ def recover(found: Survivors, *, above: int, wall_ms: int) -> Founded:
     superseded = [*directory.glob("checkpoint-*"), *(directory / name for name in _ACQUAINTANCES)]
     folder = kept_folder(node)
     try:
-        _keep([*superseded, *(directory / name for name in LOG_FILES)], folder)
+        _keep([*superseded, *log_paths(directory)], folder)
         write_checkpoint(directory, header, found.blocks(revision, (MEMBER_PREFIX,)))
     except BaseException:
         shutil.rmtree(folder, ignore_errors=True)
@@ -128,7 +128,7 @@ def recover(found: Survivors, *, above: int, wall_ms: int) -> Founded:
 
 
 def _keep(paths: list[Path], folder: Path) -> None:
-    if folder.exists():  # It is of an attempt that did not come to its transaction.
+    if folder.exists():  # It is of an attempt that did not come to its commit.
         shutil.rmtree(folder)
     folder.mkdir(mode=0o700)
     for path in filter(Path.exists, paths):

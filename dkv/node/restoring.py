@@ -17,12 +17,13 @@ from dkv.errors import StartupError
 from dkv.files import OS_FILES
 from dkv.kv import copies, features
 from dkv.node import seeds
-from dkv.node.stopped import LOG_FILES, Progress, counted
+from dkv.node.stopped import Progress, counted, log_paths
 from dkv.node.survivors import Survivors
 from dkv.raft.checkpoint import FORMAT, FORMAT_OF_SEED, FileCheckpoints, OpenCheckpoint
 from dkv.raft.contracts import NO_OP, CheckpointHeader, Entry
 from dkv.raft.data_directory import open_directory
-from dkv.raft.storage import INDEX_BITS, Storage
+from dkv.raft.log_database import INDEX_BITS
+from dkv.raft.storage import Storage
 from dkv.slots import HOME
 
 REVISION_GAP: Final = 10**9
@@ -115,7 +116,7 @@ def from_backup(path: Path, progress: Progress) -> Iterator[Source]:
             with _from_format_1(path, reader, progress) as state:
                 yield state
             return
-        if manifest.feature_level > features.SHARDED:
+        if manifest.feature_level > features.LATEST:
             raise BadBackup(
                 f"it needs a newer dkv: version {manifest.version} made it, with features that this one lacks"
             )
@@ -123,7 +124,7 @@ def from_backup(path: Path, progress: Progress) -> Iterator[Source]:
         def blocks(revision: int) -> Iterator[bytes]:
             return seeds.blocks(seeds.Seed(revision, manifest.parts), reader.body(partial(progress, "restoring")))
 
-        survey = copies.Survey(manifest.keys, manifest.fencing_token, min(manifest.feature_level, features.LATEST))
+        survey = copies.Survey(manifest.keys, manifest.fencing_token, features.unsharded(manifest.feature_level))
         yield Source(
             manifest.cluster,
             manifest.revision,
@@ -173,11 +174,11 @@ def _new_storage(directory: Path) -> Iterator[Storage]:
     try:
         require_empty(directory)  # A node may have run there while the source was checked.
         try:
-            with closing(Storage(directory / LOG_FILES[0], lock=lock.share())) as storage:
+            with closing(Storage(directory, lock=lock.share())) as storage:
                 yield storage
         except BaseException:
             with suppress(OSError):
-                for path in (*directory.glob("checkpoint-*"), *directory.glob("log.db*"), directory / "lock"):
+                for path in (*directory.glob("checkpoint-*"), *log_paths(directory), directory / "lock"):
                     path.unlink()
                 for each in made:
                     each.rmdir()

@@ -71,7 +71,7 @@ def load(data: Iterator[bytes], kind: type[KeyValue] = KeyValue) -> KeyValue:
 def merged(replicas: Sequence[merging.Replica], revision: int, without: tuple[str, ...]) -> Iterator[bytes]:
     """The blocks of a cluster that is not sharded, and lacks the system rows that begin with one of ``without``."""
     system = {key: row for key, row in replicas[0].machine.system.items() if not key.startswith((*without, tables.KEY))}
-    system[features.KEY] = Row(str(features.LATEST), revision)
+    system[features.KEY] = Row(str(features.unsharded(replicas[0].machine.feature_level)), revision)
     return merging.Merge(replicas).blocks(revision, system)
 
 

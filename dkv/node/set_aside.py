@@ -1,6 +1,9 @@
-"""A younger cluster's data make room for the elder's: they are moved into a folder of their own, and nothing is lost.
+"""Moves a node's data into a folder of their own, so that it can join a cluster anew and nothing is lost.
 
-The folder lies within the data directory, which may be a mounted disk that nobody can rename. Law: ``begin`` writes
+``Node`` does so when its cluster gives way to an older one (``founding``), and when its data are damaged (``mending``).
+
+The folder lies within the data directory, which may be a mounted disk that nobody can rename. Invariant:
+``begin`` writes
 down what will be done, and from then on every start ``finish``es it first; so the node is of one cluster or of the
 other, whenever it is killed.
 """
@@ -9,6 +12,7 @@ from __future__ import annotations
 
 import logging
 import os
+import shutil
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -17,7 +21,9 @@ import msgspec
 
 from dkv.errors import StartupError
 from dkv.files import OS_FILES, Files, replace_file
-from dkv.raft.data_directory import DirectoryLock
+from dkv.node.damage import TRACES, VERDICT
+from dkv.raft.data_directory import DirectoryLock, default_reserve_bytes
+from dkv.raft.storage import LOG_NAMES
 
 PLAN: Final = "set-aside.json"
 RECORD: Final = "about.json"
@@ -25,27 +31,33 @@ RECORD: Final = "about.json"
 
 FOLDER: Final = "set-aside-"
 
-DATA: Final = ("log.db", "checkpoint-", "members.json")
+DATA: Final = (*LOG_NAMES, *TRACES, VERDICT)
 """How the names of a cluster's data begin. The rest is the node's, or somebody else's (``lost+found``). What gossip
 knows stays as well: without it, a node that is started on the folder, for a look, does not disturb the others."""
 
+DAMAGED_KEPT: Final = 2
+"""Folders of damaged data. A healthy majority had all that they hold, so they only serve to find out what went wrong,
+and a disk that keeps failing must not fill up with them."""
 
 log = logging.getLogger(__name__)
 
 
 class SetAside(msgspec.Struct, frozen=True, kw_only=True):
-    """``at``: ISO 8601. ``keys``: how many the younger cluster had, all written while this node knew of no other."""
+    """``at``: ISO 8601. ``keys``: how many the younger cluster had, all written while this node knew of no other.
+    Damaged data have ``damage``, which says what, and the ``identity`` that they were of; nobody counts their keys."""
 
     node: str
     cluster: str
     elder: str
-    keys: int
+    keys: int | None
     at: str
+    identity: str = ""
+    damage: str = ""
 
     @property
     def folder(self) -> str:
         """Within the data directory."""
-        return f"{FOLDER}{self.cluster}"
+        return f"{FOLDER}{self.identity or self.cluster}"
 
 
 def begin(data_dir: Path, plan: SetAside, files: Files = OS_FILES) -> None:
@@ -82,11 +94,36 @@ def _move(data_dir: Path, files: Files) -> None:
         raise StartupError(f"{data_dir}: its data cannot be moved into a folder of their own ({error}).") from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise StartupError(f"{path} cannot be read: {error}. Nothing was changed.") from None
+    if plan.damage:
+        log.warning(
+            "the damaged data of %s are kept in %s; this node joins under a new identity", plan.identity, folder
+        )
+        _prune(data_dir, folder, files)
+        return
     log.warning(
         "this node belongs to cluster %s; what it stored in one of its own (%s, %d keys), while it did not know that, "
         "is in no other node, and kept in %s. To look into it: %s",
         *(plan.elder, plan.cluster, plan.keys, folder, how_to_look(folder, plan)),
     )
+
+
+def _prune(data_dir: Path, newest: Path, files: Files) -> None:
+    """Delete older damaged data: beyond ``DAMAGED_KEPT``, and all that take the room which a new copy needs."""
+    older = [folder for folder, _ in damaged(data_dir) if folder != newest]
+    needed_bytes = sum(path.stat().st_size for path in newest.iterdir()) + default_reserve_bytes(data_dir)
+    while older and (len(older) >= DAMAGED_KEPT or files.free_bytes(data_dir) < needed_bytes):
+        log.warning("deleting %s: damaged data that were set aside before", older[0])
+        shutil.rmtree(older.pop(0), ignore_errors=True)
+
+
+def damaged(data_dir: Path) -> Sequence[tuple[Path, SetAside]]:
+    """Those of ``list_all`` that were set aside for damage, oldest first."""
+    return sorted((each for each in list_all(data_dir) if each[1].damage), key=lambda each: each[1].at)
+
+
+def was_member(data_dir: Path) -> bool:
+    """Whether any data were set aside here for a cluster that this node was to join. The folder alone tells."""
+    return any(data_dir.glob(f"{FOLDER}*/"))
 
 
 def list_all(data_dir: Path) -> Sequence[tuple[Path, SetAside]]:

@@ -11,7 +11,9 @@ import os
 import socket
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from msgspec import to_builtins
@@ -27,13 +29,16 @@ from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, name_i
 from dkv.errors import DkvError, LeaderHint, MembershipRefused, NoLeader, NotReady, Timeout
 from dkv.gossip.agent.views import MemberView
 from dkv.groups import overview
+from dkv.groups.digests import Comparer
 from dkv.groups.sharding import Sharding
-from dkv.health import CODES, Certificate, Condition, Memory, Trouble, troubles
+from dkv.health import CODES, Certificate, Condition, Memory, Trouble, damaged, troubles
 from dkv.kv.state_machine import KeyValue
 from dkv.levels import Level
 from dkv.metrics import Figures, GroupFigures
 from dkv.node import set_aside
 from dkv.node.group_figures import Totals, group_figures
+from dkv.node.mending import Mending
+from dkv.node.scrubbing import Scrubber
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
 from dkv.raft.status import ReplicaStatus
@@ -58,6 +63,8 @@ log = logging.getLogger(__name__)
 READ_S = 0.7
 """For the read of ``/readyz``: probes that ask it wait for a second, and one that hears nothing learns nothing."""
 
+DAMAGED = "This node's data are damaged, and it serves nothing until it has joined anew."
+
 
 @dataclass(frozen=True, slots=True)
 class Components:
@@ -76,6 +83,8 @@ class Components:
     sharding: Sharding
     wall_ms: Callable[[], int]
     disk: Disk
+    scrubber: Scrubber
+    comparer: Comparer
     certificates: Certificates | None = None
 
 
@@ -93,6 +102,8 @@ class NodeOperations:
         self._leader: NodeId | None = None
         self._leader_changes = 0
         self._totals = Totals()
+        self._mending: Mending | None = None
+        self._mended_at_s = 0.0
 
     def hear(self, gossip_agent: GossipAgent) -> None:
         """The node gossips."""
@@ -101,6 +112,13 @@ class NodeOperations:
     def open(self, components: Components) -> None:
         """The node is put together."""
         self._components = components
+        for _, kept in set_aside.damaged(self._config.data_dir):
+            with suppress(ValueError):  # The record has no checksum.
+                self._mended_at_s = datetime.fromisoformat(kept.at).timestamp()
+
+    def mend(self, mending: Mending) -> None:
+        """The node is damaged, and will not be put together."""
+        self._mending = mending
 
     def follow(self) -> None:
         """After each turn."""
@@ -111,6 +129,8 @@ class NodeOperations:
             log.info("%s leads in term %d", name_in(leader), self._inside().replica.term)
 
     def _inside(self) -> Components:
+        if self._mending is not None:
+            raise NotReady(f"{DAMAGED} Nothing was done; ask another node.", retry_after_s=1.0)
         if self._components is None:
             raise NotReady("This node is still starting. Nothing was done; ask again in a moment.", retry_after_s=1.0)
         return self._components
@@ -151,7 +171,7 @@ class NodeOperations:
         if self._gossip_agent is not None:
             about["gossip"] = {"address": self._gossip_agent.address, **asdict(self._gossip_agent.figures())}
         if self._components is None:
-            return {**about, "phase": "starting", "troubles": []}
+            return about | self._unassembled()
         components, status = self._components, self._components.replica.status()
         leader = components.directory.hint(status.leader)
         history = components.replica.machine.history
@@ -178,6 +198,7 @@ class NodeOperations:
             "log_bytes": status.log_bytes,
             **_holdings(components),
             **_resources(components),
+            "integrity": _integrity(components),
             "versions": self._versions(components),
             "history": {"oldest": history.oldest, "changes": len(history)},
             "value_bytes_max": components.replica.machine.value_bytes_max,
@@ -191,6 +212,18 @@ class NodeOperations:
             "refused_frames": components.host.refused_frames,
             "refused_connections": components.peers.refused_connections,
         }
+
+    def _unassembled(self) -> dict[str, Any]:
+        if (mending := self._mending) is None:
+            return {"phase": "starting", "troubles": []}
+        return {
+            "phase": "damaged",
+            "troubles": [self._damaged(mending)._asdict()],
+            "damage": {"what": mending.what, "identity": mending.former.identity, "waiting_for": mending.waiting_for},
+        }
+
+    def _damaged(self, mending: Mending) -> Trouble:
+        return damaged(self._config.id, mending.what, mending.waiting_for)
 
     def _versions(self, components: Components) -> dict[str, str | None]:
         """Each member's, as gossip last heard it; None where it never did."""
@@ -217,6 +250,7 @@ class NodeOperations:
                 memory=_memory(components),
                 certificate=_certificate(components.certificates),
                 groups=groups,
+                dissenters=components.comparer.dissenters(),
             )
         )
 
@@ -288,6 +322,8 @@ class NodeOperations:
 
     async def readiness(self, deadline: float) -> dict[str, str]:
         """What ``/status`` tells of, as far as it takes a service away, and a real linearizable read."""
+        if self._mending is not None:
+            return {"started": self._damaged(self._mending).message}
         if self._components is None:
             return {"started": "this node recovers its data, or waits to be let into the cluster"}
         components = self._components
@@ -309,7 +345,7 @@ class NodeOperations:
         """For a scrape."""
         gossip = None if self._gossip_agent is None else self._gossip_agent.figures()
         if self._components is None:
-            return Figures(gossip=gossip)
+            return Figures(gossip=gossip, troubles={} if self._mending is None else {"damaged": True})
         components, status = self._components, self._components.replica.status()
         groups = _groups(components)
         found = {trouble.code for trouble in self._troubles(components, status, groups)}
@@ -344,6 +380,8 @@ class NodeOperations:
             is_settled=shards["settled"],
             moving_slots=len(shards["move"]["slots"]) if shards["move"] else 0,
             slot_moves=max(shards["epochs"]),
+            mended_at_s=self._mended_at_s,
+            **_integrity(components),
         )
 
     async def backup(self, deadline: float) -> Any:
@@ -409,6 +447,11 @@ def _resources(components: Components) -> dict[str, Any]:
         "disk": {"free_bytes": disk.free_bytes(), "reserve_bytes": disk.reserve_bytes},
         "tls": None if tls is None else {"expires_at_s": tls.expires_at_s, "failed_handshakes": tls.refusals},
     }
+
+
+def _integrity(components: Components) -> dict[str, Any]:
+    scrubber = components.scrubber
+    return {"scrubs": scrubber.scrubs, "repairs": scrubber.repairs, "digests_compared": components.comparer.compared}
 
 
 def _memory(components: Components) -> Memory:

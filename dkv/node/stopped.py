@@ -7,22 +7,23 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from dkv.cluster import identity as identities
 from dkv.cluster.identity import Identity
 from dkv.errors import StartupError
 from dkv.kv.state_machine import KeyValue
-from dkv.node import seeds, set_aside
+from dkv.node import damage, seeds, set_aside
 from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.configuration import fold
-from dkv.raft.contracts import Entry, GroupId, NodeId
+from dkv.raft.contracts import Damaged, Entry, GroupId, NodeId
+from dkv.raft.log_database import DATABASE
 from dkv.raft.messages import REGULAR
 from dkv.raft.recovery import recovery_point
-from dkv.raft.storage import Storage
+from dkv.raft.storage import LOG_NAMES, Storage
 from dkv.slots import HOME
 
-LOG_FILES: Final = ("log.db", "log.db-wal")
+_WITHOUT = "Leave that node out, or restore a backup."
 
 Progress = Callable[[str, int, int], None]
 """``progress(verb, done, total)``."""
@@ -53,8 +54,8 @@ class Stopped:
         checkpoints = FileCheckpoints(self.directory, self.identity.cluster, group)
         try:
             start, machine = recovery_point(logged, checkpoints.headers()), KeyValue()
-        except StartupError as error:
-            raise StartupError(f"in {which}, {error}") from None
+        except Damaged as error:
+            raise StartupError(f"in {which}, {error.what}. {_WITHOUT}") from None
         if start.checkpoint is not None:
             with closing(checkpoints.open(start.applied_index)) as file:
                 machine = seeds.load(counted(file.blocks(), f"loading {which}", file.size_bytes, progress))
@@ -68,23 +69,37 @@ class Stopped:
 @contextmanager
 def stopped_node(directory: Path) -> Iterator[Stopped]:
     """The directory is locked meanwhile. Raises ``StartupError`` or ``OSError``."""
-    log = directory / LOG_FILES[0]
-    if not log.is_file():
-        raise StartupError(f"{directory} is no data directory of dkv: it has no {log.name}")
+    if not (paths := log_paths(directory)):
+        raise StartupError(f"{directory} is no data directory of dkv: it has no {DATABASE}")
     if (directory / set_aside.PLAN).exists():
         raise StartupError(f"the node of {directory} was about to join another cluster: start it once to let it finish")
-    files = [(directory / name).stat() for name in LOG_FILES if (directory / name).exists()]
-    written_s = max((file.st_mtime for file in files if file.st_size), default=0.0)
-    storage = Storage(log)
+    written_s = max((file.st_mtime for file in map(Path.stat, paths) if file.st_size), default=0.0)
+    with _without_damage():
+        storage = damage.open_storage(directory, None)
     identity = storage.identity
     try:
-        yield _read(directory, storage, written_s)
+        with _without_damage():
+            node = _read(directory, storage, written_s)
+        yield node
     finally:
         is_unchanged = storage.identity == identity
         storage.close()
         if is_unchanged:  # Closing copies the WAL, and a second look must not take that for the node's last write.
             with suppress(OSError):
-                os.utime(log, (written_s, written_s))
+                os.utime(directory / DATABASE, (written_s, written_s))
+
+
+def log_paths(directory: Path) -> list[Path]:
+    """The files of the log, in whichever format."""
+    return [path for name in LOG_NAMES for path in sorted(directory.glob(f"{name}*"))]
+
+
+@contextmanager
+def _without_damage() -> Iterator[None]:
+    try:
+        yield
+    except Damaged as error:
+        raise StartupError(f"the data are damaged: {error.what}. {_WITHOUT}") from None
 
 
 def _read(directory: Path, storage: Storage, written_s: float) -> Stopped:

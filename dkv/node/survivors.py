@@ -73,7 +73,7 @@ class Survivors:
             for each in self._replicas
         )
         self.greatest = max(self.revision, self.home.locks.token)
-        self.feature_level = min(self.home.feature_level, features.LATEST)
+        self.feature_level = features.unsharded(self.home.feature_level)
         self.endings = merging.end_transactions(self._replicas)
         self.keys = merging.Merge(self._replicas).count()
         # A hint has the address that gossip knew last, which may be newer than the row.

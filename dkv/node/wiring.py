@@ -25,14 +25,17 @@ from dkv.directory import Directory, HintsFile
 from dkv.errors import NoSpace, die
 from dkv.faults.points import with_apply_points
 from dkv.faults.state import Faults, files_of
+from dkv.groups.digests import Comparer
 from dkv.groups.sharding import Sharding, Surroundings
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.state_machine import KeyValue
 from dkv.metrics import Metrics
 from dkv.net.peers import Peers
 from dkv.node import seeds
+from dkv.node.damage import check_replicas
 from dkv.node.large_pages import LargePages, move_heap
 from dkv.node.memory_watch import MemoryWatch
+from dkv.node.scrubbing import Scrubber
 from dkv.node.status import Components
 from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import CheckpointCorrupt, DiskFull, GroupId
@@ -60,10 +63,12 @@ class Wiring:
     hints: Path
     call: Call
     gossip: Gossip
+    fail: Callable[[BaseException], object] = die
+    """Gets what ends the turn or a task: ``Damaged``, or a broken invariant."""
     certificates: Certificates | None = None
 
     async def assemble(self, storage: Storage, identity: Identity, directory: Directory) -> Components:
-        """Recovers the replica; nothing runs yet."""
+        """Recovers the replica; nothing runs yet. Raises ``Damaged``."""
 
         def grow() -> None:
             try:
@@ -73,6 +78,7 @@ class Wiring:
 
         host, peers = self._host_and_peers(storage, identity)
         # Recovery blocks: in a thread, so that /livez answers meanwhile.
+        await asyncio.to_thread(check_replicas, storage, self.config.data_dir, identity.cluster)
         replica = await asyncio.to_thread(self._recover, storage, identity, host)
         host.after_turn.append(FileFormat(lambda: replica.machine, storage.raise_format, host.background).follow)
         router = self._router(host, replica, directory)
@@ -109,7 +115,17 @@ class Wiring:
         )
         sharding = self._sharding(storage, identity, host, peers, directory, membership, (replica, router, scans))
         parts = (host, replica, router, scans, locks, directory, membership, pilot, peers, sharding)
-        return Components(identity.cluster, *parts, self._wall_ms, storage, self.certificates)
+        checks = self._integrity(storage, identity, host, sharding)
+        return Components(identity.cluster, *parts, self._wall_ms, storage, *checks, self.certificates)
+
+    def _integrity(
+        self, storage: Storage, identity: Identity, host: Host, sharding: Sharding
+    ) -> tuple[Scrubber, Comparer]:
+        options, atlas = self.config.integrity, sharding.atlas
+        return (
+            Scrubber(storage, self.config.data_dir, identity.cluster, atlas.local, host, options),
+            Comparer(atlas, options.compare_interval_s),
+        )
 
     def _router(self, host: Host, replica: Replica[KeyValue], directory: Directory) -> Router:
         return Router(
@@ -155,7 +171,7 @@ class Wiring:
             wall_ms=self._wall_ms,
             recover=recover,
             enable=membership.begin_sharding,
-            die=die,
+            die=self.fail,
             failed_after_s=self.config.replace_failed_after_s,
             notice_s=options.election_timeout_max_s + options.check_quorum_s,
             zone=self.config.zone,
@@ -187,7 +203,7 @@ class Wiring:
             send=lambda node, frames: peers.send(node, frames),
             clock=self.clock,
             metrics=self.metrics,
-            die=die,
+            die=self.fail,
             faults=self.faults,
         )
         peers = Peers(

@@ -1,6 +1,6 @@
 """Checkpoints as files ``checkpoint-<group>-<index>`` in the data directory, and snapshots on their way in.
 
-A file is written under another name, fsynced, renamed, and the rename fsynced (``part_file``): whatever
+A file is written under another name, fsynced, renamed, and the rename fsynced (``PartFile``): whatever
 bears the name is complete, or was damaged since. Which of the complete ones counts: ``recovery``.
 """
 
@@ -18,13 +18,12 @@ from pathlib import Path
 import msgspec
 from xxhash import xxh3_128
 
-from dkv.errors import StartupError
 from dkv.faults.points import Hit, pass_by
 from dkv.faults.state import Faults, files_of
 from dkv.files import OS_FILES, Files
 from dkv.raft.configuration import decode_change, is_change
 from dkv.raft.contracts import CheckpointCorrupt, CheckpointFile, CheckpointHeader, GroupId
-from dkv.raft.data_directory import disk_errors, passing
+from dkv.raft.data_directory import UNREADABLE, PartFile, passing
 
 # The bytes of a checkpoint: prologue, header, blocks, footer.
 #
@@ -52,10 +51,6 @@ _FOOTER_MARK = 0xFFFFFFFF
 FOOTER_BYTES = _FOOTER.size + 4
 
 _header_decoder = msgspec.msgpack.Decoder(CheckpointHeader)
-
-
-class NewerFormat(CheckpointCorrupt):
-    """Written by a newer dkv: fine, but not for this one."""
 
 
 class Footer(msgspec.Struct, frozen=True):
@@ -150,12 +145,13 @@ def encode_start(header: CheckpointHeader, file_format: int = FORMAT) -> bytes:
 
 
 def check_prologue(data: bytes) -> int:
-    """The format. Raises ``CheckpointCorrupt``, or its kind ``NewerFormat``."""
+    """The format. Raises ``CheckpointCorrupt``, also for a newer one: that comes with a newer log, which is refused
+    first, so here it is a flipped bit."""
     if len(data) < PROLOGUE.size or data[: len(MAGIC)] != MAGIC:
         raise CheckpointCorrupt("it is no checkpoint at all")
     version: int = PROLOGUE.unpack(data[: PROLOGUE.size])[1]
     if version > FORMAT_OF_SEED:
-        raise NewerFormat(f"it was written by a newer dkv (format {version}, this one knows {FORMAT_OF_SEED})")
+        raise CheckpointCorrupt(f"it has format {version}, and this dkv knows {FORMAT_OF_SEED}")
     if version < FORMAT:
         raise CheckpointCorrupt(f"there is no format {version}")
     return version
@@ -208,85 +204,31 @@ def blocks_span(file: CheckpointFile) -> tuple[int, int, int]:
     return PROLOGUE.size + RECORD.size + header_bytes, footer_at, footer.block_count
 
 
-# A file in the making: written under a name that nobody looks for, until it is complete and durable.
-
-
-class PartFile:
-    """Open for writing at ``path`` until ``rename`` or ``abort``; any error aborts it.
-
-    Every method: ``DiskFull``, or ``FatalError`` for any other failure of the disk.
-    """
-
-    def __init__(self, path: Path, files: Files) -> None:
-        self.path = path
-        self._files = files
-        with disk_errors(path):
-            self._file = files.create(path)
-        self._is_open = True
-
-    def write(self, data: bytes) -> None:
-        """Add ``data``."""
-        with self._aborting():
-            self._file.write(data)
-
-    def sync(self) -> None:
-        """Everything written is on disk on return; the name is not yet."""
-        with self._aborting():
-            self._file.sync()
-
-    def rename(self, path: Path) -> None:
-        """The end: give it its name, for good on return. Only after ``sync``."""
-        with self._aborting():
-            self._files.rename(self.path, path)
-            self._files.fsync_directory(path.parent)
-        self._close()
-
-    def abort(self) -> None:
-        """The other end: remove it. Harmless when it has ended already."""
-        if self._is_open:
-            with suppress(FileNotFoundError):
-                self._files.unlink(self.path)
-            self._close()
-
-    def _close(self) -> None:
-        self._is_open = False
-        self._file.close()
-
-    @contextmanager
-    def _aborting(self) -> Iterator[None]:
-        try:
-            with disk_errors(self.path):
-                yield
-        except BaseException:
-            self.abort()
-            raise
-
-
 class FileCheckpoints:
     """The checkpoints of one group of one cluster; a ``contracts.CheckpointStore``.
 
-    One per group, and only while the directory is locked: the constructor removes what a crash left unfinished.
-    The methods may be called from different threads.
+    One per group, and only while the directory is locked: the constructor removes what a crash left unfinished,
+    unless it ``only_reads``. The methods may be called from different threads.
     """
 
-    def __init__(self, directory: Path, cluster: str, group: GroupId, *, faults: Faults | None = None) -> None:
+    def __init__(
+        self, directory: Path, cluster: str, group: GroupId, *, faults: Faults | None = None, only_reads: bool = False
+    ) -> None:
         self._files = files_of(faults)
         self._hit: Hit = pass_by if faults is None else faults.points.hit
         self._directory, self._cluster, self._group = directory, cluster, group
         self._complete_name = re.compile(rf"checkpoint-{group}-(\d+)")
         self._part_numbers = itertools.count()
         for name in self._files.names(directory):
-            if name.startswith(f"checkpoint-{group}-part-"):
+            if name.startswith(f"checkpoint-{group}-part-") and not only_reads:
                 self._files.unlink(directory / name)
 
     def headers(self) -> list[CheckpointHeader]:
-        """Of all complete ones, newest first. ``StartupError`` if one is of a newer format."""
+        """Of all complete ones, newest first."""
         headers = []
         for index in self._indexes():
             try:
                 file = self.open(index)
-            except NewerFormat as error:
-                raise StartupError(f"{error}: start the newer version again") from error
             except CheckpointCorrupt:
                 continue
             headers.append(file.header)
@@ -294,31 +236,36 @@ class FileCheckpoints:
         return headers
 
     def open(self, index: int) -> OpenCheckpoint:
-        """The one at ``index``, header and length checked. Raises as ``OpenCheckpoint`` does."""
-        file = OpenCheckpoint(self._path(index), self._files)
+        """The one at ``index``, header and length checked. Raises ``CheckpointCorrupt`` or ``DiskFull``."""
+        try:
+            file = OpenCheckpoint(self.path(index), self._files)
+        except FileNotFoundError:
+            raise CheckpointCorrupt(f"{self.path(index)} is missing") from None
         if file.header.last.index != index:
             file.close()
-            raise CheckpointCorrupt(f"{self._path(index)} is a checkpoint at {file.header.last.index}")
+            raise CheckpointCorrupt(f"{self.path(index)} is a checkpoint at {file.header.last.index}")
         return file
 
     def create(self, header: CheckpointHeader, file_format: int = FORMAT) -> PartialCheckpoint:
         """Begin to write one. ``DiskFull``."""
         assert (header.cluster, header.group) == (self._cluster, self._group), f"not of this store: {header}"
-        return PartialCheckpoint(self._begin_part(), header, self._path(header.last.index), self._hit, file_format)
+        return PartialCheckpoint(self._begin_part(), header, self.path(header.last.index), self._hit, file_format)
 
     def receive(self) -> ReceivedCheckpoint:
         """Begin to receive one. ``DiskFull``."""
         return ReceivedCheckpoint(self._begin_part(), self._admit, self._files, self._hit)
 
     def discard(self, indexes: Collection[int]) -> None:
-        """Delete these; whoever has one open may go on reading."""
+        """Delete these, and damaged ones that a newer one supersedes. Whoever has one open may go on reading."""
+        named, whole = self._indexes(), [header.last.index for header in self.headers()]
+        indexes = [*indexes, *(each for each in named if each < max(whole, default=0) and each not in whole)]
         if indexes:
             self._hit("checkpoint.before_discard")
         for index in indexes:
             with suppress(FileNotFoundError):
-                self._files.unlink(self._path(index))
+                self._files.unlink(self.path(index))
 
-    def _path(self, index: int) -> Path:
+    def path(self, index: int) -> Path:
         return self._directory / f"checkpoint-{self._group}-{index}"
 
     def _indexes(self) -> list[int]:
@@ -331,7 +278,7 @@ class FileCheckpoints:
     def _admit(self, header: CheckpointHeader) -> Path:
         if (header.cluster, header.group) != (self._cluster, self._group):
             raise CheckpointCorrupt(f"a snapshot of group {header.group} of cluster {header.cluster}, not of ours")
-        return self._path(header.last.index)
+        return self.path(header.last.index)
 
 
 class OpenCheckpoint:
@@ -366,7 +313,12 @@ class OpenCheckpoint:
 
     def read(self, offset: int, size_bytes: int) -> bytes:
         """Bytes from ``offset`` on, fewer only at the end. From any thread."""
-        return self._file.read_at(self._start + offset, max(0, min(size_bytes, self.size_bytes - offset)))
+        try:
+            return self._file.read_at(self._start + offset, max(0, min(size_bytes, self.size_bytes - offset)))
+        except OSError as error:
+            if error.errno in UNREADABLE:
+                raise CheckpointCorrupt(f"the disk cannot read it ({error.strerror})") from error
+            raise
 
     def blocks(self) -> Iterator[bytes]:
         """Every block, checked before it is handed out; the file as a whole is checked at the end."""
@@ -466,4 +418,4 @@ def _naming(path: Path) -> Iterator[None]:
     try:
         yield
     except CheckpointCorrupt as error:
-        raise type(error)(f"{path} cannot be used: {error}") from error
+        raise CheckpointCorrupt(f"{path} cannot be used: {error}") from error

@@ -7,13 +7,13 @@ belongs to; a *snapshot* is a checkpoint on its way to another node.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
-from dkv.errors import DkvError
+from dkv.errors import DkvError, StartupError
 
 NodeId = str
 """A voter's identity, ``name.incarnation`` (``n1.3f9a2c1b``): a wiped disk makes a new incarnation, so no identity
@@ -58,6 +58,58 @@ class GroupState(msgspec.Struct, frozen=True):
     base_voters: tuple[NodeId, ...]
     first_index: int
     last_index: int
+
+
+class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What one commit does to one group's log: it gets this state, and these entries in the place of any others from
+    their index on."""
+
+    group: GroupId
+    state: GroupState
+    entries: list[Entry]
+
+    @property
+    def kept_index(self) -> int:
+        """The log's former entries behind this one go."""
+        return self.entries[0].index - 1 if self.entries else self.state.last_index
+
+
+class LogStore(Protocol):
+    """The files beneath ``Storage``. What writes is durable on return, or raises ``DiskFull`` or ``FatalError``."""
+
+    @property
+    def identity(self) -> bytes | None: ...
+
+    @property
+    def states(self) -> Mapping[GroupId, GroupState]: ...
+
+    @property
+    def has_work(self) -> bool:
+        """The next turn should ``write`` though it has no changes: there is something to delete or to repair."""
+        ...
+
+    @property
+    def owed_bytes(self) -> int:
+        """Room on the disk that the commits so far have yet to take."""
+        ...
+
+    def be_sparing(self, sparing: bool) -> None: ...
+
+    def read(self, group: GroupId) -> list[Entry]:
+        """The whole log. Raises ``Damaged``."""
+        ...
+
+    def write(self, changes: Sequence[Change]) -> None:
+        """All or none of them. The first change of a group founds it."""
+        ...
+
+    def write_identity(self, identity: bytes) -> None: ...
+
+    def replace(self, identity: bytes, change: Change) -> None:
+        """Forget all groups and found one, under another identity, in one step."""
+        ...
+
+    def close(self) -> None: ...
 
 
 class GroupLog(Protocol):
@@ -189,6 +241,19 @@ class Ticket(Protocol):
 class DiskFull(Exception):
     """There is no room for what should be written, or no descriptor for its file. Nothing that was written before is
     harmed; try again later."""
+
+
+class Damaged(StartupError):
+    """This node has lost something that it had flushed, or holds a wrong state. It may have forgotten a vote or an
+    acknowledged entry, so it must never take part under its identity again (``dkv.node.mending``)."""
+
+    def __init__(self, what: str) -> None:
+        super().__init__(
+            f"this node's data are damaged: {what}. Nothing was changed; if the other nodes of the cluster are well, "
+            "start it with --on-damage mend, or move its whole data directory away and start it with --join: it comes "
+            "back under a new identity and fetches everything from them"
+        )
+        self.what = what
 
 
 class CheckpointCorrupt(Exception):

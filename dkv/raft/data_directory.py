@@ -24,8 +24,7 @@ from dkv.raft.contracts import DiskFull
 RESERVE_BYTES_MAX = 64 * 1024 * 1024
 RESERVE_SHARE = 0.05
 """Writes are refused while some room is left, so that terms and votes can still be recorded: 64 MiB is ten
-times what the log's files grow by between two of SQLite's own checkpoints; a small disk gives a share
-instead."""
+times what the log's files grow by at once; a small disk gives a share instead."""
 
 NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """Disk full, quota used up, file size limit reached: errors that pass when somebody makes room."""
@@ -33,6 +32,10 @@ NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 NO_DESCRIPTOR = frozenset({errno.EMFILE, errno.ENFILE})
 """This process, or the whole system, has as many files open as it may: that passes as well."""
+
+
+UNREADABLE = frozenset({errno.EIO, errno.EBADMSG})
+"""A bad sector, or a checksum of the file system that fails: to read so is to find damage."""
 
 
 def disk_full(path: Path) -> DiskFull:
@@ -49,15 +52,70 @@ def passing(path: Path, error: OSError) -> DiskFull | None:
     return None
 
 
+def disk_error(path: Path, error: OSError) -> DiskFull | FatalError:
+    """What it means that writing ``path`` failed."""
+    return passing(path, error) or FatalError(f"writing {path} failed ({error}): the disk does not keep its word")
+
+
 @contextmanager
 def disk_errors(path: Path) -> Iterator[None]:
     """``OSError`` while writing ``path`` → ``DiskFull`` or ``FatalError``."""
     try:
         yield
     except OSError as error:
-        if (later := passing(path, error)) is not None:
-            raise later from error
-        raise FatalError(f"writing {path} failed ({error}): the disk does not keep its word") from error
+        raise disk_error(path, error) from error
+
+
+class PartFile:
+    """A file in the making, under a name that nobody looks for until it is complete and durable.
+
+    It is open for writing at ``path`` until ``rename`` or ``abort``; any error aborts it. Every method raises
+    ``DiskFull``, or ``FatalError`` for any other failure of the disk.
+    """
+
+    def __init__(self, path: Path, files: Files) -> None:
+        self.path = path
+        self._files = files
+        with disk_errors(path):
+            self._file = files.create(path)
+        self._is_open = True
+
+    def write(self, data: bytes) -> None:
+        """Add ``data``."""
+        with self._aborting():
+            self._file.write(data)
+
+    def sync(self) -> None:
+        """Everything written is on disk on return; the name is not yet."""
+        with self._aborting():
+            self._file.sync()
+
+    def rename(self, path: Path) -> None:
+        """The end: give it its name, for good on return. Only after ``sync``."""
+        with self._aborting():
+            self._files.rename(self.path, path)
+            self._files.fsync_directory(path.parent)
+        self._close()
+
+    def abort(self) -> None:
+        """The other end: remove it. Harmless when it has ended already."""
+        if self._is_open:
+            with suppress(FileNotFoundError):
+                self._files.unlink(self.path)
+            self._close()
+
+    def _close(self) -> None:
+        self._is_open = False
+        self._file.close()
+
+    @contextmanager
+    def _aborting(self) -> Iterator[None]:
+        try:
+            with disk_errors(self.path):
+                yield
+        except BaseException:
+            self.abort()
+            raise
 
 
 def default_reserve_bytes(directory: Path) -> int:
@@ -129,9 +187,9 @@ def check_access(directory: Path) -> None:
     probe = directory / "access.probe"
     _try_open(directory, probe, os.O_CREAT | os.O_WRONLY)
     probe.unlink(missing_ok=True)
-    for name in ("lock", "log.db", "log.db-wal"):
+    for name in ("lock", "log.db", "log.db-wal", "journal"):
         _try_open(directory / name, directory / name, os.O_RDWR)
-    for path in directory.glob("checkpoint-*"):
+    for path in (*directory.glob("checkpoint-*"), *directory.glob("segment-*")):
         _try_open(path, path, os.O_RDONLY)
 
 

@@ -60,10 +60,12 @@ class Follower(Generic[M]):
         return self.owes_tick
 
     def on_append(self, sender: NodeId, message: AppendEntries) -> None:
-        """Raises ``BadMessage`` for entries that the library must not see, ``FatalError`` for contradictions."""
+        """Raises ``BadMessage`` for entries that the library must not see, ``FatalError`` for contradictions,
+        and ``Damaged``."""
         if self._candidacy.refuses_old(sender, message.term):
             return
         self._guard.check_entries(message)
+        self._guard.check_memory(message, self._log)
         self._hear()
         judged = self._guard.judge_append(message, self._log, self._library.commit_index)
         self._answering = judged  # the library replies from within deliver(), so a reply knows what it answers

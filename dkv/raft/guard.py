@@ -14,7 +14,7 @@ import msgspec
 
 from dkv.errors import FatalError
 from dkv.raft.configuration import decode_change, is_change
-from dkv.raft.contracts import Entry, NodeId
+from dkv.raft.contracts import Damaged, Entry, NodeId
 from dkv.raft.messages import CONFIGURATION, NO_OP, REGULAR, AppendEntries, AppendReply, BadMessage
 
 
@@ -69,6 +69,18 @@ class Guard:
                     decode_change(entry.command)
                 except ValueError as error:
                     raise BadMessage(str(error)) from None
+
+    def check_memory(self, message: AppendEntries, log: LogView) -> None:
+        """Raise ``Damaged`` if the leader knows of an acknowledgement that our log does not bear out.
+
+        Within a term no log loses what it has confirmed. So this one was put back, as by a snapshot of a virtual
+        machine, and its files are consistent in themselves: only the leader can tell.
+        """
+        if message.acknowledged_index > log.last_index:
+            raise Damaged(
+                f"its log ends at entry {log.last_index}, though it has acknowledged entry "
+                f"{message.acknowledged_index} in term {message.term}: its files were put back to an earlier state"
+            )
 
     def judge_append(self, message: AppendEntries, log: LogView, commit_index: int) -> Judged:
         """Cut off what we have already, refuse contradictions of what is committed, limit what may be committed."""

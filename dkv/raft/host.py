@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from enum import StrEnum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from dkv.clock import NEVER, Clock
 from dkv.errors import DkvError, ShuttingDown
@@ -146,10 +146,10 @@ class Host:
         send: Callable[[NodeId, Sequence[tuple[GroupId, bytes]]], None],
         clock: Clock,
         metrics: Metrics,
-        die: Callable[[BaseException], NoReturn],
+        die: Callable[[BaseException], object],
         faults: Faults | None = None,
     ) -> None:
-        """``die`` ends the process at once, with the diagnosis; it must not return."""
+        """``die`` gets the diagnosis after which no turn follows, and ends the node."""
         self._loop = asyncio.get_running_loop()
         self._storage = storage
         self._send = send
@@ -570,8 +570,8 @@ class Host:
 
     # ---- the end
 
-    async def stop(self) -> None:
-        """No turn follows. Whoever still waits is told; work of the background that is under way is waited for."""
+    def halt(self) -> None:
+        """No turn follows, so nothing more is sent. Whoever still waits is told."""
         self._phase = Phase.ENDED
         for handle in (self._turn_handle, self._timer):
             if handle is not None:
@@ -580,5 +580,9 @@ class Host:
         for seat in self._seats.values():
             seat.source.refuse(stopping)
         self.waiters.fail_all(stopping)
+
+    async def stop(self) -> None:
+        """``halt``, and wait for the work of the background that is under way."""
+        self.halt()
         for threads in (self._threads, self._writer):
             await asyncio.to_thread(threads.shutdown, cancel_futures=True)

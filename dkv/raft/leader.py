@@ -128,6 +128,8 @@ class Leader:
             self.hurry(sender)
         elif sender not in self._patient and sender in self._log.voters:
             self._patient.append(sender)
+        if reply.success:
+            self._outbox.confirmed(sender, reply.next_index - 1)
         if reply.success and reply.next_index > self._library.commit_index + 1:
             self._thrift.answered(sender)
         if self._outbox.replied(sender, lost=reply.reset):

@@ -8,15 +8,13 @@ what is committed is never cut.
 
 from __future__ import annotations
 
-import struct
-import zlib
 from collections.abc import Callable, Sequence
 from enum import StrEnum
 from typing import Final
 
 import msgspec
 
-from dkv.raft.contracts import GENESIS, Entry, GroupId, GroupState, LoggedState, NodeId
+from dkv.raft.contracts import GENESIS, Change, Entry, GroupId, GroupState, LoggedState, NodeId
 
 COMMIT_INDEX_TURNS_MAX: Final = 64
 """The commit index is only a head start for the next boot, so it costs no fsync of its own, unless that many
@@ -40,31 +38,14 @@ def genesis_state(base_voters: Sequence[NodeId]) -> GroupState:
     return GroupState(0, None, last.index, tuple(base_voters), first.index, last.index)
 
 
-def entry_crc(group: GroupId, entry: Entry) -> int:
-    """CRC-32 over everything that a row means, its place included."""
-    return zlib.crc32(entry.command, zlib.crc32(struct.pack("<qqq", group, entry.index, entry.term)))
-
-
-def state_crc(group: GroupId, state: bytes) -> int:
-    """CRC-32 over a group's state as stored."""
-    return zlib.crc32(state, zlib.crc32(struct.pack("<q", group)))
-
-
 class LogBuffer:
-    """A ``GroupLog`` over ``state``, which is on disk. ``read(first_index, last_index)`` fetches entries
-    from there."""
+    """A ``GroupLog`` over ``state``, which is on disk. ``read()`` fetches its entries from there."""
 
-    def __init__(
-        self, group: GroupId, state: GroupState, read: Callable[[int, int], list[Entry]], swept_to: int
-    ) -> None:
+    def __init__(self, group: GroupId, state: GroupState, read: Callable[[], list[Entry]]) -> None:
         self.group = group
         self.state = state
         """As it will be after the next commit."""
-        self.cut_at: int | None = None
-        """Rows from this index on must go, before ``appended`` is added."""
         self.appended: list[Entry] = []
-        self.swept_to = swept_to
-        """Rows below this index are gone; those from here to ``state.first_index`` are debris."""
         self._read = read
         self._dirty = False
         self._commit_index_turns = 0
@@ -76,8 +57,7 @@ class LogBuffer:
         """What is on disk. Only before anything was buffered."""
         assert not self._dirty, f"group {self.group}: the log is loaded once, before it is changed"
         state = self.state
-        entries = self._read(state.first_index, state.last_index)
-        return LoggedState(entries, state.term, state.vote, state.commit_index, state.base_voters)
+        return LoggedState(self._read(), state.term, state.vote, state.commit_index, state.base_voters)
 
     def append(self, entry: Entry) -> None:
         """Add at the end."""
@@ -94,7 +74,7 @@ class LogBuffer:
             f"group {self.group}: cannot cut at {index}: the log is {state.first_index}..{state.last_index}, "
             f"committed up to {state.commit_index}"
         )
-        self._cut(index)
+        self.appended = [entry for entry in self.appended if entry.index < index]
         self._become(last_index=index - 1)
 
     def trim_to(self, index: int, base_voters: Sequence[NodeId]) -> None:
@@ -114,7 +94,6 @@ class LogBuffer:
             f"group {self.group}: a snapshot up to {last.index} would take back what is committed up to "
             f"{self.state.commit_index}"
         )
-        self._cut(previous.index)
         self.appended = [previous, last]
         self._become(
             first_index=previous.index,
@@ -147,7 +126,7 @@ class LogBuffer:
         """Count a turn; whether it must write."""
         if self.state is not self._stored:
             self._commit_index_turns += 1
-        return self._dirty or self.has_debris or self._commit_index_turns >= COMMIT_INDEX_TURNS_MAX
+        return self._dirty or self._commit_index_turns >= COMMIT_INDEX_TURNS_MAX
 
     def deeds(self) -> list[Deed]:
         """What the next commit will do, in a fixed order."""
@@ -161,14 +140,12 @@ class LogBuffer:
         }
         return [deed for deed, is_done in does.items() if is_done]
 
-    @property
-    def has_debris(self) -> bool:
-        """Whether rows below the log's first entry may still be there."""
-        return self.swept_to < self.state.first_index
+    def change(self) -> Change:
+        """What the next commit is to write."""
+        return Change(self.group, self.state, self.appended)
 
     def written(self) -> None:
         """All of it is on disk."""
-        self.cut_at = None
         self.appended = []
         self._dirty = False
         self._commit_index_turns = 0
@@ -177,10 +154,3 @@ class LogBuffer:
     def _become(self, **changes: object) -> None:
         self.state = msgspec.structs.replace(self.state, **changes)
         self._dirty = True
-
-    def _cut(self, index: int) -> None:
-        if self.appended and index >= self.appended[0].index:
-            del self.appended[index - self.appended[0].index :]
-            return
-        self.appended = []
-        self.cut_at = index if self.cut_at is None else min(self.cut_at, index)

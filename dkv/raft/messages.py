@@ -29,6 +29,8 @@ class AppendEntries(_Message, frozen=True, tag=1):
     """Entries that follow (``previous_index``, ``previous_term``), and how far the leader has committed.
 
     ``quiet``: it has no entries, and nobody waits for an answer, unless that is a refusal.
+    ``acknowledged_index``: how far the receiver has confirmed its log to this leader. It is told first on a link and
+    after a refusal, and is 0 otherwise.
     """
 
     previous_index: Number
@@ -36,6 +38,7 @@ class AppendEntries(_Message, frozen=True, tag=1):
     commit_index: Number
     entries: list[Entry]
     quiet: bool = False
+    acknowledged_index: Number = 0
 
 
 class AppendReply(_Message, frozen=True, tag=2):

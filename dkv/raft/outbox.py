@@ -87,7 +87,7 @@ def merged(first: AppendEntries, second: AppendEntries, bytes_max: int) -> Appen
     if size_bytes(first.entries) + size_bytes(second.entries) > bytes_max:
         return None
     entries = first.entries + second.entries
-    return AppendEntries(first.term, first.previous_index, first.previous_term, second.commit_index, entries)
+    return replace(first, commit_index=second.commit_index, entries=entries, quiet=False)
 
 
 class Outbox:
@@ -100,6 +100,8 @@ class Outbox:
         self._messages: list[tuple[NodeId, Message]] = []
         self._last_append: dict[NodeId, int] = {}
         self._flows: dict[NodeId, Outflow] = {}
+        self._acknowledged: dict[NodeId, int] = {}
+        """The last index that each peer has confirmed to this leadership. It outlasts the links."""
 
     def put(self, node: NodeId, message: Message) -> None:
         """Anything but an append; it keeps its place behind the appends before it."""
@@ -116,7 +118,10 @@ class Outbox:
             self._place(node, message)
             return False
         flow = self._flow(node)
+        is_first = flow.term != message.term
         message = flow.admit(message, now)
+        if is_first and node in self._acknowledged:
+            message, previous = replace(message, acknowledged_index=self._acknowledged[node]), None
         whole = merged(previous, message, self._options.append_bytes) if isinstance(previous, AppendEntries) else None
         if whole is not None:
             assert position is not None, "merged with the message there"
@@ -136,6 +141,10 @@ class Outbox:
             flow.forget()
         paused, flow.paused_until = flow.paused_until is not None, None
         return paused
+
+    def confirmed(self, node: NodeId, index: int) -> None:
+        """``node`` has the log up to ``index`` on its disk."""
+        self._acknowledged[node] = index
 
     def found_level(self, node: NodeId, now: float) -> None:
         """``node`` has just confirmed the whole log."""
@@ -189,6 +198,7 @@ class Outbox:
 
     def forget_sent(self) -> None:
         """A new leadership: nothing of it is under way."""
+        self._acknowledged = {}
         for flow in self._flows.values():
             flow.forget()
 

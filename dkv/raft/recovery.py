@@ -10,11 +10,11 @@ entries that a checkpoint ends with. So a log that begins above ``GENESIS`` has 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 
-from dkv.errors import StartupError
-from dkv.raft.contracts import GENESIS, CheckpointHeader, Entry, LoggedState
+from dkv.raft.contracts import GENESIS, CheckpointHeader, CheckpointStore, Damaged, Entry, LoggedState
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,18 +35,24 @@ class RecoveryPoint:
 
 
 def recovery_point(logged: LoggedState, checkpoints: Sequence[CheckpointHeader]) -> RecoveryPoint:
-    """``checkpoints``: the headers of all complete ones, in any order. ``StartupError`` if none is left to
+    """``checkpoints``: the headers of all complete ones, in any order. ``Damaged`` if none is left to
     start from."""
     entries = logged.entries
     assert len(entries) >= len(GENESIS), f"a log keeps two entries at least, this one has {len(entries)}"
     matching = [header for header in checkpoints if _lies_in(header, entries)]
     chosen = max(matching, key=lambda header: header.last.index, default=None)
     if chosen is None and entries[0].index > GENESIS[0].index:
-        raise StartupError(_nothing_to_start_from(entries, checkpoints))
+        raise Damaged(_nothing_to_start_from(entries, checkpoints))
     discarded = sorted(header.last.index for header in checkpoints if header is not chosen)
     commit_index = max(logged.commit_index, chosen.last.index if chosen else GENESIS[-1].index)
     assert commit_index <= entries[-1].index, f"commit index {commit_index} beyond {entries[-1].index}"
     return RecoveryPoint(chosen, commit_index, tuple(discarded))
+
+
+def read_through(checkpoints: CheckpointStore, index: int) -> Iterator[int]:
+    """The sizes of a checkpoint's blocks, as each is read and checked. Raises ``CheckpointCorrupt`` or ``DiskFull``."""
+    with closing(checkpoints.open(index)) as file:
+        yield from map(len, file.blocks())
 
 
 def _lies_in(header: CheckpointHeader, entries: Sequence[Entry]) -> bool:
@@ -63,6 +69,5 @@ def _nothing_to_start_from(entries: Sequence[Entry], checkpoints: Sequence[Check
     return (
         f"the log begins at entry {entries[0].index} (term {entries[0].term}), and the checkpoint that holds "
         f"what was before it is missing or damaged: one between {entries[1].index} and {entries[-1].index} is "
-        f"needed, complete ones found: {found}. This node's data cannot be put together again; if the other "
-        "nodes of the cluster are well, move the whole data directory away and start it with --join"
+        f"needed, complete ones found: {found}"
     )

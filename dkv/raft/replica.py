@@ -125,7 +125,7 @@ class Replica(Generic[M]):
         options: Options,
         background: Background,
     ) -> None:
-        """Open and recover: checkpoint, then the log behind it. Blocking; raises ``StartupError``."""
+        """Open and recover: checkpoint, then the log behind it. Blocking; raises ``Damaged``."""
         self.group, self.me = group, me
         self._clock, self._options = clock, options
         logged = log.load()
@@ -344,6 +344,15 @@ class Replica(Generic[M]):
     def want_checkpoint(self, index: int) -> None:
         """Have a checkpoint written that holds ``index``, unless there is one."""
         self._state.want_checkpoint(index)
+
+    def rewrite_checkpoint(self, index: int) -> None:
+        """The checkpoint at ``index`` is damaged: if it is still the newest, have another written from memory."""
+        self._state.rewrite_checkpoint(index)
+
+    @property
+    def repairs(self) -> int:
+        """How many damaged checkpoints this replica has met."""
+        return self._state.repairs
 
     def open_checkpoint(self) -> CheckpointFile:
         """The newest durable one, which the caller closes."""

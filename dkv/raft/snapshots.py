@@ -37,9 +37,12 @@ class SnapshotSender:
     def __init__(self, store: CheckpointStore, options: Options) -> None:
         self._store, self._options = store, options
         self._open: dict[int, tuple[CheckpointFile, float]] = {}
+        self._sent_whole_index = 0
+        self._has_doubt = False
 
     def answer(self, pull: SnapshotPull, newest_index: int, term: int, now: float) -> SnapshotChunk | None:
-        """The chunk that ``pull`` asks for, or the first of the newest if that one is gone; None if there is none."""
+        """The chunk that ``pull`` asks for, or the first of the newest if that one is gone; None if there is none.
+        Raises ``CheckpointCorrupt``."""
         index = pull.index if pull.index in self._open else newest_index
         offset = pull.offset if index == pull.index else 0
         if not index:
@@ -54,7 +57,14 @@ class SnapshotSender:
         if offset > file.size_bytes:
             return None
         data = file.read(offset, self._options.snapshot_chunk_bytes)
+        if offset + len(data) >= file.size_bytes or not data:
+            self._has_doubt, self._sent_whole_index = self._sent_whole_index == index, index
         return SnapshotChunk(term, index, offset, file.size_bytes, data)
+
+    def take_doubt(self) -> bool:
+        """Whether a checkpoint has just been sent once more. The puller may have refused it, and would for ever."""
+        has_doubt, self._has_doubt = self._has_doubt, False
+        return has_doubt
 
     def close_idle(self, now: float) -> None:
         """Close what nobody asked for lately."""

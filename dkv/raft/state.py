@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Generic, TypeVar
 
-from dkv.errors import StartupError
 from dkv.raft.contracts import (
     CheckpointCorrupt,
     CheckpointFile,
     CheckpointHeader,
     CheckpointStore,
     CheckpointWriter,
+    Damaged,
     DiskFull,
     GroupId,
     NodeId,
@@ -20,7 +20,7 @@ from dkv.raft.contracts import (
 from dkv.raft.log import Log
 from dkv.raft.messages import Message, SnapshotChunk, SnapshotPull
 from dkv.raft.options import Options
-from dkv.raft.recovery import RecoveryPoint
+from dkv.raft.recovery import RecoveryPoint, read_through
 from dkv.raft.snapshots import Background, ReadySnapshot, SnapshotReceiver, SnapshotSender
 
 # When the applied state is written down, and what may be forgotten once it is.
@@ -59,6 +59,8 @@ class Checkpointing:
         self.index = index
         self.wanted_index = 0
         """A backup waits for a checkpoint that holds this entry."""
+        self.is_bad = False
+        """The newest one was found damaged, so another is due at once, even at the same index."""
         self._state_bytes = 0
         self._blocks: Iterator[bytes] | None = None
         self._writer: CheckpointWriter | None = None
@@ -89,8 +91,8 @@ class Checkpointing:
     def installed(self, index: int) -> None:
         """A snapshot took the place of state and log; its file is the newest checkpoint. Call after the commit."""
         self.abort()
-        self.index, self.found_no_room = index, False
-        self._background(lambda: self._discard_older(index), _discarded)
+        self.index, self.found_no_room, self.is_bad = index, False, False
+        self._background(lambda: self._discard_older(index), _raise_unless_full)
 
     def make_room(self) -> None:
         """A commit found the disk full, perhaps by what is written here."""
@@ -117,6 +119,8 @@ class Checkpointing:
         if self._pause_turns:
             self._pause_turns -= 1
             return False
+        if self.is_bad and applied_index >= self.index:
+            return True
         entries = applied_index - max(self.index, 1)
         if entries <= 0 or applied_index <= self._log.first_index + 1:
             return False
@@ -176,10 +180,11 @@ class Checkpointing:
             return
         _raise_if_failed(outcome)
         self.found_no_room, self.written_bytes = False, self._frozen_bytes
+        self.is_bad = self.is_bad and index < self.index
         if index <= self.index:
-            return  # a snapshot from the leader overtook it
+            return  # a snapshot from the leader overtook it, or it took the place of a bad one
         self.index = index
-        self._background(lambda: self._discard_older(index), _discarded)
+        self._background(lambda: self._discard_older(index), _raise_unless_full)
         self._trim(index)
 
     def _discard_older(self, index: int) -> None:
@@ -198,8 +203,8 @@ class Checkpointing:
         self._log.trim_to(keep_from)
 
 
-def _discarded(outcome: object) -> None:
-    if not isinstance(outcome, DiskFull):  # then they go with the next ones
+def _raise_unless_full(outcome: object) -> None:
+    if not isinstance(outcome, DiskFull):  # then it is done the next time
         _raise_if_failed(outcome)
 
 
@@ -228,8 +233,10 @@ class State(Generic[M]):
         background: Background,
         send: Callable[[NodeId, Message], None],
     ) -> None:
-        """Load what ``start`` says. Blocking; raises ``StartupError`` if it is damaged."""
-        self._send, self._checkpoints = send, checkpoints
+        """Load what ``start`` says. Blocking; raises ``Damaged``."""
+        self._send, self._checkpoints, self._background = send, checkpoints, background
+        self.repairs = 0
+        """How often a checkpoint was found bad while this process ran."""
         self.applied_count = 0
         """Commands, by this process, whoever proposed them."""
         self.machine: M = new_machine()
@@ -310,7 +317,27 @@ class State(Generic[M]):
 
     def serve(self, sender: NodeId, pull: SnapshotPull, term: int, now: float) -> None:
         """Send the chunk that a peer asks for."""
-        self._send_if(sender, self._sender.answer(pull, self._checkpointing.index, term, now))
+        index = self._checkpointing.index
+        if self._checkpointing.is_bad:
+            return  # The peer asks again.
+        try:
+            self._send_if(sender, self._sender.answer(pull, index, term, now))
+        except CheckpointCorrupt:
+            self.rewrite_checkpoint(index)
+        if self._sender.take_doubt():
+            self._background(lambda: _is_whole(self._checkpoints, index), lambda outcome: self._checked(index, outcome))
+
+    def _checked(self, index: int, outcome: object) -> None:
+        _raise_unless_full(outcome)
+        if outcome is False:
+            self.rewrite_checkpoint(index)
+
+    def rewrite_checkpoint(self, index: int) -> None:
+        """See ``Replica``."""
+        if index == self._checkpointing.index and not self._checkpointing.is_bad:
+            self._checkpointing.is_bad = True
+            self.repairs += 1
+            self._sender.close_idle(float("inf"))
 
     def need(self, leader: NodeId, term: int, now: float) -> None:
         """Our log ends before the leader's begins: pull its state."""
@@ -343,6 +370,15 @@ class State(Generic[M]):
             self._send(node, message)
 
 
+def _is_whole(checkpoints: CheckpointStore, index: int) -> bool:
+    try:
+        for _ in read_through(checkpoints, index):
+            pass
+    except CheckpointCorrupt:
+        return False
+    return True
+
+
 def _load(checkpoints: CheckpointStore, index: int, load_machine: Callable[[Iterator[bytes]], M]) -> M:
     try:
         file = checkpoints.open(index)
@@ -351,7 +387,4 @@ def _load(checkpoints: CheckpointStore, index: int, load_machine: Callable[[Iter
         finally:
             file.close()
     except CheckpointCorrupt as error:
-        raise StartupError(
-            f"the checkpoint at {index} is damaged ({error}), and the log before it is gone. If the other nodes of the "
-            "cluster are well, move the whole data directory away and start this node with --join"
-        ) from error
+        raise Damaged(f"the checkpoint at {index} is bad ({error})") from error

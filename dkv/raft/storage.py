@@ -1,214 +1,51 @@
-"""The node's log file: entries, terms, votes and identity of all groups in one SQLite database.
+"""The node's log on disk: entries, terms, votes and identity of all groups, made durable by one commit a turn.
 
-One small transaction a turn (``database``), on disk when ``commit`` returns. One row per entry, with a CRC that is
-checked at load (SQLite's pages have none). A trim only moves a group's floor; the rows below it are debris, ignored
-at load and swept in portions. Law: nothing that is buffered may be promised to anybody before ``commit`` returned.
+The replicas write into buffers (``log_buffer``), and the turn commits them all. Beneath lies one of two stores. A new
+directory begins with SQLite (``log_database``), which every version reads, and is migrated to ``log_files`` when the
+cluster reaches feature level 4. Invariant: nothing that is buffered is promised to anybody before ``commit`` returned.
+
+The migration writes the segments and ``journal.new``, puts a *marker* in the place of ``log.db``, and renames the
+journal. The marker decides: before it the new files are ignored, and with it every older version refuses the directory.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+import logging
+import secrets
+from collections.abc import Sequence
+from contextlib import closing, suppress
 from functools import partial
-from itertools import accumulate
 from pathlib import Path
 from threading import RLock
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
-
-import apsw
-import msgspec
+from typing import Final
 
 from dkv.errors import FatalError, StartupError
-from dkv.faults.disk_sqlite import FaultyVfs
 from dkv.faults.points import Hit, pass_by
 from dkv.faults.state import Faults, files_of
-from dkv.raft.contracts import GENESIS, CheckpointHeader, DiskFull, Entry, GroupId, GroupState, NodeId
-from dkv.raft.data_directory import DirectoryLock, default_reserve_bytes, disk_full, has_room, open_directory
-from dkv.raft.log_buffer import Deed, LogBuffer, entry_crc, genesis_state, state_crc
-
-if TYPE_CHECKING:
-    from dkv.faults.disk import DiskFaults
-
-
-# The one SQLite file of a node, and what its failures mean.
-#
-# WAL mode with ``synchronous=FULL``: a transaction is on disk when its block ends. The WAL is copied into the
-# database here and not by SQLite, which would do it silently: a disk that fails there would go unnoticed.
-
-
-T = TypeVar("T")
-
-PAGE_BYTES: Final = 8192
-WAL_BYTES: Final = 4 * 1024 * 1024
-WAL_PAGES = WAL_BYTES // PAGE_BYTES
-"""The commit that makes the WAL this long copies its pages into the database before it returns. Measured on
-ext4 over a virtual disk: 4 MiB of 8 KiB pages stall that commit for 4-7 ms (of 4 KiB pages 6-8 ms; 16 MiB
-9-23 ms), one commit in some 200 at 6 KiB. The file is then overwritten in place, which keeps fsync cheap (no
-new blocks); hence a limit of twice as much, which cuts off only what an unusually large commit left behind.
-"""
-
-SPARE_PAGES: Final = 16
-"""Of the WAL's file: a small commit takes two of them."""
-
-BUSY_TIMEOUT_MS: Final = 1000
-"""Somebody who only looks at the file (a backup) may keep a start waiting for so long."""
-
-PRAGMAS = (
-    f"page_size = {PAGE_BYTES}",
-    # Nobody else may open the file: no reader can hold up the copying of the WAL; no shared memory.
-    "locking_mode = EXCLUSIVE",
-    "journal_mode = WAL",
-    "synchronous = FULL",
-    f"journal_size_limit = {2 * WAL_BYTES}",
-    # Some builds of SQLite overwrite what is deleted with zeros: a trim would write the whole log again.
-    "secure_delete = OFF",
+from dkv.files import Files, drop_cache, replace_file
+from dkv.raft import log_database
+from dkv.raft.contracts import (
+    GENESIS,
+    Change,
+    CheckpointHeader,
+    Damaged,
+    DiskFull,
+    Entry,
+    GroupId,
+    GroupState,
+    LogStore,
+    NodeId,
 )
+from dkv.raft.data_directory import DirectoryLock, PartFile, default_reserve_bytes, disk_errors, open_directory
+from dkv.raft.log_buffer import Deed, LogBuffer, genesis_state
+from dkv.raft.log_database import DATABASE, WAL, LogDatabase
+from dkv.raft.log_files import JOURNAL, SEGMENT, LogFiles, Written, create_log, open_log
+from dkv.raft.segments import FORMAT
 
-DatabaseError = apsw.Error
-"""What reading a damaged file raises, and opening one that cannot be used."""
+LOG_NAMES: Final = (DATABASE, JOURNAL, SEGMENT)
+"""How the names of the log's files begin."""
 
-DAMAGED: Final = (apsw.CorruptError, apsw.NotADBError)
-"""Those that speak of the file's content."""
-
-Binding = int | bytes
-
-
-class Database:
-    """Open from construction to ``close``, and locked against every other connection. One caller at a time."""
-
-    def __init__(self, path: Path, disk: DiskFaults | None) -> None:
-        """Raises ``DatabaseError``, ``DiskFull``, ``StartupError``. ``disk``: the faulty one of a node under test."""
-        if not _is_utf8(path):
-            raise StartupError(f"{str(path)!a} is not UTF-8, which SQLite's paths must be: choose another --data-dir")
-        self._path = path
-        self._wal_pages = 0
-        self._one_at_a_time = RLock()
-        self.is_sparing = False
-        """The WAL is copied before its file would have to grow: a small commit takes 16 KiB of it, and what is new in
-        them is some 100 bytes of the database. On the last of a disk a few commits become thousands."""
-        self._vfs = None if disk is None else FaultyVfs(disk)
-        try:
-            self._connection = apsw.Connection(str(path), vfs=self._vfs.name if self._vfs else None)
-        except BaseException:
-            self._unregister()
-            raise
-        self.execute = self._connection.execute
-        try:
-            self._connection.set_busy_timeout(BUSY_TIMEOUT_MS)
-            for pragma in PRAGMAS:
-                self.select(f"PRAGMA {pragma}")
-            # In the place of SQLite's own hook, which copies; the pragma for that would take this one away again.
-            self._connection.set_wal_hook(self._follow_wal)
-        except apsw.FullError as error:
-            self.close()
-            raise disk_full(path) from error
-        except BaseException:
-            self.close()
-            raise
-
-    def select(self, query: str, bindings: tuple[Binding, ...] = ()) -> list[tuple[Any, ...]]:
-        """All rows. A group may be opened in a thread while the others go on."""
-        with self._one_at_a_time:
-            return self.execute(query, bindings).fetchall()
-
-    def transact(self, write: Callable[[], T]) -> T:
-        """What ``write`` executes is on disk on return. ``DiskFull``: nothing was written; ``FatalError``."""
-        # Every entry passes here, and mostly right after the process slept: a context manager in Python costs more than
-        # SQLite. The lock costs nothing, and somebody may write the node's identity while a slow disk takes a turn.
-        with self._one_at_a_time:
-            try:
-                self.execute("BEGIN IMMEDIATE")
-                written = write()
-                self.execute("COMMIT")
-            except apsw.Error as error:
-                with suppress(apsw.Error):  # SQLite has already rolled back by itself after most errors.
-                    self.execute("ROLLBACK")
-                raise self._meaning(error) from error
-            if self._wal_pages >= (self._sparing_pages() if self.is_sparing else WAL_PAGES):
-                self._copy_wal()
-            return written
-
-    def close(self) -> None:
-        """Give the file back. What cannot be copied from the WAL now stays there for the next start."""
-        with suppress(apsw.Error):
-            self._connection.close(force=True)
-        self._unregister()
-
-    def _unregister(self) -> None:
-        if self._vfs is not None:
-            self._vfs.unregister()
-
-    def _follow_wal(self, connection: apsw.Connection, name: str, pages: int) -> int:
-        self._wal_pages = pages
-        return apsw.SQLITE_OK
-
-    def _sparing_pages(self) -> int:
-        file_pages = Path(f"{self._path}-wal").stat().st_size // PAGE_BYTES
-        return min(WAL_PAGES, max(SPARE_PAGES, file_pages - SPARE_PAGES))
-
-    def _copy_wal(self) -> None:
-        try:
-            self._connection.wal_checkpoint()
-        except apsw.Error as error:
-            meaning = self._meaning(error)
-            # The transaction itself is durable. While there is no room for the copy the WAL grows, if it can.
-            if not isinstance(meaning, DiskFull):
-                raise meaning from error
-
-    def _meaning(self, error: apsw.Error) -> Exception:
-        """SQLite names a full disk, but no used-up quota or file size limit: those are found by trying."""
-        code = getattr(error, "extendedresult", None)
-        if code == apsw.SQLITE_FULL:
-            return disk_full(self._path)
-        files = [path for path in (self._path, Path(f"{self._path}-wal")) if path.exists()]
-        longest = max((path.stat().st_size for path in files), default=0)
-        if code == apsw.SQLITE_IOERR_WRITE and not has_room(self._path.parent, longest, 2 * WAL_BYTES):
-            return disk_full(self._path)
-        return FatalError(
-            f"{self._path}: a commit failed ({error}); nobody knows what is on disk until it is read again"
-        )
-
-
-def _is_utf8(path: Path) -> bool:
-    try:
-        return bool(str(path).encode())
-    except UnicodeEncodeError:
-        return False
-
-
-__all__ = ["CommitStats", "DiskFull", "Storage"]
-
-FORMAT: Final = 1
-"""In which a new file begins."""
-FORMAT_MAX: Final = 3
-"""The tables are the same; their commands are not all known to who knows format 1 only (``raise_format``)."""
-APPLICATION_ID: Final = int.from_bytes(b"dkv\x01", "big")
-
-INDEX_BITS: Final = 40
-"""A row's key is ``group << 40 | index``: one B-tree that grows at each group's right end (a compound key
-without a rowid made every commit a fifth slower). 40 bits last 34 years at 1,000 entries a second, and 8
-million groups fit above."""
-
-SWEEP_ROWS_MAX = 2000
-SWEEP_BYTES_MAX = 1024 * 1024
-"""Debris deleted with one commit at most. Measured on a busy machine: 2,000 rows of 100 B make a commit 3 ms
-longer (at worst 11 ms), 2 MiB in rows of 6 KiB 9 ms (at worst 23 ms). A trim of 100,000 rows takes 50
-commits."""
-
-SCHEMA: Final = (
-    "CREATE TABLE node (name TEXT PRIMARY KEY, value BLOB NOT NULL, crc INTEGER NOT NULL)",
-    "CREATE TABLE groups (id INTEGER PRIMARY KEY, state BLOB NOT NULL, crc INTEGER NOT NULL)",
-    "CREATE TABLE entries"
-    " (key INTEGER PRIMARY KEY, term INTEGER NOT NULL, crc INTEGER NOT NULL, command BLOB NOT NULL)",
-    f"PRAGMA application_id = {APPLICATION_ID}",
-    f"PRAGMA user_version = {FORMAT}",
-)
-
-REPLACE_THIS_NODE: Final = (
-    "if the other nodes of the cluster are well, move this one's whole data directory away and start it with "
-    "--join: it comes back under a new identity and fetches everything from them"
-)
+NEW_JOURNAL: Final = f"{JOURNAL}.new"
 
 BEFORE_COMMIT: Final = {
     Deed.APPEND: "append.before_commit",
@@ -224,99 +61,76 @@ AFTER_COMMIT: Final = {
 }
 """The points of ``dkv.faults.points``."""
 
-
-class CommitStats(NamedTuple):
-    """What one commit wrote. ``swept``: trimmed rows that it deleted."""
-
-    entries: int
-    swept: int
-
-
-class _Portion(NamedTuple):
-    """Of debris that was deleted. ``swept_to``: index below which nothing is left."""
-
-    log: LogBuffer
-    swept_to: int
-    rows: int
+log = logging.getLogger(__name__)
 
 
 class Storage:
-    """One open log file, at ``path``; its directory is the node's data directory, locked until ``close``.
+    """The open log of the data directory ``directory``, which is locked until ``close``. From any thread.
 
-    One caller at a time, from any thread. Constructor: ``StartupError`` if the file cannot be used.
+    The constructor raises ``Damaged``, or another ``StartupError`` if the log cannot be used for another reason.
     """
 
     def __init__(
         self,
-        path: Path,
+        directory: Path,
         *,
         reserve_bytes: int | None = None,
         faults: Faults | None = None,
         lock: DirectoryLock | None = None,
     ) -> None:
         """``faults``: the disk and the points of a node under test. ``lock``: the directory's, if it is taken."""
-        self._path = path
+        self._directory = directory
         self._faults = faults
         self._files = files_of(faults)
         self._hit: Hit = pass_by if faults is None else faults.points.hit
-        self._directory = path.parent
-        self._lock = lock or open_directory(self._directory, self._files)
-        self.reserve_bytes = default_reserve_bytes(self._directory) if reserve_bytes is None else reserve_bytes
+        self._lock = lock or open_directory(directory, self._files)
+        self._one_at_a_time = RLock()
+        self.repairs = 0
+        """Files that were found bad and written anew, by this process."""
+        self.reserve_bytes = default_reserve_bytes(directory) if reserve_bytes is None else reserve_bytes
         """When less is free, writes are refused, so that terms, votes and deletes can still be written."""
-        self._logs: dict[GroupId, LogBuffer] = {}
         try:
-            self._db = Database(path, None if faults is None else faults.disk)
-            try:
-                self._open()
-            except BaseException:
-                self._db.close()
-                raise
-        except DatabaseError as error:
-            self._lock.release()
-            advice = f"it is damaged: {REPLACE_THIS_NODE}" if isinstance(error, DAMAGED) else "nothing was changed"
-            raise StartupError(f"{path} cannot be opened ({error}); {advice}") from error
+            self._store: LogStore = self._open()
         except DiskFull as error:
             self._lock.release()
             raise StartupError(f"{error} with the next start") from error
         except BaseException:
             self._lock.release()
             raise
+        self._logs = {group: self._buffer(group, state) for group, state in self._store.states.items()}
 
     # ---- the node
 
     @property
     def identity(self) -> bytes | None:
         """What ``write_identity`` wrote last."""
-        rows = self._db.select("SELECT value, crc FROM node WHERE name = 'identity'")
-        if not rows:
-            return None
-        value, crc = rows[0]
-        self._check(isinstance(value, bytes) and crc == state_crc(0, value), "the node's identity")
-        return bytes(value)
+        return self._store.identity
 
     def write_identity(self, identity: bytes) -> None:
         """Durable on return."""
-        self._db.transact(partial(self._put_identity, identity))
+        with self._one_at_a_time:
+            self._store.write_identity(identity)
+            self._mend_marker()
 
     def raise_format(self, to: int) -> None:
-        """Versions that know lower formats only do not open the file any more. Durable on return."""
-        self._db.transact(partial(self._put_format, to))
+        """Versions that know lower formats only do not open the directory any more. Durable on return."""
+        assert to <= FORMAT, f"format {to} is not known here"
+        with self._one_at_a_time:
+            store = self._store
+            if isinstance(store, LogDatabase) and to < FORMAT:
+                store.raise_format(to)
+            elif isinstance(store, LogDatabase):
+                self._migrate(store)
 
     def begin_anew(self, identity: bytes, header: CheckpointHeader, file_format: int) -> None:
-        """Become another node, whose log begins at the checkpoint of ``header``. One transaction does all of it."""
+        """Become another node, whose log begins at the checkpoint of ``header``. That happens in one step."""
         group, previous, last = header.group, header.previous, header.last
         state = GroupState(last.term, None, last.index, header.voters, previous.index, last.index)
-
-        def write() -> None:
-            self._db.execute("DELETE FROM entries")
-            self._db.execute("DELETE FROM groups")
-            self._insert(group, (previous, last))
-            self._put_state(group, state)
-            self._put_identity(identity)
-            self._put_format(file_format)
-
-        self._db.transact(write)
-        self._logs = {group: self._buffer(group, state)}
+        with self._one_at_a_time:
+            self.raise_format(min(file_format, log_database.FORMAT_MAX))
+            self._store.replace(identity, Change(group, state, [previous, last]))
+            self._logs = {group: self._buffer(group, state)}
+            self._mend_marker()
 
     # ---- the groups
 
@@ -328,172 +142,177 @@ class Storage:
     def found_group(self, group: GroupId, base_voters: Sequence[NodeId]) -> None:
         """Begin a log with ``GENESIS``; durable on return."""
         assert group not in self._logs, f"group {group} was founded before"
-        assert 0 <= group < 1 << 63 - INDEX_BITS, f"group {group} has no place in a row's key"
         state = genesis_state(base_voters)
-
-        def write() -> None:
-            self._insert(group, GENESIS)
-            self._put_state(group, state)
-
-        self._db.transact(write)
-        self._logs[group] = self._buffer(group, state)
+        with self._one_at_a_time:
+            self._store.write([Change(group, state, list(GENESIS))])
+            self._logs[group] = self._buffer(group, state)
 
     def group(self, group: GroupId) -> LogBuffer:
         """The log of a group that was founded, now or in an earlier life; always the same object."""
         assert group in self._logs, f"group {group} was never founded here (known: {self.groups})"
         return self._logs[group]
 
+    def _buffer(self, group: GroupId, state: GroupState) -> LogBuffer:
+        return LogBuffer(group, state, partial(self.entries, group))
+
+    def entries(self, group: GroupId) -> list[Entry]:
+        """A group's whole log as of the last commit. Raises ``Damaged``."""
+        with self._one_at_a_time:
+            return self._store.read(group)
+
     # ---- the turn
 
-    def commit(self) -> CommitStats | None:
-        """Write what was buffered for all groups in one transaction, on disk on return. None: nothing to
-        write.
+    def commit(self) -> int | None:
+        """Write what was buffered for all groups, on disk on return. Returns how many entries that were, or None if
+        there was nothing to write.
 
-        ``DiskFull``: nothing was written and all of it stays buffered, for the next call. ``FatalError``:
-        end the process.
+        ``DiskFull``: all of it stays buffered, for the next call. ``FatalError``: end the process.
         """
-        due = [log for log in self._logs.values() if log.end_turn()]
-        if not due:
+        due = [buffer for buffer in self._logs.values() if buffer.end_turn()]
+        if not due and not self._store.has_work:
             return None
-        deeds = [deed for log in due for deed in log.deeds()] if self._faults is not None else ()
+        deeds = [deed for buffer in due for deed in buffer.deeds()] if self._faults is not None else []
         for deed in deeds:
             self._hit(BEFORE_COMMIT[deed])
-        entries, portion = self._db.transact(partial(self._write, due))
-        for log in due:
-            log.written()
-        if portion is not None:
-            portion.log.swept_to = portion.swept_to
+        changes = [buffer.change() for buffer in due]
+        with self._one_at_a_time:
+            self._store.write(changes)
+        for buffer in due:
+            buffer.written()
         for deed in deeds:
             self._hit(AFTER_COMMIT[deed])
-        return CommitStats(entries, 0 if portion is None else portion.rows)
+        return sum([len(change.entries) for change in changes])
 
     def free_bytes(self) -> int:
-        """Room left on the data directory's disk."""
-        return self._files.free_bytes(self._directory)
+        """Room left on the data directory's disk, less what the log will take for the commits so far."""
+        return max(0, self._files.free_bytes(self._directory) - self._store.owed_bytes)
 
     def be_sparing(self, sparing: bool) -> None:
         """While the disk is nearly full: take no new room that can be had by writing more slowly."""
-        self._db.is_sparing = sparing
+        self._store.be_sparing(sparing)
 
     def close(self) -> None:
-        """Give the file and the directory back. What is buffered and not committed is dropped."""
-        self._db.close()
+        """Give the files and the directory back. What is buffered and not committed is dropped."""
+        with self._one_at_a_time:
+            self._store.close()
         if self._faults is not None:
             self._faults.disk.flush()
         self._lock.release()
 
-    # ---- SQL
+    # ---- damage while the node runs
 
-    def _open(self) -> None:
-        self._check_format()
-        # Each time: whoever made the file may have been killed before its name was durable.
-        self._files.fsync_directory(self._directory)
-        for group, stored, crc in self._db.select("SELECT id, state, crc FROM groups ORDER BY id"):
-            sound = isinstance(stored, bytes) and crc == state_crc(group, stored)
-            self._check(sound, f"the state of group {group}")
-            self._logs[group] = self._buffer(group, msgspec.json.decode(stored, type=GroupState))
+    def written(self) -> list[Written]:
+        """The files to ``scrub``. There are none before the migration: SQLite's cannot be written anew."""
+        with self._one_at_a_time:
+            self._mend_marker()
+            return self._store.written() if isinstance(self._store, LogFiles) else []
 
-    def _check_format(self) -> None:
-        application, version, tables = (
-            self._db.select(f"SELECT * FROM {table}")[0][0]
-            for table in (
-                "pragma_application_id",
-                "pragma_user_version",
-                "(SELECT count(*) FROM sqlite_schema)",
-            )
-        )
-        if (application, tables) == (0, 0):
-            self._db.transact(lambda: [self._db.execute(statement) for statement in SCHEMA])
-        elif application != APPLICATION_ID:
-            raise StartupError(f"{self._path} is a database of another program: choose another --data-dir")
-        elif version > FORMAT_MAX:
-            raise StartupError(
-                f"{self._path} was written by a newer dkv (format {version}, this one knows {FORMAT_MAX}): "
-                "start the newer version again"
-            )
+    def scrub(self, file: Written) -> None:
+        """Read it from the disk again, while commits go on. If it is bad, the next commit writes it anew."""
+        drop_cache(self._directory / file.name)
+        store = self._store
+        if not isinstance(store, LogFiles) or store.holds(file):
+            return
+        with self._one_at_a_time:
+            if store.rewrite(file):
+                self._count_repair(file.name)
 
-    def _buffer(self, group: GroupId, state: GroupState) -> LogBuffer:
-        lowest = self._db.select(
-            "SELECT min(key) FROM entries WHERE key BETWEEN ? AND ?",
-            (_key(group, 0), _key(group, state.last_index)),
-        )[0][0]
-        self._check(lowest is not None, f"the log of group {group}")
-        return LogBuffer(
-            group, state, lambda first, last: self._read(group, first, last), swept_to=lowest - _key(group, 0)
-        )
+    def _count_repair(self, name: str) -> None:
+        self.repairs += 1
+        log.warning("%s has gone bad; nothing is lost, and it is written anew", self._directory / name)
 
-    def _read(self, group: GroupId, first_index: int, last_index: int) -> list[Entry]:
-        entries: list[Entry] = []
+    # ---- which store
+
+    def _open(self) -> LogStore:
+        directory, files = self._directory, self._files
+        names = files.names(directory)
+        if JOURNAL not in names:
+            if not log_database.is_marker(_database_head(directory, files)):
+                return self._open_database(names)
+            if NEW_JOURNAL not in names:
+                raise Damaged(f"{directory / JOURNAL} is missing")
+            with disk_errors(directory):
+                files.rename(directory / NEW_JOURNAL, directory / JOURNAL)
+        with disk_errors(directory):  # Whoever named a file may have been killed before the name was durable.
+            files.fsync_directory(directory)
+        self._store = opened = open_log(directory, files)
+        if opened.was_damaged:
+            self._count_repair(JOURNAL)
+        self._mend_marker()
+        return self._store
+
+    def _open_database(self, names: Sequence[str]) -> LogDatabase:
+        directory = self._directory
+        has_rest = any(name.startswith((JOURNAL, SEGMENT)) for name in names)
+        has_wal = WAL in names and (directory / WAL).stat().st_size > 0
+        if (has_rest or has_wal) and not _database_head(directory, self._files):  # SQLite would delete the WAL.
+            raise Damaged(f"{directory / DATABASE} is missing or empty")
+        database = LogDatabase(directory / DATABASE, None if self._faults is None else self._faults.disk)
         try:
-            rows = self._db.select(
-                "SELECT key, term, crc, command FROM entries WHERE key BETWEEN ? AND ? ORDER BY key",
-                (_key(group, first_index), _key(group, last_index)),
-            )
-            for index, (key, term, crc, command) in enumerate(rows, first_index):
-                entry = Entry(command, index, term)
-                self._check(key == _key(group, index), f"entry {index} of group {group} (missing)")
-                sound = isinstance(term, int) and isinstance(command, bytes) and crc == entry_crc(group, entry)
-                self._check(sound, f"entry {index} of group {group} (checksum)")
-                entries.append(entry)
-        except DatabaseError as error:
-            self._check(False, f"an entry of group {group} ({error})")
-        self._check(len(entries) == last_index - first_index + 1, f"the end of the log of group {group} (missing)")
-        return entries
+            if has_rest and database.identity is None:
+                raise Damaged(f"{directory / JOURNAL} is missing")
+            self._discard_migration()
+            with disk_errors(directory):  # Whoever made the file may have been killed before its name was durable.
+                self._files.fsync_directory(directory)
+        except BaseException:
+            database.close()
+            raise
+        return database
 
-    def _check(self, sound: bool, what: str) -> None:
-        if not sound:
-            raise StartupError(f"{self._path} is damaged: {what}. Nothing was changed; {REPLACE_THIS_NODE}")
+    def _migrate(self, database: LogDatabase) -> None:
+        directory, files, identity = self._directory, self._files, database.identity
+        assert identity is not None, "a log is migrated before it has an identity"
+        logs = [Change(group, state, database.read(group)) for group, state in database.states.items()]
+        try:
+            database.empty_wal()
+            create_log(directory / NEW_JOURNAL, files, identity, logs, secrets.randbits(64))
+            marker = PartFile((directory / DATABASE).with_suffix(".part"), files)
+            marker.write(log_database.marker(identity, FORMAT))
+            marker.sync()
+        except DiskFull:
+            self._discard_migration()
+            raise
+        database.close()
+        try:
+            self._delete_wal()
+            marker.rename(directory / DATABASE)
+            self._store = self._open()
+        except (DiskFull, OSError) as error:
+            raise FatalError(f"{directory}: the log's migration failed ({error}); the next start goes on") from error
+        log.info("the log has format %d from now on, which versions before 0.6 refuse", FORMAT)
 
-    def _write(self, due: Sequence[LogBuffer]) -> tuple[int, _Portion | None]:
-        """All that is buffered → number of entries, and of one log with debris a portion of that."""
-        entries, littered = 0, None
-        for log in due:
-            if log.cut_at is not None:
-                self._delete(_key(log.group, log.cut_at), _key(log.group + 1, 0) - 1)
-            if log.appended:
-                self._insert(log.group, log.appended)
-                entries += len(log.appended)
-            self._put_state(log.group, log.state)
-            if log.has_debris:
-                littered = log
-        return entries, None if littered is None else self._sweep(littered)
+    def _discard_migration(self) -> None:
+        with disk_errors(self._directory):
+            for name in self._files.names(self._directory):
+                if name.startswith((JOURNAL, SEGMENT)):
+                    self._files.unlink(self._directory / name)
 
-    def _insert(self, group: GroupId, entries: Sequence[Entry]) -> None:
-        execute = self._db.execute
-        for entry in entries:
-            row = (_key(group, entry.index), entry.term, entry_crc(group, entry), entry.command)
-            execute("INSERT INTO entries VALUES (?, ?, ?, ?)", row)
+    def _delete_wal(self) -> None:
+        """An older version would copy a WAL into the marker, and take the outcome for its log."""
+        with suppress(FileNotFoundError):
+            self._files.unlink(self._directory / WAL)
+        self._files.fsync_directory(self._directory)
 
-    def _put_identity(self, identity: bytes) -> None:
-        self._db.execute("INSERT OR REPLACE INTO node VALUES ('identity', ?, ?)", (identity, state_crc(0, identity)))
-
-    def _put_format(self, to: int) -> None:
-        assert to <= FORMAT_MAX, f"format {to} is not known here"
-        if self._db.select("SELECT * FROM pragma_user_version")[0][0] < to:
-            self._db.execute(f"PRAGMA user_version = {to}")
-
-    def _put_state(self, group: GroupId, state: GroupState) -> None:
-        stored = msgspec.json.encode(state)
-        self._db.execute("INSERT OR REPLACE INTO groups VALUES (?, ?, ?)", (group, stored, state_crc(group, stored)))
-
-    def _delete(self, first_key: int, last_key: int) -> None:
-        self._db.execute("DELETE FROM entries WHERE key BETWEEN ? AND ?", (first_key, last_key))
-
-    def _sweep(self, log: LogBuffer) -> _Portion:
-        """Delete one portion of a log's debris."""
-        floor = _key(log.group, log.state.first_index)
-        # SQLite knows a blob's length without reading it.
-        rows = self._db.select(
-            "SELECT key, length(command) FROM entries WHERE key >= ? AND key < ? ORDER BY key LIMIT ?",
-            (_key(log.group, log.swept_to), floor, SWEEP_ROWS_MAX),
-        )
-        sizes = accumulate(size for _, size in rows)
-        count = max(1, bisect_right(list(sizes), SWEEP_BYTES_MAX)) if rows else 0
-        swept_to_key = floor if count == len(rows) < SWEEP_ROWS_MAX else rows[count - 1][0] + 1
-        self._delete(_key(log.group, log.swept_to), swept_to_key - 1)
-        return _Portion(log, swept_to_key - _key(log.group, 0), count)
+    def _mend_marker(self) -> None:
+        if isinstance(self._store, LogFiles):
+            marker = log_database.marker(self._store.identity, FORMAT)
+            if _database_head(self._directory, self._files) != marker:
+                try:
+                    self._delete_wal()
+                    replace_file(self._files, self._directory / DATABASE, marker)
+                except OSError as error:
+                    log.warning("%s, which keeps older versions out, cannot be written: %s", DATABASE, error)
 
 
-def _key(group: GroupId, index: int) -> int:
-    assert 0 <= index < 1 << INDEX_BITS, f"index {index} has no place in a row's key"
-    return group << INDEX_BITS | index
+def marked_identity(directory: Path, files: Files) -> bytes | None:
+    """Whose log this is, for a node that cannot open it. None if that cannot be read either."""
+    return log_database.identity_in(_database_head(directory, files))
+
+
+def _database_head(directory: Path, files: Files) -> bytes:
+    """Enough of ``log.db`` to hold a marker; nothing if it cannot be read."""
+    try:
+        with closing(files.open(directory / DATABASE)) as file:
+            return file.read_at(0, log_database.MARKER_BYTES_MAX)
+    except OSError:
+        return b""

@@ -28,17 +28,6 @@ def _refuse_at_once(*arguments: Any, **options: Any) -> NoReturn:
     raise NotReady("This node is still starting. Nothing was done; ask again in a moment.", retry_after_s=1.0)
 
 
-async def _refuse_again(*arguments: Any, **options: Any) -> NoReturn:
-    _refuse_again_at_once()
-
-
-def _refuse_again_at_once(*arguments: Any, **options: Any) -> NoReturn:
-    raise NotReady(
-        "This node is a member of an older cluster, and joins it now. Nothing was done; ask again in a moment.",
-        retry_after_s=1.0,
-    )
-
-
 class Gate:
     """A ``dkv.store.contract.Store``. Its methods are attributes, so that an open gate costs nothing."""
 
@@ -63,11 +52,18 @@ class Gate:
     def view(self) -> View:
         return self._view()
 
-    def close(self) -> None:
-        """No request is taken any more; those that were taken are still answered."""
-        self.write = self.read = self.look = self.scan = _refuse_again
-        self.check_leader = self.begin_write = self.begin_read = _refuse_again_at_once
-        self.feed = _refuse_again_at_once
+    def close(self, why: str) -> None:
+        """No request is taken any more; those that were taken are still answered. ``why``: a sentence."""
+
+        def refuse_at_once(*arguments: Any, **options: Any) -> NoReturn:
+            raise NotReady(f"{why} Nothing was done; ask again in a moment, or another node.", retry_after_s=1.0)
+
+        async def refuse(*arguments: Any, **options: Any) -> NoReturn:
+            refuse_at_once()
+
+        self.write = self.read = self.look = self.scan = refuse
+        self.check_leader = self.begin_write = self.begin_read = refuse_at_once
+        self.feed = refuse_at_once
 
     def open(self, router: Router, scans: Scans, locks: LockDesk, cluster: str = "") -> None:
         """``cluster``: the label of the one that this node belongs to."""

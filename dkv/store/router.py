@@ -399,7 +399,7 @@ class Router:
             raise self.not_leader()
         size_bytes = validate_request(commands)
         machine = self._replica.machine
-        if machine.feature_level < features.LATEST:
+        if machine.feature_level < features.TRANSACTIONS:
             self._require_features(commands)
         if size_bytes > machine.value_bytes_max:
             check_values(commands, machine.value_bytes_max)

@@ -10,6 +10,7 @@ is, is skipped.
 
 from __future__ import annotations
 
+from ipaddress import ip_address
 from typing import Final
 
 import msgspec
@@ -136,7 +137,11 @@ def _read_address(place: str) -> Address | None:
     host, colon, digits = place.rpartition(":")
     port = _read_number(digits, U16_MAX)
     host = host.removeprefix("[").removesuffix("]")
-    return Address(host, port) if colon and host and port else None
+    try:
+        ip_address(host)  # A damaged one would be taken for a name, and looked up.
+    except ValueError:
+        return None
+    return Address(host, port) if colon and port else None
 
 
 def _read_number(digits: str, maximum: int) -> int | None:

@@ -1,0 +1,103 @@
+"""Whether a damaged node may give its data up and join anew, by what the cluster's leader says. Pure.
+
+``dkv.node.mending`` asks. One identity serves all groups, so the node is lost to each group that it votes in. Its data
+may be the last copy of some writes unless each of those groups has a leader and a majority without it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+import msgspec
+
+from dkv.cluster.identity import replaces
+from dkv.cluster.precedence import Listed, Nodes
+
+WAY_ON: Final = (
+    "This node serves nothing and deletes nothing meanwhile. Start the other nodes. If a majority is lost for good, "
+    "writes that only the lost nodes had acknowledged are gone: stop the healthy nodes and run dkv recover --data-dir "
+    "DIR on their data, or, if there are none, dkv restore BACKUP --data-dir NEW_DIR"
+)
+
+
+class Former(NamedTuple):
+    """Who the node was. ``identity`` and ``cluster`` are empty if the damage has taken them too."""
+
+    name: str
+    identity: str = ""
+    cluster: str = ""
+
+
+class Group(msgspec.Struct, frozen=True):
+    """A group in ``GET /v1/shards?figures``, with its nodes by name. Only its leader can tell ``keys``."""
+
+    id: int
+    replicas: list[str]
+    adding: list[str] = []
+    removing: list[str] = []
+    keys: int | None = None
+
+
+class Step(StrEnum):
+    """``STOP``: the cluster has removed this node, which a healthy one would not undo either."""
+
+    JOIN = "join"
+    WAIT = "wait"
+    STOP = "stop"
+
+
+class Readmission(NamedTuple):
+    """``reason``: sentences for people, unless it is to join. ``identity``: the former one, as the cluster lists it."""
+
+    step: Step
+    reason: str = ""
+    identity: str = ""
+
+
+UNANSWERED: Final = Readmission(Step.WAIT, f"no other member answers. {WAY_ON}")
+
+
+def concerns(former: Former, nodes: Nodes) -> bool:
+    """Whether ``nodes`` is an answer of this node's cluster, or of the one that has replaced it."""
+    if not former.cluster:
+        return _listed(former, nodes) is not None
+    return nodes.cluster == former.cluster or replaces(nodes.cluster, former.cluster)
+
+
+def _listed(former: Former, nodes: Nodes) -> Listed | None:
+    named = [each for each in nodes.members if each.id == former.name]
+    return next((each for each in named if former.identity in ("", each.identity)), None)
+
+
+def judge(former: Former, nodes: Nodes, groups: Sequence[Group]) -> Readmission:
+    """``nodes``: an answer that ``concerns`` this node. ``groups``: the leader's; none if its version has only one."""
+    if former.cluster not in ("", nodes.cluster):
+        text = f"dkv recover has replaced its cluster by {nodes.cluster}"
+        return Readmission(Step.WAIT, f"{text}. To join that one, start it with --join and an empty --data-dir")
+    if not nodes.is_leaders:
+        return Readmission(Step.WAIT, f"{nodes.node} answers, but no leader does. {WAY_ON}")
+    member = _listed(former, nodes)
+    if member is None:
+        return Readmission(Step.STOP, "it is no member any more")
+    healthy = {each.id for each in nodes.members if each.reachable and each.id != former.name}
+    lost = [group.id for group in groups if not _lives(group, former.name, healthy)]
+    if lost or not _has_majority([each.id for each in nodes.members if each.voter], healthy):
+        which = f"group {', '.join(map(str, lost))}" if lost else "the cluster"
+        return Readmission(Step.WAIT, f"{which} has no healthy majority without this node. {WAY_ON}")
+    if member.reachable:
+        return Readmission(Step.WAIT, f"the leader still has a link to {member.identity}")
+    return Readmission(Step.JOIN, identity=member.identity)
+
+
+def _lives(group: Group, name: str, healthy: Collection[str]) -> bool:
+    """While its voters change, its leader goes by those of before or those of afterwards."""
+    before = [node for node in (*group.replicas, *group.removing) if node not in group.adding]
+    if name not in (*group.replicas, *group.removing):
+        return True
+    return group.keys is not None and (_has_majority(before, healthy) or _has_majority(group.replicas, healthy))
+
+
+def _has_majority(voters: Sequence[str], healthy: Collection[str]) -> bool:
+    return 2 * sum(voter in healthy for voter in voters) > len(voters)

@@ -1,0 +1,108 @@
+"""A damaged node waits until the cluster can do without its data, and then plans to set them aside.
+
+``Node`` runs this in the place of Raft. The node gossips as a newcomer does, so that it finds members that have moved,
+but takes no Raft link: it votes for nobody and counts for no majority. ``dkv.cluster.readmission`` judges. What follows
+is the way of any node that has lost its disk: it joins under a new identity, and the leader removes the former one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from dkv.clock import Clock
+from dkv.cluster import identity as identities
+from dkv.cluster import readmission
+from dkv.cluster.discovery import Gossip, sightings
+from dkv.cluster.membership import Call
+from dkv.cluster.precedence import Nodes
+from dkv.cluster.readmission import Former, Group, Step
+from dkv.directory import MemberInfo
+from dkv.errors import DkvError, RouteNotFound
+from dkv.files import Files
+from dkv.logs import Reminders
+from dkv.raft.storage import marked_identity
+
+CALL_S: Final = 2.0
+"""For one answer. A healthy node takes milliseconds, and the leader half a second if some node does not report."""
+
+LOOK_S: Final = 0.25
+"""Between two rounds of asking: an election takes about a second."""
+
+log = logging.getLogger(__name__)
+
+
+class Permit(NamedTuple):
+    """``identity`` may be given up in ``cluster``, whose members gossip at ``gossip``."""
+
+    cluster: str
+    identity: str
+    gossip: tuple[str, ...]
+
+
+class _Shards(msgspec.Struct):
+    groups: list[Group]
+
+
+def former_self(name: str, directory: Path, files: Files) -> Former:
+    """As far as the directory still tells. ``StartupError``: it is another node's, or of a replaced cluster."""
+    stored = marked_identity(directory, files)
+    if stored is None:
+        return Former(name)
+    identity = identities.decode(stored, name, directory)
+    return Former(name, identity.identity, identity.cluster)
+
+
+class Mending:
+    """``what`` is damaged at the node that was ``former``. ``hints``: the members of its last run."""
+
+    def __init__(self, what: str, former: Former, hints: Sequence[MemberInfo], call: Call, clock: Clock) -> None:
+        self.what, self.former = what, former
+        self.waiting_for = "it is asking the other members"
+        self._hints, self._call, self._clock = hints, call, clock
+        self._reminders = Reminders()
+
+    async def wait_permit(self, gossip: Gossip) -> Permit | None:
+        """Until each of this node's groups has a healthy majority. None: the node is no member any more."""
+        while True:
+            nodes, found = await self._ask_around(gossip), readmission.UNANSWERED
+            if nodes is not None:
+                with suppress(DkvError, msgspec.ValidationError):
+                    found = readmission.judge(self.former, nodes, await self._groups(nodes))
+                if found.step is Step.JOIN:
+                    places = tuple(each.gossip.address for each in nodes.members if each.reachable and each.gossip)
+                    return Permit(nodes.cluster, found.identity, places)
+                if found.step is Step.STOP:
+                    return None
+            self.waiting_for = found.reason
+            if self._reminders.is_due(found.reason, self._clock.now()):
+                log.error("this node cannot mend itself yet: %s", found.reason)
+            await asyncio.sleep(LOOK_S)
+
+    async def _ask_around(self, gossip: Gossip) -> Nodes | None:
+        """The leader's answer, or else that of any member. Whoever else may be at their addresses is left out."""
+        members = [*self._hints, *(seen.member for seen in sightings(gossip.members()) if seen.is_alive)]
+        places = sorted({member.rest for member in members if member.name != self.former.name})
+        answers = await asyncio.gather(*map(self._nodes, places))
+        ours = [nodes for nodes in answers if nodes is not None and readmission.concerns(self.former, nodes)]
+        return max(ours, key=lambda nodes: nodes.is_leaders, default=None)
+
+    async def _nodes(self, rest: str) -> Nodes | None:
+        with suppress(DkvError, msgspec.ValidationError):
+            return msgspec.convert(await self._call(rest, "GET", "/nodes", None, self._clock.now() + CALL_S), Nodes)
+        return None
+
+    async def _groups(self, nodes: Nodes) -> list[Group]:
+        if nodes.leader is None or not nodes.is_leaders:
+            return []
+        try:
+            answer = await self._call(nodes.leader.rest, "GET", "/v1/shards?figures", None, self._clock.now() + CALL_S)
+        except RouteNotFound:  # Its version knows one group only.
+            return []
+        return msgspec.convert(answer, _Shards).groups

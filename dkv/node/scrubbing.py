@@ -1,0 +1,117 @@
+"""The scrub: a running node reads its files from the disk again, slowly, and has the bad ones written anew.
+
+A node reads its log and checkpoints only when it starts. Without a scrub, damage would pile up unseen on all nodes,
+and show on a majority at once after a power loss. While the node runs it has all that the files hold in memory, so it
+keeps its identity. Only the checkpoint of a closed replica cannot be written again: if that is bad, the node is
+``Damaged``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from dkv.config import IntegrityOptions
+from dkv.files import drop_cache
+from dkv.groups.local import LocalGroup
+from dkv.node.damage import read_replica
+from dkv.raft.checkpoint import FileCheckpoints
+from dkv.raft.contracts import CheckpointCorrupt, Damaged, DiskFull, GroupId
+from dkv.raft.host import Host
+from dkv.raft.recovery import read_through
+from dkv.raft.storage import Storage
+
+PORTION_BYTES: Final = 1024 * 1024
+"""Read by a thread at once, before the pause that keeps the pace."""
+
+log = logging.getLogger(__name__)
+
+
+class Scrubber:
+    """``local``: the node's open replicas, as they come and go."""
+
+    def __init__(
+        self,
+        storage: Storage,
+        directory: Path,
+        cluster: str,
+        local: Mapping[GroupId, LocalGroup],
+        host: Host,
+        options: IntegrityOptions,
+    ) -> None:
+        self._storage, self._directory, self._cluster = storage, directory, cluster
+        self._local, self._host, self._options = local, host, options
+        self.scrubs = 0
+        """How often all files were read."""
+        self._checkpoint_repairs: dict[GroupId, int] = {}
+
+    @property
+    def repairs(self) -> int:
+        """Files that this process has found bad and written anew."""
+        for group, local in self._local.items():
+            self._checkpoint_repairs[group] = max(local.replica.repairs, self._checkpoint_repairs.get(group, 0))
+        return self._storage.repairs + sum(self._checkpoint_repairs.values())
+
+    async def run(self) -> None:
+        """For ever; the start has just read everything. Raises ``Damaged``."""
+        while True:
+            await asyncio.sleep(self._options.scrub_interval_s)
+            try:
+                await self._scrub()
+            except DiskFull as error:
+                log.warning("the files are not read again this time: %s", error)
+
+    async def _scrub(self) -> None:
+        for file in await asyncio.to_thread(self._storage.written):
+            await asyncio.to_thread(self._storage.scrub, file)
+            self._host.wake()
+            await self._pause(file.size_bytes)
+        for group in self._storage.groups:
+            checkpoints = FileCheckpoints(self._directory, self._cluster, group, only_reads=True)
+            await (self._scrub_open if group in self._local else self._scrub_closed)(group, checkpoints)
+        self.scrubs += 1
+
+    async def _scrub_open(self, group: GroupId, checkpoints: FileCheckpoints) -> None:
+        replica = self._local[group].replica
+        if not (index := replica.status().checkpoint_index):
+            return
+        await asyncio.to_thread(drop_cache, checkpoints.path(index))
+        try:
+            await self._read(read_through(checkpoints, index))
+        except CheckpointCorrupt as error:
+            await self._host.between_turns()
+            if group in self._local and replica.status().checkpoint_index == index:  # or else it was superseded
+                log.warning("%s; nothing is lost, and it is written anew", error)
+                replica.rewrite_checkpoint(index)
+                self._host.wake(group)
+
+    async def _scrub_closed(self, group: GroupId, checkpoints: FileCheckpoints) -> None:
+        await self._host.between_turns()
+        state = self._storage.group(group).state
+        for path in self._directory.glob(f"checkpoint-{group}-*"):
+            await asyncio.to_thread(drop_cache, path)
+        try:
+            await self._read(read_replica(self._storage, checkpoints, group))
+        except Damaged:
+            if group not in self._local and self._storage.group(group).state is state:  # or else it was opened
+                raise
+
+    async def _read(self, sizes: Iterator[int]) -> None:
+        while size_bytes := await asyncio.to_thread(_portion, sizes):
+            await self._pause(size_bytes)
+
+    async def _pause(self, size_bytes: int) -> None:
+        await asyncio.sleep(size_bytes / self._options.scrub_bytes_per_s)
+
+
+def _portion(sizes: Iterator[int]) -> int:
+    """Go on for about ``PORTION_BYTES``. Returns how many bytes that were; 0 at the end."""
+    total_bytes = 0
+    with suppress(StopIteration):
+        while total_bytes < PORTION_BYTES:
+            total_bytes += next(sizes)
+    return total_bytes

@@ -1,0 +1,416 @@
+"""The log of all groups from feature level 4 on: a ``journal`` of the latest commits, and ``segment-N`` of the others.
+
+``Storage`` commits through it. A commit is one record of the journal. When that is full, or a commit is large, or a
+trim has made garbage, the log *rolls*: it writes the next segment, begins that generation of the journal, and only then
+deletes segments that are needed no more. All entries are in memory as well, the same objects that the replicas hold, so
+a file that is found bad while the node runs is written anew.
+
+Invariant: opening gives every commit that has returned, or raises ``Damaged``. The two kinds of file vouch for each
+other: the journal's records name the segment that they follow, and a segment names the journal's last record before it.
+What cannot be noticed is a journal that was put back to an earlier moment of its generation.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from dkv.files import Files
+from dkv.raft import journal, segments
+from dkv.raft.contracts import Change, Damaged, DiskFull, Entry, GroupId, GroupState
+from dkv.raft.data_directory import UNREADABLE, PartFile, disk_errors, unusable
+from dkv.raft.journal import JOURNAL_BYTES, Journal, Record
+from dkv.raft.segments import Manifest, Run, Segment
+
+JOURNAL: Final = "journal"
+SEGMENT: Final = "segment-"
+_SEGMENT_NAME: Final = re.compile(rf"{SEGMENT}([1-9]\d*)")
+
+RECORD_BYTES_MAX: Final = 256 * 1024
+"""A larger commit goes straight into a segment. That takes three flushes, and writes its bytes once instead of three
+times."""
+
+PORTION_ENTRIES: Final = 64
+SEGMENT_BYTES: Final = 4 * 1024 * 1024
+"""A log that is taken over as a whole is measured by such portions, and divided into segments of about this size."""
+
+DELETES_MAX: Final = 4
+"""Segments that one commit deletes. Each takes up to a millisecond, and a trim may free dozens."""
+
+
+class Written(NamedTuple):
+    """What a file must hold. For the journal: ``size_bytes`` and both copies of all records up to ``serial`` of the
+    generation ``number``. For a segment: its ``checksum``."""
+
+    name: str
+    number: int
+    size_bytes: int
+    serial: int = 0
+    checksum: bytes = b""
+
+
+class _Group:
+    """One group's log. ``runs`` cover its first entries; the others are only in the journal."""
+
+    def __init__(self, state: GroupState, entries: list[Entry], runs: list[Run]) -> None:
+        self.state, self.entries, self.runs = state, entries, runs
+
+    def apply(self, change: Change) -> bool:
+        """Whether entries that lie in segments have become garbage. To apply a change again changes nothing."""
+        state, new, kept_to, entries = change.state, change.entries, change.kept_index, self.entries
+        self.state = state
+        if entries and entries[-1].index == kept_to and entries[0].index == state.first_index:
+            entries.extend(new)
+            return False
+        self.entries = [each for each in entries if state.first_index <= each.index <= kept_to]
+        self.entries += [each for each in new if each.index >= state.first_index]
+        assert len(self.entries) == state.last_index - state.first_index + 1, (
+            f"group {change.group}: {len(self.entries)} entries for {state.first_index}..{state.last_index}"
+        )
+        before, self.runs = self.runs, []
+        for run in before:
+            first, last = max(run.first_index, state.first_index), min(run.last_index, kept_to)
+            if (first, last) == (run.first_index, run.last_index):
+                self.runs.append(run)
+            elif first <= last:
+                self.runs.append(Run(run.segment, first, last, segments.size_of(self.between(first, last))))
+        return self.runs != before
+
+    def between(self, first_index: int, last_index: int) -> list[Entry]:
+        return self.entries[first_index - self.state.first_index : last_index - self.state.first_index + 1]
+
+    def runs_with(self, number: int, rewritten: Collection[int]) -> list[Run]:
+        """The runs once segment ``number`` has what is in the journal, and what was in the ``rewritten`` segments."""
+        runs, state = list(self.runs), self.state
+        first = runs[-1].last_index + 1 if runs else state.first_index
+        if first <= state.last_index:
+            runs.append(Run(number, first, state.last_index, segments.size_of(self.between(first, state.last_index))))
+        merged: list[Run] = []
+        for run in runs:
+            if run.segment != number and run.segment not in rewritten:
+                merged.append(run)
+            elif merged and merged[-1].segment == number:
+                last = merged.pop()
+                merged.append(Run(number, last.first_index, run.last_index, last.size_bytes + run.size_bytes))
+            else:
+                merged.append(Run(number, run.first_index, run.last_index, run.size_bytes))
+        return merged
+
+
+class LogFiles:
+    """A ``contracts.LogStore``, from ``open_log``. One caller at a time."""
+
+    def __init__(self, directory: Path, files: Files, identity: bytes, salt: int, journal_bytes: int) -> None:
+        self._directory, self._files, self._salt, self._journal_bytes = directory, files, salt, journal_bytes
+        self._identity = identity
+        self._groups: dict[GroupId, _Group] = {}
+        self._journal: Journal | None = None
+        self._number = 0
+        """Of the newest segment."""
+        self._segments: dict[int, Written] = {}
+        """The newest one, and those that its manifest names."""
+        self._garbage: list[int] = []
+        self._bad: set[int] = set()
+        self._is_journal_bad = False
+        self._must_roll = False
+        """The journal's records do not lead to what is in memory, or not in two copies: none may be added to them."""
+        self._should_roll = False
+        self._is_sparing = False
+        self._owed_bytes = 0
+        self.was_damaged = False
+        """A record that was no torn write had lost a copy when the log was opened."""
+
+    @property
+    def identity(self) -> bytes:
+        return self._identity
+
+    @property
+    def states(self) -> dict[GroupId, GroupState]:
+        return {group: log.state for group, log in self._groups.items()}
+
+    @property
+    def has_work(self) -> bool:
+        return self._must_roll or self._should_roll or bool(self._garbage)
+
+    @property
+    def owed_bytes(self) -> int:
+        return self._owed_bytes
+
+    def be_sparing(self, sparing: bool) -> None:
+        self._is_sparing = sparing
+
+    def read(self, group: GroupId) -> list[Entry]:
+        return list(self._groups[group].entries)
+
+    def write(self, changes: Sequence[Change]) -> None:
+        for change in changes:
+            self._apply(change)
+        payload = segments.encode_changes(changes)
+        assert self._journal is not None, "a log is written that was never opened"
+        if len(payload) > RECORD_BYTES_MAX or not self._journal.has_room(len(payload)):
+            self._must_roll = True
+        if not self._try_to_roll() and changes:
+            self._must_roll = True  # It stays so if the record is not written: memory is ahead of the disk.
+            self._journal.append(payload)
+            self._must_roll = False
+            self._owed_bytes += len(payload)
+        if self._garbage:
+            self._delete_garbage()
+
+    def write_identity(self, identity: bytes) -> None:
+        self._identity, self._must_roll = identity, True
+        self.write([])
+
+    def replace(self, identity: bytes, change: Change) -> None:
+        self._groups = {}
+        self._apply(change)
+        self.write_identity(identity)
+
+    def close(self) -> None:
+        if self._journal is not None:
+            self._journal.close()
+
+    # ---- damage while the node runs
+
+    def written(self) -> list[Written]:
+        """All files that a start would need now."""
+        assert self._journal is not None, "a log is examined that was never opened"
+        records = Written(JOURNAL, self._journal.generation, self._journal_bytes, self._journal.serial)
+        return [records, *self._segments.values()]
+
+    def holds(self, file: Written) -> bool:
+        """Whether the disk gives back what was written. From any thread, also while commits go on."""
+        data = _read(self._files, self._directory / file.name)
+        if data is None or len(data) != file.size_bytes:
+            return False
+        if file.name != JOURNAL:
+            return segments.checksum(data) == file.checksum
+        records = [each for each in journal.scan(data, self._salt) if each.generation == file.number]
+        return sum([each.copies for each in records if each.serial <= file.serial]) == 2 * (file.serial + 1)
+
+    def rewrite(self, file: Written) -> bool:
+        """Have the next commit write it anew. False: it was superseded meanwhile, so that ``holds`` meant nothing."""
+        if file.name == JOURNAL and self._journal is not None and self._journal.generation == file.number:
+            self._is_journal_bad = self._must_roll = True
+        elif file.name != JOURNAL and file.number in self._segments:
+            self._bad.add(file.number)
+            self._should_roll = True
+        else:
+            return False
+        return True
+
+    # ---- rolling
+
+    def _apply(self, change: Change) -> None:
+        log = self._groups.get(change.group)
+        if log is None:
+            log = self._groups[change.group] = _Group(change.state, [], [])
+        if log.apply(change):
+            self._should_roll = True
+
+    def _try_to_roll(self) -> bool:
+        """Whether it has rolled. A roll that can wait is left out on a full disk, where the journal still has room."""
+        if not self._must_roll and not self._should_roll:
+            return False
+        try:
+            self._write_segment(self._to_rewrite())
+            self._begin_generation()
+        except DiskFull:
+            if self._must_roll:
+                raise
+            return False
+        finally:
+            self._should_roll = False
+        return True
+
+    def _to_rewrite(self) -> set[int]:
+        if self._is_sparing and self._must_roll:
+            return self._bad
+        live_bytes: dict[int, int] = {}
+        for log in self._groups.values():
+            for run in log.runs:
+                live_bytes[run.segment] = live_bytes.get(run.segment, 0) + run.size_bytes
+        file_bytes = {number: file.size_bytes for number, file in self._segments.items()}
+        return {*self._bad, *segments.to_rewrite(live_bytes, file_bytes, merges=not self._is_sparing)}
+
+    def _write_segment(self, rewritten: Collection[int]) -> None:
+        number, last = self._number + 1, self._journal
+        runs = {group: log.runs_with(number, rewritten) for group, log in self._groups.items()}
+        entries = [
+            (group, log.between(run.first_index, run.last_index))
+            for group, log in self._groups.items()
+            for run in runs[group]
+            if run.segment == number
+        ]
+        journaled = (0, 0) if last is None else (last.generation, last.serial)
+        manifest = Manifest(number, self._salt, self._journal_bytes, journaled, self._identity, self.states, runs)
+        data = segments.encode(manifest, entries)
+        part = PartFile(self._directory / f"{SEGMENT}part", self._files)
+        part.write(data)
+        part.sync()
+        self._must_roll = True  # From here on a start may find this segment, and would ignore records before it.
+        part.rename(self._directory / f"{SEGMENT}{number}")
+        self._number, self._segments[number], self._bad = number, _written(number, data), set()
+        for group, log in self._groups.items():
+            log.runs = runs[group]
+        needed = _needed(manifest)
+        self._garbage += [each for each in self._segments if each not in needed]
+        self._segments = {each: file for each, file in self._segments.items() if each in needed}
+
+    def _begin_generation(self) -> None:
+        assert self._journal is not None, "a log rolls that was never opened"
+        if self._is_journal_bad:
+            path = self._directory / JOURNAL
+            first = journal.create(self._files, path, self._salt, self._number, self._journal_bytes)
+            fresh = Journal(self._files, path, self._salt, self._journal_bytes, first)
+            self._journal.close()
+            self._journal = fresh
+        else:
+            self._journal.begin(self._number)
+        self._must_roll = self._is_journal_bad = False
+        self._owed_bytes = 0
+
+    def _delete_garbage(self) -> None:
+        for number in self._garbage[:DELETES_MAX]:
+            path = self._directory / f"{SEGMENT}{number}"
+            with disk_errors(path), suppress(FileNotFoundError):
+                self._files.unlink(path)
+        del self._garbage[:DELETES_MAX]
+
+    # ---- the beginning
+
+    def fill(self, logs: Iterable[Change]) -> int:
+        """Write these whole logs into segments. Returns the number of the last."""
+        size_bytes = 0
+        for whole in logs:
+            for at in range(0, len(whole.entries), PORTION_ENTRIES):
+                portion = whole.entries[at : at + PORTION_ENTRIES]
+                state = msgspec.structs.replace(whole.state, last_index=portion[-1].index)
+                self._apply(Change(whole.group, state, portion))
+                size_bytes += segments.size_of(portion)
+                if size_bytes >= SEGMENT_BYTES:
+                    self._write_segment(())
+                    size_bytes = 0
+        self._write_segment(())
+        return self._number
+
+    def load(self, newest: Segment, file: Written, numbers: Iterable[int]) -> None:
+        """Read what the manifest of ``newest`` names, and then the journal. ``numbers``: of all segments."""
+        manifest = newest.manifest
+        self._number, self._segments, found = manifest.number, {manifest.number: file}, {manifest.number: newest}
+        for number in sorted(_needed(manifest) - {manifest.number}):
+            found[number], self._segments[number] = _segment(self._files, self._directory, number)
+            if found[number].manifest.salt != self._salt:
+                raise Damaged(f"{self._directory / self._segments[number].name} is of another node's log")
+        for group, state in manifest.states.items():
+            runs = manifest.runs[group]
+            entries = [entry for run in runs for entry in _entries_of(found[run.segment], group, run)]
+            if [entry.index for entry in entries] != list(range(state.first_index, state.last_index + 1)):
+                raise Damaged(f"the segments in {self._directory} lack entries of group {group}")
+            self._groups[group] = _Group(state, entries, runs)
+        self._garbage = sorted(set(numbers) - set(found))
+        self._replay(manifest)
+
+    def _replay(self, manifest: Manifest) -> None:
+        path = self._directory / JOURNAL
+        data = _read(self._files, path)
+        if data is None or len(data) != self._journal_bytes:
+            what = _MISSING if data is None else f"has {len(data)} bytes instead of {self._journal_bytes}"
+            raise Damaged(f"{path} {what}")
+        records = journal.scan(data, self._salt)
+        current = _following(manifest, records, path)
+        for record in current[1:]:
+            self._owed_bytes += len(record.payload)
+            for change in segments.decode_changes(record.payload):
+                self._apply(change)
+        # A record with one copy may have been acknowledged, so it must have two again before anything else is.
+        self._must_roll = not current or any(record.copies < 2 for record in current)
+        self.was_damaged = any(record.copies < 2 for record in current[:-1])
+        self._journal = Journal(self._files, path, self._salt, self._journal_bytes, records[-1])
+        try:
+            self._journal.sync()
+        except BaseException:
+            self._journal.close()
+            raise
+
+
+_MISSING: Final = "is missing or cannot be read"
+
+
+def open_log(directory: Path, files: Files) -> LogFiles:
+    """Changes nothing. Raises ``Damaged``, another ``StartupError``, ``DiskFull`` or ``FatalError``."""
+    numbers = _segment_numbers(directory, files)
+    if not numbers:
+        raise Damaged(f"{directory} has a journal, and the segment that it follows is missing")
+    newest, file = _segment(files, directory, max(numbers))
+    manifest = newest.manifest
+    log = LogFiles(directory, files, manifest.identity, manifest.salt, manifest.journal_bytes)
+    log.load(newest, file, numbers)
+    return log
+
+
+def create_log(
+    path: Path, files: Files, identity: bytes, logs: Iterable[Change], salt: int, journal_bytes: int = JOURNAL_BYTES
+) -> None:
+    """Write the segments of whole ``logs`` beside ``path``, and then their journal there. It is a log for ``open_log``
+    once that file is called ``JOURNAL``. ``salt``: 64 random bits. Raises ``DiskFull`` or ``FatalError``."""
+    number = LogFiles(path.parent, files, identity, salt, journal_bytes).fill(logs)
+    journal.create(files, path, salt, number, journal_bytes)
+
+
+def _following(manifest: Manifest, records: Sequence[Record], path: Path) -> list[Record]:
+    """The records that follow the manifest's segment, if the journal proves that these are all. Raises ``Damaged``."""
+    if not records or (records[-1].generation, records[-1].serial) < manifest.journaled:
+        raise Damaged(f"{path} lacks records that were written before {SEGMENT}{manifest.number}")
+    if records[-1].generation > manifest.number:
+        raise Damaged(f"{path.with_name(f'{SEGMENT}{records[-1].generation}')} is missing")
+    current = [record for record in records if record.generation == manifest.number]
+    if current and len(current) != current[-1].serial + 1:
+        raise Damaged(f"{path} has lost both copies of a record that was not its last")
+    return current
+
+
+def _needed(manifest: Manifest) -> set[int]:
+    return {manifest.number, *[run.segment for runs in manifest.runs.values() for run in runs]}
+
+
+def _entries_of(segment: Segment, group: GroupId, run: Run) -> list[Entry]:
+    for owner, entries in segment.entries:
+        if owner == group and entries[0].index <= run.first_index <= entries[-1].index:
+            return entries[run.first_index - entries[0].index : run.last_index - entries[0].index + 1]
+    return []
+
+
+def _segment_numbers(directory: Path, files: Files) -> list[int]:
+    return [int(found[1]) for found in map(_SEGMENT_NAME.fullmatch, files.names(directory)) if found]
+
+
+def _segment(files: Files, directory: Path, number: int) -> tuple[Segment, Written]:
+    path = directory / f"{SEGMENT}{number}"
+    data = _read(files, path)
+    if data is None:
+        raise Damaged(f"{path} {_MISSING}")
+    segment = segments.decode(data)
+    if segment is None or segment.manifest.number != number:
+        raise Damaged(f"{path} does not hold what was written to it")
+    return segment, _written(number, data)
+
+
+def _written(number: int, data: bytes) -> Written:
+    return Written(f"{SEGMENT}{number}", number, len(data), 0, segments.told_checksum(data))
+
+
+def _read(files: Files, path: Path) -> bytes | None:
+    """None: it is missing, or the disk cannot read it. Raises ``StartupError`` for what is no fault of the file."""
+    try:
+        with closing(files.open(path)) as file:
+            return file.read_at(0, file.size_bytes)
+    except OSError as error:
+        if isinstance(error, FileNotFoundError) or error.errno in UNREADABLE:
+            return None
+        raise unusable(path, error) from error
