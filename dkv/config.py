@@ -52,7 +52,7 @@ SECONDS_MAX = 100.0 * 365 * 86_400
 """A hundred years: the longest that the event loop can wait."""
 
 COUNT_MAX = 2**63 - 1
-"""Of entries and bytes: what SQLite can count."""
+"""Of entries and bytes: what 64 bits hold."""
 
 APPEND_BYTES_MIN, APPEND_BYTES_MAX = PROPOSAL_BYTES_MAX + 1024, 5 * 1024 * 1024
 """An append must hold the largest proposal, and fit into a frame (9 MiB) though its last entry goes beyond its size."""

@@ -64,11 +64,11 @@ def recall_targets(path: Path, targets: Sequence[str], files: Files) -> tuple[st
         if targets:
             replace_file(files, path, msgspec.json.encode(targets))
         elif path.exists():
-            return tuple(msgspec.json.decode(path.read_bytes(), type=list[str]))
+            return tuple(str(parse_address(each)) for each in msgspec.json.decode(path.read_bytes(), type=list[str]))
         return tuple(targets)
     except OSError as error:
         raise StartupError(f"{path}: {error.strerror}.") from None
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, ValueError) as error:
         raise StartupError(
             f"{path} does not say whom to join: {error}. Delete it and name somebody in --join."
         ) from None

@@ -6,7 +6,6 @@ An excerpt is *pinned* in one step of the loop and fetched afterwards, at the pa
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, closing, suppress
 from typing import Final
@@ -42,8 +41,6 @@ ASK_ANOTHER: Final = "No backup was made; try again, or ask another node."
 
 BackupId = tuple[int, int]
 """The life of the process that makes it (``Calls``), and a number."""
-
-log = logging.getLogger(__name__)
 
 
 class ReadyExcerpt(GroupRequest, frozen=True):
@@ -112,7 +109,6 @@ class Excerpts:
     def __init__(self, atlas: Atlas, host: Host, tasks: Tasks) -> None:
         self._atlas, self._host, self._tasks, self._name = atlas, host, tasks, name_in(atlas.me)
         self._pins: dict[tuple[BackupId, GroupId], _Pin] = {}
-        self._damaged: dict[GroupId, int] = {}
         atlas.calls.serve(ReadyExcerpt, self._ready)
         atlas.calls.serve(PinExcerpt, self._pin)
         atlas.calls.serve(FetchExcerpt, self._fetch)
@@ -146,8 +142,6 @@ class Excerpts:
             is_lean = excerpt.checkpoint_bytes + excerpt.log_bytes <= 2 * state_bytes + SLACK_BYTES
             if is_lean or written >= index or not has_room:
                 return replica.me, 0
-        elif written >= index and self._damaged.get(local.id) == written:
-            raise self._unreadable()
         elif not has_room:
             raise NoSpace(f"The disk of {self._name} has no room for another checkpoint. {ASK_ANOTHER}")
         replica.want_checkpoint(index)
@@ -202,7 +196,7 @@ class Excerpts:
         replica = local.replica
         index = replica.status().checkpoint_index
         entries = replica.applied_since(index or GENESIS[-1].index)
-        if entries is None or index == self._damaged.get(local.id):
+        if entries is None or replica.has_bad_checkpoint:
             return None
         try:
             with ExitStack() as stack:
@@ -227,14 +221,10 @@ class Excerpts:
                 yield chunk
         except (CheckpointCorrupt, OSError) as error:
             self._found_damaged(local, checkpoint_index, error)
-            raise self._unreadable() from None
+            raise InternalError(f"{self._name} cannot read its own checkpoint; see its log. {ASK_ANOTHER}") from None
         for chunk in excerpt.log(CHUNK_BYTES):
             yield chunk
 
     def _found_damaged(self, local: LocalGroup, index: int, error: Exception) -> None:
-        log.error("checkpoint-%d-%d cannot be read, and is replaced after the next write: %s", local.id, index, error)
-        self._damaged[local.id] = index
-        local.replica.want_checkpoint(index + 1)
-
-    def _unreadable(self) -> InternalError:
-        return InternalError(f"{self._name} cannot read its own checkpoint; see its log. {ASK_ANOTHER}")
+        local.replica.rewrite_checkpoint(index, error)
+        self._host.wake(local.id)

@@ -67,10 +67,14 @@ def _recorded(path: Path) -> str:
 def read_replica(storage: Storage, checkpoints: FileCheckpoints, group: GroupId) -> Iterator[int]:
     """Read what a start of the group's replica would, without building its state. Yields the size of each block.
 
-    Raises ``Damaged``, or ``DiskFull`` for want of a file descriptor.
+    The log is taken as of this call. Raises ``Damaged``, or ``DiskFull`` for want of a file descriptor.
     """
     state = storage.group(group).state
     logged = LoggedState(storage.entries(group), state.term, state.vote, state.commit_index, state.base_voters)
+    return _read_checkpoint(logged, checkpoints, group)
+
+
+def _read_checkpoint(logged: LoggedState, checkpoints: FileCheckpoints, group: GroupId) -> Iterator[int]:
     try:
         start = recovery_point(logged, checkpoints.headers())
         if start.checkpoint is not None:

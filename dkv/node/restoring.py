@@ -99,7 +99,7 @@ def restore(state: Source, directory: Path, name: str, *, above: int, wall_ms: i
     revision = first_revision(max(state.revision, state.survey.token), wall_ms - state.taken_ms, above)
     header = first_header(identity, revision, state.term + 1)
     with _new_storage(directory) as storage:
-        # The log comes first. After a kill a node then misses its checkpoint and refuses to start, where it would have
+        # The log comes first. After a kill a node then misses its checkpoint and serves nothing, where it would have
         # founded an empty cluster.
         storage.begin_anew(identities.encode(identity), header, state.survey.feature_level)
         write_checkpoint(directory, header, state.blocks(revision), state.file_format)

@@ -11,11 +11,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from dkv.config import IntegrityOptions
+from dkv.errors import StartupError
 from dkv.files import drop_cache
 from dkv.groups.local import LocalGroup
 from dkv.node.damage import read_replica
@@ -50,6 +50,11 @@ class Scrubber:
         self._checkpoint_repairs: dict[GroupId, int] = {}
 
     @property
+    def log_format(self) -> str:
+        """What ``/status`` calls it. Only in a journal is all damage noticed."""
+        return "journal" if self._storage.has_journal else "sqlite"
+
+    @property
     def repairs(self) -> int:
         """Files that this process has found bad and written anew."""
         for group, local in self._local.items():
@@ -62,7 +67,9 @@ class Scrubber:
             await asyncio.sleep(self._options.scrub_interval_s)
             try:
                 await self._scrub()
-            except DiskFull as error:
+            except Damaged:
+                raise
+            except (DiskFull, StartupError, OSError) as error:
                 log.warning("the files are not read again this time: %s", error)
 
     async def _scrub(self) -> None:
@@ -84,16 +91,14 @@ class Scrubber:
             await self._read(read_through(checkpoints, index))
         except CheckpointCorrupt as error:
             await self._host.between_turns()
-            if group in self._local and replica.status().checkpoint_index == index:  # or else it was superseded
-                log.warning("%s; nothing is lost, and it is written anew", error)
-                replica.rewrite_checkpoint(index)
-                self._host.wake(group)
+            replica.rewrite_checkpoint(index, error)
+            self._host.wake(group)
 
     async def _scrub_closed(self, group: GroupId, checkpoints: FileCheckpoints) -> None:
-        await self._host.between_turns()
-        state = self._storage.group(group).state
         for path in self._directory.glob(f"checkpoint-{group}-*"):
             await asyncio.to_thread(drop_cache, path)
+        await self._host.between_turns()
+        state = self._storage.group(group).state
         try:
             await self._read(read_replica(self._storage, checkpoints, group))
         except Damaged:
@@ -111,7 +116,8 @@ class Scrubber:
 def _portion(sizes: Iterator[int]) -> int:
     """Go on for about ``PORTION_BYTES``. Returns how many bytes that were; 0 at the end."""
     total_bytes = 0
-    with suppress(StopIteration):
-        while total_bytes < PORTION_BYTES:
-            total_bytes += next(sizes)
+    for size_bytes in sizes:
+        total_bytes += size_bytes
+        if total_bytes >= PORTION_BYTES:
+            break
     return total_bytes

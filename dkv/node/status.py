@@ -198,7 +198,7 @@ class NodeOperations:
             "log_bytes": status.log_bytes,
             **_holdings(components),
             **_resources(components),
-            "integrity": _integrity(components),
+            "integrity": {"log": components.scrubber.log_format, **_integrity(components)},
             "versions": self._versions(components),
             "history": {"oldest": history.oldest, "changes": len(history)},
             "value_bytes_max": components.replica.machine.value_bytes_max,

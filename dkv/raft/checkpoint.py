@@ -241,9 +241,9 @@ class FileCheckpoints:
             file = OpenCheckpoint(self.path(index), self._files)
         except FileNotFoundError:
             raise CheckpointCorrupt(f"{self.path(index)} is missing") from None
-        if file.header.last.index != index:
+        if (file.header.group, file.header.last.index) != (self._group, index):
             file.close()
-            raise CheckpointCorrupt(f"{self.path(index)} is a checkpoint at {file.header.last.index}")
+            raise CheckpointCorrupt(f"{self.path(index)} is of group {file.header.group}, at {file.header.last.index}")
         return file
 
     def create(self, header: CheckpointHeader, file_format: int = FORMAT) -> PartialCheckpoint:

@@ -54,7 +54,9 @@ def passing(path: Path, error: OSError) -> DiskFull | None:
 
 def disk_error(path: Path, error: OSError) -> DiskFull | FatalError:
     """What it means that writing ``path`` failed."""
-    return passing(path, error) or FatalError(f"writing {path} failed ({error}): the disk does not keep its word")
+    return passing(path, error) or FatalError(
+        f"writing {path} failed ({error}): nobody knows what is on disk until it is read again"
+    )
 
 
 @contextmanager

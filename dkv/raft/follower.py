@@ -65,7 +65,7 @@ class Follower(Generic[M]):
         if self._candidacy.refuses_old(sender, message.term):
             return
         self._guard.check_entries(message)
-        self._guard.check_memory(message, self._log)
+        self._guard.check_memory(message, self._log, self._library.term)
         self._hear()
         judged = self._guard.judge_append(message, self._log, self._library.commit_index)
         self._answering = judged  # the library replies from within deliver(), so a reply knows what it answers

@@ -70,16 +70,16 @@ class Guard:
                 except ValueError as error:
                     raise BadMessage(str(error)) from None
 
-    def check_memory(self, message: AppendEntries, log: LogView) -> None:
-        """Raise ``Damaged`` if the leader knows of an acknowledgement that our log does not bear out.
+    def check_memory(self, message: AppendEntries, log: LogView, term: int) -> None:
+        """Raise ``Damaged`` if the leader knows of an acknowledgement that our log and ``term`` do not bear out.
 
         Within a term no log loses what it has confirmed. So this one was put back, as by a snapshot of a virtual
         machine, and its files are consistent in themselves: only the leader can tell.
         """
-        if message.acknowledged_index > log.last_index:
+        if message.acknowledged_index > log.last_index or (message.acknowledged_index and term < message.term):
             raise Damaged(
-                f"its log ends at entry {log.last_index}, though it has acknowledged entry "
-                f"{message.acknowledged_index} in term {message.term}: its files were put back to an earlier state"
+                f"it has acknowledged entry {message.acknowledged_index} in term {message.term}, but its log ends at "
+                f"entry {log.last_index} and term {term}: its files were put back to an earlier state"
             )
 
     def judge_append(self, message: AppendEntries, log: LogView, commit_index: int) -> Judged:

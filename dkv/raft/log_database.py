@@ -62,8 +62,8 @@ PRAGMAS = (
     "secure_delete = OFF",
 )
 
-DAMAGED: Final = (apsw.CorruptError, apsw.NotADBError)
-"""The errors that speak of the file's content."""
+DAMAGED: Final = (apsw.CorruptError, apsw.NotADBError, apsw.SQLError, UnicodeDecodeError)
+"""The errors that speak of the file's content. The last two come of a damaged schema."""
 
 Binding = int | bytes
 

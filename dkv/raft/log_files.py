@@ -23,7 +23,7 @@ import msgspec
 from dkv.files import Files
 from dkv.raft import journal, segments
 from dkv.raft.contracts import Change, Damaged, DiskFull, Entry, GroupId, GroupState
-from dkv.raft.data_directory import UNREADABLE, PartFile, disk_errors, unusable
+from dkv.raft.data_directory import UNREADABLE, PartFile, disk_errors, passing, unusable
 from dkv.raft.journal import JOURNAL_BYTES, Journal, Record
 from dkv.raft.segments import Manifest, Run, Segment
 
@@ -67,7 +67,8 @@ class _Group:
         if entries and entries[-1].index == kept_to and entries[0].index == state.first_index:
             entries.extend(new)
             return False
-        self.entries = [each for each in entries if state.first_index <= each.index <= kept_to]
+        start = entries[0].index if entries else state.first_index
+        self.entries = entries[max(0, state.first_index - start) : max(0, kept_to + 1 - start)]
         self.entries += [each for each in new if each.index >= state.first_index]
         assert len(self.entries) == state.last_index - state.first_index + 1, (
             f"group {change.group}: {len(self.entries)} entries for {state.first_index}..{state.last_index}"
@@ -163,8 +164,12 @@ class LogFiles:
             self._delete_garbage()
 
     def write_identity(self, identity: bytes) -> None:
-        self._identity, self._must_roll = identity, True
-        self.write([])
+        before, self._identity, self._must_roll = self._identity, identity, True
+        try:
+            self.write([])
+        except DiskFull:
+            self._identity = before
+            raise
 
     def replace(self, identity: bytes, change: Change) -> None:
         self._groups = {}
@@ -406,11 +411,11 @@ def _written(number: int, data: bytes) -> Written:
 
 
 def _read(files: Files, path: Path) -> bytes | None:
-    """None: it is missing, or the disk cannot read it. Raises ``StartupError`` for what is no fault of the file."""
+    """None: it is missing, or the disk cannot read it. ``DiskFull`` and ``StartupError`` are no fault of the file."""
     try:
         with closing(files.open(path)) as file:
             return file.read_at(0, file.size_bytes)
     except OSError as error:
         if isinstance(error, FileNotFoundError) or error.errno in UNREADABLE:
             return None
-        raise unusable(path, error) from error
+        raise (passing(path, error) or unusable(path, error)) from error

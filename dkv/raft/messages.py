@@ -18,7 +18,7 @@ REGULAR, NO_OP, CONFIGURATION = 0, 1, 2
 
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
-"""Terms, indexes, offsets: what SQLite and file offsets can hold. ``Guard.check_entries`` bounds those of entries."""
+"""Terms, indexes, offsets: what the log's files can hold. ``Guard.check_entries`` bounds those of entries."""
 
 
 class _Message(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", gc=False):

@@ -345,9 +345,14 @@ class Replica(Generic[M]):
         """Have a checkpoint written that holds ``index``, unless there is one."""
         self._state.want_checkpoint(index)
 
-    def rewrite_checkpoint(self, index: int) -> None:
+    def rewrite_checkpoint(self, index: int, error: Exception) -> None:
         """The checkpoint at ``index`` is damaged: if it is still the newest, have another written from memory."""
-        self._state.rewrite_checkpoint(index)
+        self._state.rewrite_checkpoint(index, error)
+
+    @property
+    def has_bad_checkpoint(self) -> bool:
+        """Until that one is durable."""
+        return self._state.has_bad_checkpoint
 
     @property
     def repairs(self) -> int:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 from dkv.raft.contracts import (
@@ -38,6 +40,8 @@ PAUSE_TURNS: Final = 1000
 
 SHRUNK: Final = 1 / 32
 """Of the last checkpoint's bytes: what the next one has to give back to be written early."""
+
+log = logging.getLogger(__name__)
 
 
 class Checkpointing:
@@ -322,19 +326,25 @@ class State(Generic[M]):
             return  # The peer asks again.
         try:
             self._send_if(sender, self._sender.answer(pull, index, term, now))
-        except CheckpointCorrupt:
-            self.rewrite_checkpoint(index)
+        except CheckpointCorrupt as error:
+            self.rewrite_checkpoint(index, error)
         if self._sender.take_doubt():
-            self._background(lambda: _is_whole(self._checkpoints, index), lambda outcome: self._checked(index, outcome))
+            self._background(lambda: sum(read_through(self._checkpoints, index)), partial(self._checked, index))
 
     def _checked(self, index: int, outcome: object) -> None:
-        _raise_unless_full(outcome)
-        if outcome is False:
-            self.rewrite_checkpoint(index)
+        if isinstance(outcome, CheckpointCorrupt):
+            self.rewrite_checkpoint(index, outcome)
+        else:
+            _raise_unless_full(outcome)
 
-    def rewrite_checkpoint(self, index: int) -> None:
+    @property
+    def has_bad_checkpoint(self) -> bool:
+        return self._checkpointing.is_bad
+
+    def rewrite_checkpoint(self, index: int, error: Exception) -> None:
         """See ``Replica``."""
         if index == self._checkpointing.index and not self._checkpointing.is_bad:
+            log.warning("%s; nothing is lost, and it is written anew", error)
             self._checkpointing.is_bad = True
             self.repairs += 1
             self._sender.close_idle(float("inf"))
@@ -368,15 +378,6 @@ class State(Generic[M]):
     def _send_if(self, node: NodeId, message: Message | None) -> None:
         if message is not None:
             self._send(node, message)
-
-
-def _is_whole(checkpoints: CheckpointStore, index: int) -> bool:
-    try:
-        for _ in read_through(checkpoints, index):
-            pass
-    except CheckpointCorrupt:
-        return False
-    return True
 
 
 def _load(checkpoints: CheckpointStore, index: int, load_machine: Callable[[Iterator[bytes]], M]) -> M:

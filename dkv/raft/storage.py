@@ -106,6 +106,11 @@ class Storage:
         """What ``write_identity`` wrote last."""
         return self._store.identity
 
+    @property
+    def has_journal(self) -> bool:
+        """Whether the log has left SQLite."""
+        return isinstance(self._store, LogFiles)
+
     def write_identity(self, identity: bytes) -> None:
         """Durable on return."""
         with self._one_at_a_time:
@@ -235,6 +240,7 @@ class Storage:
                 files.rename(directory / NEW_JOURNAL, directory / JOURNAL)
         with disk_errors(directory):  # Whoever named a file may have been killed before the name was durable.
             files.fsync_directory(directory)
+        drop_cache(directory / JOURNAL)  # After a flush that failed, the cache has records that the disk has not.
         self._store = opened = open_log(directory, files)
         if opened.was_damaged:
             self._count_repair(JOURNAL)

@@ -73,7 +73,7 @@ class BenchNode:
 
     def __init__(self, name: str, names: Sequence[str], data_dir: Path) -> None:
         me = identity_of(name)
-        self._storage = Storage(data_dir / "log.db")
+        self._storage = Storage(data_dir)
         self._storage.found_group(HOME, tuple(map(identity_of, names)))
         self._identity = Identity(cluster="bench", name=name, identity=me, founder=identity_of(names[0]))
         self._directory = Directory(MemberInfo(me, name, "127.0.0.1:1", "127.0.0.1:1"), {})

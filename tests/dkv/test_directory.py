@@ -148,3 +148,12 @@ def test_whoever_cannot_know_does_not_found(tmp_path: Path, content: bytes) -> N
 def test_what_cannot_be_kept_is_not_begun(tmp_path: Path) -> None:
     with pytest.raises(StartupError, match=r"join\.json"):
         recall_targets(tmp_path / "missing" / "join.json", ["127.0.0.1:1"], OS_FILES)
+
+
+def test_no_flipped_bit_makes_a_hint_name_a_stranger(tmp_path: Path) -> None:
+    path = tmp_path / "members.json"
+    save_hints(path, [N1])
+    whole = path.read_bytes()
+    for bit in range(8 * len(whole)):
+        path.write_bytes((int.from_bytes(whole) ^ 1 << bit).to_bytes(len(whole)))
+        assert load_hints(path) in ([], [N1])

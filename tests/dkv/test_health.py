@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 from contextlib import ExitStack
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
@@ -63,7 +64,7 @@ def test_a_node_that_is_well_has_none(role: Role) -> None:
 
 def operations(inside: Inside) -> NodeOperations:
     """Over the inside of ``n1``."""
-    found = NodeOperations(SimpleNamespace(id="n1"), "0", inside.clock, lambda why: None)  # type: ignore[arg-type]
+    found = NodeOperations(SimpleNamespace(id="n1", data_dir=Path("/nonexistent")), "0", inside.clock, lambda why: None)  # type: ignore[arg-type]
     nobody: Any = None
     found.open(
         Components(
@@ -80,6 +81,8 @@ def operations(inside: Inside) -> NodeOperations:
             nobody,
             lambda: 0,
             inside.storage,
+            nobody,
+            SimpleNamespace(dissenters=dict),
         )
     )
     return found

@@ -19,11 +19,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from dkv.client import Client, Delete, Set
-from dkv.kv.features import LATEST, SHARDED
+from dkv.kv.features import LATEST
 from dkv.slots import slot_of
 from tests.system.processes import eventually
 
 KEPT = Path(__file__).parent / "kept-data"
+NEWEST, NEWEST_SHARDED = (KEPT / f"level-{LATEST}{kind}.tar.xz" for kind in ("", "-sharded"))
 SETTINGS = "[raft_options]\ncheckpoint_entries = 40\nkeep_entries = 2\n"
 GROUPS = 3
 READY_S = 60.0
@@ -124,7 +125,7 @@ def main() -> None:
         process.kill()
         process.wait()
         KEPT.mkdir(exist_ok=True)
-        with tarfile.open(KEPT / f"level-{SHARDED if is_sharded else LATEST}.tar.xz", "w:xz") as archive:
+        with tarfile.open(NEWEST_SHARDED if is_sharded else NEWEST, "w:xz") as archive:
             archive.add(Path(folder, "n1"), "n1", filter=_nobodys)
             data = json.dumps({"keys": want, "locks": tokens}, indent=1).encode()
             about = tarfile.TarInfo("want.json")

@@ -43,11 +43,18 @@ class Process:
         self.ready: dict[str, Any] = {}
 
     def wait_ready(self) -> Process:
+        return self._wait_event("ready")
+
+    def wait_damaged(self) -> Process:
+        """``ready`` is that line then, which has ``rest`` too."""
+        return self._wait_event("damaged")
+
+    def _wait_event(self, event: str) -> Process:
         assert self.child.stdout is not None
         line = self.child.stdout.readline()
         assert line, f"{self.name} ended with {self.child.wait()}:\n{self.output()[-3000:]}"
         self.ready = json.loads(line)
-        assert self.ready["event"] == "ready"
+        assert self.ready["event"] == event, self.ready
         return self
 
     def output(self) -> str:
@@ -141,9 +148,10 @@ def leading(nodes: Iterable[Any]) -> Any:
     return by_name[str(found[-1].pop())]
 
 
-def cluster(start: Start, count: int) -> list[Process]:
-    founder = start("n1")
-    joiners = [start(f"n{number}", "--join", founder.ready["gossip"], wait=False) for number in range(2, count + 1)]
+def cluster(start: Start, count: int, *flags: str) -> list[Process]:
+    founder = start("n1", *flags)
+    told = ("--join", founder.ready["gossip"], *flags)
+    joiners = [start(f"n{number}", *told, wait=False) for number in range(2, count + 1)]
     nodes = [founder, *(joiner.wait_ready() for joiner in joiners)]
     for node in nodes:
         eventually(node.voters, [f"n{number}" for number in range(1, count + 1)])

@@ -121,9 +121,8 @@ def test_a_checkpoint_is_written_only_to_save_bytes_or_to_replace_a_damaged_one(
         file.write(b"rot")
     with pytest.raises((http.client.IncompleteRead, ConnectionResetError)):
         node.ask("GET", "/v1/backup")
-    assert "its own checkpoint" in node.ask("GET", "/v1/backup").json["error"]
-    node.put("small", "1")
-    assert answer(*command)["keys"] == 2
+    assert answer(*command)["keys"] == 1
+    assert node.ask("GET", "/status").json["integrity"]["repairs"] == 1
 
 
 def test_a_backup_takes_tls_and_an_admin_and_keeps_the_tokens(start, tmp_path):

@@ -6,8 +6,9 @@ import tarfile
 import pytest
 
 from dkv.client import Client
-from dkv.kv.features import LATEST, SHARDED
-from tests.system.kept_data import KEPT, found, node
+from dkv.kv.features import LATEST
+from tests.system.kept_data import KEPT, NEWEST, NEWEST_SHARDED, found, node
+from tests.system.processes import eventually
 
 pytestmark = pytest.mark.slow
 ARCHIVES = sorted(KEPT.glob("*.tar.xz"))
@@ -19,12 +20,15 @@ def test_all_that_was_written_is_there(archive, tmp_path):
         kept.extractall(tmp_path, filter="data")
     want = json.loads((tmp_path / "want.json").read_text())
     assert len(want["keys"]) >= 8
-    with node(tmp_path) as (rest, _), Client(rest, timeout=60.0) as client:
-        assert found(client) == want["keys"]
-        holders = {name: client.lock_state(name).holder for name in want["locks"]}
-        assert {name: holder and holder.token for name, holder in holders.items()} == want["locks"]
+    for _ in ("as it was kept", "as it was migrated"):
+        with node(tmp_path) as (rest, _), Client(rest, timeout=60.0) as client:
+            assert found(client) == want["keys"]
+            holders = {name: client.lock_state(name).holder for name in want["locks"]}
+            assert {name: holder and holder.token for name, holder in holders.items()} == want["locks"]
+            eventually(lambda: client.status()["feature_level"], LATEST)
+            eventually((tmp_path / "n1" / "journal").exists, True)
 
 
 def test_the_format_of_this_version_is_among_them():
-    assert KEPT / f"level-{LATEST}.tar.xz" in ARCHIVES, "python -m tests.system.kept_data makes it"
-    assert KEPT / f"level-{SHARDED}.tar.xz" in ARCHIVES, "python -m tests.system.kept_data --sharded makes it"
+    assert NEWEST in ARCHIVES, "python -m tests.system.kept_data makes it"
+    assert NEWEST_SHARDED in ARCHIVES, "python -m tests.system.kept_data --sharded makes it"

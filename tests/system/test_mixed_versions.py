@@ -9,23 +9,25 @@ from typing import Any
 
 import pytest
 
-from dkv.client import Client
-from tests.system.processes import PATIENCE_S, Process, Start, eventually, leading
+from dkv.client import Client, Set
+from dkv.kv.features import LATEST
+from tests.system.kept_data import settle
+from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
 
-WHEEL = Path(__file__).parents[3] / "shared" / "released" / "dkv-0.1.0-py3-none-any.whl"
+RELEASED = Path(__file__).parents[3] / "shared" / "released"
 TXN = {"compare": [], "then": [{"cmd": "set", "key": "by", "val": "txn"}]}
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not WHEEL.exists(), reason=f"the released wheel is not at {WHEEL}")]
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not RELEASED.exists(), reason=f"no released wheels in {RELEASED}")]
 
 
-@pytest.fixture
-def start_old(start: Start, tmp_path: Path) -> Start:
-    with zipfile.ZipFile(WHEEL) as wheel:
-        wheel.extractall(tmp_path / "released")
+def released(version: str, start: Start, directory: Path) -> Start:
+    """Starts nodes of that version."""
+    with zipfile.ZipFile(RELEASED / f"dkv-{version}-py3-none-any.whl") as wheel:
+        wheel.extractall(directory / version)
 
     def begin(name: str, *flags: str, **more: Any) -> Process:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("PYTHONPATH", str(tmp_path / "released"))
+            patch.setenv("PYTHONPATH", str(directory / version))
             patch.setenv("PYTHONSAFEPATH", "1")  # Otherwise the checkout in the working directory comes first.
             return start(name, *flags, **more)
 
@@ -41,7 +43,8 @@ def level(node: Process) -> int:
     return node.ask("GET", "/status").json["feature_level"]
 
 
-def test_a_node_may_come_back_old_until_all_were_new_together(start: Start, start_old: Start) -> None:
+def test_a_node_may_come_back_old_until_all_were_new_together(start: Start, tmp_path: Path) -> None:
+    start_old = released("0.1.0", start, tmp_path)
     old = start_old("n1")
     assert old.ask("GET", "/status").json["version"] == "0.1.0"
     old.put("by", "old")
@@ -66,7 +69,8 @@ def test_a_node_may_come_back_old_until_all_were_new_together(start: Start, star
     assert old.end() == 0
     upgraded = start("n1")
     eventually(lambda: transact(new[0]), "OK")
-    assert (upgraded.get("by"), level(upgraded)) == ("txn", 2)
+    assert (upgraded.get("by"), level(upgraded)) == ("txn", LATEST)
+    eventually((tmp_path / "n1" / "journal").exists, True)
 
     # From now on the old version neither opens its data nor joins, and trying does no harm.
     assert upgraded.end() == 0
@@ -77,3 +81,50 @@ def test_a_node_may_come_back_old_until_all_were_new_together(start: Start, star
     eventually(lambda: "feature level" in stranger.output(), True)
     assert new[0].voters() == ["n1", "n2", "n3"]
     assert start("n1").get("by") == "txn"
+
+
+@pytest.mark.parametrize(("groups", "level_before"), [(1, 2), (3, 3)])
+def test_the_files_keep_their_format_until_the_last_node_is_upgraded(
+    start: Start, tmp_path: Path, groups: int, level_before: int
+) -> None:
+    start_old = released("0.5.0.dev0", start, tmp_path)
+    nodes = {node.name: node for node in cluster(start_old, 3)}
+    written: dict[str, str] = {}
+
+    def restart(name: str, begin: Start) -> None:
+        assert nodes[name].end() == 0
+        nodes[name] = begin(name)
+        for number in range(6):
+            written[f"{len(written)}/{number}"] = name
+        client.batch([Set(key, value) for key, value in list(written.items())[-6:]])
+
+    def journals() -> int:
+        return len(list(tmp_path.glob("n?/journal")))
+
+    with Client([node.ready["rest"] for node in nodes.values()], timeout=PATIENCE_S) as client:
+        if groups > 1:
+            client.set_shards(groups=groups)
+            settle(client)
+        for name, begin in (("n1", start), ("n2", start), ("n1", start_old), ("n3", start)):
+            restart(name, begin)
+            assert (level(nodes[name]), journals()) == (level_before, 0)
+        restart("n1", start)
+        eventually(journals, 3)
+
+        assert nodes["n2"].end(signal.SIGKILL) != 0
+        back = start_old("n2", wait=False)
+        assert back.wait() == 2
+        assert "written by a newer dkv (format 4" in back.output().splitlines()[-1]
+        again = start("n2")
+        assert {key: again.get(key) for key in written} == written
+        assert again.ready["identity"] == nodes["n2"].ready["identity"]
+
+
+def test_a_node_mends_itself_among_older_members(start: Start, tmp_path: Path) -> None:
+    nodes = cluster(released("0.5.0.dev0", start, tmp_path), 3)
+    nodes[0].put("kept", "1")
+    assert nodes[0].end() == 0
+    (tmp_path / "n1" / "log.db").unlink()
+    founder = start("n1", wait=False).wait_damaged().wait_ready()
+    assert (founder.get("kept"), founder.ready["cluster"]) == ("1", nodes[1].ready["cluster"])
+    assert founder.ready["identity"] != nodes[0].ready["identity"]

@@ -164,6 +164,33 @@ groups:
           summary: "A tenth of the fsyncs of {{ $labels.instance }} take {{ $value | humanizeDuration }} or more."
           runbook_url: dkv/docs/operations.md#requests-are-slow
 
+  - name: dkv-integrity
+    rules:
+      - alert: DkvNodeDamaged
+        expr: dkv_server_trouble{code="damaged"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has damaged data, and finds no healthy majority from which to mend itself."
+          runbook_url: dkv/docs/disks.md#a-node-cannot-mend-itself
+
+      - alert: DkvDamageMended
+        expr: changes(dkv_disk_mended_timestamp_seconds[15m]) > 0 or increase(dkv_disk_repairs_total[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has found damage and mended it. Nothing is lost, but its disk may be failing."
+          runbook_url: dkv/docs/disks.md#a-node-has-mended-itself
+
+      - alert: DkvDigestsDiffer
+        expr: max by (job) (max_over_time(dkv_server_trouble{code="digests_differ"}[5m])) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "Replicas of {{ $labels.job }} have different states at the same index."
+          runbook_url: dkv/docs/disks.md#digests-differ
+
   - name: dkv-security
     rules:
       - alert: DkvCertificateExpiring

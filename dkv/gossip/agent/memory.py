@@ -62,7 +62,8 @@ class Memory:
         try:
             keyring = None if keys is None else keyring_from_json(keys)
         except KeyringError as error:
-            raise StartupError(f"{self._directory / KEYRING}: {error}") from None
+            advice = "No data are harmed: delete it, and give the cluster's present keys in --gossip-key"
+            raise StartupError(f"{self._directory / KEYRING}: {error}. {advice}") from None
         self._recalled = True
         return self._snapshot, keyring
 

@@ -21,14 +21,25 @@ MEMBERS = ["n1.00000000", "n2.00000000", "n3.00000000"]
 
 @pytest.mark.parametrize(
     ("version", "level"),
-    [("0.1.0", 1), ("0.2.0.dev0", 1), ("0.3.0.dev0", 2), ("0.4.9", 2), ("0.10", 3), ("1.0.0", 3), ("", 1), ("new", 1)],
+    [
+        ("0.1.0", 1),
+        ("0.2.0.dev0", 1),
+        ("0.3.0.dev0", 2),
+        ("0.4.9", 2),
+        ("0.5.0.dev0", 3),
+        ("0.6.0", 4),
+        ("0.10", 4),
+        ("1.0.0", 4),
+        ("", 1),
+        ("new", 1),
+    ],
 )
 def test_a_version_tells_its_level(version, level):
     assert features.spoken_by(version) == level
 
 
 def test_this_version_speaks_the_latest_level():
-    assert features.spoken_by(dkv.__version__) == features.SHARDED
+    assert features.spoken_by(dkv.__version__) == features.LATEST
 
 
 @pytest.mark.parametrize(

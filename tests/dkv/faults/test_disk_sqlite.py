@@ -9,7 +9,7 @@ import apsw
 import pytest
 
 from dkv.errors import FatalError, StartupError
-from dkv.raft import storage as storage_module
+from dkv.raft import log_database
 from dkv.raft.contracts import DiskFull, Entry
 from dkv.raft.storage import Storage
 
@@ -18,7 +18,7 @@ A = "a.00000001"
 
 @contextmanager
 def opened(directory, faults=None, **options):
-    storage = Storage(directory / "log.db", faults=faults, **options)
+    storage = Storage(directory, faults=faults, **options)
     try:
         yield storage
     finally:
@@ -63,8 +63,8 @@ def test_the_vfs_goes_with_the_storage(tmp_path, faults):
     (tmp_path / "log.db").write_bytes(b"no database at all" * 1000)
     with pytest.raises(StartupError, match="--join"), opened(tmp_path, faults):
         pass
-    with pytest.raises(storage_module.DatabaseError):
-        storage_module.Database(tmp_path, faults.disk)
+    with pytest.raises(apsw.Error):
+        log_database.Database(tmp_path, faults.disk)
     assert apsw.vfs_names() == names
     assert faults.disk.open_files == set()
 
@@ -93,7 +93,7 @@ def test_a_full_disk_is_survived(storage, faults):
         storage.write_identity(b"n1")
     faults.disk.heal()
     assert storage.free_bytes() > storage.reserve_bytes
-    assert storage.commit().entries == 3
+    assert storage.commit() == 3
     assert storage.identity is None
 
 
@@ -147,10 +147,10 @@ def test_death_around_a_commit(storage, faults, tmp_path, after_power_loss, Powe
 
 
 def test_the_wal_is_copied_with_the_commit_that_makes_it_long(storage, tmp_path, monkeypatch):
-    monkeypatch.setattr(storage_module, "WAL_PAGES", 20)
+    monkeypatch.setattr(log_database, "WAL_PAGES", 20)
     for _ in range(100):
         append(storage, size_bytes=3000)
-    assert (tmp_path / "log.db-wal").stat().st_size < 40 * storage_module.PAGE_BYTES
+    assert (tmp_path / "log.db-wal").stat().st_size < 40 * log_database.PAGE_BYTES
     assert (tmp_path / "log.db").stat().st_size > 200_000
 
 
@@ -159,12 +159,12 @@ def test_the_wal_is_copied_with_the_commit_that_makes_it_long(storage, tmp_path,
 )
 def test_a_wal_that_cannot_be_copied(storage, tmp_path, monkeypatch, after_power_loss, code, fatal):
     """Full: the commit is durable all the same, and the WAL grows. Failing: SQLite would keep silent; we do not."""
-    monkeypatch.setattr(storage_module, "WAL_PAGES", 5)
+    monkeypatch.setattr(log_database, "WAL_PAGES", 5)
     original = apsw.VFSFile.xWrite
     refused = []
 
     def write_at(base, offset, data):
-        if len(data) == storage_module.PAGE_BYTES and offset % storage_module.PAGE_BYTES == 0:
+        if len(data) == log_database.PAGE_BYTES and offset % log_database.PAGE_BYTES == 0:
             refused.append(offset)
             raise apsw.exception_for(code)
         original(base._file, data, offset)
@@ -196,7 +196,7 @@ class Life:
         self.storage = None
 
     def live(self, directory, faults):
-        self.storage = Storage(directory / "log.db", faults=faults)
+        self.storage = Storage(directory, faults=faults)
         self.storage.found_group(1, [A])
         for count in TURNS:
             self.acknowledged = self.acknowledged + self.in_flight
@@ -217,7 +217,7 @@ def test_a_power_loss_at_every_fsync_of_a_life(
     monkeypatch,
     torn,
 ):
-    monkeypatch.setattr(storage_module, "WAL_PAGES", 20)  # copied into the database every few commits
+    monkeypatch.setattr(log_database, "WAL_PAGES", 20)  # copied into the database every few commits
     faults.disk.set({"volatile": True, "torn": torn})
     for kill_at in range(1, 100):
         directory, life = tmp_path_factory.mktemp("life"), Life()

@@ -31,6 +31,7 @@ def machine():
 def ask(machine):
     local, handlers = Mock(id=1, holding=steps.Holding(), router=AsyncMock()), {}
     local.replica = Mock(machine=machine, applied_index=2, applied_since=lambda index: [Entry(COMMAND, 2, 1)])
+    local.replica.has_bad_checkpoint = False
     local.replica.status().checkpoint_index = 0
     atlas = Mock(me="n1.0", local={1: local}, hosted=lambda group: local, calls=Mock(serve=handlers.__setitem__))
     Excerpts(atlas, Mock(), Tasks(pytest.fail))

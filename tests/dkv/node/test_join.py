@@ -188,7 +188,7 @@ async def test_a_closed_gate_refuses_and_an_open_one_is_the_router(inside: Any) 
     gate.open(inside.router, inside.scans, inside.locks)
     assert gate.view() == inside.router.view()
     assert (await gate.read(["a"], Level.NONE, deadline=inside.soon())).rows == [None]
-    gate.close()
+    gate.close("This node is a member of an older cluster, and joins it now.")
     for request in (gate.write([], deadline=inside.soon()), gate.read([], Level.NONE, deadline=inside.soon())):
         with pytest.raises(NotReady, match="and joins it now"):
             await request

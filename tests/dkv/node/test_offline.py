@@ -35,7 +35,7 @@ def look(directory):
 @pytest.fixture
 def survivor(tmp_path):
     revision = answer("restore", NEWEST, "--data-dir", tmp_path / "n1")["revision"]
-    with closing(Storage(tmp_path / "n1" / "log.db")) as storage:
+    with closing(Storage(tmp_path / "n1")) as storage:
         log = storage.group(1)
         log.append(Entry(b"\0" + encode_batch(Batch(0, [Command(Op.SET, "last", "1")])), revision + 1, log.state.term))
         storage.commit()
@@ -144,7 +144,7 @@ def test_restore_takes_a_fresh_volume_and_no_directory_with_data(survivor, tmp_p
     told = answer("restore", NEWEST, "--data-dir", tmp_path / "volume", "--revision-above", 10**11)
     assert told["revision"] == 10**11
     dkv("restore", NEWEST, "--data-dir", tmp_path / "a", "--id", "n.1", code=2)
-    monkeypatch.setattr(features, "SHARDED", 1)
+    monkeypatch.setattr(features, "LATEST", 1)
     assert "newer dkv" in dkv("restore", NEWEST, "--data-dir", tmp_path / "a", code=1).stderr
 
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from dkv.errors import StartupError
 from dkv.files import OsFiles
@@ -97,3 +98,27 @@ def test_what_cannot_be_done_is_said_and_changes_nothing(
     with pytest.raises(StartupError, match=says):
         set_aside.finish(data_dir)
     assert names(data_dir) >= set(DATA)
+
+
+def set_damage_aside(data_dir: Path, number: int, files: OsFiles) -> None:
+    (data_dir / "journal").write_bytes(bytes(1000))
+    at, identity = f"2026-01-0{number}T00:00:00+00:00", f"n1.{9 - number:08}"
+    set_aside.begin(data_dir, replace(PLANNED, keys=None, at=at, identity=identity, damage="a bit"))
+    set_aside.finish(data_dir, files)
+
+
+def test_damaged_data_take_bounded_space_and_others_are_never_deleted(data_dir: Path) -> None:
+    class Full(OsFiles):
+        def free_bytes(self, directory: Path) -> int:
+            return 0
+
+    set_aside.finish(data_dir)
+    for number in (1, 2, 3):
+        set_damage_aside(data_dir, number, OsFiles())
+    assert [kept.identity for _, kept in set_aside.damaged(data_dir)] == ["n1.00000007", "n1.00000006"]
+    set_damage_aside(data_dir, 4, Full())
+    assert {path.name for path in data_dir.glob("set-aside-*")} == {
+        "set-aside-c0",
+        "set-aside-c2",
+        "set-aside-n1.00000005",
+    }

@@ -14,7 +14,8 @@ from pathlib import Path
 
 from dkv.faults.disk import FaultyFiles
 from dkv.faults.state import Faults
-from dkv.raft import storage as storage_module
+from dkv.kv.features import JOURNAL
+from dkv.raft import log_database
 from dkv.raft.checkpoint import FileCheckpoints, PartFile
 from dkv.raft.contracts import CheckpointHeader, Entry
 from dkv.raft.storage import Storage
@@ -26,7 +27,7 @@ BLOCK = b"state" * 2000
 
 
 def no_sync_of_the_log():
-    storage_module.PRAGMAS = tuple(pragma.replace("= FULL", "= OFF") for pragma in storage_module.PRAGMAS)
+    log_database.PRAGMAS = tuple(pragma.replace("= FULL", "= OFF") for pragma in log_database.PRAGMAS)
 
 
 def no_sync_of_files():
@@ -45,18 +46,25 @@ def make_entry(index, term):
 
 
 def live(life, report):
-    """Append, vote, checkpoint and trim until the end that was foreseen, or for ``turns``."""
+    """Append, vote, checkpoint and trim until the end that was foreseen, or for ``turns``. The log leaves SQLite
+    before the turn ``migrates_at``."""
     directory = Path(life["directory"])
     if "mutant" in life:
         MUTANTS[life["mutant"]]()
     faults = Faults(random.Random(life.get("seed", 0)))
     faults.disk.set(life["disk"])
-    storage = Storage(directory / "log.db", faults=faults)
+    storage = Storage(directory, faults=faults)
+    storage.write_identity(ME.encode())
     storage.found_group(1, [ME])
+    migrates_at = life.get("migrates_at")
+    if migrates_at == 0:
+        storage.raise_format(JOURNAL)
     checkpoints = FileCheckpoints(directory, "c", 1, faults=faults)
     faults.points.arm(life.get("points", {}))
     log, term, entries = storage.group(1), 0, []
     for turn in range(1, life.get("turns", TURNS_MAX) + 1):
+        if turn == migrates_at:
+            storage.raise_format(JOURNAL)
         if turn % 3 == 0:
             term += 1
             log.set_hard_state(term, ME)

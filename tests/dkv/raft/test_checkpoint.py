@@ -240,14 +240,25 @@ def test_a_file_under_another_index_is_none(store, tmp_path):
     assert store.headers() == []
 
 
-def test_a_newer_format_is_named(store, tmp_path):
+def test_an_unknown_format_is_damage(store, tmp_path):
     write(store, 50)
     path = tmp_path / "checkpoint-1-50"
     data = bytearray(path.read_bytes())
     data[8] = 99
     path.write_bytes(data)
-    with pytest.raises(StartupError, match="newer dkv"):
-        store.headers()
+    assert store.headers() == []
+    with pytest.raises(CheckpointCorrupt, match="it has format 99"):
+        store.open(50)
+
+
+def test_a_damaged_checkpoint_is_deleted_only_once_a_newer_one_is_there(store, tmp_path):
+    write(store, 50)
+    (tmp_path / "checkpoint-1-50").write_bytes(b"")
+    store.discard([])
+    assert os.listdir(tmp_path) == ["checkpoint-1-50"]
+    write(store, 60)
+    store.discard([])
+    assert os.listdir(tmp_path) == ["checkpoint-1-60"]
 
 
 def test_a_length_beyond_reason_is_refused_before_it_is_read(store, tmp_path):
@@ -325,7 +336,7 @@ def test_without_a_descriptor_nothing_is_harmed_and_later_it_goes_on(store, tmp_
 def test_a_disk_that_fails_is_fatal(store, tmp_path, monkeypatch):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "fsync", failing(errno.EIO))
-        with pytest.raises(FatalError, match="does not keep its word"):
+        with pytest.raises(FatalError, match="nobody knows what is on disk"):
             write(store, 50)
     assert os.listdir(tmp_path) == []
 

@@ -52,7 +52,7 @@ def test_the_logs_name_is_durable_after_each_start(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr("dkv.raft.storage.files_of", lambda faults: files)
     for _ in range(2):
         files.synced.clear()
-        Storage(tmp_path / "data" / "log.db").close()
+        Storage(tmp_path / "data").close()
         directory, names = files.synced[-1]
         assert directory == "data"
         assert {"lock", "log.db"} <= set(names)
@@ -74,7 +74,7 @@ def test_a_directory_that_cannot_be_one_is_told_in_a_sentence(tmp_path: Path, di
     (tmp_path / "dangling").symlink_to("nowhere")
     (tmp_path / "loop").symlink_to("loop")
     with pytest.raises(StartupError, match=says) as refusal:
-        Storage(tmp_path / directory / "log.db")
+        Storage(tmp_path / directory)
     assert "damaged" not in str(refusal.value)
 
 

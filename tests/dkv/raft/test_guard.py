@@ -1,6 +1,7 @@
 """The guard's rules as tables: what the library is shown, what is refused, what ends the process, what replies say."""
 
 import pickle
+from contextlib import nullcontext
 
 import pytest
 from hypothesis import given
@@ -8,7 +9,7 @@ from hypothesis import strategies as st
 
 from dkv.errors import FatalError
 from dkv.raft.configuration import encode_change
-from dkv.raft.contracts import NO_OP, Entry
+from dkv.raft.contracts import NO_OP, Damaged, Entry
 from dkv.raft.guard import Guard, Judged
 from dkv.raft.messages import AppendEntries, AppendReply, BadMessage
 from tests.dkv.raft.doubles import A, B, C, D, entries_of
@@ -209,3 +210,13 @@ def test_with_the_guard_before_it_the_library_does_what_figure_2_says(history):
     assert ours[shown.previous_index] == shown.previous_term
     assert ours[: shown.previous_index + 1] + [entry.term for entry in shown.entries] == figure_2
     assert (judged.proven_index, shown.commit_index) == (end, min(leader_commit, end))
+
+
+@pytest.mark.parametrize(
+    ("acknowledged_index", "term", "is_damaged"),
+    [(0, 2, False), (3, TERM, False), (5, TERM, False), (6, TERM, True), (3, TERM - 1, True)],
+)
+def test_a_log_must_bear_out_what_the_leader_remembers(acknowledged_index, term, is_damaged):
+    message = AppendEntries(TERM, 7, TERM, 0, [], acknowledged_index=acknowledged_index)
+    with pytest.raises(Damaged, match="put back") if is_damaged else nullcontext():
+        Guard(A).check_memory(message, WHOLE, term)

@@ -11,7 +11,7 @@ def entry(index, term=1):
 
 
 def buffer_with(last_index, commit_index=1):
-    log = LogBuffer(1, genesis_state(["a"]), lambda first, last: list(GENESIS), swept_to=0)
+    log = LogBuffer(1, genesis_state(["a"]), lambda: list(GENESIS))
     for index in range(2, last_index + 1):
         log.append(entry(index))
     log.set_commit_index(commit_index)
@@ -51,7 +51,7 @@ def test_calls_fold_into_one_cut_and_one_append():
     log.truncate_from(11)
     log.truncate_from(12 - 1)
     log.append(entry(11, term=3))
-    assert (log.cut_at, log.appended) == (9, [entry(9, 2), entry(10, 2), entry(11, 3)])
+    assert (log.change().kept_index, log.change().entries) == (8, [entry(9, 2), entry(10, 2), entry(11, 3)])
     assert log.state.last_index == 11
 
 
@@ -61,14 +61,14 @@ def test_a_second_cut_goes_deeper():
     log.truncate_from(7)
     log.append(entry(7, term=2))
     log.truncate_from(6)
-    assert (log.cut_at, log.appended, log.state.last_index) == (6, [], 5)
+    assert (log.change().kept_index, log.change().entries) == (5, [])
 
 
 def test_a_cut_of_what_was_only_buffered_touches_no_row():
     log = buffer_with(10)
     log.append(entry(11))
     log.truncate_from(11)
-    assert (log.cut_at, log.appended, log.state.last_index) == (None, [], 10)
+    assert (log.change().kept_index, log.change().entries) == (10, [])
 
 
 def test_the_same_hard_state_is_nothing_to_write():

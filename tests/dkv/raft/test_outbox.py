@@ -144,3 +144,22 @@ def test_what_left_early_is_not_merged_with_what_follows():
     outbox.take_early(TERM)
     outbox.append(B, append(3, 5), NOW)
     assert outbox.take() == [(B, append(3, 5))]
+
+
+def test_a_peer_is_reminded_of_what_it_confirmed_on_a_new_link_and_after_a_refusal():
+    outbox = outbox_with(append(1, 5))
+
+    def reminders():
+        for message in (append(5, 6), append(6, 7)):
+            outbox.append(B, message, NOW)
+        return [message.acknowledged_index for _, message in outbox.take()]
+
+    outbox.take()
+    outbox.confirmed(B, 5)
+    assert reminders() == [0]
+    outbox.link_up(B)
+    assert reminders() == [5]
+    outbox.replied(B, lost=True)
+    assert reminders() == [5]
+    outbox.forget_sent()
+    assert reminders() == [0]

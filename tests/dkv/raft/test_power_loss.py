@@ -6,13 +6,16 @@ And the other way round: a program that forgets to flush *is* found out. The liv
 import json
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from dkv.errors import StartupError
 from dkv.faults.points import POINTS
+from dkv.kv.features import JOURNAL
 from dkv.raft.checkpoint import FileCheckpoints
+from dkv.raft.log_database import is_marker
 from dkv.raft.recovery import recovery_point
 from dkv.raft.storage import Storage
 from tests.dkv.raft.doomed import BLOCK, ME
@@ -20,6 +23,7 @@ from tests.dkv.raft.doomed import BLOCK, ME
 ROOT = Path(__file__).parents[3]
 VOLATILE = {"volatile": True}
 TORN = {"volatile": True, "torn": True}
+FORMATS = pytest.mark.parametrize("log", [{}, {"migrates_at": 0}], ids=["sqlite", "journal"])
 
 
 @pytest.fixture
@@ -41,7 +45,7 @@ def run_lives(tmp_path):
 
 def found(directory):
     """Start again, on a good disk → (log, index of the checkpoint to start from)."""
-    storage = Storage(directory / "log.db")
+    storage = Storage(directory)
     try:
         logged = storage.group(1).load()
     finally:
@@ -72,9 +76,10 @@ def assert_kept(directory, promised):
 # ---- without any mistake
 
 
+@FORMATS
 @pytest.mark.parametrize("disk", [VOLATILE, TORN], ids=["volatile", "torn"])
-def test_a_death_at_any_fsync_keeps_what_was_promised(run_lives, disk):
-    lives = [{"disk": disk, "points": {"fsync": {"kill_at": k}}, "seed": k} for k in range(1, 21)]
+def test_a_death_at_any_fsync_keeps_what_was_promised(run_lives, disk, log):
+    lives = [{"disk": disk, "points": {"fsync": {"kill_at": k}}, "seed": k, **log} for k in range(1, 21)]
     outcomes = run_lives(lives)
     for directory, promised in outcomes:
         assert_kept(directory, promised)
@@ -85,16 +90,32 @@ def test_a_death_at_any_fsync_keeps_what_was_promised(run_lives, disk):
 PASSED = [name for name in POINTS if name.partition(".")[0] in ("append", "vote", "trim", "checkpoint")]
 
 
-def test_a_death_at_any_point_keeps_what_was_promised(run_lives):
-    lives = [{"disk": TORN, "points": {name: {"kill_at": k}}} for name in PASSED for k in (1, 3)]
+@FORMATS
+def test_a_death_at_any_point_keeps_what_was_promised(run_lives, log):
+    lives = [{"disk": TORN, "points": {name: {"kill_at": k}}, **log} for name in PASSED for k in (1, 3)]
     outcomes = run_lives(lives)
     for directory, promised in outcomes:
         assert_kept(directory, promised)
     assert len({promised["last"] for _, promised in outcomes}) > 5
 
 
-def test_a_disk_that_forgets_at_once_has_only_what_was_promised(run_lives):
-    lives = [{"disk": VOLATILE, "points": {"append.before_commit": {"kill_at": k}}} for k in (1, 5, 14)]
+@pytest.mark.parametrize("disk", [{}, VOLATILE, TORN], ids=["kill", "volatile", "torn"])
+def test_a_death_at_any_fsync_of_the_migration_keeps_what_was_promised(run_lives, disk):
+    lives = [{"disk": disk, "points": {"fsync": {"kill_at": k}}, "seed": k, "migrates_at": 6} for k in range(8, 24)]
+    stages = set()
+    for directory, promised in run_lives(lives):
+        names = {path.name for path in directory.iterdir()}
+        stages.add((is_marker((directory / "log.db").read_bytes()), "segment-1" in names, "journal" in names))
+        last = assert_kept(directory, promised)
+        with closing(Storage(directory)) as storage:
+            storage.raise_format(JOURNAL)
+        assert assert_kept(directory, promised) == last
+    assert stages >= {(False, False, False), (False, True, False), (True, True, False), (True, True, True)}
+
+
+@FORMATS
+def test_a_disk_that_forgets_at_once_has_only_what_was_promised(run_lives, log):
+    lives = [{"disk": VOLATILE, "points": {"append.before_commit": {"kill_at": k}}, **log} for k in (1, 5, 14)]
     for directory, promised in run_lives(lives):
         assert assert_kept(directory, promised) == promised["last"]
 
@@ -129,5 +150,5 @@ def test_a_checkpoint_that_is_not_flushed_is_lost_and_only_because_of_the_fault(
 def test_a_log_trimmed_to_a_lost_checkpoint_cannot_be_put_together(run_lives, mutant):
     ((directory, promised),) = run_lives([{"disk": VOLATILE, "turns": 5, "mutant": mutant}])
     assert promised["killed"]
-    with pytest.raises(StartupError, match="cannot be put together again"):
+    with pytest.raises(StartupError, match="the checkpoint that holds what was before it is missing"):
         found(directory)

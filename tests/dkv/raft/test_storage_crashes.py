@@ -11,6 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from dkv.kv.features import JOURNAL
 from dkv.raft.data_directory import DiskFull
 
 CHILD_TIMEOUT_S = 60
@@ -22,7 +23,7 @@ from dkv.raft.contracts import Entry
 from dkv.raft.storage import Storage
 
 rng = random.Random(int(sys.argv[2]))
-storage = Storage(Path(sys.argv[1]) / "log.db")
+storage = Storage(Path(sys.argv[1]))
 if not storage.groups:
     storage.found_group(1, ["a.00000001"])
 log = storage.group(1)
@@ -67,11 +68,13 @@ def printed_before_the_kill(directory, seed, commits):
     return [tuple(map(int, line.split())) for line in lines if line.endswith("\n")]
 
 
-def test_kill_9_loses_nothing_that_was_committed(tmp_path, open_storage):
+def test_kill_9_loses_nothing_that_was_committed(tmp_path, open_either):
+    with open_either(tmp_path):
+        pass
     rng = random.Random(7)
     for round_ in range(6):
         printed = printed_before_the_kill(tmp_path, round_, commits=rng.randrange(1, 150))
-        with open_storage(tmp_path) as storage:
+        with open_either(tmp_path) as storage:
             loaded = storage.group(1).load()
         entries = {entry.index: entry for entry in loaded.entries}
         first_index, last_index = loaded.entries[0].index, loaded.entries[-1].index
@@ -87,10 +90,10 @@ def test_kill_9_loses_nothing_that_was_committed(tmp_path, open_storage):
 FILE_SIZE_LIMIT = """
 import json, os, resource, sys
 from pathlib import Path
-from dkv.raft.contracts import Entry
-from dkv.raft.storage import DiskFull, Storage
+from dkv.raft.contracts import DiskFull, Entry
+from dkv.raft.storage import Storage
 
-storage = Storage(Path(sys.argv[1]) / "log.db")
+storage = Storage(Path(sys.argv[1]))
 storage.found_group(1, ["a.00000001"])
 log = storage.group(1)
 
@@ -111,8 +114,8 @@ for index in range(10, 20):
     except DiskFull:
         refused.append(index)
 resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-stats = storage.commit()
-json.dump({"refused": refused, "entries": stats.entries, "left": os.listdir(sys.argv[1])}, sys.stdout)
+entries = storage.commit()
+json.dump({"refused": refused, "entries": entries, "left": os.listdir(sys.argv[1])}, sys.stdout)
 sys.stdout.flush()
 os._exit(0)
 """
@@ -180,7 +183,7 @@ def test_a_full_disk_harms_nothing_and_the_same_commit_succeeds_later(tmp_path, 
                 storage.write_identity(bytes(100_000))
             (disk / "filler").unlink()
             assert storage.free_bytes() > storage.reserve_bytes
-            assert storage.commit().entries == refusals
+            assert storage.commit() == refusals
             one.append(make_entry(60, term=2))
             storage.commit()
         with open_storage(disk) as storage:
@@ -213,3 +216,40 @@ def test_a_crash_on_a_full_disk_leaves_what_was_committed(tmp_path, open_storage
         for directory in (image, disk):  # The second is a start on a disk that is still full.
             with open_storage(directory) as storage:
                 assert storage.group(1).load().entries[-1].index == committed
+
+
+def test_a_journal_on_a_full_disk_takes_what_it_has_room_for_and_the_rest_later(tmp_path, open_journal, make_entry):
+    with small_disk(tmp_path / "disk", 4 * 1024 * 1024) as disk:
+        with open_journal(disk) as storage:
+            storage.found_group(1, ["a.00000001"])
+            fill(disk / "filler", 0)
+            refused = []
+            for index in range(2, 300):
+                storage.group(1).append(make_entry(index, size_bytes=3000))
+                try:
+                    storage.commit()
+                except DiskFull:
+                    refused.append(index)
+            assert refused == list(range(256, 300))
+            shutil.copytree(disk, tmp_path / "image", ignore=shutil.ignore_patterns("filler"))
+            (disk / "filler").unlink()
+            assert storage.commit() == len(refused)
+        for directory, last_index in ((tmp_path / "image", 255), (disk, 299)):
+            with open_journal(directory) as storage:
+                assert storage.group(1).load().entries[-1].index == last_index
+
+
+def test_a_migration_without_room_leaves_the_database_in_use(tmp_path, open_storage, make_entry):
+    with small_disk(tmp_path / "disk", 4 * 1024 * 1024) as disk, open_storage(disk) as storage:
+        storage.write_identity(b"n1")
+        storage.found_group(1, ["a.00000001"])
+        fill(disk / "filler", 512 * 1024)
+        with pytest.raises(DiskFull):
+            storage.raise_format(JOURNAL)
+        assert {path.name for path in disk.iterdir()} == {"filler", "lock", "log.db", "log.db-wal"}
+        storage.group(1).append(make_entry(2))
+        storage.commit()
+        (disk / "filler").unlink()
+        storage.raise_format(JOURNAL)
+        assert (disk / "journal").exists()
+        assert storage.entries(1)[-1] == make_entry(2)

@@ -1,0 +1,261 @@
+"""Real nodes whose files are damaged: they mend themselves where that is safe, and else wait and say why."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from dkv.client import Client, Set
+from tests.pki import Pki
+from tests.system.commands import dkv
+from tests.system.kept_data import settle
+from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
+
+pytestmark = pytest.mark.slow
+
+KEYS = {f"key/{number}": f"value {number}" for number in range(30)}
+
+
+@pytest.fixture
+def brisk(tmp_path: Path) -> tuple[str, str]:
+    """Flags for a node that writes checkpoints, and looks for damage, all the time."""
+    settings = tmp_path / "dkv.toml"
+    settings.write_text(
+        "[raft_options]\ncheckpoint_entries = 8\nkeep_entries = 2\n"
+        "[integrity]\nscrub_interval_s = 0.2\nscrub_bytes_per_s = 100_000_000\ncompare_interval_s = 0.2\n"
+    )
+    return "--config", str(settings)
+
+
+def status(node: Process) -> dict[str, Any]:
+    """Nothing while the node starts anew."""
+    try:
+        return dict(node.ask("GET", "/status").json)
+    except OSError:
+        return {}
+
+
+def fill(node: Process) -> None:
+    for key, value in KEYS.items():
+        node.put(key, value)
+
+
+def assert_whole(node: Process) -> None:
+    assert {key: node.get(key) for key in KEYS} == KEYS
+
+
+def flip(path: Path) -> None:
+    with path.open("r+b") as file:
+        file.seek(at := path.stat().st_size // 2)
+        byte = file.read(1)[0]
+        file.seek(at)
+        file.write(bytes([byte ^ 1]))
+
+
+def contents(directory: Path) -> dict[str, bytes]:
+    data = ("log.db", "journal", "segment-", "checkpoint-")
+    return {path.name: path.read_bytes() for path in directory.iterdir() if path.name.startswith(data)}
+
+
+def test_a_damaged_founder_that_starts_first_waits_for_a_majority_and_then_mends_itself(start: Start, tmp_path: Path):
+    nodes = cluster(start, 3)
+    fill(nodes[0])
+    for node in nodes:
+        node.end(signal.SIGKILL)
+    (tmp_path / "n1" / "journal").unlink()
+    before = contents(tmp_path / "n1")
+
+    refusing = start("n1", "--on-damage", "stop", wait=False)
+    assert refusing.wait() == 2
+    assert "damaged" in refusing.output().splitlines()[-1]
+
+    founder, second = start("n1", wait=False).wait_damaged(), start("n2")
+    eventually(lambda: "n2 answers, but no leader does" in status(founder)["damage"]["waiting_for"], True)
+    told = status(founder)
+    assert (told["phase"], told["damage"]["identity"]) == ("damaged", nodes[0].ready["identity"])
+    assert [trouble["code"] for trouble in told["troubles"]] == ["damaged"]
+    assert "dkv recover" in told["troubles"][0]["message"]
+    assert [founder.ask("GET", path).status for path in ("/livez", "/readyz", "/v1/kv/a?level=none")] == [200, 503, 503]
+    assert "journal is missing" in dkv("status", "-n", founder.ready["rest"]).output
+    assert second.leader() is None
+    assert contents(tmp_path / "n1") == before
+
+    start("n3")
+    founder.wait_ready()
+    assert founder.ready["cluster"] == second.ready["cluster"]
+    assert_whole(founder)
+    eventually(lambda: founder.ask("GET", "/readyz").status, 200)
+    (kept,) = status(founder)["set_aside"]
+    assert kept["identity"] == nodes[0].ready["identity"] != founder.ready["identity"]
+    assert contents(Path(kept["directory"])) == before
+    assert sorted(each["id"] for each in second.ask("GET", "/nodes").json["members"]) == ["n1", "n2", "n3"]
+
+
+def test_a_lone_voter_serves_nothing_and_deletes_nothing(start: Start, tmp_path: Path, brisk):
+    node = start("n1", *brisk)
+    fill(node)
+    node.end()
+    (checkpoint,) = (tmp_path / "n1").glob("checkpoint-*")
+    whole = checkpoint.read_bytes()
+    flip(checkpoint)
+    before = contents(tmp_path / "n1")
+    damaged = start("n1", wait=False).wait_damaged()
+    eventually(lambda: "dkv restore BACKUP" in damaged.output(), True)
+    assert "damaged" in damaged.ask("GET", "/v1/kv/key/1").json["error"]
+    assert damaged.end() == 0
+    assert contents(tmp_path / "n1") == before
+    assert checkpoint.name in dkv("recover", "--data-dir", tmp_path / "n1", "--yes", code=1).stderr
+
+    checkpoint.write_bytes(whole)
+    assert_whole(start("n1"))
+
+
+def test_a_node_that_has_set_its_data_aside_founds_nothing(start: Start, tmp_path: Path):
+    (tmp_path / "n1" / "set-aside-n1.00000001").mkdir(parents=True)
+    node = start("n1", wait=False)
+    eventually(lambda: "not let in yet" in node.output(), True)
+    assert "founding" not in node.output()
+
+
+def test_a_directory_that_was_put_back_is_exposed_by_the_leader(start: Start, tmp_path: Path):
+    nodes = cluster(start, 3)
+    leader = leading(nodes)
+    follower = next(node for node in nodes if node is not leader)
+    directory = tmp_path / follower.name
+    follower.end()
+    shutil.copytree(directory, tmp_path / "yesterday")
+    follower = start(follower.name)
+    fill(leader)
+    peer = follower.ready["identity"]
+    eventually(lambda: (told := status(leader))["peers"][peer]["match_index"] == told["last_index"], True)
+    follower.end(signal.SIGKILL)
+    shutil.rmtree(directory)
+    (tmp_path / "yesterday").rename(directory)
+
+    back = start(follower.name, wait=False).wait_damaged()
+    assert "put back" in back.ready["what"]
+    assert back.wait_ready().ready["identity"] != peer
+    assert_whole(back)
+
+
+def test_a_running_node_writes_bad_files_anew(start: Start, tmp_path: Path, brisk):
+    node, directory = start("n1", *brisk), tmp_path / "n1"
+    fill(node)
+
+    def scrubbed() -> int:
+        """Repairs, after a whole scrub that began after this call."""
+        scrubs = status(node)["integrity"]["scrubs"]
+        eventually(lambda: status(node)["integrity"]["scrubs"] >= scrubs + 2, True)
+        return status(node)["integrity"]["repairs"]
+
+    repairs = scrubbed()
+    assert repairs == 0
+    for pattern in ("journal", "segment-*", "checkpoint-*"):
+        for damage in (flip, Path.unlink):
+            (path,) = directory.glob(pattern)
+            if pattern == "journal" and damage is flip:
+                path.write_bytes(bytes(path.stat().st_size))
+            else:
+                damage(path)
+            assert scrubbed() > repairs
+            repairs = scrubbed()
+    (directory / "log.db").unlink()
+    assert scrubbed() == repairs
+    assert (directory / "log.db").exists()
+    node.end(signal.SIGKILL)
+    again = start("n1")
+    assert again.ready["identity"] == node.ready["identity"]
+    assert_whole(again)
+
+
+def test_a_checkpoint_that_a_joiner_refuses_is_written_anew(start: Start, tmp_path: Path):
+    settings = tmp_path / "dkv.toml"
+    settings.write_text("[raft_options]\ncheckpoint_entries = 20\ncheckpoint_lag = 0.1\nkeep_entries = 2\n")
+    founder = start("n1", "--config", str(settings))
+    fill(founder)
+    eventually(lambda: status(founder)["first_index"] > 0, True)
+    flip(*(tmp_path / "n1").glob("checkpoint-*"))
+    assert_whole(start("n2", "--join", founder.ready["gossip"]))
+    assert status(founder)["integrity"]["repairs"] == 1
+
+
+WRONG_STATE = """
+from dkv.kv.state_machine import KeyValue
+import pathlib
+
+apply = KeyValue.apply
+
+def wrongly(self, index, payload):
+    once = pathlib.Path(__file__).with_name("once")
+    if b"right" in payload and once.exists():
+        once.unlink()
+        payload = payload.replace(b"right", b"wrong")
+    return apply(self, index, payload)
+
+KeyValue.apply = wrongly
+"""
+
+
+@pytest.mark.plain
+def test_a_leader_that_a_majority_contradicts_stops_and_mends_itself(start: Start, tmp_path: Path, brisk):
+    (tmp_path / "bug").mkdir()
+    (tmp_path / "bug" / "sitecustomize.py").write_text(WRONG_STATE)
+    (tmp_path / "bug" / "once").touch()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(tmp_path / "bug"))
+        wrong = start("n1", *brisk)
+    second = start("n2", "--join", wrong.ready["gossip"], *brisk)
+    eventually(wrong.voters, ["n1", "n2"])
+    eventually(lambda: status(second)["integrity"]["digests_compared"] > 0, True)
+    assert status(second)["troubles"] == []
+
+    # One against one: both tell, and neither gives way. The third has its state from the second.
+    former = wrong.ready["identity"]
+    wrong.put("answer", "right")
+    for node in (wrong, second):
+        eventually(lambda node=node: [each["code"] for each in status(node)["troubles"]], ["digests_differ"])
+    assert wrong.get("answer") == "wrong"
+    assert wrong.settled("POST", "/leader", {"target": "n2"}).status == 200
+    start("n3", "--join", second.ready["gossip"], *brisk)
+
+    assert "is not the majority's (n2, n3)" in wrong.wait_damaged().ready["what"]
+    assert wrong.wait_ready().ready["identity"] != former
+    assert wrong.get("answer") == "right"
+    eventually(lambda: status(second)["troubles"], [])
+
+
+def test_a_node_of_several_groups_mends_itself_with_tls_and_tokens(start: Start, tmp_path: Path, brisk):
+    pki, root = Pki(tmp_path / "pki"), tmp_path / "root"
+    root.write_text("a-root-token-for-this-test")
+
+    def begin(name: str, *flags: str, **more: Any) -> Process:
+        return start(name, *pki.flags(name), "--token-file", str(root), *brisk, *flags, **more)
+
+    nodes = [begin("n1")]
+    nodes += [begin(f"n{number}", "--join", nodes[0].ready["gossip"]) for number in (2, 3, 4)]
+    places = [f"https://{node.ready['rest']}" for node in nodes]
+    with Client(places, timeout=PATIENCE_S, ca=pki.ca, token=root.read_text()) as client:
+        eventually(lambda: len(client.nodes()["voters"]), 4)
+        client.set_shards(groups=3, replicas=3)
+        settle(client)
+        for key, value in KEYS.items():
+            client.batch([Set(key, value)])
+        (group,) = (each for each in client.shards()["groups"] if each["id"] == 2)
+        victim, witness = (nodes[int(name[1:]) - 1] for name in group["replicas"][:2])
+        eventually(lambda: any((tmp_path / victim.name).glob("checkpoint-2-[0-9]*")), True)
+        for node in (victim, witness):
+            node.end()
+        flip(*(tmp_path / victim.name).glob("checkpoint-2-[0-9]*"))
+
+        damaged = begin(victim.name, wait=False).wait_damaged()
+        assert "checkpoint-2-" in damaged.ready["what"]
+        begin(witness.name)
+        assert damaged.wait_ready().ready["identity"] != victim.ready["identity"]
+        eventually(lambda: len(client.nodes()["voters"]), 4)
+        settle(client)
+        assert {item.key: item.value for item in client.scan()} == KEYS
+        assert [len(each["replicas"]) for each in client.shards()["groups"]] == [4, 3, 3]
