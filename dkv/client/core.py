@@ -149,7 +149,8 @@ class Operation(Generic[T]):
         if not 200 <= event.status < 300:
             refusal = parse_refusal(event)
             if self._call.in_base64 is not None and "encoding" in refusal.error.details:
-                self._call = self._call.in_base64()
+                again = self._call.in_base64()  # The session's headers stay: its token, and how far it has read.
+                self._call = replace(again, request=replace(again.request, headers=self._call.request.headers))
                 return self._send(self._asked(), now)
             settled = self._call.parse_refused(event)
             return self._on_refusal(refusal, now) if settled is None else self._done(settled, event)

@@ -71,6 +71,8 @@ def test_an_open_cluster_is_closed_node_by_node(start, tmp_path):
             renew(nodes, pki)
         shop.set("shop/news", "still here")
         assert next(events).val == "still here"
+        shop.set("shop/icon", b"\xff\x00")
+        assert shop.get("shop/icon") == b"\xff\x00"
         asyncio.run(hold_a_lock(addresses, token=token, ca=pki.ca, **PATIENT))
         for error, more in [
             (TlsRequired, {}),
