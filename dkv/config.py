@@ -346,8 +346,9 @@ def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
     from_environ = {
         name: (variable, environ[variable]) for name, variable in variables.items() if environ.get(variable)
     }
-    file = given.pop("config", None) or from_environ.pop("config", None)
+    file = {**from_environ, **given}.get("config")
     settings = {**(_read(_path(*file)) if file else {}), **from_environ, **given}
+    settings.pop("config", None)
     if missing := [name for name in ("id", "data_dir") if name not in settings]:
         raise StartupError(f"--{missing[0].replace('_', '-')} is needed: dkv serve --id n1 --data-dir DIR")
     parsed = {name: _PARSE[name](where, value) for name, (where, value) in settings.items()}

@@ -390,3 +390,11 @@ def test_patience_follows_the_profile_unless_it_is_told(tmp_path: Path) -> None:
         "remove_failed_after_s": 60.0,
         "replace_failed_after_s": 300.0,
     }
+
+
+def test_the_file_of_the_flag_goes_before_that_of_the_variable(tmp_path: Path) -> None:
+    for name in ("flag", "variable"):
+        (tmp_path / name).write_text(f'zone = "{name}"')
+    environ = {"DKV_CONFIG": str(tmp_path / "variable")}
+    assert load({**LEAST, "config": str(tmp_path / "flag")}, environ).zone == "flag"
+    assert load(LEAST, environ).zone == "variable"
