@@ -1,26 +1,30 @@
 """``dkv lock``: run a command while holding a lock, as one would with flock on a single machine.
 
-Law: the command does not begin without the lock, and is ended when the lock was lost. Where there is no terminal it has
-a process group of its own, so that its children end with it.
+Invariant: the command does not begin without the lock, and it and its descendants are dead before the lock can pass on
+for want of renewals. ``lock_watchdog`` sees to that, also when this process is killed. At a terminal the command is in
+this process's group, so that it can ask there, and Ctrl-C and Ctrl-Z reach it.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from enum import Enum
 from typing import Final
 
 import click
 
-from dkv.client import arguments
+from dkv.client import arguments, lock_watchdog
 from dkv.client.commands import Options, client_command, complain
 from dkv.client.locks import Lock
+from dkv.errors import LockLost
 
 PASSED_ON: Final = (
     signal.SIGTERM,
@@ -35,8 +39,9 @@ PASSED_ON: Final = (
 BY_TERMINAL: Final = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH})
 """Sent to everybody in the foreground: a command in a terminal has them already."""
 
-KILL_AFTER_S: Final = 5.0
-"""For a command to end by itself after it was asked to (SIGTERM)."""
+TELL_S: Final = 0.25
+TELL_SHARE: Final = 0.05
+"""The watchdog hears of a renewal after that time at most, or after this share of the time to live if it is less."""
 
 NOT_EXECUTABLE, NOT_FOUND, BY_SIGNAL = 126, 127, 128
 """Exit codes as a shell has them; to the last one the signal's number is added."""
@@ -70,9 +75,10 @@ def lock_command(
     """Run COMMAND while holding the lock NAME, and end with its exit code.
 
     The command finds the fencing token in DKV_LOCK_TOKEN; whatever it changes should refuse a token that is lower than
-    one it has seen. It is ended (SIGTERM, after 5 s SIGKILL) if the lock is lost, and the exit code is 1 then, as it is
-    when somebody else keeps the lock for longer than --wait. Signals are passed on. Without a command, print the token
-    and hold the lock until interrupted.
+    one it has seen. If the lock cannot be renewed, or this process is killed, the command and its children are ended
+    (SIGTERM, then SIGKILL) before the lock can pass on. The exit code is 1 then, as it is when somebody else keeps the
+    lock for longer than --wait. Signals are passed on. Without a command, print the token and hold the lock until
+    interrupted.
 
     \b
     Examples:
@@ -80,10 +86,11 @@ def lock_command(
       dkv lock backup --wait 0 -- ./nightly.sh      only if nobody else does it
       dkv lock migration                            hold it by hand; Ctrl-C gives it back
     """
-    run = Run(command)
+    run = Run(command, ttl)
     with (
         options.client() as client,
         _signals_to(run.take_signal),
+        run.watched(),
         client.lock(name, ttl=ttl, timeout=wait_s, label=label, on_lost=run.end) as lock,
     ):
         code = run.carry_out(lock) if command else run.hold(lock, options)
@@ -101,31 +108,58 @@ class Stage(Enum):
 class Run:
     """One command, from the wait for the lock to its end. Signals come in the main thread, a loss in another."""
 
-    def __init__(self, command: Sequence[str]) -> None:
-        self._command = command
-        self._child: subprocess.Popen[bytes] | None = None
+    def __init__(self, command: Sequence[str], ttl_s: float) -> None:
+        self._command, self._ttl_s = command, ttl_s
+        self._watchdog: subprocess.Popen[bytes] | None = None
+        self._channel: lock_watchdog.Channel | None = None
         self._stage = Stage.WAITING
         self._noted: list[int] = []
+        self._is_started = False
         self._is_over = threading.Event()
-        self._has_terminal = sys.stdin is not None and sys.stdin.isatty()
+
+    @contextmanager
+    def watched(self) -> Iterator[None]:
+        """The watchdog starts before the lock is asked for, so that its start takes nothing of the lock's time."""
+        if not self._command:
+            yield
+            return
+        lock_watchdog.adopt_orphans()
+        ours, theirs = socket.socketpair()
+        with theirs:
+            program = [sys.executable, "-P", lock_watchdog.__file__, str(theirs.fileno())]
+            self._watchdog = subprocess.Popen(program, pass_fds=[theirs.fileno()], process_group=0)
+        with self._watchdog, ours:
+            self._channel = lock_watchdog.Channel(ours)
+            yield
 
     def carry_out(self, lock: Lock) -> int:
-        """Its exit code."""
+        """Its exit code. Raises ``LockLost`` if it had to be ended."""
+        channel, watchdog = self._channel, self._watchdog
+        assert channel is not None, "a command runs unwatched"
+        assert watchdog is not None, "a channel to no watchdog"
         self._stage = Stage.RUNNING
         environment = {**os.environ, TOKEN: str(lock.token), NAME: lock.name}
-        try:
-            self._child = subprocess.Popen(
-                self._command, env=environment, process_group=None if self._has_terminal else 0
-            )
-        except OSError as error:
-            complain(f"{self._command[0]} cannot be run: {error.strerror}")
-            return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
+        channel.send("until", lock.held_until)
+        channel.send("start", self._command, environment, 0 if _foreground() is None else os.getpgrp(), self._ttl_s)
+        self._is_started = True
         for number in self._noted:
-            self._send(number)
-        if not lock.is_held:  # lost while the command was being started
+            self._pass_on(number)
+        try:
+            while not channel.is_over:
+                match channel.receive(min(TELL_S, self._ttl_s * TELL_SHARE)):
+                    case [["failed", number]]:
+                        complain(f"{self._command[0]} cannot be run: {os.strerror(number)}")
+                        return NOT_FOUND if number == errno.ENOENT else NOT_EXECUTABLE
+                    case [["ended", int(code), False]]:
+                        return BY_SIGNAL - code if code < 0 else code
+                    case []:
+                        channel.send("until", lock.held_until)
+        finally:  # The lock is given back behind this.
             self.end()
-        code = self._child.wait()
-        return BY_SIGNAL - code if code < 0 else code
+            watchdog.wait()
+        lock_watchdog.kill_descendants()
+        why = "its watchdog was killed" if watchdog.returncode else f"lock {lock.name!r} could not be renewed in time"
+        raise LockLost(f"The command was ended, because {why}. Its work may be half done.")
 
     def hold(self, lock: Lock, options: Options) -> int:
         """Until a signal comes, or the lock is lost."""
@@ -136,43 +170,42 @@ class Run:
 
     def take_signal(self, number: int) -> None:
         """Whoever only waits for the lock leaves its queue, and ends."""
-        if self._stage is Stage.WAITING:
+        if self._stage is Stage.RUNNING:
+            self._pass_on(number) if self._is_started else self._noted.append(number)
+        elif number == signal.SIGWINCH:
+            return
+        elif self._stage is Stage.WAITING:
             raise SystemExit(BY_SIGNAL + number)
-        if self._stage is Stage.HOLDING:
+        else:
             self._is_over.set()
-        elif self._child is None:
-            self._noted.append(number)
-        elif not (self._has_terminal and number in BY_TERMINAL):
-            self._send(number)
 
     def end(self) -> None:
-        """The lock was lost. Returns when the command has ended."""
+        """The lock was lost, or is about to be given back: the watchdog ends whatever still runs."""
         self._is_over.set()
-        child = self._child
-        if child is None:
-            return
-        self._send(signal.SIGTERM)
-        try:
-            child.wait(KILL_AFTER_S)
-        except subprocess.TimeoutExpired:
-            self._send(signal.SIGKILL)
+        if self._channel is not None:
+            with suppress(OSError):
+                self._channel.socket.shutdown(socket.SHUT_WR)
 
-    def _send(self, number: int) -> None:
-        assert self._child is not None, "a signal for no command"
-        if self._child.poll() is not None:
-            return
-        try:
-            if self._has_terminal:
-                os.kill(self._child.pid, number)
-            else:
-                os.killpg(self._child.pid, number)
-        except ProcessLookupError:
-            return
+    def _pass_on(self, number: int) -> None:
+        """A command that reads from a terminal gets it alone, as from ``kill``; any other with its children."""
+        if self._channel is not None and not (number in BY_TERMINAL and _foreground() == os.getpgrp()):
+            self._channel.send("signal", number, sys.stdin is None or not sys.stdin.isatty())
+
+
+def _foreground() -> int | None:
+    """The process group in the foreground of this process's terminal; None if it has no terminal."""
+    try:
+        with open("/dev/tty", "rb", buffering=0) as terminal:
+            return os.tcgetpgrp(terminal.fileno())
+    except OSError:
+        return None
 
 
 @contextmanager
 def _signals_to(take: Callable[[int], None]) -> Iterator[None]:
-    before = {number: signal.signal(number, lambda number, frame: take(number)) for number in PASSED_ON}
+    """A hangup that is ignored, as under ``nohup``, stays so, also for the command."""
+    heard = [each for each in PASSED_ON if each != signal.SIGHUP or signal.getsignal(each) is not signal.SIG_IGN]
+    before = {number: signal.signal(number, lambda number, frame: take(number)) for number in heard}
     try:
         yield
     finally:

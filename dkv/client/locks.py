@@ -195,6 +195,10 @@ class Tenure:
         return not self._is_over and self.now() < self._ends_at and self.pid == os.getpid()
 
     @property
+    def held_until(self) -> float:
+        return self._ends_at if self.is_held else self.now()
+
+    @property
     def renews_at(self) -> float:
         """With two thirds of the time left for trying again."""
         return self._renewed_at + self.terms.ttl_s / 3
@@ -274,6 +278,11 @@ class Claim:
     def is_held(self) -> bool:
         """Whether the lock is surely this process's own at this moment."""
         return self._tenure is not None and self._tenure.is_held
+
+    @property
+    def held_until(self) -> float:
+        """When the lock may pass on unless it is renewed, on the clock ``dkv.client.locks.now``."""
+        return now() if self._tenure is None else self._tenure.held_until
 
     def check(self) -> None:
         """Raises ``LockLost`` unless the lock is held. Call it before each step that must not happen twice."""

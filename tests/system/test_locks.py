@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import os
+import pty
 import signal
 import subprocess
 import sys
 import threading
 import time
 
+import psutil
 import pytest
 
 from dkv.client import AsyncClient, Client, Locked, LockLost
@@ -137,9 +139,10 @@ class Command:
     def __init__(self, node: Process) -> None:
         self._base = [sys.executable, "-m", "dkv", "lock", "-n", address(node)]
 
-    def begin(self, *arguments: str) -> subprocess.Popen[str]:
-        pipe = subprocess.PIPE
-        return subprocess.Popen([*self._base, *arguments], stdin=pipe, stdout=pipe, stderr=pipe, text=True)
+    def begin(self, *arguments: str, under: tuple[str, ...] = ()) -> subprocess.Popen[str]:
+        """In a session of its own, so without a terminal."""
+        pipe, words = subprocess.PIPE, [*under, *self._base, *arguments]
+        return subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=pipe, text=True, start_new_session=True)
 
     def run(self, *arguments: str) -> tuple[int, str, str]:
         child = self.begin(*arguments)
@@ -181,7 +184,7 @@ def test_signals_reach_the_command_and_a_lost_lock_ends_it(start: Start) -> None
     child.send_signal(signal.SIGUSR1)
     assert child.communicate(timeout=60)[0] == "told\n"
     assert child.returncode == 5
-    child = command.begin("jobs", "--ttl", "1", "--timeout", "1", "--", "sh", "-c", "echo ready; sleep 60; echo never")
+    child = command.begin("jobs", "--ttl", "2", "--timeout", "1", "--", "sh", "-c", "echo ready; sleep 60; echo never")
     assert child.stdout is not None
     assert child.stdout.readline() == "ready\n"
     os.kill(node.child.pid, signal.SIGSTOP)
@@ -189,3 +192,62 @@ def test_signals_reach_the_command_and_a_lost_lock_ends_it(start: Start) -> None
     os.kill(node.child.pid, signal.SIGCONT)
     assert (child.returncode, out) == (1, "")
     assert "LOCK_LOST" in err
+
+
+STUBBORN = "trap '' TERM; setsid -f sh -c 'echo $$; exec sleep 100'; sleep 100"
+"""A job that does not end when it is asked to, with a child that has left its session and lost its parent."""
+
+
+@pytest.mark.parametrize("fate", ["cut off", "killed", "stopped", "its watchdog is killed"])
+def test_a_job_and_its_children_are_dead_before_the_lock_passes_on(start: Start, fate: str) -> None:
+    node = start("n1")
+    runner = Command(node).begin("jobs", "--ttl", "4", "--", "sh", "-c", STUBBORN)
+    assert runner.stdout is not None
+    worker = psutil.Process(int(runner.stdout.readline()))
+    (watchdog,) = psutil.Process(runner.pid).children()
+    if fate == "cut off":
+        os.kill(node.child.pid, signal.SIGSTOP)
+        runner.wait(60)
+        os.kill(node.child.pid, signal.SIGCONT)
+    elif fate == "its watchdog is killed":
+        watchdog.kill()
+    else:
+        os.killpg(runner.pid, signal.SIGKILL if fate == "killed" else signal.SIGSTOP)
+    with Client(address(node), timeout=30) as client, client.lock("jobs", timeout=60):
+        assert not worker.is_running() or worker.status() == psutil.STATUS_ZOMBIE
+    runner.send_signal(signal.SIGCONT)
+    _, err = runner.communicate(timeout=60)
+    assert (runner.returncode, "LOCK_LOST" in err) == ((-signal.SIGKILL, False) if fate == "killed" else (1, True))
+
+
+def test_neither_a_resized_window_nor_a_hangup_under_nohup_ends_anything(start: Start) -> None:
+    node = start("n1")
+    holding = Command(node).begin("jobs")
+    assert holding.stdout is not None
+    assert holding.stdout.readline()
+    waiting = Command(node).begin("jobs", "--", "sh", "-c", "echo ready; read word; echo $word", under=("nohup",))
+    eventually(lambda: node.ask("GET", "/v1/locks/jobs").json["waiting"], 1)
+    for process in (holding, waiting):
+        process.send_signal(signal.SIGWINCH)
+    waiting.send_signal(signal.SIGHUP)
+    assert Command(node).run("jobs", "--wait", "0", "--", "true")[0] == 1
+    assert (holding.poll(), node.ask("GET", "/v1/locks/jobs").json["waiting"]) == (None, 1)
+    holding.terminate()
+    holding.communicate(timeout=60)
+    assert waiting.stdout is not None
+    assert waiting.stdout.readline() == "ready\n"
+    for process in (psutil.Process(waiting.pid), *psutil.Process(waiting.pid).children(recursive=True)):
+        process.send_signal(signal.SIGHUP)
+    assert (waiting.communicate("done\n", timeout=60)[0], waiting.returncode) == ("done\n", 0)
+
+
+def test_a_job_with_a_pipe_for_its_input_can_ask_at_the_terminal(start: Start) -> None:
+    keyboard, terminal = pty.openpty()
+    at_terminal = ("sh", "-c", f'exec 3<>{os.ttyname(terminal)}; exec "$@"', "sh")
+    job = Command(start("n1")).begin("jobs", "--", "sh", "-c", "read word </dev/tty; echo $word", under=at_terminal)
+    os.write(keyboard, b"secret\n")
+    try:
+        assert (job.communicate(timeout=60)[0], job.returncode) == ("secret\n", 0)
+    finally:
+        os.close(keyboard)
+        os.close(terminal)

@@ -1,0 +1,185 @@
+"""The watchdog of ``dkv lock``: a process that runs the job, and ends it before the lock can pass on.
+
+``lock_command`` starts it and tells it, after each renewal, until when the lock is held. It needs nothing more from
+that process, which may be killed, stopped or cut off. It is the job's parent, in a process group of its own, and on
+Linux it adopts the job's orphans, so that it finds every descendant.
+
+This file runs by itself, without the package, so that it starts at once. Its argument is the descriptor of a socket,
+on which each line is a JSON array: ``["start", command, environment, process_group, ttl_s]``, ``["until", time]``,
+``["signal", number, to_children]`` and the end of the stream come in, and ``["failed", errno]`` or
+``["ended", status, was_cut]`` goes out.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import json
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from typing import Any, Final
+
+import psutil
+
+KILL_AFTER_S: Final = 5.0
+KILL_AFTER_SHARE: Final = 0.25
+"""From SIGTERM to SIGKILL: that time, or this share of the time to live if it is less."""
+
+MARGIN_S: Final = 0.5
+MARGIN_SHARE: Final = 0.1
+"""Likewise from SIGKILL to the end of the lock, for a machine that is slow to wake the watchdog."""
+
+LOOK_S: Final = 0.25
+"""The longest wait. Timers stand still while the machine sleeps, and the lock's time does not."""
+
+ENDING_LOOK_S: Final = 0.01
+KILL_ROUNDS_MAX: Final = 200
+"""A process may fork while its siblings are killed. One that outlasts so many rounds hangs in the kernel."""
+
+_PR_SET_CHILD_SUBREAPER: Final = 36
+_OUTLASTED: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+
+
+def now() -> float:
+    """The clock of ``dkv.client.locks``, which all processes of a machine share."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
+
+
+def schedule(held_until: float, ttl_s: float) -> tuple[float, float]:
+    """When a job gets SIGTERM and SIGKILL if its lock is renewed no more."""
+    kill_at = held_until - min(MARGIN_S, ttl_s * MARGIN_SHARE)
+    return kill_at - min(KILL_AFTER_S, ttl_s * KILL_AFTER_SHARE), kill_at
+
+
+def adopt_orphans() -> None:
+    """Descendants whose parent ends become this process's children, where the system offers that."""
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+
+
+def signal_descendants(number: int) -> int:
+    """Returns how many living ones got it. Number 0 only counts them."""
+    count = 0
+    for process in psutil.Process().children(recursive=True):
+        with suppress(psutil.Error, OSError):  # It has ended, or runs as another user.
+            if process.status() != psutil.STATUS_ZOMBIE:
+                os.kill(process.pid, number)
+                count += 1
+    return count
+
+
+def kill_descendants() -> None:
+    for _ in range(KILL_ROUNDS_MAX):
+        if not signal_descendants(signal.SIGKILL):
+            return
+        time.sleep(ENDING_LOOK_S)
+
+
+class Channel:
+    """One end of the socket."""
+
+    def __init__(self, end: socket.socket) -> None:
+        self.socket, self._pending = end, b""
+        self.is_over = False
+
+    def send(self, *message: object) -> None:
+        """To a process that has ended it is lost."""
+        with suppress(OSError):
+            self.socket.sendall(json.dumps(message).encode() + b"\n")
+
+    def receive(self, timeout_s: float, bell: socket.socket | None = None) -> list[list[Any]]:
+        """The messages that come within that time. It returns early for any, or for a byte at ``bell``."""
+        ready = select.select([self.socket] if bell is None else [self.socket, bell], [], [], max(0.0, timeout_s))[0]
+        if bell is not None and bell in ready:
+            bell.recv(4096)
+        if self.socket not in ready:
+            return []
+        data = b""
+        with suppress(ConnectionError):
+            data = self.socket.recv(65536)
+        self.is_over = not data
+        *lines, self._pending = (self._pending + data).split(b"\n")
+        return [json.loads(line) for line in lines]
+
+
+class Watchdog:
+    """One job, from the order to start it to its end."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._channel = channel
+        self._job: subprocess.Popen[bytes] | None = None
+        self._held_until, self._ttl_s = float("-inf"), 0.0
+        self._status: int | None = None
+        self._is_cut = False
+
+    def run(self, bell: socket.socket) -> None:
+        """``bell`` gets a byte whenever a child ends."""
+        while self._status is None and not self._is_cut:
+            left_s = LOOK_S if self._job is None else schedule(self._held_until, self._ttl_s)[0] - now()
+            for kind, *arguments in self._channel.receive(min(LOOK_S, left_s), bell):
+                getattr(self, f"_on_{kind}")(*arguments)
+            self._reap()
+            self._is_cut |= self._status is None and (self._channel.is_over or (self._job is not None and self._is_due))
+        if self._is_cut:
+            self._cut()
+        self._channel.send("ended", self._status, self._is_cut)
+
+    @property
+    def _is_due(self) -> bool:
+        return now() >= schedule(self._held_until, self._ttl_s)[0]
+
+    def _on_until(self, held_until: float) -> None:
+        self._held_until = held_until
+
+    def _on_start(self, command: list[str], environment: dict[str, str], process_group: int, ttl_s: float) -> None:
+        self._ttl_s = ttl_s
+        self._is_cut = self._is_due
+        if not self._is_cut:
+            try:
+                self._job = subprocess.Popen(command, env=environment, process_group=process_group)
+            except OSError as error:
+                self._channel.send("failed", error.errno)
+                sys.exit()
+
+    def _on_signal(self, number: int, to_children: bool) -> None:
+        if to_children:
+            signal_descendants(number)
+        elif self._job is not None:
+            with suppress(OSError):
+                os.kill(self._job.pid, number)
+
+    def _reap(self) -> None:
+        with suppress(ChildProcessError):
+            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+                if self._job is not None and ended[0] == self._job.pid:
+                    self._status = self._job.returncode = os.waitstatus_to_exitcode(ended[1])
+
+    def _cut(self) -> None:
+        kill_at = min(schedule(self._held_until, self._ttl_s)[1], now() + KILL_AFTER_S)
+        if now() < kill_at:
+            signal_descendants(signal.SIGTERM)
+        while now() < kill_at and signal_descendants(0):
+            time.sleep(ENDING_LOOK_S)
+        kill_descendants()
+        self._reap()
+
+
+def main() -> None:
+    adopt_orphans()
+    bell, ringer = socket.socketpair()
+    ringer.setblocking(False)
+    signal.set_wakeup_fd(ringer.fileno(), warn_on_full_buffer=False)
+    # A handler, unlike SIG_IGN, is not inherited by the job.
+    for number in (signal.SIGCHLD, *(each for each in _OUTLASTED if signal.getsignal(each) is not signal.SIG_IGN)):
+        signal.signal(number, lambda number, frame: None)
+    with bell, ringer, socket.socket(fileno=int(sys.argv[1])) as end:
+        Watchdog(Channel(end)).run(bell)
+
+
+if __name__ == "__main__":
+    main()
