@@ -1,0 +1,39 @@
+"""The family ``corruption``: what becomes of the bytes of one file. Pure."""
+
+from __future__ import annotations
+
+import random
+
+from dkv.raft.journal import BLOCK_BYTES
+from dkv.raft.log_files import JOURNAL
+
+WAYS = ("flip-bit", "zero-block", "cut-file", "lose-file")
+
+
+def with_bit_flipped(data: bytes, at: int, bit: int) -> bytes:
+    return data[:at] + bytes([data[at] ^ 1 << bit]) + data[at + 1 :]
+
+
+def with_block(data: bytes, at: int, block: bytes) -> bytes:
+    """The block that begins at ``at`` holds ``block``, and zeros behind it. The file keeps its size."""
+    size_bytes = len(data[at : at + BLOCK_BYTES])
+    return data[:at] + block[:size_bytes].ljust(size_bytes, b"\0") + data[at + size_bytes :]
+
+
+def corrupted(data: bytes, way: str, rng: random.Random) -> bytes | None:
+    """``data`` is not empty. None: the file is gone. Half of all bits lie near the start of a block, as records do."""
+    block_at = rng.randrange(0, len(data), BLOCK_BYTES)
+    at = block_at + rng.randrange(min(len(data) - block_at, rng.choice((128, BLOCK_BYTES))))
+    if way == "flip-bit":
+        return with_bit_flipped(data, at, rng.randrange(8))
+    if way == "zero-block":
+        return with_block(data, block_at, b"")
+    assert way in WAYS, f"no damage is called {way}"
+    return data[: rng.choice((block_at, at))] if way == "cut-file" else None
+
+
+def draw(contents: dict[str, bytes], rng: random.Random) -> tuple[str, str, bytes | None]:
+    """A way, the name of a file, and what it holds then. The journal is hit more often than all others together."""
+    names = [name for name, data in contents.items() if data]
+    way, name = rng.choice(WAYS), JOURNAL if JOURNAL in names and rng.random() < 0.5 else rng.choice(names)
+    return way, name, corrupted(contents[name], way, rng)
