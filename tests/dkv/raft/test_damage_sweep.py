@@ -1,0 +1,33 @@
+"""No damage to one file of a data directory is a silent loss. ``python -m tests.sim.sweep`` flips more bits."""
+
+from collections import defaultdict
+
+from tests.sim.sweep import FAILED, HARMLESS, MENDED, REFUSED, sweep
+
+FLIPS = 23
+"""One in so many. A prime, so that other bytes of each block's head have their turn."""
+
+OUTCOMES = {
+    "checkpoint": {HARMLESS, MENDED},
+    "join.json": {HARMLESS, REFUSED},
+    "journal": {HARMLESS, MENDED},
+    "keyring.json": {HARMLESS, REFUSED},
+    "lock": {HARMLESS},
+    "log.db": {HARMLESS},
+    "members.json": {HARMLESS},
+    "ports.json": {HARMLESS},
+    "segment": {MENDED},
+    "serf.snapshot": {HARMLESS},
+    "whole log": {MENDED},
+}
+
+
+def test_every_block_of_every_file_in_each_way(tmp_path):
+    results = list(sweep(tmp_path, flips=FLIPS))
+    assert [result.told for result in results if result.outcome == FAILED] == []
+    outcomes = defaultdict(set)
+    for result in results:
+        outcomes[result.kind].add(result.outcome)
+    assert outcomes == OUTCOMES
+    costly = {result.way for result in results if (result.kind, result.outcome) == ("journal", MENDED)}
+    assert costly == {"cut", "missing", "both copies", "earlier generation"}, "one bad block of the journal is harmless"

@@ -1,0 +1,247 @@
+"""Damages every file of a small data directory, in every block and in each way, and opens it as a node does.
+
+``python -m tests.sim.sweep`` prints the counts by file, way and outcome. *Harmless*: all that was acknowledged is
+there, and after the first commit the log bears another damage. *Mended*: ``Damaged`` is raised, on which a node joins
+anew. *Refused*: another ``StartupError``. Anything else is a failure, and so is a start that fails and changes a file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+
+from dkv.cluster import identity as identities
+from dkv.directory import load_hints, recall_targets
+from dkv.errors import StartupError
+from dkv.files import OS_FILES
+from dkv.gossip.agent.memory import KEYRING, SNAPSHOT, Memory
+from dkv.gossip.serf.snapshot_file import Clocks
+from dkv.node import damage
+from dkv.node.ports import load_ports
+from dkv.raft.checkpoint import FileCheckpoints
+from dkv.raft.contracts import Damaged, GroupId
+from dkv.raft.journal import BLOCK_BYTES
+from dkv.raft.log_files import JOURNAL, SEGMENT
+from dkv.raft.recovery import recovery_point
+from dkv.raft.storage import LOG_NAMES, Storage, marked_identity
+from dkv.slots import HOME
+from tests.sim.corruption import with_bit_flipped, with_block
+from tests.sim.crashes import outline, twin_of
+from tests.sim.images import MEMBERS, Contents, Image, contents_of, images
+from tests.sim.truth import Violation
+
+OUTCOMES = HARMLESS, MENDED, REFUSED, FAILED = "harmless", "mended", "refused", "FAILED"
+
+HEAD_BYTES = 28
+"""Of a record of the journal. The heads of segments and checkpoints are shorter."""
+TAIL_BYTES = 56
+"""A checkpoint's footer."""
+FLIPS = 4
+"""In each block, at places drawn by chance, beside all bytes of a head or tail and the block's last one."""
+
+
+class Case(NamedTuple):
+    """``changes``: what files hold after the damage; None for one that is gone."""
+
+    file: str
+    way: str
+    at: int
+    changes: dict[str, bytes | None]
+
+
+class Result(NamedTuple):
+    """``kind``: the file's name without its numbers. ``told``: for people."""
+
+    kind: str
+    way: str
+    outcome: str
+    told: str
+
+
+# ---- the damages
+
+
+def cases(image: Image, other: Image) -> Iterator[Case]:
+    """``other``: the same moment of another node."""
+    rng = random.Random(0)
+    for name, data in image.contents.items():
+        earlier = [contents[name] for contents in image.earlier if name in contents]
+        seen: set[tuple[str, bytes | None]] = set()
+        for way, at, damaged in _damages(data, other.contents[name], earlier, rng):
+            if damaged != data and (way, damaged) not in seen:
+                seen.add((way, damaged))
+                yield Case(name, way, at, {name: damaged})
+    yield from _larger_cases(image)
+
+
+def _damages(
+    data: bytes, foreign: bytes, earlier: list[bytes], rng: random.Random
+) -> Iterator[tuple[str, int, bytes | None]]:
+    yield "missing", 0, None
+    starts = range(0, len(data), BLOCK_BYTES)
+    for at in starts:
+        end = min(at + BLOCK_BYTES, len(data))
+        places = [*range(at, min(at + HEAD_BYTES, end)), *(rng.randrange(at, end) for _ in range(FLIPS)), end - 1]
+        for place in [*places, *range(max(at, len(data) - TAIL_BYTES), end)]:
+            yield "flipped bit", place, with_bit_flipped(data, place, rng.randrange(8))
+        yield "block of zeros", at, with_block(data, at, b"")
+        yield "random block", at, with_block(data, at, rng.randbytes(BLOCK_BYTES))
+        for source in starts:
+            yield "misplaced block", at, with_block(data, at, data[source:])
+        yield "another node's block", at, with_block(data, at, foreign[at:])
+        for former in earlier:
+            yield "earlier block", at, with_block(data, at, former[at:])
+        for place in (at, rng.randrange(at, end), end - 1):
+            yield "cut", place, data[:place]
+
+
+def _larger_cases(image: Image) -> Iterator[Case]:
+    """More than one block or file, which the log notices as well."""
+    yield Case("whole log", "missing", 0, {name: None for name in image.contents if name.startswith(LOG_NAMES)})
+    data, before = image.contents[JOURNAL], image.earlier[-1][JOURNAL]
+    half = len(data) // 2
+    for at in range(0, half, BLOCK_BYTES):
+        if data[at : at + BLOCK_BYTES] == before[at : at + BLOCK_BYTES]:  # The last record so would look torn.
+            yield Case(JOURNAL, "both copies", at, {JOURNAL: with_block(with_block(data, at, b""), half + at, b"")})
+    newest = max(int(name.removeprefix(SEGMENT)) for name in image.contents if name.startswith(SEGMENT))
+    journals = dict.fromkeys(each[JOURNAL] for each in image.earlier if f"{SEGMENT}{newest}" not in each)
+    for number, former in enumerate(list(journals)[:-1]):  # The last one is what a crash within the roll leaves.
+        yield Case(JOURNAL, "earlier generation", number, {JOURNAL: former})
+
+
+# ---- a start
+
+
+def _start(directory: Path, name: str) -> Storage:
+    """As ``Node`` and ``Wiring`` do. Of the small files only ``name`` is read, and ``join.json`` as by a newcomer."""
+    storage = damage.open_storage(directory, None)
+    try:
+        if storage.identity is None:
+            raise Violation("it would found a cluster, or join as a newcomer")
+        cluster = identities.decode(storage.identity, MEMBERS[0].name, directory).cluster
+        _load(directory, name)
+        damage.check_replicas(storage, directory, cluster)
+        list(damage.read_replica(storage, FileCheckpoints(directory, cluster, HOME), HOME))
+    except BaseException:
+        storage.close()
+        raise
+    return storage
+
+
+def _load(directory: Path, name: str) -> None:
+    if name == "members.json" and not set(load_hints(directory / name)) <= set(MEMBERS):
+        raise Violation("it would dial a stranger")
+    if name == "ports.json":
+        load_ports(directory / name)
+    if name == "join.json":
+        recall_targets(directory / name, [], OS_FILES)
+    if name in (SNAPSHOT, KEYRING):
+        asyncio.run(_recall(directory))
+
+
+async def _recall(directory: Path) -> None:
+    memory = Memory(directory, OS_FILES, Clocks, logging.error)
+    try:
+        await memory.recall()
+    finally:
+        memory._thread.shutdown()  # ``close`` would write the snapshot anew.
+
+
+def _check_whole(storage: Storage, directory: Path, image: Image) -> None:
+    if (found := twin_of(storage)) != image.log:
+        raise Violation(f"LOST silently: the log is {outline(found)}, not {outline(image.log)}")
+    for group, commands in image.commands.items():
+        if _commands(storage, directory, group) != commands:
+            raise Violation(f"group {group} has another state")
+
+
+def _commands(storage: Storage, directory: Path, group: GroupId) -> list[bytes]:
+    checkpoints = FileCheckpoints(directory, identities.read(storage.identity, directory).cluster, group)
+    logged = storage.group(group).load()
+    header = recovery_point(logged, checkpoints.headers()).checkpoint
+    if header is None:
+        return [entry.command for entry in logged.entries]
+    with closing(checkpoints.open(header.last.index)) as file:
+        return [*file.blocks(), *(entry.command for entry in logged.entries if entry.index > header.last.index)]
+
+
+def _outcome(directory: Path, image: Image, case: Case) -> str:
+    """Raises whatever is none of the three."""
+    damaged = {name: data for name, data in (image.contents | case.changes).items() if data is not None}
+    _lay(directory, damaged)
+    try:
+        storage = _start(directory, case.file)
+    except StartupError as error:
+        if contents_of(directory) | {"lock": b""} != damaged | {"lock": b""}:
+            raise Violation("a start that failed has changed the directory") from error
+        return MENDED if isinstance(error, Damaged) else REFUSED
+    with closing(storage):
+        _check_whole(storage, directory, image)
+        storage.commit()
+        if marked_identity(directory, OS_FILES) != image.log.identity:
+            raise Violation("the marker is not written anew")
+    if case.file == JOURNAL:
+        _damage_the_other_copy(directory, case.at)
+        with closing(Storage(directory)) as storage:
+            _check_whole(storage, directory, image)
+    return HARMLESS
+
+
+def _damage_the_other_copy(directory: Path, at: int) -> None:
+    data = (directory / JOURNAL).read_bytes()
+    other_at = (at - at % BLOCK_BYTES + len(data) // 2) % len(data)
+    (directory / JOURNAL).write_bytes(with_block(data, other_at, b""))
+
+
+def _lay(directory: Path, contents: Contents) -> None:
+    there = contents_of(directory)
+    for name in there.keys() - contents.keys():
+        (directory / name).unlink()
+    for name, data in contents.items():
+        if there.get(name) != data:
+            (directory / name).write_bytes(data)
+
+
+def sweep(scratch: Path, *, moment: str = "", file: str = "", way: str = "", flips: int = 1) -> Iterator[Result]:
+    """The cases whose image, file and way have these words in their names; of flipped bits, one in ``flips``.
+
+    ``scratch`` is an empty directory."""
+    ours, theirs = images(scratch / "ours", 0), images(scratch / "theirs", 1)
+    for last_commit, image in ours.items():
+        for number, case in enumerate(cases(image, theirs[last_commit]) if moment in last_commit else ()):
+            if file in case.file and way in case.way and (case.way != "flipped bit" or number % flips == 0):
+                told = f"after {last_commit}, {case.file}: {case.way} at {case.at}"
+                try:
+                    outcome = _outcome(scratch / "ours", image, case)
+                except Exception as error:
+                    outcome, told = FAILED, f"{told}: {type(error).__name__}: {error}"
+                yield Result(case.file.rstrip("-0123456789"), case.way, outcome, told)
+
+
+def main() -> int:
+    """Exit code 1 if a case fails."""
+    logging.disable(logging.CRITICAL)
+    with tempfile.TemporaryDirectory() as scratch:
+        results = list(sweep(Path(scratch)))
+    counts = Counter(result[:3] for result in results)
+    print(f"{'file':16}{'way':24}" + "".join(f"{outcome:>10}" for outcome in OUTCOMES))
+    for kind, way in sorted({key[:2] for key in counts}):
+        print(f"{kind:16}{way:24}" + "".join(f"{counts[kind, way, outcome] or '':>10}" for outcome in OUTCOMES))
+    total = Counter(result.outcome for result in results)
+    print(f"{f'{len(results)} damages':40}" + "".join(f"{total[outcome]:>10}" for outcome in OUTCOMES))
+    for result in results:
+        if result.outcome == FAILED:
+            print(result.told)
+    return 1 if total[FAILED] else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
