@@ -1,6 +1,6 @@
 """A disk that forgets what was not flushed: the log's and the checkpoints' contracts, in memory.
 
-``GroupLog`` calls pile up until ``commit`` makes all of them durable at once, like SQLite's transaction. A checkpoint
+``GroupLog`` calls pile up until ``commit`` makes all of them durable at once, like a journal's record. A checkpoint
 becomes durable when ``finish`` runs. ``crash`` drops everything else, as a power cut does.
 """
 
@@ -14,6 +14,7 @@ from dkv.raft.contracts import (
     GENESIS,
     CheckpointCorrupt,
     CheckpointHeader,
+    CheckpointStore,
     Entry,
     LoggedState,
     NodeId,
@@ -49,6 +50,10 @@ class Disk:
     def __init__(self, voters: Sequence[NodeId]) -> None:
         self.durable = Durable(voters)
         self._pending: list[Change] = []
+
+    def start(self) -> CheckpointStore:
+        """A life begins → its checkpoints."""
+        return self
 
     # ---- the log
 

@@ -44,10 +44,10 @@ def crash_shortly(world: World) -> None:
     """
     if (me := world.any_node()) is not None:
         world.crash(me)
-        world.clock.after(0.005 + world.rng.random() * 0.025, lambda: _start_again(world, me))
+        world.clock.after(0.005 + world.rng.random() * 0.025, lambda: start_again(world, me))
 
 
-def _start_again(world: World, me: NodeId) -> None:
+def start_again(world: World, me: NodeId) -> None:
     if me in world.disks and me not in world.nodes:
         world.start(me)
 

@@ -19,6 +19,7 @@ from tests.sim.disk import Disk
 if TYPE_CHECKING:
     from tests.sim.world import World
 
+CLUSTER = "sim"
 GROUP = 1
 
 
@@ -50,11 +51,11 @@ class Node:
         self._last_index = 0
         self.held = HeldStates(1)
         self.replica = Replica[WatchedMachine](
-            cluster="sim",
+            cluster=CLUSTER,
             group=GROUP,
             me=me,
             log=disk,
-            checkpoints=disk,
+            checkpoints=disk.start(),
             new_machine=self._new_machine,
             load_machine=self._load_machine,
             clock=world.clock,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import random
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -22,7 +22,7 @@ from dkv.raft.messages import Message, decode, encode
 from dkv.raft.options import Options
 from dkv.raft.replica import Replica
 from tests.sim.disk import Disk
-from tests.sim.node import GROUP, WatchedMachine
+from tests.sim.node import CLUSTER, GROUP, WatchedMachine
 from tests.sim.truth import Truth, Violation
 
 A, B, C, D, E = (f"{name}.{number:08x}" for number, name in enumerate("abcde", start=1))
@@ -65,11 +65,11 @@ class Player:
         self.me, self.disk, self._stage = me, disk, stage
         self._background: deque[tuple[Callable[[], object], Callable[[object], None]]] = deque()
         self.replica = Replica[WatchedMachine](
-            cluster="stage",
+            cluster=CLUSTER,
             group=GROUP,
             me=me,
             log=disk,
-            checkpoints=disk,
+            checkpoints=disk.start(),
             new_machine=lambda: self._watched(WatchedMachine()),
             load_machine=lambda blocks: self._watched(WatchedMachine.load(blocks)),
             clock=stage,
@@ -102,8 +102,10 @@ class Player:
 class Stage:
     """Also the clock of all who are on it."""
 
-    def __init__(self, *voters: NodeId, options: Options = OPTIONS) -> None:
-        self.options = options
+    def __init__(
+        self, *voters: NodeId, options: Options = OPTIONS, new_disk: Callable[[Sequence[NodeId]], Disk] = Disk
+    ) -> None:
+        self.options, self._new_disk = options, new_disk
         self.voters = voters
         self.time = 1000.0
         self.truth = Truth()
@@ -127,8 +129,9 @@ class Stage:
 
     def enter(self, me: NodeId) -> None:
         """A process starts, on its disk or on an empty one, and is linked with everybody."""
-        disk = self.disks.setdefault(me, Disk(self.voters))
-        self.players[me] = Player(self, me, disk)
+        if me not in self.disks:
+            self.disks[me] = self._new_disk(self.voters)
+        self.players[me] = Player(self, me, self.disks[me])
         for other in self.players:
             if other != me:
                 self.link(me, other)

@@ -15,12 +15,15 @@ from functools import partial
 
 from dkv.kv.commands import Command, Op, Result
 from dkv.kv.transactions import Compare, Relation, Target, Transaction, command_of
-from dkv.raft.contracts import NodeId
+from dkv.raft.contracts import Damaged, NodeId
 from dkv.raft.replica import Replica
 from dkv.raft.status import ReplicaStatus
 from tests.sim.clients import KEYS, Client, Reply
 from tests.sim.clock import VirtualClock
+from tests.sim.damages import Damages
 from tests.sim.disk import Disk
+from tests.sim.file_disk import FileDisk
+from tests.sim.files import Crash
 from tests.sim.locks import Yard
 from tests.sim.misfortunes import BIASES, MISFORTUNES, UNBIASED, last_act
 from tests.sim.network import Network
@@ -29,6 +32,9 @@ from tests.sim.scans import Scan
 from tests.sim.truth import Truth, Violation
 from tests.sim.watches import Watch
 
+KINDS = ("any", "tcp", "chaos", "members", "damage")
+DAMAGE_S = 2.0
+"""A world with damage is short, so that there can be thousands: time for two or three damages, and their mending."""
 LAST_ACT_S = 0.8
 """Longer than an election, so that there is a new leader with writes of its own."""
 PEACE_S = 10.0
@@ -56,10 +62,17 @@ class Profile:
     evil: float
     biases: tuple[float, ...]
     seconds: float
+    damage: bool = False
+
+    @property
+    def has_fixed_voters(self) -> bool:
+        return not self.members and not self.damage
 
 
 def profile(rng: random.Random, kind: str) -> Profile:
-    """``kind``: "any", or "tcp", "chaos", "members"."""
+    """``kind``: one of ``KINDS``. "any" is never "damage"."""
+    if kind == "damage":
+        return replace(profile(rng, rng.choice(("tcp", "tcp", "chaos"))), seconds=DAMAGE_S, damage=True)
     kind = rng.choice(("tcp", "chaos", "members")) if kind == "any" else kind
     return Profile(
         founders=3 if kind == "members" or rng.random() < (0.2 if kind == "chaos" else 0.6) else 5,
@@ -106,18 +119,22 @@ class World:
             link_down=self._link_down,
         )
         self.watch = Watch(self)
+        self.damages = Damages(self)
         self.clients = [Client(self) for _ in range(self.profile.clients)]
         founders = [self.new_identity() for _ in range(self.profile.founders)]
         self.founders = tuple(founders)
         for me in founders:
-            self.disks[me] = Disk(founders)
+            self.disks[me] = FileDisk(founders, self.rng) if self.profile.damage else Disk(founders)
             self.start(me)
-        Yard(self).begin()
+        if not self.profile.damage:
+            Yard(self).begin()
         for client in self.clients:
             self.clock.after(0.2 + self.rng.random() * 0.3, client.next)
         self.clock.after(0.01, self._misfortune)
         self.clock.after(0.01, self._dial)
         self.clock.after(0.3, self._fill_and_delete)
+        if self.profile.damage:
+            self.damages.begin()
 
     # ---- nodes
 
@@ -126,9 +143,13 @@ class World:
         return f"n{self._names}.{self._names:08x}"
 
     def start(self, me: NodeId) -> None:
-        """A new life on the disk as it is."""
+        """A new life on the disk as it is, unless that is found damaged."""
         self.paused.discard(me)
-        self.nodes[me] = node = Node(self, me, self.disks[me])
+        try:
+            self.nodes[me] = node = Node(self, me, self.disks[me])
+        except Damaged as error:
+            self.damages.found(me, error)
+            return
         node.heartbeat()
         self._dial_all()
         for delay_s in READS_AFTER_START_S:
@@ -173,6 +194,7 @@ class World:
     def looked_at(self, node: Node) -> None:
         """After each turn of ``node``."""
         self.watch.look(node)
+        self.damages.committed(node.me)
         replica = node.replica
         self.check_counted(replica)
         self.check_time(replica)
@@ -265,7 +287,7 @@ class World:
 
     def check_majority(self) -> None:
         """What was acknowledged is on a majority of the disks, at every moment (while the voters are fixed)."""
-        if self.profile.members or not self.truth.writes:
+        if not self.profile.has_fixed_voters or not self.truth.writes:
             return
         writes = self.truth.writes
         for write in writes[-3:] + self.rng.choices(writes[-50:], k=4) + self.rng.choices(writes, k=2):
@@ -273,7 +295,7 @@ class World:
 
     def check_holders(self, index: int) -> None:
         """An acknowledged entry is on a majority of the disks."""
-        if self.profile.members:
+        if not self.profile.has_fixed_voters:
             return
         holders = [me for me in self.founders if self._holds(self.disks[me], index)]
         if 2 * len(holders) <= len(self.founders):
@@ -316,7 +338,7 @@ class World:
 
     def check_votes(self, leader: NodeId, term: int) -> None:
         """A new leader has a majority of votes, and those are on disk; who is in a later term may have voted too."""
-        if self.profile.members:
+        if not self.profile.has_fixed_voters:
             return
         states = [(me, self.disks[me].durable) for me in self.founders]
         electors = [me for me, d in states if d.term > term or (d.term == term and d.vote == leader)]
@@ -335,7 +357,7 @@ class World:
         end = self.clock.time + self.profile.seconds
         self.clock.at(end - LAST_ACT_S, lambda: last_act(self))
         while self.clock.time < end:
-            self.clock.step()
+            self._step()
             if self.rng.random() < 0.01:
                 self.check_majority()
         self._make_peace()
@@ -345,6 +367,12 @@ class World:
         self.counts["reads"] = self.truth.reads
         self.counts["terms"] = len(self.truth.leaders)
         return self.counts
+
+    def _step(self) -> None:
+        try:
+            self.clock.step()
+        except Crash as crash:
+            self.damages.crashed(crash.files)
 
     def fingerprint(self) -> str:
         """Of all that happened: equal for equal seeds, in every process, on every machine."""
@@ -368,22 +396,23 @@ class World:
         for me in list(self.disks):
             if me not in self.nodes:
                 self.start(me)
-            self.nodes[me].slow_disk = False
-            self.nodes[me].wake()
+            if me in self.nodes:
+                self.nodes[me].slow_disk = False
+                self.nodes[me].wake()
 
     def _converge(self) -> None:
         """Within ``PEACE_S`` of peace there is a leader, a fresh write succeeds, and every voter has all of it."""
         end = self.clock.time + PEACE_S
         goal = len(self.truth.writes) + 20
         while self.clock.time < end:
-            self.clock.step()
+            self._step()
             if len(self.truth.writes) >= goal and self.rng.random() < 0.02 and self._everybody_is_level():
                 return
         raise Violation(f"LIVENESS: no agreement within {PEACE_S} s of peace")
 
     def _everybody_is_level(self) -> bool:
         leaders = [node.replica for node in self.nodes.values() if node.replica.can_serve_reads]
-        if not leaders:
+        if not leaders or self.damages.unmended:
             return False
         newest = max(leaders, key=lambda replica: replica.term).status()
         floor = max(write.revision for write in self.truth.writes)

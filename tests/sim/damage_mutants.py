@@ -1,0 +1,174 @@
+"""Is every rule against damage needed, and would its absence be seen? Each mutant switches one off.
+
+``python -m tests.sim.damage_mutants`` prints a table: the rule, what finds its mutant, and with which words.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import random
+import re
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from xxhash import xxh3_64_intdigest
+
+from dkv.node import damage
+from dkv.raft import journal, log_files, segments
+from dkv.raft.contracts import Damaged, NodeId
+from dkv.raft.guard import Guard
+from dkv.raft.journal import Journal
+from dkv.raft.log_files import JOURNAL, LogFiles
+from dkv.raft.storage import Storage
+from tests.sim import damage_stories, sweep
+from tests.sim.crashes import Lives
+from tests.sim.damages import Damages
+from tests.sim.file_disk import FileDisk
+from tests.sim.world import World
+from tests.zoo.mutant import Mutant, Patch, edit, put, wrap
+
+SEEDS = 300
+"""At most. Each mutant is found within a quarter of them, which leaves room for changes of the worlds."""
+
+LOST = "LOST"
+FALSE_ALARM = "a crash was taken for damage"
+OVERWRITTEN = "applied something else|a leader contradicts"
+
+
+class Finder(NamedTuple):
+    """``failures`` yields a sentence for each, lazily."""
+
+    name: str
+    failures: Callable[[], Iterator[str]]
+
+
+class Rule(NamedTuple):
+    """``words``: a pattern for the failure that shows what the rule is for. Others do not count."""
+
+    name: str
+    finder: Finder
+    words: str
+    patches: tuple[Patch, ...]
+
+    def missed(self) -> str | None:
+        """The first such failure while the rule is off."""
+        with Mutant(self.name, "", self.patches).applied():
+            return next((told for told in self.finder.failures() if re.search(self.words, told)), None)
+
+
+def _failures(trials: Iterable[tuple[str, Callable[[], object]]]) -> Iterator[str]:
+    for name, trial in trials:
+        try:
+            trial()
+        except Exception as error:
+            yield f"{name}: {type(error).__name__}: {error}"
+
+
+def _sweep(file: str, way: str) -> Finder:
+    def failures() -> Iterator[str]:
+        with tempfile.TemporaryDirectory() as scratch:
+            results = sweep.sweep(Path(scratch), moment="vote", file=file, way=way, flips=7)
+            yield from (result.told for result in results if result.outcome == sweep.FAILED)
+
+    return Finder("sweep", failures)
+
+
+def _seeded(name: str, run: Callable[[int], object]) -> Finder:
+    return Finder(name, lambda: _failures((f"seed {seed}", partial(run, seed)) for seed in range(SEEDS)))
+
+
+def _story(story: Callable[[], object]) -> Finder:
+    return Finder("story", lambda: _failures([(story.__name__, story)]))
+
+
+CRASHES = _seeded("crashes", lambda seed: Lives(seed, damages=False).run())
+WORLDS = _seeded("worlds", lambda seed: World(seed, "damage").run())
+
+
+def _making_a_journal(open_store: Callable[[Storage], object]) -> Callable[[Storage], object]:
+    def opened(self: Storage) -> object:
+        directory, files = self._directory, self._files
+        if JOURNAL not in files.names(directory):
+            newest, _ = log_files._segment(files, directory, max(log_files._segment_numbers(directory, files)))
+            manifest = newest.manifest
+            journal.create(files, directory / JOURNAL, manifest.salt, manifest.number, manifest.journal_bytes)
+        return open_store(self)
+
+    return opened
+
+
+def _go_on_with_an_empty_log(self: Damages, me: NodeId, error: Damaged) -> None:
+    self._world.disks[me] = FileDisk(self._world.founders, random.Random(0))
+    self._world.start(me)
+
+
+# fmt: off
+RULES = (
+    Rule("a record is written twice", _sweep(JOURNAL, "zeros"), LOST,
+         (edit(Journal, "_write", ("self._file.write_at(self._half_bytes + offset, record)", "pass")),)),
+    Rule("a record is flushed before the commit returns", WORLDS, LOST,
+         (edit(Journal, "_write", ("self._file.sync()", "pass")),)),
+    Rule("a record has a checksum", _sweep(JOURNAL, "flipped"), LOST,
+         (put(journal, "xxh3_64_intdigest", lambda body, salt: 0),)),
+    Rule("a record's checksum has the log's salt", _sweep(JOURNAL, "another node"), LOST,
+         (put(journal, "xxh3_64_intdigest", lambda body, salt: xxh3_64_intdigest(body)),)),
+    Rule("a gap in the serial numbers is damage", _sweep(JOURNAL, "both copies"), LOST,
+         (edit(log_files, "_following", ("len(current) != current[-1].serial + 1", "False")),)),
+    Rule("a journal of another size is damage", _sweep(JOURNAL, "cut"), LOST,
+         (edit(LogFiles, "_replay", (" or len(data) != self._journal_bytes", "")),)),
+    Rule("a missing journal is damage", _sweep(JOURNAL, "missing"), LOST,
+         (wrap(Storage, "_open", _making_a_journal),)),
+    Rule("records of a later generation show a missing segment", _sweep("segment", "missing"), LOST,
+         (edit(log_files, "_following", ("records[-1].generation > manifest.number", "False")),)),
+    Rule("a segment names the journal's last record", _sweep(JOURNAL, "earlier generation"), LOST,
+         (edit(log_files, "_following", ("manifest.journaled", "(0, 0)")),)),
+    Rule("the next generation spares the last record", CRASHES, FALSE_ALARM,
+         (edit(Journal, "begin", ("0 if self._last_at else self._end", "0")),)),
+    Rule("a record with one copy is made whole by the first commit", _sweep(JOURNAL, "zeros"), LOST,
+         (edit(LogFiles, "_replay", ("not current or any(record.copies < 2 for record in current)", "not current")),)),
+    Rule("garbage is deleted after the next generation began", _story(damage_stories.segment_lost_within_a_roll),
+         "nothing depends on",
+         (edit(LogFiles, "_begin_generation", ("if self._is_j", "self._delete_garbage()\n    if self._is_j")),)),
+    Rule("a segment is flushed before it gets its name", CRASHES, FALSE_ALARM,
+         (edit(LogFiles, "_write_segment", ("part.sync()", "pass")),)),
+    Rule("no record follows a segment that may have its name", CRASHES, LOST,
+         (edit(LogFiles, "_write_segment", ("self._must_roll = True", "pass")),)),
+    Rule("a start flushes the records that it has read", CRASHES, f"{LOST}|{FALSE_ALARM}",
+         (edit(LogFiles, "_replay", ("self._journal.sync()", "pass")),)),
+    Rule("a segment has a checksum", _sweep("segment", "flipped"), LOST,
+         (put(segments, "xxh3_128_digest", lambda body: bytes(16)),)),
+    Rule("a trace of membership is no empty directory", _sweep("whole log", "missing"), "would found a cluster",
+         (put(damage, "TRACES", ()),)),
+    Rule("the checkpoints of all groups are read at the start", _sweep("checkpoint-2", "zeros"), "checkpoint",
+         (edit(damage, "check_replicas", ("group != HOME", "False")),)),
+    Rule("a damaged node does not go on under its identity", WORLDS, OVERWRITTEN,
+         (put(Damages, "found", _go_on_with_an_empty_log),)),
+    Rule("the leader remembers what a follower has acknowledged", _story(damage_stories.put_back), OVERWRITTEN,
+         (put(Guard, "check_memory", lambda *arguments: None),)),
+)
+# fmt: on
+
+
+def main() -> int:
+    """Exit code 1 if a mutant survives."""
+    parser = argparse.ArgumentParser(prog="python -m tests.sim.damage_mutants", description=__doc__)
+    parser.add_argument("--only", default="", help="part of a rule's name")
+    arguments = parser.parse_args()
+    logging.disable(logging.CRITICAL)
+    survived = 0
+    for rule in [each for each in RULES if arguments.only in each.name]:
+        began, told = time.process_time(), rule.missed()
+        survived += told is None
+        seconds = time.process_time() - began
+        print(f"{rule.name:58} {rule.finder.name:8} {seconds:4.1f} s  {told or 'SURVIVED':.120}", flush=True)
+    return 1 if survived else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

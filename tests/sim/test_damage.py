@@ -1,0 +1,86 @@
+"""Damage to the files of a minority loses nothing, in random worlds and in stories, and each rule is needed."""
+
+from __future__ import annotations
+
+import logging
+import os
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from dkv.raft.contracts import Damaged
+from tests.sim import damage_stories
+from tests.sim.corruption import WAYS
+from tests.sim.damage_mutants import RULES, Rule
+from tests.sim.truth import Violation
+from tests.sim.world import World
+
+SEEDS = 20
+EXERCISED = (*WAYS, "harmless", "mended", "starts beside a laggard", "crashes within the files")
+
+
+@pytest.fixture(autouse=True)
+def _without_logs() -> Iterator[None]:
+    logging.disable(logging.CRITICAL)
+    yield
+    logging.disable(logging.NOTSET)
+
+
+def test_worlds_with_damage_keep_their_promises() -> None:
+    total = Counter[str]()
+    for seed in range(SEEDS):
+        try:
+            total += World(seed, "damage").run()
+        except Exception as error:
+            error.add_note(f"replay: python -m tests.sim --kind damage --seed {seed}")
+            raise
+    assert [kind for kind in EXERCISED if not total[kind]] == []
+    assert total["harmless"] + total["mended"] == sum(total[way] for way in WAYS)
+
+
+def test_a_seed_is_the_same_world_in_every_process() -> None:
+    world = World(3, "damage")
+    world.run()
+    told = subprocess.check_output(
+        [sys.executable, "-m", "tests.sim", "--kind", "damage", "--seed", "3"],
+        cwd=Path(__file__).parents[2],
+        env={**os.environ, "PYTHONHASHSEED": "1"},
+        text=True,
+    )
+    assert told.split()[-1] == world.fingerprint()
+
+
+def test_a_start_that_finds_damage_where_there_was_none_is_a_violation() -> None:
+    world = World(0, "damage")
+    me = world.founders[0]
+    world.crash(me)
+    world.disks[me].files.damage("journal", None)
+    with pytest.raises(Violation, match="taken a crash for damage") as raised:
+        world.start(me)
+    assert isinstance(raised.value.__cause__, Damaged)
+
+
+def test_a_bad_bit_in_the_journal_is_harmless_though_a_laggard_starts_first() -> None:
+    assert not damage_stories.one_bad_bit(in_segment=False)
+
+
+def test_a_node_with_a_bad_bit_in_a_segment_elects_no_laggard_and_is_replaced() -> None:
+    assert damage_stories.one_bad_bit(in_segment=True)
+
+
+def test_the_leader_exposes_a_directory_that_was_put_back() -> None:
+    assert damage_stories.put_back()
+
+
+def test_a_segment_is_not_needed_before_its_generation_has_begun() -> None:
+    assert damage_stories.segment_lost_within_a_roll() > 0
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
+def test_a_mutant_is_found(rule: Rule) -> None:
+    assert rule.missed() is not None
