@@ -112,6 +112,8 @@ class Disk:
         return [self.durable.checkpoints[index].header for index in sorted(self.durable.checkpoints, reverse=True)]
 
     def open(self, index: int) -> MemoryCheckpoint:
+        if index not in self.durable.checkpoints:
+            raise CheckpointCorrupt(f"the checkpoint at {index} is missing")
         return self.durable.checkpoints[index]
 
     def create(self, header: CheckpointHeader) -> MemoryWriter:

@@ -93,7 +93,7 @@ class World:
         await asyncio.gather(*tasks)
 
     async def _story(self, plot: Callable[[], Awaitable[None]]) -> None:
-        clients, level = self.clients, Command(Op.SET, features.KEY, str(features.LATEST))
+        clients, level = self.clients, Command(Op.SET, features.KEY, str(features.TRANSACTIONS))
         await self.operator.insist(lambda at, deadline: at.router.write([level], deadline=deadline))
         await clients.open_accounts()
         await plot()
