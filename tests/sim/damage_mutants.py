@@ -15,10 +15,11 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
+from dkv.cluster import readmission
 from dkv.node import damage
 from dkv.raft import journal, log_files, segments
 from dkv.raft.contracts import Damaged, NodeId
@@ -26,6 +27,8 @@ from dkv.raft.guard import Guard
 from dkv.raft.journal import Journal
 from dkv.raft.log_files import JOURNAL, LogFiles
 from dkv.raft.storage import Storage
+from tests.dkv.cluster import test_readmission
+from tests.dkv.groups import test_digests
 from tests.sim import damage_stories, sweep
 from tests.sim.crashes import Lives
 from tests.sim.damages import Damages
@@ -87,6 +90,14 @@ def _story(story: Callable[[], object]) -> Finder:
     return Finder("story", lambda: _failures([(story.__name__, story)]))
 
 
+def _table(test: Any) -> Finder:
+    """The rows of a parametrized test."""
+    (mark,) = test.pytestmark
+    return Finder("table", lambda: _failures((f"row {n}", partial(test, *row)) for n, row in enumerate(mark.args[1])))
+
+
+DIGESTS = _table(test_digests.test_only_a_majority_that_agrees_contradicts)
+READMISSION = _table(test_readmission.test_it_takes_a_leader_and_a_majority_in_each_of_its_groups)
 CRASHES = _seeded("crashes", lambda seed: Lives(seed, damages=False).run())
 WORLDS = _seeded("worlds", lambda seed: World(seed, "damage").run())
 
@@ -151,6 +162,14 @@ RULES = (
          (put(Damages, "found", _go_on_with_an_empty_log),)),
     Rule("the leader remembers what a follower has acknowledged", _story(damage_stories.put_back), OVERWRITTEN,
          (put(Guard, "check_memory", lambda *arguments: None),)),
+    Rule("the leader's memory covers the follower's term", _story(damage_stories.put_back_to_a_longer_log), OVERWRITTEN,
+         (edit(Guard, "check_memory", ("term < message.term", "False")),)),
+    Rule("only a majority's digest contradicts a node", DIGESTS, "AssertionError",
+         (edit(test_digests, "compare", ("2 * count > len(voters)", "2 * count >= len(voters)")),)),
+    Rule("readmission needs a majority", READMISSION, "AssertionError",
+         (edit(readmission, "_has_majority", ("> len(voters)", ">= len(voters)")),)),
+    Rule("readmission needs it in every group", READMISSION, "AssertionError",
+         (edit(readmission, "_lives", ("_has_majority(before, healthy)", "True")),)),
 )
 # fmt: on
 

@@ -12,8 +12,9 @@ from dkv.raft.journal import BLOCK_BYTES
 from dkv.raft.log_files import JOURNAL, RECORD_BYTES_MAX, SEGMENT
 from tests.sim.corruption import with_bit_flipped
 from tests.sim.crashes import twin_of
+from tests.sim.disk import Durable
 from tests.sim.file_disk import JOURNAL_BLOCKS, FileDisk
-from tests.sim.files import Crash, new_directory, storage_on
+from tests.sim.files import Crash, MemoryFiles, new_directory, storage_on
 from tests.sim.stage import HEARTBEAT_S, STEP_S, A, Ask, B, C, D, Stage
 from tests.sim.truth import Violation
 
@@ -90,11 +91,13 @@ def put_back() -> bool:
     """C is away while A and B acknowledge writes. B's directory is put back to before them, which its files cannot
     show. B hears from A once, and then A stops. Returns whether B found itself damaged."""
     stage = _three_with_c_away()
-    disk = stage.disks[B]
-    earlier = deepcopy((disk.files, disk.durable))
+    return _put_back_behind_writes(stage, deepcopy((stage.disks[B].files, stage.disks[B].durable)))
+
+
+def _put_back_behind_writes(stage: Stage, earlier: tuple[MemoryFiles, Durable]) -> bool:
     _acknowledge_writes(stage)
     stage.crash(B)
-    disk.files, disk.durable = earlier
+    stage.disks[B].files, stage.disks[B].durable = earlier
     stage.enter(B)
     stage.run(HEARTBEAT_S, A)
     try:
@@ -108,6 +111,24 @@ def put_back() -> bool:
         _replace(stage, B)
     stage.reckon()
     return is_damaged
+
+
+def put_back_to_a_longer_log() -> bool:
+    """B has led, with entries that nobody else got. A leads the next term, and B acknowledges fewer. Then B's directory
+    is put back to that longer log, so only its term can show it. Returns whether B found itself damaged."""
+    stage = Stage(A, B, C, new_disk=partial(FileDisk, rng=random.Random(0)))
+    stage.elect(B, A, C)
+    stage.run(0.3)
+    for _ in range(2 * WRITES):
+        stage.write(B, "alone")
+    stage.turn(B)
+    earlier = deepcopy((stage.disks[B].files, stage.disks[B].durable))
+    stage.crash(B)
+    stage.elect(A, C)
+    stage.crash(C)
+    stage.enter(B)
+    stage.run(0.3)
+    return _put_back_behind_writes(stage, earlier)
 
 
 def segment_lost_within_a_roll() -> int:

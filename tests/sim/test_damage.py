@@ -76,6 +76,10 @@ def test_the_leader_exposes_a_directory_that_was_put_back() -> None:
     assert damage_stories.put_back()
 
 
+def test_the_leader_exposes_a_directory_that_was_put_back_to_a_longer_log() -> None:
+    assert damage_stories.put_back_to_a_longer_log()
+
+
 def test_a_segment_is_not_needed_before_its_generation_has_begun() -> None:
     assert damage_stories.segment_lost_within_a_roll() > 0
 
