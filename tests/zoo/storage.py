@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
 
-from dkv.raft import storage
-from dkv.raft.checkpoint import PartFile
-from dkv.raft.contracts import LoggedState
+from dkv.files import Files, replace_file
+from dkv.raft import journal, log_database, log_files
+from dkv.raft.checkpoint import PartialCheckpoint
+from dkv.raft.contracts import Damaged, LoggedState, LogStore
 from dkv.raft.host import Host
+from dkv.raft.journal import Journal
 from dkv.raft.log_buffer import LogBuffer
 from dkv.raft.state import State
+from dkv.raft.storage import NEW_JOURNAL, Storage, marked_identity
 from tests.zoo.mutant import Mutant, Patch, edit, put, wrap
 
 TAIL_ENTRIES = 3
@@ -19,6 +24,32 @@ TAIL_ENTRIES = 3
 def _unsynced(pragmas: tuple[str, ...]) -> tuple[str, ...]:
     assert "synchronous = FULL" in pragmas, "the log's commits are synced in another way now"
     return tuple(pragma.replace("synchronous = FULL", "synchronous = OFF") for pragma in pragmas)
+
+
+def _ending_at_damage(open_store: Callable[[Storage], LogStore]) -> Callable[[Storage], LogStore]:
+    def opened(self: Storage) -> LogStore:
+        with suppress(Damaged):  # of the segments, which it still notices
+            _cut_journal(self._directory, self._files)
+        return open_store(self)
+
+    return opened
+
+
+def _cut_journal(directory: Path, files: Files) -> None:
+    """Keep the records of the first half, up to the first that is bad."""
+    path, numbers = directory / log_files.JOURNAL, log_files._segment_numbers(directory, files)
+    if not numbers or not marked_identity(directory, files) or (directory / NEW_JOURNAL).exists():
+        return
+    manifest = log_files._segment(files, directory, max(numbers))[0].manifest
+    half_bytes, salt = manifest.journal_bytes // 2, manifest.salt
+    data = (path.read_bytes() if path.exists() else b"")[:half_bytes].ljust(2 * half_bytes, b"\0")
+    records = [record for record in journal.scan(data, salt) if record.generation == manifest.number]
+    kept = [record for serial, record in enumerate(records) if record.serial == serial]
+    half = bytearray(half_bytes)
+    for record in kept or [journal.Record(manifest.number, 0, 0, b"", 1)]:
+        encoded = journal.encode(salt, *record[:4])
+        half[record.offset : record.offset + len(encoded)] = encoded
+    replace_file(files, path, bytes(2 * half))
 
 
 def _without_tail(load: Callable[[LogBuffer], LoggedState]) -> Callable[[LogBuffer], LoggedState]:
@@ -46,7 +77,7 @@ STORAGE = (
         "no-fsync-before-ack",
         "A commit returns when the operating system has the bytes, not when the disk has them: a power cut takes "
         "writes back that were acknowledged.",
-        (Patch(storage, "PRAGMAS", _unsynced),),
+        (edit(Journal, "_write", ("self._file.sync()", "pass")), Patch(log_database, "PRAGMAS", _unsynced)),
         faults="power",
     ),
     Mutant(
@@ -64,13 +95,17 @@ STORAGE = (
         faults="kill-all",
     ),
     Mutant(
+        "damage-taken-for-torn-write",
+        "A start takes the first bad record of the journal for a torn write, drops all behind it and goes on: with "
+        "nodes that were away it elects a leader that lacks acknowledged writes.",
+        (wrap(Storage, "_open", _ending_at_damage),),
+        faults="corruption",
+    ),
+    Mutant(
         "snapshot-not-durable",
         "A checkpoint gets its name, and the log before it goes, before its bytes are on the disk: after a power cut "
         "a node has neither, and its data are gone.",
-        (
-            put(PartFile, "sync", lambda self: None),
-            edit(PartFile, "rename", ("self._files.fsync_directory(path.parent)", "pass")),
-        ),
+        (edit(PartialCheckpoint, "finish", ("self._part.sync()", "pass")),),
         faults="power",
         settings=("checkpoint_entries=20",),
     ),
