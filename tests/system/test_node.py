@@ -73,13 +73,14 @@ def test_refusals_are_one_line_and_exit_code_2(start: Start, tmp_path: Path) -> 
 def test_a_file_that_may_not_be_written_is_named_before_the_node_meets_anybody(start: Start, tmp_path: Path) -> None:
     node = start("n1")
     node.put("a", "1")
+    eventually((tmp_path / "n1" / "journal").exists, True)
     assert node.end(signal.SIGKILL) == -signal.SIGKILL
     (tmp_path / "n1" / "checkpoint-1-1").touch()
     # Root may write everything, unless it is told otherwise.
     able = [] if os.geteuid() else ["setpriv", "--bounding-set=-dac_override,-dac_read_search"]
     ports = [flag for door in ("rest", "raft", "gossip") for flag in (f"--{door}", "127.0.0.1:0")]
     begun = {}
-    for name, mode in {"lock": 0o444, "log.db": 0o444, "log.db-wal": 0o444, "checkpoint-1-1": 0, ".": 0o555}.items():
+    for name, mode in {"lock": 0o444, "log.db": 0o444, "journal": 0o444, "checkpoint-1-1": 0, ".": 0o555}.items():
         directory = tmp_path / f"no {name}"
         shutil.copytree(tmp_path / "n1", directory)
         (directory / name).chmod(mode)
