@@ -73,6 +73,7 @@ PARTS = {
     "pause-group-leader": ("pause",),
     "isolate-group-leader": ("isolate-leader",),
     "kill-in-move": ("kill", "transfer"),
+    **dict.fromkeys(("zero-block", "cut-file", "lose-file", "damaged-election"), ("flip-bit",)),
     "purge": ("partition-minority-leader", "remove"),
 }
 """Kinds that are not tried, and those that are made of the same means."""
@@ -107,6 +108,7 @@ BY = {
     Family.POWER: "disk layer, SIGKILL",
     Family.POINTS: "node's points",
     Family.MEMBERS: "nodes' API",
+    Family.CORRUPTION: "nodes' files",
 }
 
 
@@ -149,8 +151,10 @@ class Doctor:
             found += await asyncio.gather(*(self._try(world, kind, (node,)) for kind, node in pairs))
             await self._wait_ports(world)
         await self._wait_ready(world)
-        self._say("changing the members")  # one comes, and is removed; another leaves, and two are enough for the rest
+        self._say("changing the members")  # one comes, is damaged and removed; another leaves; two do for the rest
         found.append(await self._try(world, "add", (), heal=False))
+        await world.seen_since(world.clock())
+        found.append(await self._try(world, "flip-bit", (world.system.nodes[-1],), heal=False))
         found.append(await self._try(world, "remove", (world.system.nodes[-1],), heal=False))
         found.append(await self._try(world, "leave", (n3,), heal=False))
         self._say("stopping everything")

@@ -18,6 +18,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Self, TypeVar
 
@@ -26,7 +27,7 @@ from dkv.slots import HOME, slot_of
 from dkv_harness.chaos import judge
 from dkv_harness.chaos.fault_blocks import DkvNodes, FaultBlock, FaultBlocks, ForeignNodes, Step
 from dkv_harness.chaos.files import CLUSTER, Manifest, RunFiles
-from dkv_harness.chaos.finale import BOUND_S, GROUPS_BOUND_S, epilogue
+from dkv_harness.chaos.finale import BOUND_S, GROUPS_BOUND_S, MEND_BOUND_S, epilogue
 from dkv_harness.chaos.judge import due, fired
 from dkv_harness.chaos.nemesis import Nemesis
 from dkv_harness.chaos.observer import Observer
@@ -35,6 +36,7 @@ from dkv_harness.chaos.safety import Safety
 from dkv_harness.checker.checker import Checker, checks, explanations
 from dkv_harness.cluster import moves, ports, roster, startup
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.damage import DamageKind
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.partitions import DELAY_S_MAX
 from dkv_harness.cluster.rundir import RunDir
@@ -62,7 +64,7 @@ LONGEST_S = 86_400.0
 """For faults, as of `dkv-harness chaos`: a day."""
 HEAL_S = 30.0
 """For faults to be taken back: a node that was killed starts again."""
-EPILOGUE_S = 3 * BOUND_S + GROUPS_BOUND_S + HEAL_S
+EPILOGUE_S = 3 * BOUND_S + GROUPS_BOUND_S + MEND_BOUND_S + HEAL_S
 """For what follows the test; each step of it has a bound of its own."""
 
 TOO_SHORT = "the test was over before any of its faults began: work `while cluster.tormented:` to meet them"
@@ -174,6 +176,7 @@ class ClusterUnderTest(ABC):
         world = self._rig.world(self._now)
         world.busy_keys = lambda: [event.key for event in self._witness.events[-RECENT_EVENTS:] if event.key]
         self._observer = Observer(world, self._clock, self._files.sample, self._files.flush, self._safety)
+        world.look = partial(self._observer.look, digests=False)
         self._torment = self._thread.submit(lambda: self._runner.run(self._tormented(self._plan.faults)))
         self._blocks = FaultBlocks(
             self._nodes(),
@@ -232,6 +235,17 @@ class ClusterUnderTest(ABC):
     def fill_disk(self, nodes: str) -> FaultBlock:
         """Within the block these nodes' writes fail as on a full disk. The real disk is not filled."""
         return FaultBlock(self._blocks.on_nodes("disk-full", nodes, full=True))
+
+    def corrupt(
+        self, nodes: str, kind: str = "flip-bit", *, file: str | None = None, offset: int | None = None
+    ) -> FaultBlock:
+        """Within the block these processes are dead, and a file of each is damaged as by ``dkv-harness corrupt``.
+        Afterwards they start from what is left. Raises Refused unless they are a minority in every group."""
+        if kind not in tuple(DamageKind):
+            raise UsageError(f"no damage is called {kind!r}: there are {', '.join(DamageKind)}")
+        if offset is not None and offset < 0:
+            raise UsageError(f"offset counts bytes from the beginning of the file, so it cannot be {offset}")
+        return FaultBlock(self._blocks.on_nodes(kind, nodes, file=file, offset=offset))
 
     def _run(self, step: Step) -> object:
         """In the loop of the faults. ``heal`` ends that loop, so the next test of a shared cluster resumes it."""

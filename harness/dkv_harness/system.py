@@ -41,6 +41,8 @@ class Ability(StrEnum):
     """Kill at the k-th fsync or at a named point."""
     MEMBERS = "members"
     """Add, remove, leave, transfer."""
+    DAMAGE = "damage"
+    """It is meant to survive damaged files, so ``all`` has the family ``corruption``. Others may name that family."""
 
 
 class Say(StrEnum):

@@ -22,7 +22,7 @@ from dkv_harness.cluster.survey import Member, State, Survey, electing, quorum
 from dkv_harness.cluster.waking import Patience
 from dkv_harness.errors import Refused, Undecided, UsageError
 from dkv_harness.faults.catalog import KINDS
-from dkv_harness.faults.fault import Fault, Injection
+from dkv_harness.faults.fault import Family, Fault, Injection
 from dkv_harness.faults.world import View, World
 from dkv_harness.history.records import FaultRecord, Phase
 from dkv_harness.system import Ability, Link, Shape
@@ -82,14 +82,16 @@ class FaultBlocks:
         """A fault of the catalog. It has its nodes for itself, or another one's end would undo it."""
         names, number, kind = self._choose(selector), next(self.numbers), KINDS[kind_name]
         self._require(kind.needs, kind_name)
+        if kind.family is Family.CORRUPTION and not self.is_calm():
+            raise Refused("the plan's faults may damage nodes or change the members meanwhile: nothing was done")
         running = self.nodes.look().running
         if busy := [name for name in names if name not in running or name in self.world.claims]:
             raise Refused(f"{', '.join(busy)} is down or under another fault: nothing was done")
         fault = Fault(number=number, kind=kind_name, start_s=0.0, duration_s=0.0, targets=names, parameters=parameters)
 
-        async def inject() -> None:
+        async def inject() -> Injection:
             self.world.claims |= dict.fromkeys(names, number)
-            await kind.inject(self.world, fault, names, self.rng)
+            return await kind.inject(self.world, fault, names, self.rng)
 
         async def heal() -> None:
             # ``World.heal_all`` may have come first, and takes all claims back.
@@ -139,7 +141,7 @@ class FaultBlocks:
     ) -> Iterator[Names]:
         async def recorded(phase: Phase, step: Step) -> None:
             began_s = self.clock()
-            await step()
+            done = await step()
             self.record(
                 FaultRecord(
                     fault=number,
@@ -149,6 +151,7 @@ class FaultBlocks:
                     ended_s=self.clock(),
                     nodes=names,
                     links=links,
+                    detail=done.detail if isinstance(done, Injection) else "",
                 )
             )
 
@@ -159,7 +162,20 @@ class FaultBlocks:
         finally:
             self._open.discard(number)
             self.run(lambda: recorded(Phase.HEAL, heal))
-        self.nodes.wait_recovered(names, kind, lambda: not self._open and self.is_calm())
+        if self._is_last():
+            self._wait_mended()
+        self.nodes.wait_recovered(names, kind, self._is_last)
+
+    def _is_last(self) -> bool:
+        return not self._open and self.is_calm()
+
+    def _wait_mended(self) -> None:
+        """Until no node counts as damaged, so that the test may damage the next. Raises Undecided."""
+        patience = Patience(READY_S)
+        while unmended := [*self.world.damaged.unmended]:
+            if patience.is_over:
+                raise Undecided(f"{', '.join(unmended)} was damaged, and is not mended after {READY_S:g} s")
+            time.sleep(POLL_S)
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,7 +206,7 @@ class DkvNodes:
         def has_recovered(survey: Survey) -> bool:
             running = [member for member in survey.members if member.state is State.RUNNING]
             if not is_last() or len(running) < quorum(len(survey.voters)):
-                return all(member.word is not None for member in running if member.name in names)
+                return all(member.word or member.damage for member in running if member.name in names)
             is_led = survey.leader is not None and not any(map(electing, survey.groups.values()))
             return is_led and all(_serves(member, survey.term) for member in running)
 

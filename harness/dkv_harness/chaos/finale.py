@@ -86,6 +86,8 @@ two. The slow ways of Serf's ``local`` profile come to 63 s, one after the other
 30 s, who does not answer is given up after 18 s, what somebody missed comes with an exchange of states, every 15 s."""
 GROUPS_BOUND_S = 120.0
 """From healing until the groups are at rest, if their table changes all the while: things move one after the other."""
+MEND_BOUND_S = 60.0
+"""From healing until every damaged node votes again: it joins anew and fetches its groups one after the other."""
 DRAINED_S = 60.0
 """dkv keeps a node empty for so long after a request to remove it has failed."""
 LEAST_S = 2.0
@@ -153,6 +155,19 @@ class Finale:
         finally:
             await client.close()
         return None
+
+    async def wait_mended(self) -> list[Check]:
+        """That every damaged node is back; no check if none was damaged. The bound of later steps begins afterwards."""
+        damaged, bound_s = self.world.damaged, max(MEND_BOUND_S, self.bound_s)
+        give_up = self._healing_s + bound_s
+        while damaged.unmended and self.recorder.clock() < give_up:
+            await self.observer.look(digests=False)
+            await self.world.tend_damaged()
+            await self._forget_gone()
+            await asyncio.sleep(POLL_S)
+            self._healing_s = self.recorder.clock()
+        unmended = {name: its.what for name, its in damaged.unmended.items()}
+        return [judge.mended(unmended, self.world.view.samples, bound_s)] if damaged.hit else []
 
     async def wait_healthy(self) -> Sequence[NodeSample]:
         """The last samples, healthy ones unless the bound was reached."""
@@ -269,10 +284,11 @@ async def epilogue(
     finale = Finale(rig, plan, recorder, reads, observer.world, observer)
     await finale.heal()
     first_write_s = await finale.wait_write()
+    mended = await finale.wait_mended()
     if rig.members is None:  # A former primary may serve, until it is demoted, what is about to be lost.
         await finale.wait_healthy()
     unread = await finale.read_all(keys)
     groups = await finale.settle_groups()
     last = await finale.settle()
     observer.safety.finish(last)
-    return [judge.progress(first_write_s, unread, finale.bound_s), *await finale.compare(last), *groups]
+    return [*mended, judge.progress(first_write_s, unread, finale.bound_s), *await finale.compare(last), *groups]

@@ -16,6 +16,7 @@ from dkv_harness.systems.adapter import Role
 from dkv_harness.terminal import counted
 
 PROGRESS, DIGESTS, CRASHES = "progress", "equal digests", "crashes"
+MENDED = "damage mended"
 WORK, HARM = "something was acknowledged", "faults were felt"
 SHOWN_MAX = 3
 
@@ -104,6 +105,20 @@ def crashes(sentences: Sequence[str]) -> Check:
         sentence="; ".join(sentences[:SHOWN_MAX]),
         detail={"all": list(sentences)} if sentences else {},
     )
+
+
+def mended(unmended: Mapping[str, str], samples: Mapping[str, NodeSample], bound_s: float) -> Check:
+    """``unmended``: node → what was done to its files, of those that do not vote again ``bound_s`` after healing."""
+    wrong = []
+    for name, what in unmended.items():
+        sample = samples.get(name) or NodeSample(time_s=0.0, node=name, process="dead")
+        silence = "does not run" if sample.process == "dead" else "does not answer"
+        state = f"says: {sample.damage}" if sample.damage else f"is a {sample.role}" if sample.role else silence
+        wrong.append(
+            f"{name} has not caught up as a voter in all its groups {bound_s:g} s after everything was healed (the "
+            f"testbed {what}); it {state}"
+        )
+    return Check(name=MENDED, validity=Validity.INVALID if wrong else Validity.VALID, sentence="; ".join(wrong))
 
 
 def acknowledged(count: int) -> Check:

@@ -16,7 +16,7 @@ import msgspec
 
 from dkv_harness.errors import HarnessError
 from dkv_harness.faults.catalog import KINDS
-from dkv_harness.faults.fault import Fault, Injection, Kind, Terrain
+from dkv_harness.faults.fault import Family, Fault, Injection, Kind, Terrain
 from dkv_harness.faults.world import World, resolve
 from dkv_harness.history.records import FaultRecord, Phase
 from dkv_harness.systems.adapter import Role
@@ -25,6 +25,8 @@ WHOLE_S = 12.0
 """For all to be back after an outage: processes start, then elect; longer than that, and the plan goes on."""
 FREE_S = 8.0
 """For a node that no other fault has: changes of members, and starts on a busy machine, take longer than planned."""
+TURN_S = 20.0
+"""For damaged nodes to be mended and for changes of members to end, where a fault must not meet them."""
 POLL_S = 0.1
 TICK_S = 0.001
 """Plans tell times to a millisecond. What rounding leaves of one no clock moves on by, and a wait for it never ends."""
@@ -45,6 +47,8 @@ class Nemesis:
     prolong: Callable[[Fault], Awaitable[None]] | None = None
     active: dict[int, str] = field(default_factory=dict)
     skipped: set[int] = field(default_factory=set)
+    _begun: dict[int, Kind] = field(default_factory=dict, init=False)
+    """The faults that are on or wait for their turn, in the order of their beginnings."""
 
     async def run(self, faults: Sequence[Fault]) -> None:
         """All of them; returns when the last one is healed."""
@@ -75,6 +79,7 @@ class Nemesis:
         await self._until(fault.start_s)
         kind = self.own_kinds.get(fault.kind) or KINDS[fault.kind]
         self.active[fault.number] = f"{fault.kind} {','.join(fault.targets)}"
+        self._begun[fault.number] = kind
         try:
             injection = await self._inject(kind, fault)
             if injection is None:
@@ -87,7 +92,7 @@ class Nemesis:
             await self._probe(kind, fault, injection)
             await self._heal(kind, fault, injection)
         finally:
-            del self.active[fault.number]
+            del self.active[fault.number], self._begun[fault.number]
             self._release(fault)
 
     async def _until(self, time_s: float) -> None:
@@ -97,6 +102,9 @@ class Nemesis:
 
     async def _inject(self, kind: Kind, fault: Fault) -> Injection | None:
         rng = random.Random(f"dkv-fault {self.seed} {fault.number}")
+        if obstacle := await self._wait_turn(kind, fault):
+            self._tell(fault, Phase.INJECT, self.clock(), fired=False, detail=obstacle)
+            return None
         nodes = await self._chosen(kind, fault, rng)
         began = self.clock()
         if fault.targets and not nodes:
@@ -113,6 +121,23 @@ class Nemesis:
             return None
         self._tell(fault, Phase.INJECT, began, injection=injection)
         return injection
+
+    async def _wait_turn(self, kind: Kind, fault: Fault) -> str:
+        """Keeps damage and changes of voters apart. Returns what is still in the way after TURN_S, or ""."""
+        give_up = self.clock() + TURN_S
+        while (obstacle := self._obstacle(kind, fault)) and self.clock() < give_up:
+            await self.world.sleep(POLL_S)
+        return obstacle
+
+    def _obstacle(self, kind: Kind, fault: Fault) -> str:
+        for number, earlier in self._begun.items():
+            if number == fault.number:
+                break
+            if kind.excludes(earlier):
+                return f"it must not meet {earlier.name}, which is still on"
+        if self.world.damaged.unmended and (kind.changes_voters or kind.family is Family.CORRUPTION):
+            return f"{', '.join(self.world.damaged.unmended)} was damaged and is not mended yet"
+        return ""
 
     async def _chosen(self, kind: Kind, fault: Fault, rng: random.Random) -> tuple[str, ...]:
         """Whom it hits; if every node is another fault's, it waits a little for one of them to end late.

@@ -33,6 +33,7 @@ class Observer:
         """Until it is cancelled."""
         while True:
             await self.look(digests=True)
+            await self.world.tend_damaged()
             await asyncio.sleep(LOOK_S)
 
     async def look(self, *, digests: bool) -> Sequence[NodeSample]:

@@ -12,8 +12,9 @@ from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.errors import UsageError
+from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.links import Links
-from dkv_harness.faults.world import Seams, World
+from dkv_harness.faults.world import DataFiles, Seams, World
 from dkv_harness.system import Ability, Backups, Certificates, Client, Gossip, Members, Network, System
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem, abilities_of
@@ -52,6 +53,7 @@ class Rig:
     backups: Backups | None = None
     certificates: Certificates | None = None
     shards: DkvSystem | None = None
+    files: DataFiles | None = None
     log_indexes: bool = True
     ordered_tokens: bool = True
     digests: Callable[[], Awaitable[Mapping[str, str | None]]] | None = None
@@ -59,7 +61,16 @@ class Rig:
 
     def world(self, clock: Callable[[], float]) -> World:
         """What faults act upon."""
-        return World(self.system, Links(self.network), self.seams, self.members, clock=clock, shards=self.shards)
+        return World(
+            self.system,
+            Links(self.network),
+            self.seams,
+            self.members,
+            clock=clock,
+            shards=self.shards,
+            files=self.files,
+            damaged=Damaged(self.files is None or self.files.checks_files),
+        )
 
 
 def build(
@@ -161,6 +172,7 @@ def dkv_rig(system: DkvSystem) -> Rig:
         backups=DkvBackups(system),
         certificates=system if system.tls else None,
         shards=system,
+        files=system,
     )
 
 
@@ -172,6 +184,7 @@ def adapted_rig(system: AdaptedSystem, network: Network | None) -> Rig:
         system.client_at,
         network,
         exact_terms=False,
+        files=system,
         log_indexes=adapter.log_indexes,
         ordered_tokens=adapter.ordered_tokens,
         digests=None if type(adapter).digest is Adapter.digest else system.digests,

@@ -24,7 +24,7 @@ from dkv_harness.chaos.nemesis import Nemesis
 from dkv_harness.chaos.observer import Observer
 from dkv_harness.chaos.renewals import Renewals
 from dkv_harness.chaos.rig import Rig
-from dkv_harness.chaos.safety import Safety
+from dkv_harness.chaos.safety import DURABLE, Safety
 from dkv_harness.chaos.shard_audit import ShardAudit
 from dkv_harness.cluster.waking import WakingClock
 from dkv_harness.errors import HarnessError
@@ -292,6 +292,7 @@ class Run:
         await asyncio.gather(*self._readers)
         await finale.heal()
         first_write_s = await finale.wait_write()
+        mended = await finale.wait_mended()
         self._held.append(judge.healthy("healthy after", await finale.wait_healthy()))
         self._phase = "reading everything at every node"
         from_s = self.clock()
@@ -309,6 +310,7 @@ class Run:
             if event.type is EventType.OK and event.f == "read" and event.time_s >= from_s
         ]
         checks = [
+            *mended,
             judge.progress(first_write_s, unread, finale.bound_s),
             presence(self._events, finals, self._plan.model, self._observer.safety.leaders.values()),
         ]
@@ -422,7 +424,9 @@ class Run:
         self._files.flush()
         if self._observer.looks % CRASHES_EVERY == 0:
             self._crashed = self._crashed or bool(self._rig.system.crashes())
-        if self._violations() or self._crashed:
+        # That a damaged disk forgot something is a violation, and the run goes on to show what is lost by it.
+        excepted = DURABLE if self._world.damaged.hit else ""
+        if any(check.name != excepted for check in self._violations()) or self._crashed:
             self._violated()
         self._glance()
 

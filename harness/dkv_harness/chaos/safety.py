@@ -8,6 +8,8 @@
 - what is on a disk stays there, through all lives of a node: its term never falls, it has one vote in a term, and its
   log never ends before what the node itself once called committed (Raft figure 2: persistent state).
 
+A node that comes back under a new identity has a new disk, also where its process is the same.
+
 Each group of a sharded cluster is judged for itself. A node may close its replica of any group but the first and get a
 new one, so there its own commit index and log may begin again.
 """
@@ -144,7 +146,7 @@ class Safety:
             )
 
     def _see_commit(self, sample: NodeSample, life: int) -> None:
-        before = self.commits.get((sample.node, life))
+        before = self.commits.get((_disk(sample), life))
         if self.group == HOME and before is not None and sample.commit < before.commit:
             self._violated(
                 COMMIT,
@@ -152,7 +154,7 @@ class Safety:
                 f"{sample.commit} (at {sample.time_s:.2f} s) within one life of its process",
                 sample.time_s,
             )
-        self.commits[sample.node, life] = sample
+        self.commits[_disk(sample), life] = sample
 
     def _see_digest(self, sample: NodeSample) -> None:
         if not sample.digest:
@@ -169,8 +171,8 @@ class Safety:
             )
 
     def _see_disk(self, sample: NodeSample) -> None:
-        """Names of nodes are never used again, so a name is one disk."""
-        node, term = sample.node, self.terms.setdefault(sample.node, sample)
+        node = _disk(sample)
+        term = self.terms.setdefault(node, sample)
         if sample.vote:
             self.votes.setdefault((node, sample.term), sample)
         vote = self.votes.get((node, sample.term), sample)
@@ -198,3 +200,8 @@ class Safety:
     def _violated(self, name: str, sentence: str, time_s: float) -> None:
         sentence = sentence if self.group == HOME else f"in group {self.group}, {sentence}"
         self.violations.setdefault(name, Check(name=name, validity=Validity.INVALID, sentence=sentence, time_s=time_s))
+
+
+def _disk(sample: NodeSample) -> str:
+    """Neither names nor identities are ever used again, so each stands for one disk."""
+    return sample.identity or sample.node

@@ -22,9 +22,22 @@ from dkv_harness.cli.check import check
 from dkv_harness.cli.report import report
 from dkv_harness.cli.scenario import scenario
 from dkv_harness.cli.sweep import sweep
-from dkv_harness.cluster import foreground, growth, layout, moves, partitions, ports, rundir, security, shards, startup
+from dkv_harness.cluster import (
+    corruption,
+    foreground,
+    growth,
+    layout,
+    moves,
+    partitions,
+    ports,
+    rundir,
+    security,
+    shards,
+    startup,
+)
 from dkv_harness.cluster import view as view_module
 from dkv_harness.cluster.cluster import GRACE_S, Cluster
+from dkv_harness.cluster.damage import Aim, DamageKind
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.selectors import ROLES, groups_named, select
 from dkv_harness.cluster.startup import Plan, Serving
@@ -33,6 +46,7 @@ from dkv_harness.cluster.view import View
 from dkv_harness.errors import HarnessError, Refused, UsageError, in_words
 
 LOG_LINES = 100
+SEEDS = 2**31
 SELECTOR = f"SELECTOR: names (n1 or n1,n2), or {', '.join(ROLES)}, or leader:3 for the leader of group 3."
 
 Body = Callable[..., None]
@@ -447,6 +461,51 @@ def heal(view: View, run_dir: RunDir, ends: tuple[str, ...]) -> None:
     if len(ends) not in (0, 2):
         raise UsageError("heal takes no node, or two: heal n1 n2")
     _act(view, run_dir, lambda cluster: partitions.mend(cluster, *ends) if ends else partitions.heal(cluster))
+
+
+@verb("corrupt")
+@click.argument("name", metavar="NODE")
+@click.option("--kind", type=click.Choice([kind.value for kind in DamageKind]), help="What happens. [default: drawn]")
+@click.option(
+    "--file", metavar="NAME", help="Within the data directory. [default: drawn, mostly one that was written lately]"
+)
+@click.option(
+    "--offset",
+    type=click.IntRange(0),
+    help="The byte whose bit flips, whose block is overwritten, or at which the file ends. [default: drawn from the "
+    "bytes that hold data]",
+)
+@click.option("--seed", type=int, help="Decides what is drawn. [default: a new one; it is told]")
+@click.option("--force", is_flag=True, help="Do it although a group would have no healthy majority left.")
+def corrupt(
+    view: View,
+    run_dir: RunDir,
+    name: str,
+    kind: str | None,
+    file: str | None,
+    offset: int | None,
+    seed: int | None,
+    force: bool,
+) -> None:
+    """Damage one file of a stopped NODE, as a failing disk would. This cannot be undone.
+
+    \b
+      flip-bit     one bit is inverted
+      zero-block   one aligned block of 4 KiB is zeroed, or gets other contents
+      cut-file     the file loses its end
+      lose-file    the file is deleted
+
+    \b
+    Example:
+      dkv-harness kill n3
+      dkv-harness corrupt n3 --kind flip-bit
+      dkv-harness start n3
+    """
+    seed = random.randrange(SEEDS) if seed is None else seed
+    aim = Aim(DamageKind(kind) if kind else None, file, offset)
+    damage, told = corruption.corrupt(run_dir, name, aim, seed, force=force)
+    offset = None if damage.kind is DamageKind.LOSE_FILE else damage.offset
+    view.done(told, node=name, kind=damage.kind.value, file=damage.file.name, offset=offset, seed=seed)
 
 
 @verb("clean")

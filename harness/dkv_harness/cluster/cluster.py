@@ -123,7 +123,10 @@ class Cluster:
         )
         self.raise_if_dead(survey, names)
         if not quorum_runs(survey):
-            raise Undecided(f"{', '.join(names)} started, and can serve when a majority of the voters runs")
+            damaged = "".join(
+                f"; {m.name} is damaged, and counts for none: {m.damage}" for m in survey.members if m.damage
+            )
+            raise Undecided(f"{', '.join(names)} started, and can serve when a majority of the voters runs{damaged}")
         elapsed_s = time.monotonic() - began
         return [f"started {name} (pid {survey.member(name).pid}), ready after {elapsed_s:.1f} s" for name in names]
 

@@ -10,7 +10,17 @@ from dkv_harness.cluster import security, shards
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.exchange import Credentials, Reply, Unanswered, exchange, get_all
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import FIRST_LEVEL, Member, State, Survey, Word, decisions, sightings, troubles_of
+from dkv_harness.cluster.survey import (
+    FIRST_LEVEL,
+    Member,
+    State,
+    Survey,
+    Word,
+    damage_of,
+    decisions,
+    sightings,
+    troubles_of,
+)
 
 STATUS_S = 1.0
 """A node that runs answers within milliseconds; one that is paused never does."""
@@ -28,13 +38,15 @@ def survey(run_dir: RunDir, *, detailed: bool = False) -> Survey:
     credentials = security.credentials(run_dir)
     replies = get_all([(node["rest"], path) for path in paths for node in running], STATUS_S, credentials)
     words = {node["name"]: _word(node, reply) for node, reply in zip(running, replies, strict=False)}
+    damages = {node["name"]: _damage(node, reply) for node, reply in zip(running, replies, strict=False)}
     views = zip(running, replies[len(running) :], strict=False)
     bodies = {node["name"]: reply.body for node, reply in views if reply and words[node["name"]]}
     seen = sightings([node["name"] for node in facts], bodies)
     usage = _usage([node["pid"] for node in running]) if detailed else {}
     members = tuple(_member(node, words.get(node["name"]), usage, credentials.scheme) for node in facts)
     found = Survey(
-        tuple(replace(member, gossip=seen.nodes.get(member.name, {})) for member in members), strangers=seen.strangers
+        tuple(replace(m, gossip=seen.nodes.get(m.name, {}), damage=damages.get(m.name, "")) for m in members),
+        strangers=seen.strangers,
     )
     autopilot = decisions(bodies.get(found.leader.name)) if found.leader else ()
     return replace(found, autopilot=autopilot, table=_table(found, credentials))
@@ -64,6 +76,10 @@ def name_of(identity: str) -> str:
     return identity.partition(".")[0]
 
 
+def _damage(node: dict[str, Any], reply: Reply | None) -> str:
+    return damage_of(reply.body.get("damage")) if reply is not None and _is_from(reply, node) else ""
+
+
 def _word(node: dict[str, Any], reply: Reply | None) -> Word | None:
     """None if it did not answer, or is still starting."""
     if reply is None or not _is_from(reply, node):
@@ -81,6 +97,7 @@ def _word(node: dict[str, Any], reply: Reply | None) -> Word | None:
             version=str(body.get("version", "")),
             feature_level=int(body.get("feature_level", FIRST_LEVEL)),
             replicas=shards.replicas_of(body),
+            identity=str(body.get("identity", "")),
         )
     except (KeyError, TypeError, ValueError):
         return None

@@ -12,7 +12,7 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from dkv_harness.cluster import moves, observe, ports, roster, security
+from dkv_harness.cluster import damage_log, moves, observe, ports, roster, security
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.exchange import Credentials, Reply, Unanswered, exchange
@@ -21,7 +21,7 @@ from dkv_harness.cluster.ports import Held
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.roster import Places, Roster
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import Survey
+from dkv_harness.cluster.survey import Survey, causes, quorum_runs
 from dkv_harness.cluster.waking import Patience
 from dkv_harness.errors import Refused, Undecided, UsageError
 from dkv_harness.terminal import counted
@@ -299,10 +299,24 @@ def _first_write(cluster: Cluster, patience: Patience) -> str:
             if reply is not None and reply.status == 200:
                 return str(address)
             refusals.hear(address, reply)
+        _raise_if_majority_damaged(cluster)
         time.sleep(ATTEMPT_PAUSE_S)
     raise Undecided(
         f"no write was acknowledged within {SERVE_S:g} s{refusals.last}; `dkv-harness logs` tells what the nodes say"
     )
+
+
+def _raise_if_majority_damaged(cluster: Cluster) -> None:
+    """A damaged node waits for a healthy majority, so without one no write will ever be taken."""
+    run_dir, known = cluster.run_dir, cluster.run_dir.load()
+    if known is None or not any(damage_log.read(run_dir.out(name)).is_pending for name in known.names):
+        return
+    survey = cluster.survey()
+    if all(member.pid is not None for member in survey.members) and not quorum_runs(survey):
+        raise Refused(
+            f"too few voters are healthy for it to serve: {'; '.join(causes(survey))}. The data stay as they are; "
+            "`dkv-harness logs` tells how to go on"
+        )
 
 
 class Refusals:

@@ -125,6 +125,8 @@ LAG_MAX = 10_000
 """Entries. A node that keeps up under the heaviest load is some hundred behind at the moment that it is asked."""
 DISK_FULL, NO_LEADER, NO_VOTE = "disk_full", "no_leader", "no_vote"
 """Codes of the nodes' own troubles. Every election brings the second, every new member the third."""
+DAMAGED = "damaged"
+"""The code of that trouble, and what is shown as such a node's role."""
 CLOCK_S_MAX = 5.0
 """Between a node's clock and that of most; the looks at a busy cluster may be a second or two apart."""
 
@@ -143,6 +145,14 @@ def troubles_of(told: Iterable[Mapping[str, Any]]) -> tuple[Trouble, ...]:
     return tuple(Trouble(str(each["code"]), str(each["message"]), each.get("check") is None) for each in told)
 
 
+def damage_of(told: Mapping[str, Any] | None) -> str:
+    """The field ``damage`` of ``/status`` as one clause; "" if there is none."""
+    if not told:
+        return ""
+    what = str(told.get("what") or "its files are damaged").rstrip(".")
+    return f"{what}; waiting for {told['waiting_for']}" if told.get("waiting_for") else what
+
+
 @dataclass(frozen=True, slots=True)
 class Word:
     """What a node says of itself on ``/status``. ``clock_s``: how far its clock is ahead of ours, None if not told."""
@@ -158,6 +168,7 @@ class Word:
     version: str = ""
     feature_level: int = FIRST_LEVEL
     replicas: tuple[Replica, ...] = ()
+    identity: str = ""
 
     def in_group(self, group: int) -> Word | None:
         """What it says of its replica of that group, if it has one."""
@@ -193,6 +204,8 @@ class Member:
     gossip: Seen = field(default_factory=dict)
     scheme: str = "http"
     zone: str = ""
+    damage: str = ""
+    """What it says is wrong with its files. It has no ``word`` meanwhile, and counts for no majority."""
 
     @property
     def url(self) -> str:
@@ -306,7 +319,7 @@ class Survey:
         led = [str(group) for group, name in self.group_leaders.items() if name == member.name]
         if self.groups and led:
             return f"leads {','.join(led)}" if len(led) <= LED_SHOWN_MAX else f"leads {len(led)} groups"
-        return member.word.role if member.word else ""
+        return member.word.role if member.word else DAMAGED if member.damage else ""
 
     def lag(self, member: Member) -> int | None:
         """Entries that are committed somewhere and not yet applied at this node, in all its groups."""
@@ -325,6 +338,8 @@ class Survey:
         return sorted(found, key=lambda pair: pair[0] != leader)
 
     def _troubles(self, member: Member, usual_s: float) -> Iterator[Trouble]:
+        if member.damage:
+            yield Trouble(DAMAGED, f"{member.name} is damaged: {member.damage}", serves=False)
         if member.word is None:
             return
         yield from member.word.troubles
@@ -392,7 +407,7 @@ def causes(survey: Survey) -> list[str]:
 
 def quorum_runs(survey: Survey) -> bool:
     """Enough voters have a process that goes on, whether they answer yet or not: else nobody can lead."""
-    voters = [m for m in survey.members if m.name in survey.voters and m.state is State.RUNNING]
+    voters = [m for m in survey.members if m.name in survey.voters and m.state is State.RUNNING and not m.damage]
     running = [voter for voter in voters if voter.word is None or not voter.word.is_silent]
     return len(running) >= quorum(len(survey.voters))
 
@@ -504,6 +519,8 @@ def member_changes(was: Member | None, now: Member) -> list[str]:
         return [f"{now.name} was added"]
     if was.pid is not None and now.pid is not None and was.pid != now.pid:
         return [f"{now.name} was restarted (pid {was.pid} → {now.pid})"]
+    if was.word and now.word and was.word.identity != now.word.identity:
+        return [f"{now.name} has joined anew, as {now.word.identity}"]
     if was.state == now.state:
         return []
     if now.state is State.RUNNING:
@@ -541,6 +558,8 @@ def _row(survey: Survey, member: Member) -> dict[str, Any]:
         "version": (word.version or None) if word else None,
         "feature_level": word.feature_level if word else None,
         "role": word.role if word else None,
+        "identity": (word.identity or None) if word else None,
+        "damage": member.damage or None,
         "gossip": {status: list(names) for status, names in member.gossip.items()},
         "gossip_rpc": member.gossip_rpc or None,
         "term": word.term if word else None,

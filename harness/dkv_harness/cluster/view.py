@@ -196,7 +196,7 @@ def _cells(survey: Survey, member: Member) -> dict[str, str | None]:
     return {
         "name": member.name,
         "state": f"{state} ({member.exit_code})" if state is State.DEAD else str(state),
-        "role": survey.role(member) if word else "no answer" if state is State.RUNNING else NONE,
+        "role": survey.role(member) or ("no answer" if state is State.RUNNING else NONE),
         "gossip": described(member.gossip) or NONE,
         "term": _shown(word.term if word else None),
         "commit": _shown(word.commit if word else None),
@@ -207,7 +207,7 @@ def _cells(survey: Survey, member: Member) -> dict[str, str | None]:
         "cpu": _shown(member.cpu_percent, " %"),
         "url": member.url,
         "address": member.rest,
-        "style": _STATE_STYLE[member.state],
+        "style": "red" if member.damage else _STATE_STYLE[member.state],
     }
 
 

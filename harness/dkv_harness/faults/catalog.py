@@ -6,9 +6,10 @@ from collections.abc import Collection, Iterable
 
 from dkv_harness.cluster.layout import ONE_GROUP, REPLICAS, Layout
 from dkv_harness.errors import UsageError
-from dkv_harness.faults import clocks, disks, membership, partitions, power, process, shaping, shards
+from dkv_harness.faults import clocks, corruption, disks, membership, partitions, power, process, shaping, shards
 from dkv_harness.faults.fault import Family, Kind
 from dkv_harness.faults.scenarios import (
+    damaged_election,
     figure_eight,
     late_answers,
     lone_witness,
@@ -70,6 +71,11 @@ _KINDS: tuple[type[Kind], ...] = (
     power.KillAtPoint,
     power.LostAnswers,
     power.KillAtInstall,
+    corruption.FlipBit,
+    corruption.ZeroBlock,
+    corruption.CutFile,
+    corruption.LoseFile,
+    damaged_election.DamagedElection,
     membership.Add,
     membership.Remove,
     membership.SlowRemove,
@@ -108,7 +114,9 @@ def asked(text: str, abilities: Collection[Ability], nodes: int, layout: Layout 
             least = min(KINDS[kind].nodes_min for kind in kinds)
             why = f"nothing here can do that to it ({', '.join(missing)})" if missing else f"it takes {least} nodes"
             raise UsageError(f"this cluster cannot suffer {word!r}: {why}")
-    return possible(chosen(words), abilities, nodes, layout)
+    named = chosen(word for word in words if word != ALL)
+    unasked = () if Ability.DAMAGE in abilities else set(chosen([Family.CORRUPTION])).difference(named)
+    return possible((kind for kind in chosen(words) if kind not in unasked), abilities, nodes, layout)
 
 
 def chosen(words: Iterable[str]) -> tuple[str, ...]:
@@ -136,6 +144,8 @@ def _lack(kind: str, nodes: int, layout: Layout) -> str:
     """Why this layout has no room for the kind; "" if it has."""
     if KINDS[kind].family is Family.SHARDS and layout.groups_min == 1:
         return "it takes dkv with several groups (--groups)"
+    if KINDS[kind].family is Family.CORRUPTION and layout.groups_min > 1 and (layout.replicas or REPLICAS) < 3:
+        return "a group of one or two replicas can lose none, so it takes --replicas 3 or more"
     if kind == shards.MoveReplica.name and (layout.replicas or REPLICAS) >= nodes:
         return "every node holds every group, so it takes fewer --replicas or more nodes"
     if kind == shards.MoveLeader.name and layout.replicas == 1:

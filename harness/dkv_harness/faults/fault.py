@@ -38,6 +38,7 @@ class Family(StrEnum):
     POINTS = "points"
     MEMBERS = "members"
     SHARDS = "shards"
+    CORRUPTION = "corruption"
 
 
 class Fault(msgspec.Struct, frozen=True, kw_only=True):
@@ -99,6 +100,13 @@ class Kind(ABC):
     nodes_min: ClassVar[int] = 1
     claims: ClassVar[bool] = True
     """Whether it has its nodes for itself: no other fault that claims is injected there before it is healed."""
+    changes_voters: ClassVar[bool] = False
+    """Whether a group may have fewer voters while it lasts, so that a damaged node would be no minority there."""
+
+    def excludes(self, other: Kind) -> bool:
+        """Whether the two must not meet: damage is done only while the voters are known, and by one fault at a time."""
+        damaging = [kind.family is Family.CORRUPTION for kind in (self, other)]
+        return all(damaging) or (any(damaging) and (self.changes_voters or other.changes_voters))
 
     @abstractmethod
     def draw(self, rng: random.Random, terrain: Terrain) -> Draft: ...

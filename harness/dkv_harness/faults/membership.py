@@ -73,7 +73,7 @@ class MembersKind(Kind):
     """A change, and the change back."""
 
     family, needs = Family.MEMBERS, frozenset({Ability.MEMBERS})
-    nodes_min = 3
+    nodes_min, changes_voters = 3, True
 
     def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
         return Draft(milli(rng.uniform(*CHANGED_S)), (rng.choice(("leader", "follower")),))
@@ -163,7 +163,7 @@ class SlowRemove(Remove):
 class Transfer(MembersKind):
     """The leadership is handed to a follower."""
 
-    name, claims = "transfer", False
+    name, claims, changes_voters = "transfer", False, False
 
     def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
         return Draft(milli(rng.uniform(0.2, 1.0)), ("follower",))

@@ -149,7 +149,7 @@ class MoveLeader(Moves):
 class AddGroup(ShardsKind):
     """One more group is founded and takes its share of the slots. A cluster with one group is sharded by that."""
 
-    name = "add-group"
+    name, changes_voters = "add-group", True
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         async def add() -> int:

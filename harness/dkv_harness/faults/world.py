@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dkv.slots import HOME
+from dkv_harness.cluster.damage import Aim
 from dkv_harness.cluster.shards import Table
 from dkv_harness.errors import HarnessError, Refused
+from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.links import Links
 from dkv_harness.history.records import NodeSample
 from dkv_harness.system import Link, Members, System
@@ -119,6 +122,21 @@ class Sharding(Protocol):
     async def set_groups(self, at: str, groups: int) -> None: ...
 
 
+class DataFiles(Protocol):
+    """The nodes' data directories."""
+
+    checks_files: bool
+    """Whether a node reads all its files when it starts, so that one that serves again is whole."""
+
+    async def corrupt(self, name: str, aim: Aim, rng: random.Random) -> str:
+        """Damage a file of a node that does not run, and say how. Raises Refused unless a file has changed."""
+        ...
+
+    async def replace_if_refusing(self, name: str) -> bool:
+        """Do what an operator would, if this node has ended over its damage and cannot mend itself. Whether it had."""
+        ...
+
+
 ReadAt = Callable[[Sequence[str]], Awaitable[None]]
 """Sends these nodes reads that the history records, and returns when they are under way."""
 
@@ -162,6 +180,8 @@ class World:
     shards: Sharding | None = None
     busy_keys: Callable[[], Sequence[str]] = tuple
     """The keys of the store that clients used last."""
+    files: DataFiles | None = None
+    damaged: Damaged = field(default_factory=Damaged)
 
     async def seen_since(self, time_s: float) -> View:
         """A view that was begun after ``time_s``, or the newest there is after SEEN_S."""
@@ -239,6 +259,25 @@ class World:
         """The groups, for a fault that moves something between them."""
         assert self.shards is not None, "a fault was planned for a system that cannot be sharded"
         return self.shards
+
+    @property
+    def data_files(self) -> DataFiles:
+        """The data directories, for a fault that damages them."""
+        assert self.files is not None, "a fault was planned for a system whose files are not known"
+        return self.files
+
+    async def tend_damaged(self) -> None:
+        """After a look: note who is mended, and replace who refuses to start, but only while the others serve."""
+        view = self.view
+        self.damaged.see(view.samples, view.at_s)
+        if not any(sample.role in ("leader", "member") for sample in view.samples.values()):
+            return
+        for name in sorted(self.damaged.hit.intersection(view.nodes) - self.claims.keys() - self.leaving):
+            if view.samples[name].process == "dead":
+                with suppress(HarnessError):  # the supervisor is busy; the next look is soon
+                    if await self.data_files.replace_if_refusing(name):
+                        self.lives[name] += 1
+                        self.damaged.note(name, "replaced it", self.clock(), view.samples.values())
 
     async def require(self, name: str, told: Callable[[str], Awaitable[None]]) -> None:
         """As ``tell``, of a node that must be there: it may be just starting. Raises Refused if it has no process."""

@@ -60,7 +60,8 @@ class NodeSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     ``process``: running, paused, dead. ``last``: index of its newest log entry. ``term_at``: of entries, where a system
     tells. ``digest`` belongs to ``applied``. ``vote``: whom it voted for in ``term``. ``settled``: what it says of
-    term, vote and log is on its disk. ``pid``: its process, where a system tells.
+    term, vote and log is on its disk. ``pid``: its process, where a system tells. ``identity``: under which it votes;
+    a node that has lost its data gets another. ``damage``: what it says is wrong with its files, while it waits.
     """
 
     time_s: float
@@ -77,6 +78,8 @@ class NodeSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     vote: str = ""
     settled: bool = True
     pid: int = 0
+    identity: str = ""
+    damage: str = ""
     replicas: tuple[ReplicaSample, ...] = ()
 
 

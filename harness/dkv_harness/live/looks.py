@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
+from typing import Any
 
 import msgspec
 
@@ -44,7 +45,7 @@ class Peer(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """``GET /status``, as far as it is shown. ``role`` is "" while the node starts."""
+    """``GET /status``, as far as it is shown. ``role`` is "" while the node starts, or waits with ``damage``."""
 
     pid: int
     role: str = ""
@@ -60,6 +61,8 @@ class Report(msgspec.Struct, frozen=True):
     peers: dict[str, Peer] = {}
     troubles: tuple[dict[str, str | None], ...] = ()
     groups: tuple[Replica, ...] = ()
+    identity: str = ""
+    damage: dict[str, Any] | None = None
     wall_ms: int | None = None
     clock_s: float | None = None
     """How far its clock is ahead of ours: for whoever heard it to say."""
@@ -71,8 +74,9 @@ class Report(msgspec.Struct, frozen=True):
         if not self.role:
             return None
         indexes = self.commit_index, self.applied_index
+        troubles = troubles_of(self.troubles)
         return Word(
-            self.role, self.term, *indexes, voters, troubles_of(self.troubles), self.clock_s, replicas=self.groups
+            self.role, self.term, *indexes, voters, troubles, self.clock_s, replicas=self.groups, identity=self.identity
         )
 
 

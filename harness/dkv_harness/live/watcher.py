@@ -20,7 +20,7 @@ from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.observe import state_of
 from dkv_harness.cluster.roster import NODES_MAX
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import Member, State, Survey, decisions, sightings
+from dkv_harness.cluster.survey import Member, State, Survey, damage_of, decisions, sightings
 from dkv_harness.errors import HarnessError
 from dkv_harness.live.looks import Look
 from dkv_harness.live.post import Post
@@ -120,6 +120,7 @@ class Watcher:
                 gossip_rpc=node["gossip_rpc"],
                 gossip=seen.nodes.get(node["name"], {}),
                 zone=node.get("zone", ""),
+                damage=damage_of(report.damage) if report else "",
             )
             for node in nodes
         )

@@ -11,6 +11,7 @@ import msgspec
 
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import Draft, Family, Fault, Terrain, milli
+from dkv_harness.faults.scenarios.damaged_election import DamagedElection
 from dkv_harness.faults.shards import AddGroup, Moves, MoveSlots
 from dkv_harness.plan import operations as workloads
 from dkv_harness.plan.plan import Operation, Plan, described
@@ -48,6 +49,8 @@ GAP_S = (0.3, 1.6)
 """Mean time between the starts of two faults; drawn once a seed."""
 RECOVER_S = 1.8
 """A node whose process ended needs a second of processor time to start, and the log of what it missed."""
+MEND_S = 4.0
+"""A damaged node needs so long to start, to join anew and to get its vote."""
 TOTAL_S_MAX = 4.0
 """Longest planned outage of everything; starting all nodes comes on top."""
 SHORTEST_S = 0.2
@@ -99,6 +102,9 @@ def _weights(rng: random.Random, kinds: Sequence[str], families: Sequence[Family
         mass = FAMILIES.get(family, 1.0) * (0.3 + rng.expovariate(1.0))
         parts = [0.2 + rng.random() for _ in drawn]
         weights |= {kind: milli(mass * part / sum(parts)) for kind, part in zip(drawn, parts, strict=True)}
+    damaging = [weight for kind, weight in weights.items() if KINDS[kind].family is Family.CORRUPTION]
+    if damaging and DamagedElection.name in kinds:  # Healthy nodes cover up for nearly all other damage.
+        weights[DamagedElection.name] = milli(sum(damaging))
     if AddGroup.name in kinds:  # It comes first, and then seldom, since groups never get fewer.
         weights[AddGroup.name] = ADD_GROUP_WEIGHT
     if MoveSlots.name in kinds:  # Slots that move are to meet every other kind of fault.
@@ -158,7 +164,8 @@ def _fitting(
 ) -> Fault | None:
     """The fault at the first moment from ``now`` on at which it fits; None if that is too far away."""
     limit_s = TOTAL_S_MAX if KINDS[kind].lost(draft, terrain) > terrain.spare else end_s
-    ends = (milli(other.end_s + recover_s) for other in faults for recover_s in (0.0, RECOVER_S))
+    ends = [milli(other.end_s + recover_s) for other in faults for recover_s in (0.0, RECOVER_S)]
+    ends += [milli(other.end_s + MEND_S) for other in faults if KINDS[kind].excludes(KINDS[other.kind])]
     for start_s in (now, *sorted(end for end in ends if now < end <= now + WAIT_S_MAX)):
         fault = _placed(draft, kind, len(faults) + 1, start_s, milli(min(draft.duration_s, limit_s, end_s - start_s)))
         if fault.duration_s >= SHORTEST_S and fits(fault, faults, terrain):
@@ -183,6 +190,8 @@ def fits(fault: Fault, others: Sequence[Fault], terrain: Terrain) -> bool:
         return False
     if isinstance(KINDS[fault.kind], Moves) and any(o.kind == fault.kind and overlaps(fault, o, 0.0) for o in others):
         return False  # The cluster makes one move after the other, so the second fault would only wait.
+    if any(KINDS[fault.kind].excludes(KINDS[other.kind]) and overlaps(fault, other, MEND_S) for other in others):
+        return False
     at_once = [other for other in others if overlaps(fault, other, RECOVER_S)]
     lost = KINDS[fault.kind].lost(fault, terrain)
     taken = [KINDS[other.kind].lost(other, terrain) for other in at_once]

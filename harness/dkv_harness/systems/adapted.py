@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import random
+import shutil
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from dkv_harness.cluster import ports, roster, startup
+from dkv_harness.cluster import data_files, ports, roster, startup
+from dkv_harness.cluster.damage import Aim
 from dkv_harness.cluster.roster import HERE, Places, Roster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.waking import Patience
-from dkv_harness.errors import NodeDied, Undecided
+from dkv_harness.errors import NodeDied, Undecided, in_words
 from dkv_harness.history.records import NodeSample
 from dkv_harness.system import Ability, NotApplied, Unknown
+from dkv_harness.systems import crashes
 from dkv_harness.systems.adapted_client import AdaptedClient, answer_of, status_of
 from dkv_harness.systems.adapter import Adapter, Node, Role, Status
 from dkv_harness.systems.network_kernel import KernelNetwork
@@ -63,6 +66,8 @@ def abilities_of(adapter: type[Adapter], *, has_kernel: bool) -> frozenset[Abili
 class AdaptedSystem(Supervised):
     """See ``system.System``. Raises Refused if the system is not installed."""
 
+    checks_files = False
+
     def __init__(
         self,
         name: str,
@@ -81,6 +86,8 @@ class AdaptedSystem(Supervised):
         self._count, self._port_offset = count, port_offset
         self._places: Places = kernel.place if kernel else lambda _: HERE
         self._rng = random.Random()
+        self._copies: dict[str, Path] = {}
+        """The data directories of damaged nodes as they were before, for as long as these have not answered again."""
 
     async def start(self) -> None:
         """Returns when every node has a role and a write was acknowledged. Raises HarnessError."""
@@ -111,16 +118,45 @@ class AdaptedSystem(Supervised):
 
     async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
         """Every node now. An adapter's digests belong to no index, so they are compared only at rest."""
+        copies = dict(self._copies)
         processes = {name: process for name, (_, process) in (await self._processes()).items()}
-        running = [node for node in self.layout if processes[node.name] == "running"]
+        running = [node for node in self.layout if processes.get(node.name) == "running"]
         answers = await asyncio.gather(*(status_of(self.adapter, node, self.layout) for node in running))
         told = {node.name: status for node, status in zip(running, answers, strict=True) if status}
+        for name in told.keys() & copies.keys():
+            self._copies.pop(name, None)  # It may have promised something since, which the copy lacks.
         return [_sample(name, process, told) for name, process in processes.items()]
 
     async def digests(self) -> Mapping[str, str | None]:
         """Of each node's own copy; None for a node that does not tell."""
-        answers = await asyncio.gather(*(answer_of(self.adapter.digest(node), DIGEST_S) for node in self.layout))
-        return {node.name: answer for node, answer in zip(self.layout, answers, strict=True)}
+        nodes = [node for node in self.layout if node.name in self.nodes]
+        answers = await asyncio.gather(*(answer_of(self.adapter.digest(node), DIGEST_S) for node in nodes))
+        return {node.name: answer for node, answer in zip(nodes, answers, strict=True)}
+
+    # ---- faults.world.DataFiles
+
+    async def corrupt(self, name: str, aim: Aim, rng: random.Random) -> str:
+        """The files that the adapter wrote are configuration, and are spared."""
+        (node,), data = (node for node in self.layout if node.name == name), self.run_dir.data(name)
+        async with self._on_files:
+            await self._require_stopped(name)
+            if name not in self._copies:
+                self._copies[name] = _copied(data, data.with_name("data.before"))
+            damage = data_files.corrupt(data, aim, rng, [*self.adapter.files(node, self.layout)])
+            self.arm(name, crashes.DAMAGE)
+            return damage.sentence
+
+    async def replace_if_refusing(self, name: str) -> bool:
+        """No adapter tells how to replace a node. One that never answered gets its files back; another one is lost."""
+        async with self._on_files:
+            if not await self._has_refused(name):
+                return False
+            if (copy := self._copies.pop(name, None)) is None:
+                await self.write_off([name])
+            else:
+                _copied(copy, self.run_dir.data(name))
+                await self._start([name])
+            return True
 
     async def _lacking(self) -> str:
         """Why the cluster does not serve yet, or "". Raises NodeDied."""
@@ -138,6 +174,12 @@ class AdaptedSystem(Supervised):
         finally:
             await client.close()
         return ""
+
+
+def _copied(source: Path, target: Path) -> Path:
+    with in_words():
+        shutil.rmtree(target, ignore_errors=True)
+        return shutil.copytree(source, target, symlinks=True)
 
 
 def _sample(name: str, process: str, told: Mapping[str, Status]) -> NodeSample:

@@ -2,7 +2,7 @@
 
 Pure: the supervisor's log and the nodes' logs in, sentences out. A *life* is one process of a node, from start to end.
 An end that a fault brought about (a kill point, a failing disk) is no crash, if the node was *armed* in that life; a
-broken assertion always is one.
+broken assertion always is one. A node that cannot mend itself is armed in all lives from a damage to its replacement.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from dkv_harness.errors import describe_exit
 STOPPED = frozenset({0, -signal.SIGTERM, -signal.SIGKILL, 128 + signal.SIGTERM})
 """Exit codes of a node that was asked to stop: in order, before it knew that signal, after its grace, as Java."""
 ASSERTION = "AssertionError"
+DAMAGE, REPLACED = "damage", "replaced"
 NO_ROOM = b"dkv: no room on the disk"
 
 Sign = Callable[[str], str | None]
@@ -38,7 +39,8 @@ class Life:
 
 @dataclass(frozen=True, slots=True)
 class Armed:
-    """From byte ``at`` of its log on, this node may end by itself. ``by``: points, disk or full."""
+    """From byte ``at`` of its log on, this node may end by itself. ``by``: points, disk, full or DAMAGE, which
+    REPLACED takes back."""
 
     node: str
     at: int
@@ -63,17 +65,24 @@ def with_the_living(over: Sequence[Life], nodes: Iterable[str]) -> list[Life]:
     return [*over, *(Life(node, ends.get(node, 0)) for node in nodes)]
 
 
-def sentences(life: Life, log: bytes, armed: Iterable[Armed], sign: Sign) -> Iterator[str]:
+def sentences(life: Life, log: bytes, armed: Sequence[Armed], sign: Sign) -> Iterator[str]:
     """What went wrong in this life: how it ended, and the first bad line of its log."""
     by = {arm.by for arm in armed if arm.node == life.node and _covers(life, arm.at)}
     had_no_room = "full" in by and life.exit_code == NodeExit.REFUSED and NO_ROOM in log[life.start : life.end]
-    if not had_no_room and (ending := _ending(life, by)) is not None:
+    has_damage = is_damaged(life, armed)
+    if not had_no_room and not has_damage and (ending := _ending(life, by)) is not None:
         yield f"{life.node} {ending}"
     for line in log[life.start : life.end].decode(errors="replace").splitlines():
         wrong = sign(line)
-        if wrong is not None and not ("disk" in by and ASSERTION not in wrong):
+        if wrong is not None and not (("disk" in by or has_damage) and ASSERTION not in wrong):
             yield f"{life.node} logged: {wrong}"
             return
+
+
+def is_damaged(life: Life, armed: Iterable[Armed]) -> bool:
+    """Whether this life began on damaged files, over which it may end."""
+    marks = [arm.by for arm in armed if arm.node == life.node and arm.by in (DAMAGE, REPLACED) and arm.at <= life.start]
+    return marks[-1:] == [DAMAGE]
 
 
 def _covers(life: Life, at: int) -> bool:

@@ -13,8 +13,9 @@ from typing import Any
 
 from dkv.client import AsyncClient, DkvError
 from dkv.client.watch_aio import AsyncWatch
-from dkv_harness.cluster import growth, moves, observe, security, shards, startup
+from dkv_harness.cluster import corruption, damage_log, growth, moves, observe, security, shards, startup
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.damage import Aim
 from dkv_harness.cluster.exchange import (
     ANONYMOUS,
     KeptConnections,
@@ -27,8 +28,8 @@ from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.links import documents
 from dkv_harness.cluster.roster import HERE, Place, Roster
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import statuses
-from dkv_harness.errors import Undecided
+from dkv_harness.cluster.survey import damage_of, statuses
+from dkv_harness.errors import Undecided, in_words
 from dkv_harness.history.records import NodeSample, ReplicaSample
 from dkv_harness.system import Ability, Change, Link, Network, NotApplied, Shape, Unknown
 from dkv_harness.systems import crashes, network_kernel
@@ -128,6 +129,7 @@ class DkvSystem(Supervised):
 
     name = "dkv"
     abilities = frozenset(Ability)
+    checks_files = True
 
     def __init__(
         self,
@@ -152,6 +154,8 @@ class DkvSystem(Supervised):
         self.cluster = Cluster(run_dir, random.Random(), lambda _: None, election_s=0.0)
         self.make_client: MakeClient = DkvClient
         self._addresses: dict[str, str] = {}
+        self._refusing: set[str] = set()
+        """Nodes that last said that they do not mend damage themselves: by ``--on-damage stop``, or by their age."""
         self._adding = asyncio.Lock()  # two at once would both prepare the place of the next number
         self.ports = FaultPorts(self._fault_address, self._within, self.arm)
         self.hook = HookNetwork(self.ports, lambda: self.nodes)
@@ -276,10 +280,42 @@ class DkvSystem(Supervised):
         )
         told = dict(zip(asked, replies, strict=False))
         hashes = dict(zip(asked, replies[len(asked) :], strict=False))
+        bodies = {name: _body(told.get(name), pid=facts["pid"]) for name, (facts, _) in processes.items()}
+        for name, body in bodies.items():
+            if "config" in body:
+                (self._refusing.discard if body["config"].get("on_damage") == "mend" else self._refusing.add)(name)
         return [
-            sample(name, process, _body(told.get(name), pid=facts["pid"]), _body(hashes.get(name)))
-            for name, (facts, process) in processes.items()
+            sample(name, process, bodies[name], _body(hashes.get(name))) for name, (_, process) in processes.items()
         ]
+
+    def crashes(self) -> Sequence[str]:
+        """As of ``Supervised``, and every report of damage that the testbed did not do: a crash is no damage."""
+        outs = sorted(self.run_dir.path.glob("nodes/*"))
+        uncaused = {home.name: damage_log.read(self.run_dir.out(home.name)).uncaused for home in outs}
+        told = "{} reported damage, although the testbed had not damaged these files: {}"
+        return [*(told.format(name, whats[0]) for name, whats in uncaused.items() if whats), *super().crashes()]
+
+    # ---- faults.world.DataFiles
+
+    async def corrupt(self, name: str, aim: Aim, rng: random.Random) -> str:
+        async with self._on_files:
+            await self._require_stopped(name)
+            damage = corruption.damage_node(self.run_dir, name, aim, rng)
+            if name in self._refusing:
+                self.arm(name, crashes.DAMAGE)
+            return damage.sentence
+
+    async def replace_if_refusing(self, name: str) -> bool:
+        """As dkv's manual says: its data directory is moved away, and it joins anew."""
+        async with self._on_files:
+            if not await self._has_refused(name):
+                return False
+            data = self.run_dir.data(name)
+            with in_words():
+                data.rename(data.with_name(f"data.damaged-{len([*data.parent.glob('data.damaged-*')]) + 1}"))
+            self.arm(name, crashes.REPLACED)
+            await self._start([name])
+            return True
 
     # ---- faults.world.Sharding
 
@@ -359,9 +395,9 @@ class DkvSystem(Supervised):
 
 
 def sample(name: str, process: str, status: Mapping[str, Any], digest: Mapping[str, Any]) -> NodeSample:
-    """What a node says of itself; one that says nothing, or is still starting, has no role."""
+    """What a node says of itself; one that says nothing, is still starting or is damaged has no role."""
     if "role" not in status:
-        return NodeSample(time_s=0.0, node=name, process=process)
+        return NodeSample(time_s=0.0, node=name, process=process, damage=damage_of(status.get("damage")))
     return NodeSample(
         time_s=0.0,
         node=name,
@@ -377,6 +413,7 @@ def sample(name: str, process: str, status: Mapping[str, Any], digest: Mapping[s
         vote=status.get("vote") or "",
         settled=status.get("phase") == "idle",
         pid=status.get("pid", 0),
+        identity=status.get("identity", ""),
         replicas=_replicas(status, digest),
     )
 

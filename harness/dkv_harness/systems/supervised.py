@@ -44,6 +44,8 @@ class Supervised:
         self._facts: dict[str, dict[str, Any]] = {}
         self._armed: list[Armed] = []
         self._written_off: set[str] = set()
+        self._on_files = asyncio.Lock()
+        """Held while a data directory is changed, and while nodes are started: no process may begin in between."""
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -66,7 +68,8 @@ class Supervised:
 
     async def launch(self, names: Sequence[str]) -> None:
         """Start those that do not run, from their data. It waits only for those that are still ending."""
-        await self._ask("start", GRACE_S + ANSWER_S, names=list(names))
+        async with self._on_files:
+            await self._start(names)
 
     async def pause(self, names: Sequence[str]) -> None:
         """SIGSTOP; returns when they stand still, which one in the middle of an fsync does a little later."""
@@ -103,6 +106,21 @@ class Supervised:
             for life in crashes.with_the_living(over, sorted(names))
             for sentence in crashes.sentences(life, logs[life.node], self._armed, self._sign)
         ]
+
+    async def _start(self, names: Sequence[str]) -> None:
+        await self._ask("start", GRACE_S + ANSWER_S, names=list(names))
+
+    async def _require_stopped(self, name: str) -> None:
+        await self._refresh()
+        if name not in self._facts or self._facts[name]["running"]:
+            raise Refused("it runs again, or is no member any more")
+
+    async def _has_refused(self, name: str) -> bool:
+        """Whether the node has ended by itself over damaged files."""
+        await self._refresh()
+        if (facts := self._facts.get(name)) is None or facts["running"] or facts["asked"] != "start":
+            return False
+        return crashes.is_damaged(crashes.Life(name, facts["log_start"]), self._armed)
 
     def _log(self, name: str) -> bytes:
         try:

@@ -1,0 +1,69 @@
+"""The verb ``corrupt``: damage a file of a stopped node, unless that would leave a group without a healthy majority."""
+
+from __future__ import annotations
+
+import random
+
+from dkv_harness.cluster import damage_log, data_files, observe
+from dkv_harness.cluster.damage import Aim, Damage
+from dkv_harness.cluster.layout import REPLICAS
+from dkv_harness.cluster.roster import Roster
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.survey import Survey, quorum
+from dkv_harness.errors import Refused
+from dkv_harness.terminal import counted
+
+
+def corrupt(run_dir: RunDir, name: str, aim: Aim, seed: int, *, force: bool) -> tuple[Damage, list[str]]:
+    """Returns what was done, and sentences about it. The cluster may be down. Raises Refused, UsageError."""
+    roster = run_dir.load()
+    if roster is None:
+        raise Refused(f"there is no cluster in {run_dir.path}: `dkv-harness up` makes one")
+    roster.node(name)
+    survey = None if run_dir.supervisor_pid() is None else observe.survey(run_dir)
+    if survey is not None and survey.member(name).pid is not None:
+        raise Refused(
+            f"{name} runs, and only the files of a stopped node are damaged; nothing was changed. "
+            f"`dkv-harness kill {name}` or `dkv-harness stop {name}` ends it"
+        )
+    unmended = {other for other in roster.names if damage_log.read(run_dir.out(other)).is_pending}
+    danger = _danger(roster, survey, name, unmended)
+    if danger and not force:
+        raise Refused(f"{danger}, so acknowledged writes may be lost; nothing was changed. --force does it anyway")
+    try:
+        damage = damage_node(run_dir, name, aim, random.Random(seed))
+    except Refused as refusal:
+        raise Refused(f"{name} cannot be damaged so: {refusal}") from refusal
+    told = [f"{name}: {damage.sentence}, by seed {seed}"]
+    if danger:
+        told.append(f"WARNING: {danger}, so acknowledged writes may be lost")
+    return damage, [*told, f"`dkv-harness {'up' if survey is None else f'start {name}'}` shows what {name} makes of it"]
+
+
+def damage_node(run_dir: RunDir, name: str, aim: Aim, rng: random.Random) -> Damage:
+    """Damage a file of a stopped node of dkv, and note that for later commands. Raises Refused."""
+    damage = data_files.corrupt(run_dir.data(name), aim, rng, data_files.SET_ASIDE)
+    damage_log.note_corrupted(run_dir.out(name), damage.sentence)
+    return damage
+
+
+def _danger(roster: Roster, survey: Survey | None, name: str, unmended: set[str]) -> str:
+    """Why no healthy majority would be left in some group; "" if one would."""
+    damaged = unmended | {name}
+    for title, voters in _groups(roster, survey, sorted(damaged)).items():
+        if name in voters and len(set(voters) - damaged) < quorum(len(voters)):
+            others = ", ".join(sorted(damaged.intersection(voters) - {name}))
+            beside = f", and {others} not mended yet" if others else ""
+            return f"with {name} damaged{beside}, {title} of {counted(len(voters), 'voter')} has no healthy majority"
+    return ""
+
+
+def _groups(roster: Roster, survey: Survey | None, damaged: list[str]) -> dict[str, tuple[str, ...]]:
+    """The voters of each group. Where no node tells the table, the worst is assumed: one group has all the damaged."""
+    groups = {"the cluster": survey.voters if survey else roster.names}
+    if survey is not None and survey.table is not None:
+        return groups | {f"group {number}": its.voters for number, its in survey.groups.items()}
+    if roster.layout.groups_min > 1:
+        damaged_first = (*damaged, *(name for name in roster.names if name not in damaged))
+        groups["a group"] = damaged_first[: max(len(damaged), roster.layout.replicas or REPLICAS)]
+    return groups

@@ -1,0 +1,146 @@
+"""Chooses the damage that is done to a data directory: which file, where, and what happens to it.
+
+Pure: descriptions of files and a seeded generator in, one ``Damage`` out. It knows no file's name or format, so it
+serves any system. It aims where damage tells most: at files that were written lately, and at bytes that hold data,
+since logs are often preallocated with zeros. Every file can be hit all the same.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import TYPE_CHECKING
+
+from dkv_harness.errors import Refused
+
+if TYPE_CHECKING:
+    import random
+
+BLOCK_BYTES = 4096
+"""What a disk loses or misplaces at once."""
+OTHER_CONTENTS_SHARE = 0.3
+"""Of blocks that are overwritten: with random bytes in place of zeros."""
+EMPTIED_SHARE = 0.1
+"""Of files that are cut: to no bytes at all, as a file system's repair leaves them."""
+NAMES_SHOWN_MAX = 12
+
+
+class DamageKind(StrEnum):
+    """The ways in which a disk gives back something else than was flushed."""
+
+    FLIP_BIT = "flip-bit"
+    ZERO_BLOCK = "zero-block"
+    CUT_FILE = "cut-file"
+    LOSE_FILE = "lose-file"
+
+
+@dataclass(frozen=True, slots=True)
+class DataFile:
+    """A file as far as the choice depends on it."""
+
+    name: str
+    """Its path within the data directory."""
+    size_bytes: int
+    written_ns: int
+    extents: tuple[range, ...]
+    """For each block that is not all zeros, the offsets from its first to its last byte that is not zero."""
+
+
+@dataclass(frozen=True, slots=True)
+class Aim:
+    """What somebody asks for. What is None is drawn."""
+
+    kind: DamageKind | None = None
+    file: str | None = None
+    offset: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Damage:
+    """One change to one file: ``data`` is written at ``offset``, the file is cut there, or it is deleted."""
+
+    kind: DamageKind
+    file: DataFile
+    offset: int = 0
+    data: bytes = b""
+    """Of a block: its new contents."""
+    bit: int = 0
+
+    @property
+    def sentence(self) -> str:
+        """Exactly what is done, in the past tense."""
+        name, size = self.file.name, f"{self.file.size_bytes} bytes"
+        match self.kind:
+            case DamageKind.FLIP_BIT:
+                return f"flipped bit {self.bit} of byte {self.offset} of {name} ({size})"
+            case DamageKind.ZERO_BLOCK:
+                span = f"bytes {self.offset} to {self.offset + len(self.data) - 1} of {name} ({size})"
+                return f"overwrote {span} with random bytes" if any(self.data) else f"zeroed {span}"
+            case DamageKind.CUT_FILE:
+                return f"cut {name} from {size} to {self.offset}"
+            case DamageKind.LOSE_FILE:
+                return f"deleted {name} ({size})"
+
+
+def extent_of(block: bytes, offset: int) -> range:
+    """The part of a block at ``offset`` that holds data; empty if it is all zeros."""
+    return range(offset + len(block) - len(block.lstrip(b"\0")), offset + len(block.rstrip(b"\0")))
+
+
+def choose(files: Sequence[DataFile], aim: Aim, rng: random.Random) -> Damage:
+    """A damage that changes one of ``files``. Raises Refused if there is none that fits ``aim``."""
+    able = {kind: [file for file in files if _fits(file, kind, aim)] for kind in DamageKind if aim.kind in (None, kind)}
+    if not (kinds := [kind for kind in able if able[kind]]):
+        raise Refused(f"{_why_not(files, aim)}; nothing was changed")
+    kind = rng.choice(kinds)
+    file = _pick(able[kind], rng)
+    if kind is DamageKind.LOSE_FILE:
+        return Damage(kind, file)
+    offset = _place(file, rng) if aim.offset is None else aim.offset
+    assert 0 <= offset < file.size_bytes, "damage lies within its file"
+    if kind is DamageKind.FLIP_BIT:
+        return Damage(kind, file, offset, bit=rng.randrange(8))
+    if kind is DamageKind.CUT_FILE:
+        return Damage(kind, file, 0 if aim.offset is None and rng.random() < EMPTIED_SHARE else offset)
+    return _overwritten(file, offset - offset % BLOCK_BYTES, rng)
+
+
+def _fits(file: DataFile, kind: DamageKind, aim: Aim) -> bool:
+    if aim.file not in (None, file.name):
+        return False
+    return aim.offset is None if kind is DamageKind.LOSE_FILE else (aim.offset or 0) < file.size_bytes
+
+
+def _why_not(files: Sequence[DataFile], aim: Aim) -> str:
+    sizes = {file.name: file.size_bytes for file in files}
+    if not sizes:
+        return "its data directory has no files"
+    if aim.file is not None and aim.file not in sizes:
+        more = ", …" if len(sizes) > NAMES_SHOWN_MAX else ""
+        return f"it has no file {aim.file}: there are {', '.join(sorted(sizes)[:NAMES_SHOWN_MAX])}{more}"
+    if aim.kind is DamageKind.LOSE_FILE:
+        return f"{aim.kind} takes the whole file, and no offset"
+    name = aim.file or max(sizes, key=sizes.__getitem__)
+    return f"{name}{'' if aim.file else ', its largest file,'} has {sizes[name]} bytes, and no byte {aim.offset or 0}"
+
+
+def _pick(files: Sequence[DataFile], rng: random.Random) -> DataFile:
+    """The k-th newest file weighs 1/k, times the logarithm of its data: a log counts for more than a pid file."""
+    newest_first = sorted(files, key=lambda file: (-file.written_ns, file.name))
+    weights = [math.log2(2 + len(file.extents)) / rank for rank, file in enumerate(newest_first, 1)]
+    return rng.choices(newest_first, weights)[0]
+
+
+def _place(file: DataFile, rng: random.Random) -> int:
+    return rng.choice(rng.choice(file.extents) if file.extents else range(file.size_bytes))
+
+
+def _overwritten(file: DataFile, start: int, rng: random.Random) -> Damage:
+    """Zeros would not change a block that holds none but zeros, so that one always gets other contents."""
+    size_bytes = min(BLOCK_BYTES, file.size_bytes - start)
+    has_data = any(start <= extent.start < start + BLOCK_BYTES for extent in file.extents)
+    if has_data and rng.random() >= OTHER_CONTENTS_SHARE:
+        return Damage(DamageKind.ZERO_BLOCK, file, start, bytes(size_bytes))
+    return Damage(DamageKind.ZERO_BLOCK, file, start, bytes([rng.randrange(1, 256)]) + rng.randbytes(size_bytes - 1))

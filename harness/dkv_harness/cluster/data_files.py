@@ -1,0 +1,62 @@
+"""Reads a stopped node's data directory, and does to it the damage that ``damage`` chooses."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Collection, Iterator
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+from dkv_harness.cluster.damage import BLOCK_BYTES, Aim, Damage, DamageKind, DataFile, choose, extent_of
+from dkv_harness.errors import Refused, in_words
+
+SET_ASIDE = ("set-aside-*/*",)
+"""What a node of dkv has moved out of its way, and never reads again."""
+_ZEROS = bytes(BLOCK_BYTES)
+
+
+def corrupt(directory: Path, aim: Aim, rng: random.Random, spared: Collection[str] = ()) -> Damage:
+    """Damage one file, but none that matches a pattern of ``spared``. Raises Refused unless a file has changed."""
+    with in_words():
+        damage = choose(scan(directory, spared), aim, rng)
+        apply(directory, damage)
+    return damage
+
+
+def scan(directory: Path, spared: Collection[str] = ()) -> list[DataFile]:
+    """Every regular file below ``directory``. Links are not followed, so nothing outside of it is ever damaged."""
+    paths = (Path(folder, name) for folder, _, names in os.walk(directory) for name in names)
+    files = []
+    for path in sorted(path for path in paths if path.is_file() and not path.is_symlink()):
+        name, status = path.relative_to(directory).as_posix(), path.stat()
+        if not any(fnmatchcase(name, pattern) for pattern in spared):
+            files.append(DataFile(name, status.st_size, status.st_mtime_ns, tuple(_extents(path))))
+    return files
+
+
+def apply(directory: Path, damage: Damage) -> None:
+    """In place, and with the file's times as they were: a disk that fails tells nobody. Raises Refused, OSError."""
+    path = directory / damage.file.name
+    if damage.kind is DamageKind.LOSE_FILE:
+        path.unlink()
+        return
+    before = path.stat()
+    with path.open("r+b") as file:
+        file.seek(damage.offset)
+        old = file.read(len(damage.data) or 1)
+        if not old or old == damage.data:
+            raise Refused(f"{path} would be the same afterwards; nothing was changed")
+        file.seek(damage.offset)
+        if damage.kind is DamageKind.CUT_FILE:
+            file.truncate()
+        else:
+            file.write(damage.data or bytes([old[0] ^ (1 << damage.bit)]))
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+def _extents(path: Path) -> Iterator[range]:
+    with path.open("rb") as file:
+        for number, block in enumerate(iter(lambda: file.read(BLOCK_BYTES), b"")):
+            if block != _ZEROS and (extent := extent_of(block, number * BLOCK_BYTES)):
+                yield extent

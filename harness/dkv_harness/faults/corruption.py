@@ -1,0 +1,111 @@
+"""Damage to what was flushed: a node is stopped, one of its files is changed, and it is started again.
+
+Healing only starts the node. It mends itself beside the faults that follow, or refuses to start and is replaced as its
+manual says (``World.tend_damaged``). Until then it counts as damaged (``dkv_harness.faults.damaged``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from dkv_harness.cluster.damage import Aim, DamageKind
+from dkv_harness.errors import Refused
+from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.process import some
+from dkv_harness.faults.world import World
+from dkv_harness.system import Ability
+
+if TYPE_CHECKING:
+    import random
+
+DOWN_S = (0.2, 1.0)
+STOPPED_SHARE = 0.25
+"""Of these faults, end their nodes in order: that leaves other files behind than a kill does."""
+SPARE_S, LOOK_S = 3.0, 0.2
+"""For the groups to have a node to spare: a change of their voters is under way."""
+
+
+async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Sequence[str] = ()) -> list[str]:
+    """Those of ``wanted`` that may be damaged now, or else one of ``others``. Raises Refused if there is none."""
+    give_up = world.clock() + SPARE_S
+    while True:
+        await world.look()
+        samples = world.view.samples
+        free = [name for name in others if world.claims.get(name, fault.number) == fault.number]
+        chosen = world.damaged.allowed(wanted, samples, world.leaving)
+        if chosen := chosen or world.damaged.allowed(free, samples, world.leaving)[:1]:
+            world.claims |= dict.fromkeys(chosen, fault.number)
+            return chosen
+        if world.clock() > give_up:
+            counted = ", ".join(sorted(world.damaged.counted))
+            beside = f" beside {counted}, which may still be damaged" if counted else ""
+            raise Refused(f"some group cannot spare a voter{beside}: nothing was damaged")
+        await world.sleep(LOOK_S)
+
+
+async def damage(world: World, names: Sequence[str], aim: Aim, rng: random.Random) -> str:
+    """Damage a file of each of these stopped nodes, and say how. Raises Refused if no file has changed."""
+    told, before = [], world.view.samples.values()
+    for name in names:
+        try:
+            what = await world.data_files.corrupt(name, aim, rng)
+        except Refused as refusal:
+            told.append(f"{name} was not damaged: {refusal}")
+            continue
+        world.damaged.note(name, what, world.clock(), before)
+        told.append(f"{name}: {what}")
+    if not any(sentence.startswith(f"{name}: ") for name, sentence in zip(names, told, strict=True)):
+        raise Refused("; ".join(told))
+    return "; ".join(told)
+
+
+class Corruption(Kind):
+    """Its name is the kind of damage. ``stopped``: by SIGTERM. ``file`` and ``offset`` are given only by hand."""
+
+    family, needs = Family.CORRUPTION, frozenset({Ability.PROCESS})
+    nodes_min = 3
+
+    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+        return Draft(milli(rng.uniform(*DOWN_S)), some(rng, terrain), {"stopped": rng.random() < STOPPED_SHARE})
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        is_named = set(fault.targets) == set(nodes)
+        again = [] if is_named else [name for name in world.view.nodes if name in world.damaged.counted]
+        names = await victims(world, fault, nodes, again)
+        if is_named and len(names) < len(nodes):
+            raise Refused(f"{', '.join(nodes)} would be no minority in some group: nothing was damaged")
+        aim = Aim(DamageKind(self.name), fault.parameters.get("file"), fault.parameters.get("offset"))
+        await (world.system.terminate if fault.parameters.get("stopped") else world.system.kill)(names)
+        return Injection(tuple(names), detail=await damage(world, names, aim, rng), at_s=world.clock())
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        return True  # ``damage`` raises unless a file has changed
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        claimed = [name for name, number in world.claims.items() if number == fault.number]
+        await world.launch(await world.dead(list(dict.fromkeys([*injection.nodes, *claimed]))))
+
+
+class FlipBit(Corruption):
+    """One bit is inverted."""
+
+    name = DamageKind.FLIP_BIT.value
+
+
+class ZeroBlock(Corruption):
+    """One aligned block of 4 KiB is zeroed, or gets other contents."""
+
+    name = DamageKind.ZERO_BLOCK.value
+
+
+class CutFile(Corruption):
+    """A file loses its end."""
+
+    name = DamageKind.CUT_FILE.value
+
+
+class LoseFile(Corruption):
+    """A file is gone."""
+
+    name = DamageKind.LOSE_FILE.value

@@ -1,0 +1,72 @@
+"""An election between nodes that are behind and one that is damaged, while the healthy ones are still down.
+
+As many followers as the cluster can spare are away while writes are acknowledged. Then all others die, and a file of
+one of them is damaged. That node and those that were away start first. They are a majority, in which only the damaged
+node ever had those writes: if it votes as if it had never acknowledged them, they are lost for good.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from dkv_harness.cluster.damage import Aim
+from dkv_harness.errors import Refused
+from dkv_harness.faults.corruption import Corruption, damage, victims
+from dkv_harness.faults.fault import Draft, Fault, Injection, Terrain, milli
+from dkv_harness.faults.process import look_until, watch_closely
+from dkv_harness.faults.world import World
+
+if TYPE_CHECKING:
+    import random
+
+BEHIND_S = (0.4, 1.0)
+"""For a hundred writes that the absent followers lack."""
+START_S = 10.0
+"""For the first nodes to answer or to end: a second of processor time each, on a busy machine."""
+ELECTION_S, LAST_S = 2.5, 0.5
+"""For them to elect one of themselves, if they can: two election timeouts; and beyond the plan, if they had that."""
+SERVING_S = 0.7
+"""For clients to read from such a leader, and to write over what it lacks."""
+
+
+class DamagedElection(Corruption):
+    """``behind_s``: how long the followers are away before the others die. The kind of damage is drawn."""
+
+    name = "damaged-election"
+
+    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+        behind_s = milli(rng.uniform(*BEHIND_S))
+        return Draft(milli(behind_s + ELECTION_S + SERVING_S), ("all",), {"behind_s": behind_s})
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        if len(nodes) < max(self.nodes_min, len(world.view.nodes)):
+            raise Refused("some nodes are taken by another fault")
+        (victim,) = await victims(world, fault, (), rng.sample(nodes, len(nodes)))
+        followers = [name for name in nodes if name not in (victim, world.view.leader)]
+        behind = rng.sample(followers, Terrain(len(nodes)).spare)
+        others = [name for name in nodes if name not in (victim, *behind)]
+        # Of an even number, one more must start early for a majority. It is up to date, unlike these.
+        first = [victim, *behind, *others[: 1 - len(nodes) % 2]]
+        await world.system.kill(behind)
+        await watch_closely(world, fault.parameters["behind_s"])
+        await world.system.kill([victim, *others])
+        at_s = world.clock()
+        what = await damage(world, [victim], Aim(), rng)
+        await world.launch(first)
+        detail = f"{what}; it starts first, with {', '.join(behind)}, which had been away"
+        return Injection(nodes, detail=detail, facts={name: {} for name in first}, at_s=at_s)
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        """On a busy machine the first nodes get more time than was planned, or they could never elect."""
+
+        def have_started() -> bool:
+            samples = (world.view.samples[name] for name in injection.facts if name in world.view.samples)
+            return all(sample.role or sample.damage or sample.process == "dead" for sample in samples)
+
+        await world.look()
+        election_s = LAST_S if have_started() else ELECTION_S
+        await look_until(world, START_S, have_started)
+        if await look_until(world, election_s, lambda: bool(world.view.leader)):
+            await world.read_at([world.view.leader])
+            await watch_closely(world, SERVING_S)
+        return True  # ``damage`` raises unless a file has changed
