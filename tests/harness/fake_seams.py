@@ -1,12 +1,14 @@
-"""The fake system's fault ports, which remember what they are told, its changes of members, and its gossip."""
+"""The fake system's fault ports, which remember what they are told, its changes of members, files and gossip."""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
+import random
 from collections.abc import Mapping
 from typing import Any
 
+from dkv_harness.cluster.damage import Aim
 from dkv_harness.errors import Refused
 
 from tests.harness.fake_system import FakeNode, FakeSystem
@@ -98,6 +100,32 @@ class FakeMembers:
         self.system.turn()
         if self.system.leader is None:
             raise Refused("no leader is known just now")
+
+
+class FakeFiles:
+    """Every damage is noticed. One that leaves no healthy majority is the testbed's fault, and counts as a crash."""
+
+    checks_files = True
+
+    def __init__(self, system: FakeSystem) -> None:
+        self.system = system
+
+    async def corrupt(self, name: str, aim: Aim, rng: random.Random) -> str:
+        system = self.system
+        if system.members[name].process != "dead" or "no files" in system.bugs:
+            raise Refused("nothing was changed")
+        system.members[name].damaged = True
+        system.told.append(f"corrupt {name}")
+        if 2 * sum(node.damaged for node in system.members.values()) >= len(system.voters):
+            system.wrong.append(f"with {name} the damaged nodes are no minority")
+        return "flipped a bit"
+
+    async def replace_if_refusing(self, name: str) -> bool:
+        node = self.system.members[name]
+        if node.refused:
+            self.system.told.append(f"replace {name}")
+            self.system.members[name] = FakeNode(name, incarnation=node.incarnation + 1)
+        return node.refused
 
 
 class FakeGossip:

@@ -21,6 +21,7 @@ from dkv_harness.system import Ability, Link, Mismatch, NotApplied, Shape, Unkno
 ELECTION_S = 0.8
 POLL_S = 0.01
 FORGOTTEN_S = 0.5
+MEND_S = 1.5
 RARELY = 20
 """A bug that happens now and then does so with every so manieth operation."""
 
@@ -36,6 +37,11 @@ class FakeNode:
     term: int = 1
     fault: dict[str, Any] = field(default_factory=dict)
     hits: int = 0
+    incarnation: int = 1
+    damaged: bool = False
+    refused: bool = False
+    mended_s: float | None = None
+    """When a damaged node that waits beside a leader will have joined anew."""
 
 
 @dataclass(frozen=True)
@@ -69,12 +75,12 @@ class FakeSystem:
         self.leader: str | None = None
 
     def rig(self) -> Rig:
-        from tests.harness.fake_seams import FakeGossip, FakeMembers, FakeSeams  # which know the system
+        from tests.harness.fake_seams import FakeFiles, FakeGossip, FakeMembers, FakeSeams  # which know the system
 
         def client_at(node: str, timeout_s: float) -> FakeClient:
             return FakeClient(self, timeout_s, node)
 
-        return Rig(self, client_at, self, FakeSeams(self), FakeMembers(self), FakeGossip(self))
+        return Rig(self, client_at, self, FakeSeams(self), FakeMembers(self), FakeGossip(self), files=FakeFiles(self))
 
     # ---- System
 
@@ -112,7 +118,9 @@ class FakeSystem:
     async def launch(self, names: Sequence[str]) -> None:
         for name in names:
             if self.members[name].process == "dead" and name not in self.strangers:
-                self.members[name].process = "running"
+                node = self.members[name]
+                node.refused = node.damaged and "refuses" in self.bugs
+                node.process = "dead" if node.refused else "running"
 
     async def pause(self, names: Sequence[str]) -> None:
         self.told.append(f"pause {','.join(names)}")
@@ -159,10 +167,20 @@ class FakeSystem:
         for node in self.members.values():
             if "stale read" in self.bugs and node.leads and node.name != self.leader:
                 continue  # it goes on as the leader that it was
-            if node.process == "running" and self._hear(node.name, self.leader):
+            if node.damaged:
+                self._mend(node, now)
+            elif node.process == "running" and self._hear(node.name, self.leader):
                 node.applied, node.term = len(self.log), term
                 if node.name != self.leader:
                     node.leads = 0
+
+    def _mend(self, node: FakeNode, now: float) -> None:
+        if node.process != "running" or "never mends" in self.bugs:
+            node.mended_s = None
+        elif node.mended_s is None:
+            node.mended_s = now + MEND_S
+        elif now >= node.mended_s:
+            self.members[node.name] = FakeNode(node.name, incarnation=node.incarnation + 1)
 
     def _elect(self) -> None:
         able = [name for name in self.members if self._supported(name)]
@@ -183,7 +201,7 @@ class FakeSystem:
         heard = [
             other for other in self.members.values() if other.process == "running" and self._hear(other.name, name)
         ]
-        return len(heard) > len(self.voters) // 2
+        return not self.members[name].damaged and sum(not other.damaged for other in heard) > len(self.voters) // 2
 
     def _hear(self, one: str, other: str) -> bool:
         links = ((one, other), (other, one))
@@ -192,7 +210,7 @@ class FakeSystem:
     def served_by(self, node: FakeNode) -> FakeNode | None:
         """The leader that this node can ask, None if there is none."""
         self.turn()
-        if self.leader is None or not self._hear(node.name, self.leader):
+        if self.leader is None or node.damaged or not self._hear(node.name, self.leader):
             return None
         return self.members[self.leader]
 
@@ -248,6 +266,8 @@ class FakeSystem:
     def _sample(self, node: FakeNode, digests: bool) -> NodeSample:
         if node.process != "running" or (self.leader is None and node.applied < 0):
             return NodeSample(time_s=0.0, node=node.name, process=node.process)
+        if node.damaged:
+            return NodeSample(time_s=0.0, node=node.name, process=node.process, damage="a checksum is wrong")
         hears = self.leader is not None and self._hear(node.name, self.leader)
         role = "leader" if node.leads else "follower" if hears else "candidate"
         text = repr(self.log[max(0, node.applied - 50) : node.applied])
@@ -264,6 +284,7 @@ class FakeSystem:
             applied=node.applied,
             last=node.applied,
             voters=self.voters,
+            identity=f"{node.name}.{node.incarnation}",
             digest=hashlib.sha256(text.encode()).hexdigest()[:8] if digests else "",
         )
 

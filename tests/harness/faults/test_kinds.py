@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 
 import pytest
+from dkv_harness.cluster.layout import Layout
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.faults.catalog import KINDS, asked, chosen, possible
 from dkv_harness.faults.fault import Draft, Fault, Injection, Terrain
@@ -90,6 +91,7 @@ async def life(
 def test_a_fault_from_draw_to_heal(kind: str, seed: int) -> None:
     system = FakeSystem(5, seed)
     fault, injection, fired, _ = run(life(kind, seed, system))
+    assert not any(node.damaged for node in system.members.values())
     assert len(injection.nodes) == (5 if "all" in fault.targets else max(1, len(fault.targets)))
     assert fired is (None if kind in INVISIBLE else True), "a fault that is done is seen"
     assert len(system.nodes) == 5
@@ -298,6 +300,34 @@ def test_what_was_asked_for_is_not_left_out_in_silence() -> None:
         asked("kill,partition", able, 3)
     with pytest.raises(UsageError, match="'partition': it takes 3 nodes"):
         asked("kill,partition", frozenset(Ability), 2)
+
+
+def test_other_systems_are_damaged_only_if_that_is_named() -> None:
+    able, damaging = frozenset({Ability.PROCESS}), set(chosen(["corruption"]))
+    assert damaging <= set(asked("all", frozenset(Ability), 3))
+    assert damaging.isdisjoint(asked("all", able, 3))
+    assert damaging <= set(asked("all,corruption", able, 3))
+    assert damaging.intersection(asked("all,flip-bit", able, 3)) == {"flip-bit"}
+
+
+@pytest.mark.parametrize(("nodes", "layout", "why"), [(2, Layout(1), "3 nodes"), (5, Layout(4, 2), "--replicas 3")])
+def test_a_group_of_two_is_never_damaged(nodes: int, layout: Layout, why: str) -> None:
+    assert set(chosen(["corruption"])).isdisjoint(asked("all", frozenset(Ability), nodes, layout))
+    with pytest.raises(UsageError, match=why):
+        asked("corruption", frozenset(Ability), nodes, layout)
+
+
+@pytest.mark.parametrize(("count", "away", "first"), [(3, 1, 2), (4, 1, 3), (5, 2, 3)])
+def test_a_damaged_node_starts_first_with_those_that_are_behind(count: int, away: int, first: int) -> None:
+    system = FakeSystem(count, 1)
+    _, injection, fired, during = run(life("damaged-election", 1, system))
+    behind, later, (victim,) = (set(re.findall(r"n\d", told)) for told in system.told)
+    assert fired is True
+    assert [told.split()[0] for told in system.told] == ["kill", "kill", "corrupt"]
+    assert (len(behind), behind | later) == (away, set(system.nodes))
+    assert victim in later
+    assert behind | {victim} <= injection.facts.keys()
+    assert during.count("running") == first
 
 
 def test_only_what_a_system_can_suffer() -> None:

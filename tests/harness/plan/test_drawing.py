@@ -153,7 +153,7 @@ def test_a_minute_may_have_every_family(seed: int) -> None:
     epochs = drawn(seed, duration_s=60.0)[0].mix["faults"]["epochs"]
     families = {KINDS[kind].family for epoch in epochs for kind in epoch}
     assert families == set(Family) - {Family.SHARDS}
-    assert all(len({KINDS[kind].family for kind in epoch}) == 5 for epoch in epochs)
+    assert all(len({KINDS[kind].family for kind in epoch}) == 6 for epoch in epochs)
 
 
 @pytest.mark.parametrize("family", [family for family in Family if family is not Family.SHARDS])
@@ -161,6 +161,14 @@ def test_a_family_alone_makes_a_plan(family: Family) -> None:
     faults = [fault for seed in range(5) for fault in drawn(seed, words=family, duration_s=30.0)[0].faults]
     assert faults
     assert {KINDS[fault.kind].family for fault in faults} == {family}
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_damage_has_time_to_be_mended_before_the_next_and_before_members_change(seed: int) -> None:
+    faults = drawn(seed, duration_s=60.0, words="corruption,members")[0].faults
+    pairs = [(a, b) for a, b in itertools.combinations(faults, 2) if KINDS[a.kind].excludes(KINDS[b.kind])]
+    assert pairs
+    assert not any(drawing.overlaps(a, b, drawing.MEND_S - 0.002) for a, b in pairs)
 
 
 def test_no_faults_are_a_plan_too() -> None:

@@ -1,0 +1,75 @@
+"""Runs with damage against the fake system: it meets a minority only, and whoever does not come back is found."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from dkv_harness.chaos import judge
+from dkv_harness.chaos.safety import DURABLE, Safety
+from dkv_harness.history.records import NodeSample, Validity, Verdict
+from dkv_harness.systems import crashes
+from dkv_harness.systems.crashes import Armed, Life
+from msgspec.structs import replace
+
+from tests.harness.chaos.runs import executed, planned
+from tests.harness.chaos.test_nemesis import fault
+
+
+def checks(verdict: Verdict) -> dict[str, Validity]:
+    return {check.name: check.validity for check in verdict.checks}
+
+
+def injections(path: Path) -> list[dict[str, object]]:
+    records = map(json.loads, (path / "faults.jsonl").read_text().splitlines())
+    return [record for record in records if record["phase"] == "inject"]
+
+
+@pytest.mark.parametrize("manner", [(), ("refuses",)])
+@pytest.mark.parametrize("seed", [1, 2])
+def test_nodes_that_mend_or_are_replaced_are_valid(tmp_path: Path, seed: int, manner: tuple[str, ...]) -> None:
+    verdict = executed(tmp_path / "run", planned(seed, "corruption,members,kill", duration_s=30.0, rate=10.0), manner)
+    assert verdict.validity is Validity.VALID, verdict.sentence
+    assert checks(verdict)[judge.MENDED] is Validity.VALID
+
+
+def test_a_node_that_never_mends_is_a_violation_and_no_other_is_damaged_or_removed(tmp_path: Path) -> None:
+    plan, operations = planned(1, "", duration_s=30.0, rate=5.0)
+    faults = (fault(1, "flip-bit", 1, 1, "n2"), fault(2, "cut-file", 5, 1, "n3"), fault(3, "remove", 6, 1, "n4"))
+    verdict = executed(tmp_path / "run", (replace(plan, faults=faults), operations), ["never mends"])
+    assert verdict.sentence.startswith("damage mended: n2 has not caught up as a voter")
+    assert "(the testbed flipped a bit); it says: a checksum is wrong" in verdict.sentence
+    assert [record.get("fired") for record in injections(tmp_path / "run")] == [None, False, False]
+
+
+def test_damage_waits_for_a_change_of_members_and_the_next_change_for_the_mending(tmp_path: Path) -> None:
+    plan, operations = planned(1, "", rate=5.0)
+    faults = (fault(1, "remove", 1, 2, "n2"), fault(2, "flip-bit", 1.5, 1, "n3"), fault(3, "leave", 2, 1, "n4"))
+    verdict = executed(tmp_path / "run", (replace(plan, faults=faults), operations))
+    began_s = [record["began_s"] for record in injections(tmp_path / "run")]
+    assert verdict.validity is Validity.VALID, verdict.sentence
+    assert began_s == [pytest.approx(at_s, abs=0.5) for at_s in (1.0, 3.3, 4.8)]
+
+
+def test_a_fault_that_changed_no_file_did_not_fire(tmp_path: Path) -> None:
+    verdict = executed(tmp_path / "run", planned(1, "corruption", rate=5.0), ["no files"])
+    assert {record["fired"] for record in injections(tmp_path / "run")} == {False}
+    assert verdict.validity is Validity.UNKNOWN
+    assert judge.MENDED not in checks(verdict)
+
+
+@pytest.mark.parametrize(("identity", "violated"), [("n1.a", True), ("n1.b", False)])
+def test_only_a_new_identity_may_begin_again(identity: str, violated: bool) -> None:
+    safety = Safety()
+    before = NodeSample(time_s=0, node="n1", process="running", role="follower", term=3, commit=9, last=9)
+    safety.feed(replace(before, identity="n1.a"), 1)
+    safety.feed(replace(before, identity=identity, term=0, commit=0, last=0), 1)
+    assert (DURABLE in safety.violations, bool(safety.violations)) == (violated, violated)
+
+
+@pytest.mark.parametrize(("start", "excused"), [(0, False), (10, True), (20, True), (30, False)])
+def test_a_node_may_end_over_damage_until_it_is_replaced(start: int, excused: bool) -> None:
+    armed = [Armed("n1", 10, crashes.DAMAGE), Armed("n2", 0, crashes.DAMAGE), Armed("n1", 30, crashes.REPLACED)]
+    told = list(crashes.sentences(Life("n1", start, start + 10, 2), b"", armed, crashes.dkv_sign))
+    assert told == ([] if excused else ["n1 ended with exit code 2 by itself"])
