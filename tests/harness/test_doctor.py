@@ -16,6 +16,7 @@ TRIED = {
     *GENTLE,
     *(name for names in DEADLY for name in names),
     "add",
+    "flip-bit",
     "remove",
     "leave",
     "stop",
