@@ -146,11 +146,11 @@ def troubles_of(told: Iterable[Mapping[str, Any]]) -> tuple[Trouble, ...]:
 
 
 def damage_of(told: Mapping[str, Any] | None) -> str:
-    """The field ``damage`` of ``/status`` as one clause; "" if there is none."""
+    """The field ``damage`` of ``/status`` in words; "" if there is none."""
     if not told:
         return ""
     what = str(told.get("what") or "its files are damaged").rstrip(".")
-    return f"{what}; waiting for {told['waiting_for']}" if told.get("waiting_for") else what
+    return f"{what}; it waits to join anew: {told['waiting_for']}" if told.get("waiting_for") else what
 
 
 @dataclass(frozen=True, slots=True)

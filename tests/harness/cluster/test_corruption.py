@@ -72,11 +72,15 @@ def voter(name: str, role: str = "follower", identity: str = "") -> Member:
 
 
 def test_a_damaged_node_is_shown_and_counts_for_no_majority() -> None:
-    report = msgspec.json.decode(b'{"pid": 1, "damage": {"what": "a bad block", "waiting_for": "n2"}}', type=Report)
+    report = msgspec.json.decode(
+        b'{"pid": 1, "damage": {"what": "a bad block", "waiting_for": "no leader"}}', type=Report
+    )
     damaged = replace(voter("n3"), word=report.word, damage=damage_of(report.damage))
     survey = Survey((voter("n1", "leader"), voter("n2"), damaged))
     assert survey.role(damaged) == "damaged"
-    assert headline(survey).endswith("can lose 0 more of 3 · n3 is damaged: a bad block; waiting for n2")
+    assert headline(survey).endswith(
+        "can lose 0 more of 3 · n3 is damaged: a bad block; it waits to join anew: no leader"
+    )
     assert quorum_runs(survey)
     assert not quorum_runs(Survey((voter("n1"), Member("n2", "", State.KILLED), damaged)))
 
