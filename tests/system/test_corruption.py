@@ -53,13 +53,14 @@ def test_a_node_that_is_damaged_by_hand_waits_for_a_healthy_majority_and_joins_a
     assert mended["identity"] != former
 
 
-def test_a_block_damages_a_minority_and_ends_when_it_is_mended(dkv_cluster: MakeCluster) -> None:
-    cluster = dkv_cluster(n=3, port_offset=4300)
-    former = cluster.cluster.survey().member("n1").word
+def test_a_plan_and_a_block_damage_a_minority_and_the_block_ends_when_it_is_mended(dkv_cluster: MakeCluster) -> None:
+    cluster = dkv_cluster(n=3, faults="flip-bit", seed=1, time_s=3, port_offset=4300)
+    eventually(lambda: cluster.tormented, False)
     with pytest.raises(UsageError, match="no damage is called 'melt'"):
         cluster.corrupt("n1", "melt")
     with pytest.raises(Refused, match="no minority"), cluster.corrupt("n1,n2"):
         pass
+    former = cluster.cluster.survey().member("n1").word
     with cluster.client(PATIENCE_S) as client:
         client.set("colour", "green")
         with cluster.corrupt("n1", "lose-file", file="journal"):
@@ -69,7 +70,9 @@ def test_a_block_damages_a_minority_and_ends_when_it_is_mended(dkv_cluster: Make
     assert now is not None
     assert now.identity != former.identity
     assert "damage mended" in {check.name for check in cluster.history.assert_linearizable().checks}
-    assert "n1: deleted journal" in (cluster.cluster.run_dir.path.parent / "faults.jsonl").read_text()
+    faults = (cluster.cluster.run_dir.path.parent / "faults.jsonl").read_text()
+    assert "flipped bit" in faults
+    assert "n1: deleted journal" in faults
 
 
 def test_a_run_with_damage_is_valid(tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Set
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from dkv_harness.chaos.judge import healthy
@@ -80,10 +81,13 @@ class FaultBlocks:
     @contextmanager
     def on_nodes(self, kind_name: str, selector: str, **parameters: Any) -> Iterator[Names]:
         """A fault of the catalog. It has its nodes for itself, or another one's end would undo it."""
-        names, number, kind = self._choose(selector), next(self.numbers), KINDS[kind_name]
-        self._require(kind.needs, kind_name)
+        kind = KINDS[kind_name]
         if kind.family is Family.CORRUPTION and not self.is_calm():
             raise Refused("the plan's faults may damage nodes or change the members meanwhile: nothing was done")
+        if kind.family is Family.CORRUPTION and self._is_last():
+            self._wait_mended()  # from the plan's last damage
+        names, number = self._choose(selector), next(self.numbers)
+        self._require(kind.needs, kind_name)
         running = self.nodes.look().running
         if busy := [name for name in names if name not in running or name in self.world.claims]:
             raise Refused(f"{', '.join(busy)} is down or under another fault: nothing was done")
@@ -140,20 +144,14 @@ class FaultBlocks:
         self, number: int, kind: str, names: Names, links: tuple[Link, ...], inject: Step, heal: Step
     ) -> Iterator[Names]:
         async def recorded(phase: Phase, step: Step) -> None:
-            began_s = self.clock()
-            done = await step()
-            self.record(
-                FaultRecord(
-                    fault=number,
-                    kind=kind,
-                    phase=phase,
-                    began_s=began_s,
-                    ended_s=self.clock(),
-                    nodes=names,
-                    links=links,
-                    detail=done.detail if isinstance(done, Injection) else "",
-                )
-            )
+            record = partial(FaultRecord, fault=number, kind=kind, phase=phase, began_s=self.clock(), nodes=names)
+            try:
+                done = await step()
+            except Refused as refusal:
+                self.record(record(ended_s=self.clock(), fired=False, detail=str(refusal)))
+                raise
+            detail = done.detail if isinstance(done, Injection) else ""
+            self.record(record(ended_s=self.clock(), links=links, detail=detail))
 
         self._open.add(number)
         try:

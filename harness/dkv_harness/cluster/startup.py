@@ -21,7 +21,7 @@ from dkv_harness.cluster.ports import Held
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.roster import Places, Roster
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import Survey, causes, quorum_runs
+from dkv_harness.cluster.survey import Survey, causes, quorum
 from dkv_harness.cluster.waking import Patience
 from dkv_harness.errors import Refused, Undecided, UsageError
 from dkv_harness.terminal import counted
@@ -312,10 +312,10 @@ def _raise_if_majority_damaged(cluster: Cluster) -> None:
     if known is None or not any(damage_log.read(run_dir.out(name)).is_pending for name in known.names):
         return
     survey = cluster.survey()
-    if all(member.pid is not None for member in survey.members) and not quorum_runs(survey):
+    if sum(not member.damage for member in survey.members) < quorum(len(survey.members)):
         raise Refused(
-            f"too few voters are healthy for it to serve: {'; '.join(causes(survey))}. The data stay as they are; "
-            "`dkv-harness logs` tells how to go on"
+            "too few nodes are healthy for it to serve, and the data stay as they are:\n  "
+            + "\n  ".join(causes(survey))
         )
 
 
