@@ -9,15 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import random
 import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
+from unittest import mock
 
+from dkv import files
 from dkv.cluster import identity as identities
 from dkv.directory import load_hints, recall_targets
 from dkv.errors import StartupError
@@ -198,16 +201,32 @@ def _outcome(directory: Path, image: Image, case: Case) -> str:
 def _damage_the_other_copy(directory: Path, at: int) -> None:
     data = (directory / JOURNAL).read_bytes()
     other_at = (at - at % BLOCK_BYTES + len(data) // 2) % len(data)
+    (directory / JOURNAL).unlink()
     (directory / JOURNAL).write_bytes(with_block(data, other_at, b""))
 
 
 def _lay(directory: Path, contents: Contents) -> None:
     there = contents_of(directory)
-    for name in there.keys() - contents.keys():
-        (directory / name).unlink()
+    for name, data in there.items():
+        if contents.get(name) != data:
+            (directory / name).unlink()
     for name, data in contents.items():
         if there.get(name) != data:
             (directory / name).write_bytes(data)
+
+
+@contextmanager
+def _without_flushes() -> Iterator[None]:
+    """No power is lost here, and waiting for the disk would take most of the time."""
+
+    def nothing(*arguments: object) -> None:
+        pass
+
+    with (
+        mock.patch.multiple(os, fsync=nothing, posix_fadvise=nothing, create=True),
+        mock.patch.object(files, "_sync_data", nothing),
+    ):
+        yield
 
 
 def sweep(scratch: Path, *, moment: str = "", file: str = "", way: str = "", flips: int = 1) -> Iterator[Result]:
@@ -220,7 +239,8 @@ def sweep(scratch: Path, *, moment: str = "", file: str = "", way: str = "", fli
             if file in case.file and way in case.way and (case.way != "flipped bit" or number % flips == 0):
                 told = f"after {last_commit}, {case.file}: {case.way} at {case.at}"
                 try:
-                    outcome = _outcome(scratch / "ours", image, case)
+                    with _without_flushes():
+                        outcome = _outcome(scratch / "ours", image, case)
                 except Exception as error:
                     outcome, told = FAILED, f"{told}: {type(error).__name__}: {error}"
                 yield Result(case.file.rstrip("-0123456789"), case.way, outcome, told)

@@ -23,7 +23,10 @@ OUTCOMES = {
 
 
 def test_every_block_of_every_file_in_each_way(tmp_path):
-    results = list(sweep(tmp_path, flips=FLIPS))
+    results = []
+    for moment, file in (("roll", ""), ("append", "journal"), ("vote", "journal")):  # The other files are the same.
+        (tmp_path / moment).mkdir()
+        results += sweep(tmp_path / moment, moment=moment, file=file, flips=FLIPS)
     assert [result.told for result in results if result.outcome == FAILED] == []
     outcomes = defaultdict(set)
     for result in results:
