@@ -25,7 +25,7 @@ from tests.zoo.trials import ROOT, Laboratory, Outcome, Trial
 NODE = (sys.executable, "-m", "tests.zoo.node")
 PATIENCE_S = 60.0
 SEED = 0
-RARE = {"Waiter.expire", "LogBuffer.truncate_from"}
+RARE = {"Waiter.expire", "PartialCheckpoint.finish", "LogBuffer.truncate_from"}
 """Not met in so short a life: a time-out, a checkpoint, logs that differ. That they are met, the zoo's runs say."""
 
 
