@@ -70,7 +70,7 @@ def one_bad_bit(*, in_segment: bool) -> bool:
         stage.write(A, "more")
         stage.run(STEP_S)
     stage.crash(A, B)
-    files, value = stage.disks[B].files, f"value-{WRITES - 2}-kept".encode()
+    files, value = stage.disks[B].directory.files, f"value-{WRITES - 2}-kept".encode()
     name, data = next(
         (name, data)
         for name, data in files.contents().items()
@@ -91,13 +91,13 @@ def put_back() -> bool:
     """C is away while A and B acknowledge writes. B's directory is put back to before them, which its files cannot
     show. B hears from A once, and then A stops. Returns whether B found itself damaged."""
     stage = _three_with_c_away()
-    return _put_back_behind_writes(stage, deepcopy((stage.disks[B].files, stage.disks[B].durable)))
+    return _put_back_behind_writes(stage, deepcopy((stage.disks[B].directory.files, stage.disks[B].durable)))
 
 
 def _put_back_behind_writes(stage: Stage, earlier: tuple[MemoryFiles, Durable]) -> bool:
     _acknowledge_writes(stage)
     stage.crash(B)
-    stage.disks[B].files, stage.disks[B].durable = earlier
+    stage.disks[B].directory.files, stage.disks[B].durable = earlier
     stage.enter(B)
     stage.run(HEARTBEAT_S, A)
     try:
@@ -122,7 +122,7 @@ def put_back_to_a_longer_log() -> bool:
     for _ in range(2 * WRITES):
         stage.write(B, "alone")
     stage.turn(B)
-    earlier = deepcopy((stage.disks[B].files, stage.disks[B].durable))
+    earlier = deepcopy((stage.disks[B].directory.files, stage.disks[B].durable))
     stage.crash(B)
     stage.elect(A, C)
     stage.crash(C)

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 
 from dkv.errors import DkvError
 from dkv.raft.contracts import Damaged, NodeId
-from tests.sim import corruption
 from tests.sim.clients import Reply
 from tests.sim.file_disk import FileDisk
 from tests.sim.files import MemoryFiles
@@ -32,11 +31,11 @@ OPERATIONS_MAX = 8
 
 
 class Damages:
-    """``unmended``: the nodes that count against the minority, by the identity that was hit → what hit it."""
+    """``unmended``: the nodes that count against the minority, by the identity that was hit."""
 
     def __init__(self, world: World) -> None:
         self._world, self._rng, self._clock = world, world.rng, world.clock
-        self.unmended: dict[NodeId, str] = {}
+        self.unmended: set[NodeId] = set()
         self._successors: dict[NodeId, NodeId] = {}
 
     def begin(self) -> None:
@@ -53,11 +52,11 @@ class Damages:
         """Of one node, or of all at about the same time."""
         nodes = list(self._world.nodes)
         for me in nodes if self._rng.random() < 0.3 else self._rng.sample(nodes, min(1, len(nodes))):
-            self._world.disks[me].files.crash_after(self._rng.randrange(OPERATIONS_MAX))
+            self._world.disks[me].directory.files.crash_after(self._rng.randrange(OPERATIONS_MAX))
 
     def crashed(self, files: MemoryFiles) -> None:
         world = self._world
-        (me,) = (me for me, disk in world.disks.items() if disk.files is files)
+        (me,) = (me for me, disk in world.disks.items() if disk.directory.files is files)
         world.counts["crashes within the files"] += 1
         world.crash(me)
         if self._rng.random() < 0.3:
@@ -75,12 +74,8 @@ class Damages:
 
     def _damage(self, me: NodeId) -> None:
         if self._may_damage(me):
-            files = self._world.disks[me].files
-            files.lose_power(self._rng)
-            way, name, data = corruption.draw(files.contents(), self._rng)
-            files.damage(name, data)
-            self.unmended[me] = f"{way} in {name}"
-            self._world.counts[way] += 1
+            self.unmended.add(me)
+            self._world.counts[self._world.disks[me].directory.corrupt()] += 1
 
     def _damage_one(self) -> None:
         if (me := self._world.any_node()) is not None and self._may_damage(me):
@@ -115,7 +110,8 @@ class Damages:
     # ---- what comes of it
 
     def committed(self, me: NodeId) -> None:
-        if self.unmended.pop(me, None) is not None:
+        if me in self.unmended:
+            self.unmended.remove(me)
             self._world.counts["harmless"] += 1
 
     def found(self, me: NodeId, error: Damaged) -> None:
@@ -149,5 +145,5 @@ class Damages:
 
     def _added(self, former: NodeId, error: DkvError | None) -> None:
         if error is None and self._successors.pop(former, None) is not None:
-            del self.unmended[former]
+            self.unmended.remove(former)
             self._world.counts["mended"] += 1

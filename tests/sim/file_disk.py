@@ -10,9 +10,10 @@ import random
 from collections.abc import Sequence
 
 from dkv.raft.checkpoint import FileCheckpoints
-from dkv.raft.contracts import Entry, LoggedState, NodeId
+from dkv.raft.contracts import Entry, GroupId, LoggedState, NodeId
 from dkv.raft.journal import BLOCK_BYTES
-from dkv.raft.storage import Storage
+from dkv.raft.log_buffer import LogBuffer
+from tests.sim import corruption
 from tests.sim.crashes import GroupTwin, Twin, outline, twin_of
 from tests.sim.disk import Disk
 from tests.sim.files import DIRECTORY, Crash, faults_with, new_directory, storage_on
@@ -26,34 +27,73 @@ POWER_LOSSES = 0.7
 """Of all crashes. The others end the process only, and what it had not flushed waits for a later one."""
 
 
-class FileDisk(Disk):
-    """``durable`` has no checkpoints: they are in ``files`` only."""
+class DataDirectory:
+    """Of one node, for all its groups. ``damage``: what has hit it since a commit returned, for people."""
 
-    def __init__(self, voters: Sequence[NodeId], rng: random.Random) -> None:
-        super().__init__(voters)
+    def __init__(self, rng: random.Random) -> None:
         self._rng = rng
         self.files = new_directory(IDENTITY, rng.getrandbits(64), rng.choice(JOURNAL_BLOCKS) * BLOCK_BYTES)
-        self._storage: Storage = storage_on(self.files)
-        self._storage.found_group(GROUP, voters)
-        self._log = self._storage.group(GROUP)
+        self.storage = storage_on(self.files)
+        self.disks: dict[GroupId, GroupDisk] = {}
+        self.damage = ""
         self._undecided: list[Twin] = []
-        """What a start may give in the place of ``durable``, since a crash within a commit."""
+        """What a start may give in the place of the twins' logs, since a crash within a commit."""
 
-    def start(self) -> FileCheckpoints:
+    def open(self) -> None:
         """Raises ``Damaged``."""
-        self._storage = storage_on(self.files)
-        found, expected = twin_of(self._storage), self._twin()
+        self.storage = storage_on(self.files)
+        found, expected = twin_of(self.storage), self._twin()
         if found != expected and found not in self._undecided:
             raise Violation(f"LOST silently: a start gives {outline(found)}, not {outline(expected)}")
         self._undecided.append(expected)
-        self._log, durable = self._storage.group(GROUP), self.durable
-        entries, durable.term, durable.vote, durable.base_voters = found.groups[GROUP]
-        durable.entries = list(entries)
-        return FileCheckpoints(DIRECTORY, CLUSTER, GROUP, faults=faults_with(self.files))
+        for group, disk in self.disks.items():
+            entries, disk.durable.term, disk.durable.vote, disk.durable.base_voters = found.groups[group]
+            disk.durable.entries = list(entries)
 
     def _twin(self) -> Twin:
-        d = self.durable
-        return Twin(IDENTITY, {GROUP: GroupTwin(tuple(d.entries), d.term, d.vote, d.base_voters)})
+        logs = {group: disk.durable for group, disk in self.disks.items()}
+        return Twin(IDENTITY, {g: GroupTwin(tuple(d.entries), d.term, d.vote, d.base_voters) for g, d in logs.items()})
+
+    def commit(self) -> None:
+        try:
+            self.storage.commit()
+        except Crash:
+            self._undecided.append(self._twin())
+            raise
+        finally:
+            for disk in self.disks.values():
+                Disk.commit(disk)
+        self._undecided, self.damage = [], ""
+
+    def crash(self) -> None:
+        self.files.crash_after(None)
+        if self._rng.random() < POWER_LOSSES:
+            self.files.lose_power(self._rng)
+
+    def corrupt(self) -> str:
+        """One file of a stopped node. Returns the way."""
+        self.files.lose_power(self._rng)
+        way, name, data = corruption.draw(self.files.contents(), self._rng)
+        self.files.damage(name, data)
+        self.damage = f"{way} in {name}"
+        return way
+
+
+class GroupDisk(Disk):
+    """One group's part of a ``directory``, founded here. ``durable`` has no checkpoints: they are in files only."""
+
+    def __init__(self, directory: DataDirectory, group: GroupId, voters: Sequence[NodeId]) -> None:
+        super().__init__(voters)
+        self.directory, self._group = directory, group
+        directory.storage.found_group(group, voters)
+        directory.disks[group] = self
+
+    @property
+    def _log(self) -> LogBuffer:
+        return self.directory.storage.group(self._group)
+
+    def start(self) -> FileCheckpoints:
+        return FileCheckpoints(DIRECTORY, CLUSTER, self._group, faults=faults_with(self.directory.files))
 
     def load(self) -> LoggedState:
         return self._log.load()
@@ -79,20 +119,23 @@ class FileDisk(Disk):
         self._log.set_hard_state(term, vote)
 
     def set_commit_index(self, index: int) -> None:
+        super().set_commit_index(index)
         self._log.set_commit_index(index)
 
+
+class FileDisk(GroupDisk):
+    """The whole directory of a node with one group."""
+
+    def __init__(self, voters: Sequence[NodeId], rng: random.Random) -> None:
+        super().__init__(DataDirectory(rng), GROUP, voters)
+
+    def start(self) -> FileCheckpoints:
+        self.directory.open()
+        return super().start()
+
     def commit(self) -> None:
-        try:
-            self._storage.commit()
-        except Crash:
-            self._undecided.append(self._twin())
-            raise
-        finally:
-            super().commit()
-        self._undecided.clear()
+        self.directory.commit()
 
     def crash(self) -> None:
         super().crash()
-        self.files.crash_after(None)
-        if self._rng.random() < POWER_LOSSES:
-            self.files.lose_power(self._rng)
+        self.directory.crash()

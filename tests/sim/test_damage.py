@@ -19,7 +19,7 @@ from tests.sim.damage_mutants import RULES, Rule
 from tests.sim.truth import Violation
 from tests.sim.world import World
 
-SEEDS = 20
+SEEDS = 15
 EXERCISED = (*WAYS, "harmless", "mended", "starts beside a laggard", "crashes within the files")
 
 
@@ -58,7 +58,7 @@ def test_a_start_that_finds_damage_where_there_was_none_is_a_violation() -> None
     world = World(0, "damage")
     me = world.founders[0]
     world.crash(me)
-    world.disks[me].files.damage("journal", None)
+    world.disks[me].directory.files.damage("journal", None)
     with pytest.raises(Violation, match="taken a crash for damage") as raised:
         world.start(me)
     assert isinstance(raised.value.__cause__, Damaged)

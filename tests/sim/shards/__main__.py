@@ -9,6 +9,7 @@ import sys
 import time
 from collections import Counter
 
+from tests.sim.shards import damages
 from tests.sim.shards.world import World
 
 PROGRESS_SEEDS = 100
@@ -26,10 +27,12 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.sim.shards", description=__doc__)
     parser.add_argument("--seeds", type=seed_range, default="0-49", metavar="A-B", help="both included (0-49)")
     parser.add_argument("--seed", type=int, help="replay this one, with each entry, answer and fault")
+    parser.add_argument("--damage", action="store_true", help="worlds with the product's files, which go bad")
     arguments = parser.parse_args()
+    fixed = damages.PROFILE if arguments.damage else {}
     logging.disable(logging.CRITICAL)
     if arguments.seed is not None:
-        world = World(arguments.seed, is_told=True)
+        world = World(arguments.seed, is_told=True, **fixed)
         print(world.profile)
         world.run()
         print(world.fingerprint())
@@ -39,7 +42,7 @@ def main() -> int:
     total, worlds, failed = Counter[str](), Counter[str](), []
     for done, seed in enumerate(arguments.seeds, 1):
         try:
-            counts = +World(seed).run()
+            counts = +World(seed, **fixed).run()
             total.update(counts)
             worlds.update(counts.keys())
         except Exception as error:

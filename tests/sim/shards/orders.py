@@ -70,11 +70,11 @@ class Operator:
 
     async def change_the_cluster(self) -> None:
         await asyncio.sleep((0.2 + 0.6 * self._rng.random()) * self._profile.storm_s)
-        changes = {"join": self._join, "leave": self._leave, "death": self._lose, "settings": self._resize}
+        changes = {"join": self.join, "leave": self._leave, "death": self._lose, "settings": self._resize}
         if self._profile.change:
             await changes[self._profile.change]()
 
-    async def _join(self) -> None:
+    async def join(self) -> None:
         node = NODES[self._profile.nodes]
         self._world.clock.after(0, partial(self._world.start, node))
         await self.insist(lambda at, deadline: at.host.add_voter(HOME, node, deadline))

@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -16,7 +17,7 @@ from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.configuration import decode_change
-from dkv.raft.contracts import GroupId, NodeId
+from dkv.raft.contracts import CheckpointCorrupt, GroupId, NodeId
 from dkv.raft.host import Host, Phase
 from dkv.raft.messages import CONFIGURATION
 from dkv.raft.options import staggered
@@ -28,13 +29,15 @@ from dkv.store.gate import Gate
 from dkv.store.router import Router
 from dkv.store.scans import Scans
 from tests.sim.disk import Disk
+from tests.sim.file_disk import GroupDisk
+from tests.sim.files import Crash
+from tests.sim.node import CLUSTER
 from tests.sim.shards.loop import Loop
 from tests.sim.shards.rules import Broken, Rule
 
 if TYPE_CHECKING:
     from tests.sim.shards.world import World
 
-CLUSTER = "sim"
 NODES = tuple(f"n{number}.0000000{number}" for number in range(1, 7))
 MEMBERS = {node: MemberInfo(node, name_in(node), node, node) for node in NODES}
 _UNSEEN = SimpleNamespace(observe=lambda value: None)
@@ -49,13 +52,13 @@ class WatchedReplica(Replica[KeyValue]):
 
     def __init__(self, process: Process, group: GroupId, founders: Sequence[NodeId]) -> None:
         self._process, self._world, self._opened_at = process, process.world, process.world.clock.time
-        disk = process.disks.setdefault(group, Disk(founders))
+        disk = process.disk(group, founders)
         super().__init__(
             cluster=CLUSTER,
             group=group,
             me=process.me,
             log=disk,
-            checkpoints=disk,
+            checkpoints=disk.start(),
             new_machine=KeyValue,
             load_machine=process.load,
             clock=process.loop,
@@ -94,6 +97,7 @@ class Process:
         self.world, self.me, self.disks, rng = world, me, world.disks[me], world.rng
         self.loop = Loop(world.clock, rng.uniform(0, 1000), rng.uniform(0.9, 1.1))
         self._wall_s = rng.choice((0, 0, 3600, -3600))
+        self._data_directory = world.damages.directories.get(me)
         self.is_alive, self.is_doomed = True, False
         self.up: set[NodeId] = set()
         self.loop.call_soon(self._assemble)
@@ -127,6 +131,13 @@ class Process:
         self.store = Gate(name)
         self.store.open(self.router, scans, None)
         self.sharding.when_sharded(lambda: self.store.open_switch(self.sharding.switch))
+
+    def disk(self, group: GroupId, founders: Sequence[NodeId]) -> Disk:
+        if group not in self.disks:
+            self.disks[group] = (
+                Disk(founders) if self._data_directory is None else GroupDisk(self._data_directory, group, founders)
+            )
+        return self.disks[group]
 
     def _open(self, group: GroupId, founders: Sequence[NodeId]) -> tuple[Replica[KeyValue], Router]:
         replica = WatchedReplica(self, group, founders)
@@ -162,12 +173,18 @@ class Process:
         self.loop.close()
         for disk in self.disks.values():
             disk.crash()
+        if self._data_directory is not None:
+            self._data_directory.crash()
 
     # ---- what the host is given
 
     def commit(self) -> None:
         written = [disk for disk in self.disks.values() if disk._pending]
-        if not self.is_doomed or self.world.rng.random() < 0.5:
+        if self._data_directory is not None:
+            self._data_directory.files.crash_after(self.world.rng.randrange(5) if self.is_doomed and written else None)
+            with suppress(Crash):
+                self._data_directory.commit()
+        elif not self.is_doomed or self.world.rng.random() < 0.5:
             for disk in written:
                 disk.commit()
         if self.is_doomed and written:
@@ -191,5 +208,12 @@ class Process:
 
     def submit(self, work: Callable[[], object]) -> Future[object]:
         future: Future[object] = Future()
-        self.loop.call_later(self.world.rng.random() * 0.05, lambda: self.is_alive and future.set_result(work()))
+
+        def run() -> None:
+            try:
+                future.set_result(work())
+            except CheckpointCorrupt as error:  # It was superseded before it was read.
+                future.set_exception(error)
+
+        self.loop.call_later(self.world.rng.random() * 0.05, lambda: self.is_alive and run())
         return future

@@ -37,6 +37,7 @@ class Profile:
     storm_s: float
     bursts_per_s: float = 10.0
     failed_after_s: float = 2.0
+    damage: bool = False
 
     @classmethod
     def draw(cls, rng: random.Random) -> Profile:

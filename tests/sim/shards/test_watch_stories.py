@@ -14,7 +14,8 @@ from dkv.kv.commands import Command, Op
 from dkv.slots import HOME
 from dkv.store.feed import Feed
 from dkv.store.merge import Cursor
-from tests.sim.shards.process import CLUSTER, Process
+from tests.sim.node import CLUSTER
+from tests.sim.shards.process import Process
 from tests.sim.shards.test_stories import FIRST, SECOND, story
 from tests.sim.shards.world import World
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.sim.shards import damages
 from tests.sim.shards.mutants import MUTANTS, Mutant
 from tests.sim.shards.rules import Rule
 from tests.sim.shards.world import World
@@ -34,6 +35,11 @@ def test_worlds_keep_the_invariants_and_give_each_check_something_to_see() -> No
             error.add_note(f"replay: python -m tests.sim.shards --seed {seed}")
             raise
     assert [kind for kind in EXERCISED.split(", ") if not total[kind]] == []
+
+
+def test_a_damaged_node_is_lost_to_all_its_groups_and_nothing_else_is() -> None:
+    total = sum((World(seed, **damages.PROFILE).run() for seed in range(6)), Counter[str]())
+    assert [kind for kind in ("harmless", "found damaged", "joins") if not total[kind]] == []
 
 
 def test_a_seed_is_the_same_world_in_every_process() -> None:

@@ -22,6 +22,7 @@ from tests.sim.clock import VirtualClock
 from tests.sim.disk import Disk
 from tests.sim.shards import peace
 from tests.sim.shards.clients import Clients, keys_of
+from tests.sim.shards.damages import Damages
 from tests.sim.shards.links import Links
 from tests.sim.shards.loop import Loop
 from tests.sim.shards.misfortunes import Misfortunes
@@ -50,6 +51,7 @@ class World:
         self.links, self.misfortunes = Links(self), Misfortunes(self)
         self.is_stormy, self._is_told, self._began = False, is_told, self.clock.time
         self.clients, self.operator = Clients(self), Operator(self)
+        self.damages = Damages(self)
         self.watches: list[Watch] = []
         self._loop = Loop(self.clock)
         self._failure: BaseException | None = None
@@ -85,7 +87,7 @@ class World:
         for watch in self.watches:
             self.spawn(watch.run())
         works = (clients.run, operator.move_slots, operator.move_replicas, operator.change_the_cluster)
-        tasks = [self.spawn(work()) for work in works]
+        tasks = [self.spawn(work()) for work in (*works, *[self.damages.run] * self.profile.damage)]
         await asyncio.sleep(self.profile.storm_s)
         self.tell("peace")
         self.is_stormy = False
@@ -161,7 +163,7 @@ class World:
         return self.processes[max(leaders)[1]] if leaders else None
 
     def start(self, node: NodeId) -> None:
-        if node not in self.buried:
+        if node not in self.buried and (not self.profile.damage or self.damages.may_start(node)):
             self.tell(node, "starts")
             self.disks.setdefault(node, {})
             process = Process(self, node)
