@@ -9,6 +9,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, a
 from functools import partial
 from typing import Any
 
+from dkv_harness.cluster.damage import Aim, DamageKind
 from dkv_harness.faults.disks import DiskKind
 from dkv_harness.faults.fault import Draft, Fault, Injection, Kind, Terrain
 from dkv_harness.faults.world import World
@@ -16,7 +17,7 @@ from dkv_harness.plan.drawing import WARM_UP_S
 
 from dkv.client import AsyncClient, DkvError, Retry
 from dkv.errors import NoSpace
-from tests.alerts.node import FILES_MAX, STATE_BYTES_MAX
+from tests.alerts.node import DISAGREE, FILES_MAX, STATE_BYTES_MAX
 from tests.alerts.trial import FIRING_S, POLL_S, Stage, Trial
 from tests.pki import Pki
 from tests.system.processes import PATIENCE_S
@@ -114,6 +115,23 @@ async def upgraded(stage: Stage, name: str) -> AsyncIterator[None]:
     await restart()
 
 
+@asynccontextmanager
+async def damaged(stage: Stage, name: str, *away: str) -> AsyncIterator[None]:
+    await stage.system.kill([name, *away])
+    await stage.system.corrupt(name, Aim(DamageKind.LOSE_FILE, "journal"), random.Random(0))
+    await stage.system.launch([name])
+    yield
+    await stage.system.launch(away)
+
+
+@asynccontextmanager
+async def disagreeing(stage: Stage) -> AsyncIterator[None]:
+    mark = stage.pki.directory / DISAGREE
+    mark.touch()
+    yield
+    mark.unlink()
+
+
 def planned(kind: str, *targets: str, times: int = 1, **parameters: Any) -> tuple[Fault, ...]:
     """One a second. They take no time in the plan, because the last one lasts until the alerts fire."""
     return tuple(
@@ -157,6 +175,18 @@ TRIALS = {
         {"DkvDiskLow"},
         planned("disk-low", "follower", free_bytes=200_000_000),
         lambda _: DiskKind(),
+    ),
+    "damage": Trial(
+        "a follower loses a file", {"DkvDamageMended"}, planned("lost-journal", "follower"), mistake(damaged)
+    ),
+    "damage-waits": Trial(
+        "a follower loses a file while the other is down",
+        {"DkvNodeDamaged"},
+        planned("lost-journal", "follower", "follower"),
+        mistake(damaged),
+    ),
+    "digests": Trial(
+        "each node tells digests of its own", {"DkvDigestsDiffer"}, planned("other-digests"), mistake(disagreeing)
     ),
     "nearly-full": Trial(
         "values fill 85 % of the store", {"DkvMemoryNearlyFull"}, planned("ballast"), mistake(filled, percent=85)
