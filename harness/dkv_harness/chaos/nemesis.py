@@ -94,6 +94,8 @@ class Nemesis:
         finally:
             del self.active[fault.number], self._begun[fault.number]
             self._release(fault)
+            if kind.changes_voters:
+                self.world.members_changed_s = self.world.clock()
 
     async def _until(self, time_s: float) -> None:
         """By the run's clock, which stands still with the testbed: what was missed would else come all at once."""

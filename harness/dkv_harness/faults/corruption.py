@@ -22,8 +22,10 @@ if TYPE_CHECKING:
 DOWN_S = (0.2, 1.0)
 STOPPED_SHARE = 0.25
 """Of these faults, end their nodes in order: that leaves other files behind than a kill does."""
-SPARE_S, LOOK_S = 3.0, 0.2
+SPARE_S, LOOK_S = 5.0, 0.2
 """For the groups to have a node to spare: a change of their voters is under way."""
+UNDECIDED_S = 8.0
+"""For a removal that nobody answered to take effect: no node is given longer for it. Who still votes then, stays."""
 
 
 async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Sequence[str] = ()) -> list[str]:
@@ -32,9 +34,10 @@ async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Seq
     while True:
         await world.look()
         samples = world.view.samples
+        leaving = world.leaving if world.clock() < world.members_changed_s + UNDECIDED_S else ()
         free = [name for name in others if world.claims.get(name, fault.number) == fault.number]
-        chosen = world.damaged.allowed(wanted, samples, world.leaving)
-        if chosen := chosen or world.damaged.allowed(free, samples, world.leaving)[:1]:
+        chosen = world.damaged.allowed(wanted, samples, leaving)
+        if chosen := chosen or world.damaged.allowed(free, samples, leaving)[:1]:
             world.claims |= dict.fromkeys(chosen, fault.number)
             return chosen
         if world.clock() > give_up:

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dkv.slots import HOME
@@ -177,6 +178,8 @@ class World:
     claims: dict[str, int] = field(default_factory=dict)
     lives: Counter[str] = field(default_factory=Counter)
     leaving: set[str] = field(default_factory=set)
+    members_changed_s: float = -inf
+    """When the last fault ended that changed the voters, or tried to."""
     shards: Sharding | None = None
     busy_keys: Callable[[], Sequence[str]] = tuple
     """The keys of the store that clients used last."""
@@ -272,7 +275,7 @@ class World:
         self.damaged.see(view.samples, view.at_s)
         if not any(sample.role in ("leader", "member") for sample in view.samples.values()):
             return
-        for name in sorted(self.damaged.hit.intersection(view.nodes) - self.claims.keys() - self.leaving):
+        for name in sorted(self.damaged.hit.intersection(view.nodes) - self.claims.keys()):
             if view.samples[name].process == "dead":
                 with suppress(HarnessError):  # the supervisor is busy; the next look is soon
                     if await self.data_files.replace_if_refusing(name):

@@ -52,6 +52,13 @@ def test_damage_waits_for_a_change_of_members_and_the_next_change_for_the_mendin
     assert began_s == [pytest.approx(at_s, abs=0.5) for at_s in (1.0, 3.3, 4.8)]
 
 
+def test_damage_is_done_after_removals_that_came_to_nothing(tmp_path: Path) -> None:
+    plan, operations = planned(1, "", duration_s=20.0, rate=5.0)
+    faults = (fault(1, "purge", 1, 3, "all"), fault(2, "lose-file", 8, 1, "any"))
+    executed(tmp_path / "run", (replace(plan, nodes=3, faults=faults), operations))
+    assert [record.get("fired") for record in injections(tmp_path / "run")] == [None, None]
+
+
 def test_a_fault_that_changed_no_file_did_not_fire(tmp_path: Path) -> None:
     verdict = executed(tmp_path / "run", planned(1, "corruption", rate=5.0), ["no files"])
     assert {record["fired"] for record in injections(tmp_path / "run")} == {False}
