@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 DOWN_S = (0.2, 1.0)
 STOPPED_SHARE = 0.25
 """Of these faults, end their nodes in order: that leaves other files behind than a kill does."""
-SPARE_S, LOOK_S = 5.0, 0.2
-"""For the groups to have a node to spare: a change of their voters is under way."""
-UNDECIDED_S = 8.0
-"""For a removal that nobody answered to take effect: no node is given longer for it. Who still votes then, stays."""
+UNDECIDED_S = 5.0
+"""After its fault, for a removal that nobody answered to take effect. Who still votes then, stays."""
+SPARE_S, LOOK_S = UNDECIDED_S + 1.0, 0.2
+"""For the groups to have a node to spare, while a change of their voters is under way or undecided."""
 
 
 async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Sequence[str] = ()) -> list[str]:
