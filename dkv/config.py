@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import codecs
 import dataclasses
-import json
 import math
 import os
 import re
@@ -21,9 +20,10 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
 from dkv.addresses import Address, is_loopback, is_name, is_wildcard, parse_address, parse_origin
+from dkv.config_files import decode_text, read_bytes, read_keyring, read_secret, read_token, typography_hint
 from dkv.errors import StartupError
 from dkv.gossip.memberlist.profiles import PROFILES
-from dkv.gossip.wire.encryption import Keyring, KeyringError, key_from_text, keyring_from_json
+from dkv.gossip.wire.encryption import Keyring
 from dkv.kv.commands import VALUE_BYTES_MAX, VALUE_BYTES_MOST
 from dkv.memory import format_size, parse_size, share_of_memory
 from dkv.raft.options import PROPOSAL_BYTES_MAX, Options
@@ -34,9 +34,6 @@ T = TypeVar("T")
 NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 HOST_NAME = re.compile(r"[\w.-]*[^\W\d][\w.-]*")
 """Digits and dots alone are a mistyped IP address."""
-
-SECRET_BYTES_MIN = 16
-"""A shared secret shorter than this is a password, and passwords get guessed."""
 
 LABEL_BYTES_MAX = 255
 """memberlist's: one byte says how long the label is."""
@@ -353,11 +350,11 @@ def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
         raise StartupError(f"--{missing[0].replace('_', '-')} is needed: dkv serve --id n1 --data-dir DIR")
     parsed = {name: _PARSE[name](where, value) for name, (where, value) in settings.items()}
     if secret_file := parsed.get("secret_file"):
-        parsed["secret"] = _secret(secret_file)
+        parsed["secret"] = read_secret(secret_file)
     if key_file := parsed.get("gossip_key"):
-        parsed["gossip_keyring"] = _keyring(key_file)
+        parsed["gossip_keyring"] = read_keyring(key_file)
     if token_file := parsed.get("gossip_rpc_auth"):
-        parsed["gossip_rpc_token"] = _token("--gossip-rpc-auth", token_file)
+        parsed["gossip_rpc_token"] = read_token("--gossip-rpc-auth", token_file)
     config = Config(**parsed)
     config.validate()
     return config
@@ -584,63 +581,11 @@ def _autopilot(where: str, value: Any) -> AutopilotOptions:
     return _table(AutopilotOptions)(where, value)
 
 
-# Files
-
-
-def _secret(path: Path) -> bytes:
-    secret = _content("--secret-file", path).strip()
-    if len(secret) < SECRET_BYTES_MIN:
-        raise StartupError(f"--secret-file {path}: the secret must have at least {SECRET_BYTES_MIN} bytes.")
-    return secret
-
-
-def _keyring(path: Path) -> Keyring:
-    """One key a line, the first is the primary; or Serf's own keyring file."""
-    text = _text(_content("--gossip-key", path), errors="replace").strip()
-    try:
-        if text.startswith("["):
-            return keyring_from_json(text)
-        return Keyring(*(key_from_text(line.strip()) for line in text.splitlines() if line.strip()))
-    except KeyringError as error:
-        raise StartupError(
-            f"--gossip-key {path}: {error}. It holds keys of 16, 24 or 32 bytes in base64, one a line, as "
-            "`serf keygen` prints them."
-        ) from None
-
-
-def _token(flag: str, path: Path) -> str:
-    token = _text(_content(flag, path), errors="replace").strip()
-    if not token:
-        raise StartupError(f"{flag} {path}: the file is empty.")
-    return token
-
-
-def _content(flag: str, path: Path) -> bytes:
-    try:
-        return path.read_bytes()
-    except OSError as error:
-        raise StartupError(f"{flag} {path}: {error.strerror}.") from None
-
-
-def _text(data: bytes, errors: str = "strict") -> str:
-    """UTF-8 or UTF-16 (what a file is in, its first bytes tell, as those of JSON do), with ``\\n`` at the line ends."""
-    text = data.decode(json.detect_encoding(data), errors).removeprefix("\ufeff")
-    return text.replace("\r\n", "\n").replace("\r", "\n")
-
-
-def _improved(text: str) -> str:
-    """What word processors and web pages make of quotes and spaces, told, for nobody sees the difference."""
-    for number, line in enumerate(text.splitlines(), 1):
-        if found := re.search("[\u00a0\u2018\u2019\u201c\u201d\u201e]", line.partition("#")[0]):
-            return f" Line {number} has U+{ord(found[0]):04X}: only plain spaces and straight quotes will do."
-    return ""
-
-
 def _read(path: Path) -> dict[str, tuple[str, Any]]:
     """Each setting with where it stands."""
-    data, text = _content("--config", path), ""
+    data, text = read_bytes("--config", path), ""
     try:
-        text = _text(data)
+        text = decode_text(data)
         settings = tomllib.loads(text)
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
@@ -648,7 +593,7 @@ def _read(path: Path) -> dict[str, tuple[str, Any]]:
             f"--config {path}: line {line} is neither UTF-8 nor UTF-16 ({error.reason}). Save the file as UTF-8."
         ) from None
     except (tomllib.TOMLDecodeError, RecursionError) as error:
-        raise StartupError(f"--config {path} is not TOML: {error}.{_improved(text)}") from None
+        raise StartupError(f"--config {path} is not TOML: {error}.{typography_hint(text)}") from None
     settings = {name.replace("-", "_"): value for name, value in settings.items()}
     if unknown := sorted(settings.keys() - _PARSE.keys()):
         known = ", ".join(sorted(_PARSE))

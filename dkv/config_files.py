@@ -1,0 +1,62 @@
+"""Reads the files that settings name, as editors save them. ``config`` uses it; every error is a ``StartupError``."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+from dkv.errors import StartupError
+from dkv.gossip.wire.encryption import Keyring, KeyringError, key_from_text, keyring_from_json
+
+SECRET_BYTES_MIN = 16
+"""A shared secret shorter than this is a password, and passwords get guessed."""
+
+
+def read_secret(path: Path) -> bytes:
+    secret = read_bytes("--secret-file", path).strip()
+    if len(secret) < SECRET_BYTES_MIN:
+        raise StartupError(f"--secret-file {path}: the secret must have at least {SECRET_BYTES_MIN} bytes.")
+    return secret
+
+
+def read_keyring(path: Path) -> Keyring:
+    """One key a line, the first is the primary; or Serf's own keyring file."""
+    text = decode_text(read_bytes("--gossip-key", path), errors="replace").strip()
+    try:
+        if text.startswith("["):
+            return keyring_from_json(text)
+        return Keyring(*(key_from_text(line.strip()) for line in text.splitlines() if line.strip()))
+    except KeyringError as error:
+        raise StartupError(
+            f"--gossip-key {path}: {error}. It holds keys of 16, 24 or 32 bytes in base64, one a line, as "
+            "`serf keygen` prints them."
+        ) from None
+
+
+def read_token(flag: str, path: Path) -> str:
+    token = decode_text(read_bytes(flag, path), errors="replace").strip()
+    if not token:
+        raise StartupError(f"{flag} {path}: the file is empty.")
+    return token
+
+
+def read_bytes(flag: str, path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise StartupError(f"{flag} {path}: {error.strerror}.") from None
+
+
+def decode_text(data: bytes, errors: str = "strict") -> str:
+    """UTF-8 or UTF-16 (what a file is in, its first bytes tell, as those of JSON do), with ``\\n`` at the line ends."""
+    text = data.decode(json.detect_encoding(data), errors).removeprefix("\ufeff")
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def typography_hint(text: str) -> str:
+    """What word processors and web pages make of quotes and spaces, told, for nobody sees the difference."""
+    for number, line in enumerate(text.splitlines(), 1):
+        if found := re.search("[\u00a0\u2018\u2019\u201c\u201d\u201e]", line.partition("#")[0]):
+            return f" Line {number} has U+{ord(found[0]):04X}: only plain spaces and straight quotes will do."
+    return ""
