@@ -16,7 +16,7 @@ from typing import Protocol
 WRITEBACK_BYTES = 1024 * 1024
 """How much is written before the disk is told to begin with it."""
 
-_sync_data = getattr(os, "fdatasync", os.fsync)
+sync_data = getattr(os, "fdatasync", os.fsync)
 """It leaves the file's times out, which would take a second write to the disk."""
 
 
@@ -206,7 +206,7 @@ class _OldFile:
         write_all_at(self._fd, offset, data)
 
     def sync(self) -> None:
-        _sync_data(self._fd)
+        sync_data(self._fd)
 
     def close(self) -> None:
         os.close(self._fd)

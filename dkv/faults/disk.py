@@ -29,7 +29,7 @@ from typing import Annotated, Any, Protocol
 import msgspec
 
 from dkv.faults.points import Points
-from dkv.files import OS_FILES, Overwritable, Readable, Writable, write_all_at
+from dkv.files import OS_FILES, Overwritable, Readable, Writable, sync_data, write_all_at
 
 # Renames that no fsync of their directory has made durable: a program sees them, a power loss undoes them.
 #
@@ -252,7 +252,7 @@ class OsRawFile:
         return os.fstat(self.fd).st_size
 
     def sync(self) -> None:
-        os.fsync(self.fd)
+        sync_data(self.fd)
 
 
 # ``dkv.files.Files`` on a faulty disk: for the log's own files, checkpoints, snapshots and hints.
