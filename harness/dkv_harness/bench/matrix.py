@@ -5,6 +5,7 @@ A cell that a system cannot do is left out for it, and the run says so: ``ABLE``
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Sequence
 from fnmatch import fnmatchcase
 
@@ -36,10 +37,12 @@ ABLE: dict[str, frozenset[tuple[str, str]]] = {
         # A sync before each get: the nearest that it has, since a sync is not committed (ZOOKEEPER-1675).
         "zookeeper": _COMMON,
         "pysyncobj": [("set", ""), ("get", NONE)],
-        "another build": _COMMON,
+        "an old build": _COMMON,
     }.items()
 }
 """System → (kind of operation, level of its reads) that it has."""
+WHOLE_SINCE = (0, 5)
+"""From this version on every build of dkv has all of them."""
 
 
 def kind(operation: str) -> str:
@@ -49,8 +52,10 @@ def kind(operation: str) -> str:
 
 def is_able(system: str, cell: Cell) -> bool:
     """Whether the system has that operation at that level, and the generator that loop. Whoever has no row of its own
-    is another build of dkv, which may be an old one."""
-    return (kind(cell.operation), cell.level) in ABLE.get(system, ABLE["another build"]) and (
+    is another build of dkv, whose name has its version."""
+    version = re.match(r"dkv-(\d+)\.(\d+)", system)
+    row = "dkv" if version and (int(version[1]), int(version[2])) >= WHOLE_SINCE else "an old build"
+    return (kind(cell.operation), cell.level) in ABLE.get(system, ABLE[row]) and (
         cell.loop is Loop.CLOSED or system != "zookeeper"  # its load is of a protocol of its own, in a closed loop
     )
 

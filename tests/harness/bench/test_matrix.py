@@ -68,6 +68,7 @@ def test_what_a_system_lacks_is_left_out() -> None:
     for cell in (cell for cell in matrix.full() if matrix.kind(cell.operation) in ("scan", "txn")):
         able = {system: matrix.is_able(system, cell) for system in ("dkv", "etcd", "zookeeper", "dkv-0.1.0")}
         assert able == {"dkv": True, "etcd": True, "zookeeper": False, "dkv-0.1.0": False}
+        assert matrix.is_able("dkv-0.5.0.dev0-compiled-dddc0b2", cell)
     read = Cell(operation="get", target="leader", connections=1, level="linearizable")
     assert not matrix.is_able("pysyncobj", read)
     assert matrix.is_able("zookeeper", read)
