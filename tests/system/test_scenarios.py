@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 import dkv
+from dkv.kv.features import LATEST
 from tests.harness.command import Harness
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -35,6 +36,14 @@ def test_clients_do_not_notice_an_upgrade_from_the_released_version(tmp_path: Pa
     first, second, _ = checks["every step worked"]["steps"]
     assert "a follower" in first
     assert "a follower" in second
+
+
+@pytest.mark.skipif(not RELEASED.exists(), reason="the released wheel is not in ../shared/released")
+def test_a_cluster_with_tokens_gets_its_journals_and_its_groups_under_load(tmp_path: Path) -> None:
+    older = RELEASED.with_name("dkv-0.5.0.dev0-py3-none-any.whl")
+    checks = valid(tmp_path / "run", "upgrade", "--from", str(older), "--groups", "3", "--tokens")
+    assert [checks["feature level"][when]["feature_level"] for when in ("before", "after")] == [2, LATEST]
+    assert "no client saw an error" in checks
 
 
 @pytest.mark.parametrize("scenario", ["restore --tls --tokens", "recover --groups 3"])

@@ -210,10 +210,11 @@ class DkvSystem(Supervised):
         make = make or self.make_client
         return make([*names], timeout_s, lambda address: self._addresses.get(address, address), self.user)
 
-    def session(self, names: Sequence[str], timeout_s: float = 5.0) -> AsyncClient:
-        """A user's own client of these nodes."""
+    def session(self, names: Sequence[str], timeout_s: float = 5.0, *, as_admin: bool = False) -> AsyncClient:
+        """A user's own client of these nodes, or an operator's."""
         addresses = [self._facts[name]["rest"] for name in names]
-        return AsyncClient(addresses, timeout_s, token=self.user.token, ca=self.user.ca)
+        credentials = self.cluster.credentials if as_admin else self.user
+        return AsyncClient(addresses, timeout_s, token=credentials.token, ca=credentials.ca)
 
     async def contents(self, name: str) -> dict[str, str]:
         """Every key and its value, read at this node. Raises Undecided."""

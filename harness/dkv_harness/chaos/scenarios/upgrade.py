@@ -68,7 +68,7 @@ async def upgrade(stage: Stage, node_command: str | None, layout: Layout) -> Non
 async def _shard(stage: Stage, layout: Layout) -> None:
     with stage.step("shard", (), f"spread the keys over {layout.groups} groups"):
         try:
-            async with stage.system.session(stage.system.nodes, CLIENT_S) as client:
+            async with stage.system.session(stage.system.nodes, CLIENT_S, as_admin=True) as client:
                 await client.set_shards(groups=layout.groups_min, replicas=layout.replicas)
         except DkvError as error:
             raise Undecided(str(error)) from error
