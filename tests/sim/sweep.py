@@ -224,7 +224,7 @@ def _without_flushes() -> Iterator[None]:
 
     with (
         mock.patch.multiple(os, fsync=nothing, posix_fadvise=nothing, create=True),
-        mock.patch.object(files, "_sync_data", nothing),
+        mock.patch.object(files, "sync_data", nothing),
     ):
         yield
 
