@@ -56,6 +56,14 @@ def flip(path: Path) -> None:
         file.write(bytes([byte ^ 1]))
 
 
+def flip_checkpoints(directory: Path, group: int = 1) -> list[Path]:
+    """All complete ones, since an older one may not be deleted yet. A second call undoes it."""
+    paths = list(directory.glob(f"checkpoint-{group}-[0-9]*"))
+    for path in paths:
+        flip(path)
+    return paths
+
+
 def contents(directory: Path) -> dict[str, bytes]:
     data = ("log.db", "journal", "segment-", "checkpoint-")
     return {path.name: path.read_bytes() for path in directory.iterdir() if path.name.startswith(data)}
@@ -99,18 +107,16 @@ def test_a_lone_voter_serves_nothing_and_deletes_nothing(start: Start, tmp_path:
     node = start("n1", *brisk)
     fill(node)
     node.end()
-    (checkpoint,) = (tmp_path / "n1").glob("checkpoint-*")
-    whole = checkpoint.read_bytes()
-    flip(checkpoint)
+    assert flip_checkpoints(tmp_path / "n1")
     before = contents(tmp_path / "n1")
     damaged = start("n1", wait=False).wait_damaged()
     eventually(lambda: "dkv restore BACKUP" in damaged.output(), True)
     assert "damaged" in damaged.ask("GET", "/v1/kv/key/1").json["error"]
     assert damaged.end() == 0
     assert contents(tmp_path / "n1") == before
-    assert checkpoint.name in dkv("recover", "--data-dir", tmp_path / "n1", "--yes", code=1).stderr
+    assert "checkpoint" in dkv("recover", "--data-dir", tmp_path / "n1", "--yes", code=1).stderr
 
-    checkpoint.write_bytes(whole)
+    flip_checkpoints(tmp_path / "n1")
     assert_whole(start("n1"))
 
 
@@ -122,13 +128,18 @@ def test_a_node_that_has_set_its_data_aside_founds_nothing(start: Start, tmp_pat
 
 
 def test_a_directory_that_was_put_back_is_exposed_by_the_leader(start: Start, tmp_path: Path):
-    nodes = cluster(start, 3)
+    settings = tmp_path / "dkv.toml"  # Only this leader will know, so a busy machine must not cause an election.
+    settings.write_text(
+        "[raft_options]\nelection_timeout_min_s = 9\nelection_timeout_max_s = 10\ncheck_quorum_s = 10\n"
+    )
+    patient = ("--config", str(settings))
+    nodes = cluster(start, 3, *patient)
     leader = leading(nodes)
     follower = next(node for node in nodes if node is not leader)
     directory = tmp_path / follower.name
     follower.end()
     shutil.copytree(directory, tmp_path / "yesterday")
-    follower = start(follower.name)
+    follower = start(follower.name, *patient)
     fill(leader)
     peer = follower.ready["identity"]
     eventually(lambda: (told := status(leader))["peers"][peer]["match_index"] == told["last_index"], True)
@@ -136,7 +147,7 @@ def test_a_directory_that_was_put_back_is_exposed_by_the_leader(start: Start, tm
     shutil.rmtree(directory)
     (tmp_path / "yesterday").rename(directory)
 
-    back = start(follower.name, wait=False).wait_damaged()
+    back = start(follower.name, *patient, wait=False).wait_damaged()
     assert "put back" in back.ready["what"]
     assert back.wait_ready().ready["identity"] != peer
     assert_whole(back)
@@ -156,6 +167,7 @@ def test_a_running_node_writes_bad_files_anew(start: Start, tmp_path: Path, bris
     assert repairs == 0
     for pattern in ("journal", "segment-*", "checkpoint-*"):
         for damage in (flip, Path.unlink):
+            eventually(lambda pattern=pattern: len(list(directory.glob(pattern))), 1)
             (path,) = directory.glob(pattern)
             if pattern == "journal" and damage is flip:
                 path.write_bytes(bytes(path.stat().st_size))
@@ -178,7 +190,7 @@ def test_a_checkpoint_that_a_joiner_refuses_is_written_anew(start: Start, tmp_pa
     founder = start("n1", "--config", str(settings))
     fill(founder)
     eventually(lambda: status(founder)["first_index"] > 0, True)
-    flip(*(tmp_path / "n1").glob("checkpoint-*"))
+    assert flip_checkpoints(tmp_path / "n1")
     assert_whole(start("n2", "--join", founder.ready["gossip"]))
     assert status(founder)["integrity"]["repairs"] == 1
 
@@ -249,7 +261,7 @@ def test_a_node_of_several_groups_mends_itself_with_tls_and_tokens(start: Start,
         eventually(lambda: any((tmp_path / victim.name).glob("checkpoint-2-[0-9]*")), True)
         for node in (victim, witness):
             node.end()
-        flip(*(tmp_path / victim.name).glob("checkpoint-2-[0-9]*"))
+        assert flip_checkpoints(tmp_path / victim.name, 2)
 
         damaged = begin(victim.name, wait=False).wait_damaged()
         assert "checkpoint-2-" in damaged.ready["what"]
