@@ -64,6 +64,23 @@ def parse_address(text: str) -> Address:
     return Address(host, int(port))
 
 
+def host_in(authority: str) -> str:
+    """The host of a ``Host`` header, as names are compared: in lower case, without port, brackets and final dot."""
+    host = authority[1:].partition("]")[0] if authority.startswith("[") else authority.partition(":")[0]
+    return host.lower().removesuffix(".")
+
+
+_HOST_NAME: Final = re.compile(r"[a-z0-9_][a-z0-9._-]{0,252}", re.ASCII)
+
+
+def parse_host(text: str) -> str:
+    """A name or an IP address, as ``host_in`` gives it. Raises ``ValueError``."""
+    host = text.strip("[]").lower().removesuffix(".")
+    if is_name(host) and not _HOST_NAME.fullmatch(host):
+        raise ValueError(f"{text!r} is no name of a host: write dkv.example, without a scheme, a port or a wildcard")
+    return host
+
+
 _ORIGIN: Final = re.compile(r"([a-z][a-z0-9+.-]*)://([a-z0-9._-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?/?", re.ASCII)
 _USUAL_PORTS: Final = {"http": ":80", "https": ":443"}
 

@@ -52,13 +52,14 @@ def _client_commands() -> dict[str, click.Command]:
     from dkv.client.certs_command import certs_commands
     from dkv.client.cluster_commands import cluster_commands
     from dkv.client.commands import commands
-    from dkv.client.lock_command import lock_command
+    from dkv.client.lock_command import lock_command, unlock_command
     from dkv.client.token_commands import token_commands
     from dkv.client.txn_command import txn_command
     from dkv.client.watch_command import watch_command
     from dkv.node.offline import offline_commands
 
-    others = [txn_command, watch_command, lock_command, *backup_commands(), *token_commands(), *certs_commands()]
+    others = [txn_command, watch_command, lock_command, unlock_command]
+    others += [*backup_commands(), *token_commands(), *certs_commands()]
     found = [*commands(), *cluster_commands(), *bulk_commands(), *others, *offline_commands()]
     return {command.name or "": command for command in found}
 
@@ -99,6 +100,12 @@ def program() -> None:
     metavar="ORIGIN",
     multiple=True,
     help="Whose web pages may use this node from a browser, as https://app.example; repeatable. [none]",
+)
+@click.option(
+    "--allowed-hosts",
+    metavar="NAME,...",
+    multiple=True,
+    help="Refuse requests that call this node by another name, as pages can after DNS rebinding. [any name]",
 )
 @click.option("--tls-cert", metavar="FILE", help="This node's certificate, in PEM: HTTPS, and TLS between nodes.")
 @click.option("--tls-key", metavar="FILE", help="The certificate's key.")

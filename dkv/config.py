@@ -19,7 +19,7 @@ from itertools import combinations
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
-from dkv.addresses import Address, is_loopback, is_name, is_wildcard, parse_address, parse_origin
+from dkv.addresses import Address, host_in, is_loopback, is_name, is_wildcard, parse_address, parse_host, parse_origin
 from dkv.config_files import decode_text, read_bytes, read_keyring, read_secret, read_token, typography_hint
 from dkv.errors import StartupError
 from dkv.gossip.memberlist.profiles import PROFILES
@@ -146,6 +146,8 @@ class Config:
     """The largest value that clients may set, at all nodes of the cluster; None: as the others have it."""
     cors_origin: tuple[str, ...] = ()
     """Whose web pages may use this node from a browser; ``*``: everybody's."""
+    allowed_hosts: tuple[str, ...] = ()
+    """The names that requests may have in ``Host``, beside the advertised one and IP addresses; none: any name."""
     tls_cert: Path | None = None
     tls_key: Path | None = None
     tls_ca: Path | None = None
@@ -193,6 +195,11 @@ class Config:
             service: Endpoint(listen, told or Address(self.advertise or listen.host, 0))
             for service, (listen, told) in given.items()
         }
+
+    @property
+    def host_names(self) -> tuple[str, ...]:
+        """``allowed_hosts``, and with any of them the name by which the other nodes ask this one."""
+        return (*self.allowed_hosts, host_in(str(self.endpoints["rest"].advertise))) if self.allowed_hosts else ()
 
     def validate(self) -> None:
         """What one setting asks of another. Raises ``StartupError``."""
@@ -299,6 +306,7 @@ class Config:
             "on_damage": self.on_damage,
             "value_bytes_max": self.value_bytes_max,
             "cors_origin": list(self.cors_origin),
+            "allowed_hosts": list(self.allowed_hosts),
             "tls_cert": _shown(self.tls_cert),
             "tls_ca": _shown(self.tls_ca),
             "plain_http": self.plain_http,
@@ -434,11 +442,14 @@ def _addresses(where: str, value: Any) -> tuple[Address, ...]:
     return addresses
 
 
-def _origins(where: str, value: Any) -> tuple[str, ...]:
-    try:
-        return tuple(map(parse_origin, _listed(value)))
-    except ValueError as error:
-        raise StartupError(f"{where} {error}.") from None
+def _each(parse: Callable[[str], str]) -> Callable[[str, Any], tuple[str, ...]]:
+    def parse_all(where: str, value: Any) -> tuple[str, ...]:
+        try:
+            return tuple(map(parse, _listed(value)))
+        except ValueError as error:
+            raise StartupError(f"{where} {error}.") from None
+
+    return parse_all
 
 
 def _port(where: str, value: Any) -> int:
@@ -625,7 +636,8 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "on_follower": _one_of("redirect", "forward"),
     "on_damage": _one_of("mend", "stop"),
     "value_bytes_max": _value_bytes_max,
-    "cors_origin": _origins,
+    "cors_origin": _each(parse_origin),
+    "allowed_hosts": _each(parse_host),
     "tls_cert": _path,
     "tls_key": _path,
     "tls_ca": _path,

@@ -19,7 +19,7 @@ from dkv.api.plans import why_no_json
 from dkv.api.response import Response
 from dkv.api.routes import Need, Resource
 from dkv.directory import JoinRequest
-from dkv.errors import BadRequest, LeaderHint, NoLeader, NotReady
+from dkv.errors import BadRequest, LeaderHint, NoLeader, NotLeader, NotReady
 from dkv.metrics import Metrics
 from dkv.store.contract import Operations
 
@@ -32,6 +32,7 @@ ENDPOINTS: Final = {
     "PUT /v1/locks/{lock}": "?id=ID ?ttl=SECONDS ?wait=SECONDS: take or await a lock; ?token=TOKEN renews it",
     "DELETE /v1/locks/{lock}": "?id=ID: give it back",
     "GET /v1/locks": "?prefix=TEXT: who holds which; GET /v1/locks/{lock}: this one",
+    "POST /v1/unlock/{lock}": "an admin revokes it; ?token=TOKEN ?now passes it on at once",
     "GET /v1/watch": "?prefix=PREFIX ?from=TOKEN: every change from now on, or from there, as Server-Sent Events",
     "GET /v1/tokens": "who may do what; PUT|PATCH|DELETE /v1/tokens/{token} with {read, write, admin}",
     "GET /v1/shards": "slots, groups and their leaders; PATCH {groups, replicas, balance}; POST /v1/shards/moves",
@@ -57,6 +58,9 @@ class TransferRequest(msgspec.Struct, forbid_unknown_fields=True):
 
     target: str | None = None
 
+
+_NOT_VERBOSE: Final = re.compile(r"(^|&)verbose=(0|false)(&|$)")
+"""A probe's query is never refused, so it is not parsed."""
 
 _transfer: Final = msgspec.json.Decoder(TransferRequest)
 _join: Final = msgspec.json.Decoder(JoinRequest)
@@ -118,7 +122,7 @@ class AdminRoutes:
             error = NotReady(f"This node does not serve now. {reasons}.")
             error.details["checks"] = checks
             raise error
-        verbose = "verbose" in exchange.query
+        verbose = "verbose" in exchange.query and not _NOT_VERBOSE.search(exchange.query)
         return self._envelope.json(exchange, {"status": "ok", **({"checks": checks} if verbose else {})})
 
     async def status(self, exchange: Exchange) -> Response:
@@ -160,7 +164,10 @@ class AdminRoutes:
         """``POST /leave``: answers once the cluster has let this node go."""
         deadline = exchange.deadline(self._limits.admin_timeout_s)
         exchange.mutates = True
-        await self._operations.leave(deadline)
+        try:
+            await self._operations.leave(deadline)
+        except NotLeader:  # Redirected or forwarded, this request would make the leader leave.
+            raise NoLeader("The leader has just changed. Nothing was done; ask this node again.") from None
         return self._envelope.json(exchange, {"left": True})
 
     async def remove(self, exchange: Exchange) -> Response:

@@ -28,6 +28,7 @@ CLUSTER: Final = istr(lineage.HEADER)
 HOST: Final = istr("Host")
 LAST_EVENT_ID: Final = istr("Last-Event-ID")
 ORIGIN: Final = istr("Origin")
+FETCH_SITE: Final = istr("Sec-Fetch-Site")
 IF_MATCH: Final = istr("If-Match")
 IF_NONE_MATCH: Final = istr("If-None-Match")
 IF_UNMODIFIED_SINCE: Final = istr("If-Unmodified-Since")
@@ -50,7 +51,7 @@ _NO_PARAMETERS: Final[Parameters] = {}
 class Exchange:
     """``target``: path and query as they came (ASCII: the parser refuses all else). ``headers``: by the names above.
     ``argument``: what a prefix route left of the path, still encoded. ``meter``: counts it, once its route is known.
-    ``forwardable``: the leader may be asked on the client's behalf. ``content``: the body, once it has arrived.
+    ``content``: the body, once it has arrived.
     ``mutates``: set before anything is done that may take effect; until then, every failure is ``not_applied``.
     ``scheme``: how the client reached this node, so how it is sent to another one.
     ``waited_s``: for another client, which says nothing of how fast this node is. ``may_wait_s``: at most.
@@ -60,7 +61,6 @@ class Exchange:
     __slots__ = (
         "argument",
         "content",
-        "forwardable",
         "grant",
         "headers",
         "may_wait_s",
@@ -90,7 +90,6 @@ class Exchange:
         self.argument = ""
         self.parameters = _NO_PARAMETERS
         self.mutates = False
-        self.forwardable = False
         self.content: bytes | None = None
         self.reserved_bytes = 0
         self.waited_s = 0.0
@@ -104,7 +103,6 @@ class Exchange:
 
     def parse_parameters(self, allowed: frozenset[str]) -> None:
         """Fill ``parameters`` from the query. Raises ``BadRequest`` for any that is not in ``allowed``."""
-        self.forwardable = "forward" in allowed
         if self.query:
             self.parameters = parse_query(self.query, allowed)
 

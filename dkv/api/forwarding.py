@@ -1,15 +1,17 @@
-"""A write at a follower, proxied once to the leader (``?forward=1``, ``--on-follower forward``, or a token).
+"""A request that is proxied once to the node that can serve it: a write to the leader (``?forward=1``,
+``--on-follower forward``, or a token), or a page of a scan to the node that holds its state.
 
-Law: a request is sent at most once, at most one hop, within its deadline. Refused before it was sent: ``not_applied``;
-cut or late after: ``unknown``. aiohttp would by itself send a PUT again when a kept connection was cut; a middleware
-turns that cut into an error of ours before it can.
+Invariant: a request is sent at most once, at most one hop, within its deadline. Refused before it was sent:
+``not_applied``; cut or late after: ``unknown``. aiohttp would by itself send a PUT again when a kept connection was
+cut; a middleware turns that cut into an error of ours before it can.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Coroutine
 from http import HTTPStatus
-from typing import Final
+from typing import Any, Final
 
 import aiohttp
 
@@ -45,6 +47,9 @@ IDLE_S: Final = 15.0
 REPLY_MARGIN_S: Final = 0.05
 """The leader is given this much less time, so that its own, better, error arrives before ours."""
 
+LOOK_S: Final = 0.2
+"""How often a node looks whether the client still waits for its lock. The leader sees only this node's connection."""
+
 _PASSED_ON: Final = (AUTHORIZATION, CLUSTER, CONTENT_TYPE, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, MIN_INDEX)
 _PASSED_BACK: Final = (
     "X-DKV-Node",
@@ -79,7 +84,7 @@ class Forwarder:
         remaining_s = deadline - self._clock.now()
         if remaining_s <= TIMEOUT_S_MIN:
             raise Timeout(
-                "No time was left to ask the leader. Nothing was sent.",
+                f"No time was left to ask {leader.id}. Nothing was sent.",
                 outcome=Outcome.NOT_APPLIED,
                 leader=leader,
             )
@@ -90,20 +95,21 @@ class Forwarder:
         self._waiting += waits
         try:
             async with asyncio.timeout(remaining_s):
-                return await self._proxy(exchange, leader, node, body, remaining_s)
+                proxied = self._proxy(exchange, leader, node, body, remaining_s)
+                return await (_while_client_stays(exchange, proxied) if waits else proxied)
         except TimeoutError:
             raise Timeout(
-                f"Leader {leader.id} did not answer in time; the request may take effect yet.", leader=leader
+                f"Node {leader.id} did not answer in time; the request may take effect yet.", leader=leader
             ) from None
         except _CutAfterSending as error:
             raise LeadershipLost(
-                f"The connection to leader {leader.id} was cut after the request was sent ({error}); "
+                f"The connection to node {leader.id} was cut after the request was sent ({error}); "
                 "it may have taken effect. Read the key before you send it again.",
                 leader=leader,
             ) from None
         except aiohttp.ClientConnectorError as error:
             raise NoLeader(
-                f"Leader {leader.id} at {leader.rest} cannot be reached ({why_unreachable(error)}). Nothing was sent; "
+                f"Node {leader.id} at {leader.rest} cannot be reached ({why_unreachable(error)}). Nothing was sent; "
                 "ask again in a moment.",
                 leader=leader,
             ) from None
@@ -132,7 +138,8 @@ class Forwarder:
             except aiohttp.ClientError as error:
                 raise _CutAfterSending(type(error).__name__) from None
         await self._egress.through(leader.rest)
-        if answer.status == HTTPStatus.TEMPORARY_REDIRECT and exchange.loses_token:
+        # Only a client that asked for forwarding itself is known to be able to follow a redirect.
+        if answer.status == HTTPStatus.TEMPORARY_REDIRECT and (exchange.loses_token or not exchange.flag("forward")):
             raise NoLeader(f"{leader.id} leads no more. Nothing was done; ask again.", retry_after_s=REPLY_MARGIN_S)
         return self._passed_back(answer, content, exchange.scheme)
 
@@ -146,6 +153,18 @@ class Forwarder:
             lines.append(f"Location: {scheme}://{location.partition('://')[2]}")
         head = "".join(f"{line}\r\n" for line in lines)
         return Response(answer.status, head, content)
+
+
+async def _while_client_stays(exchange: Exchange, proxied: Coroutine[Any, Any, Response]) -> Response:
+    """Raises ``ConnectionError`` once the client has gone. The end of the connection then tells the leader."""
+    task = asyncio.create_task(proxied)
+    try:
+        while not (await asyncio.wait([task], timeout=LOOK_S))[0]:
+            if exchange.is_abandoned:
+                raise ConnectionResetError("the client has stopped waiting")
+        return task.result()
+    finally:
+        task.cancel()
 
 
 def _session(egress: Egress) -> aiohttp.ClientSession:

@@ -21,7 +21,8 @@ from dkv.access import ANYBODY, ROOT, ROW_PREFIX, Grant, TokenRow, bearer, hash_
 from dkv.api.exchange import AUTHORIZATION, CLUSTER, Exchange
 from dkv.api.routes import Need
 from dkv.errors import Forbidden, TlsRequired, Unauthorized
-from dkv.kv.commands import Command, Op, Row
+from dkv.kv import features
+from dkv.kv.commands import Command, Op, Row, text_of
 from dkv.levels import Level
 from dkv.metrics import Metrics
 from dkv.store.contract import Store
@@ -45,6 +46,7 @@ class UnknownToken(Unauthorized):
 
 
 _decode: Final = msgspec.json.Decoder(TokenRow).decode
+_replace: Final = msgspec.structs.replace
 _GET: Final = Op.GET
 
 
@@ -72,6 +74,7 @@ class Guard:
         self._roots: Sequence[str] = ()
         self._by_hash: dict[str, Grant] = {}
         self._by_header: dict[str, Grant] = {}
+        self._scopes_ids = False
 
     def grants(self) -> Mapping[str, Grant]:
         """By their tokens' hashes; another object whenever they may have changed."""
@@ -80,6 +83,7 @@ class Guard:
             self._by_hash = {row.sha256: Grant(name, row.rights) for name, row in token_rows(system).items()}
             self._by_hash |= {hash_of(token): ROOT for token in roots}
             self._system, self._roots, self._by_header = system, roots, {}
+            self._scopes_ids = features.level_in(system) >= features.SCOPED_IDS
         return self._by_hash
 
     def grant_of(self, header: str) -> Grant:
@@ -141,6 +145,14 @@ class Guard:
         if need is Need.ADMIN and not exchange.grant.is_admin:
             route = f"{exchange.method} {exchange.meter.template}"
             raise Forbidden(f"{route} is for admins, and token {exchange.grant.name} is none. Nothing was done.")
+
+    def scoped(self, exchange: Exchange, commands: Sequence[Command]) -> Sequence[Command]:
+        """The commands as they go into the log: their idempotency ids have the name of the request's token, so that
+        no token meets another's ids. All root tokens have one name."""
+        if exchange.grant is ANYBODY or not self._scopes_ids:
+            return commands
+        name = exchange.grant.name
+        return [_replace(each, id=(name, text_of(each.id))) if each.id else each for each in commands]
 
     def check_read(self, exchange: Exchange, keys: Iterable[str]) -> None:
         """By the token's rights at this moment. Raises ``Unauthorized`` or ``Forbidden``."""

@@ -13,7 +13,6 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Final
 
-from dkv.access import ANYBODY
 from dkv.api.cors import Cors
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import FORWARDED_BY, Exchange
@@ -108,6 +107,10 @@ class Handling:
         self._request_count += 1
         return self._request_prefix + str(self._request_count)
 
+    def screen(self, exchange: Exchange) -> None:
+        """Raises ``Forbidden`` for a request that a web page of somebody else may have sent."""
+        self._cors.check(exchange)
+
     def leave(self, exchange: Exchange) -> None:
         """For each request that ``admission`` let in."""
         admission = self.admission
@@ -125,10 +128,7 @@ class Handling:
             return False
         if "forward" in exchange.parameters:
             return exchange.flag("forward")
-        if exchange.loses_token:
-            return True
-        forwardable = exchange.forwardable or exchange.grant is not ANYBODY
-        return forwardable and (self._on_follower is OnFollower.FORWARD or self._cors.admits(exchange))
+        return exchange.loses_token or self._on_follower is OnFollower.FORWARD or self._cors.admits(exchange)
 
     def explain(self, exchange: Exchange, error: Exception) -> Response:
         """The border where whatever was raised becomes a reply."""

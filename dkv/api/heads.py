@@ -18,7 +18,9 @@ from dkv.api.exchange import (
     AUTHORIZATION,
     CLUSTER,
     CONTENT_TYPE,
+    FETCH_SITE,
     FORWARDED_BY,
+    HOST,
     IDEMPOTENCY_KEY,
     IF_MATCH,
     IF_NONE_MATCH,
@@ -47,6 +49,7 @@ _VALUED: Final = {
         AUTHORIZATION,
         CLUSTER,
         CONTENT_TYPE,
+        FETCH_SITE,
         FORWARDED_BY,
         IDEMPOTENCY_KEY,
         IF_MATCH,
@@ -174,6 +177,7 @@ class _Listener:
             self.headers[valued] = value.decode("latin-1")
         elif name == b"host":
             self.hosts += 1
+            self.headers[HOST] = value.decode("latin-1")
             if value.translate(None, HOST_BYTES):
                 self.plain = False
         elif name == b"content-length":

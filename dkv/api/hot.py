@@ -113,6 +113,7 @@ class HotRoutes:
             self._reply(exchange, handling.explain(exchange, error))
             return
         try:
+            handling.screen(exchange)
             self._guard.identify(exchange)
             exchange.parse_parameters(method.parameters)
             exchange.plan = plan = method.plan(exchange, body)

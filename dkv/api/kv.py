@@ -74,7 +74,8 @@ class KeyValueRoutes:
         if isinstance(plan, WritePlan):
             check_commands(exchange.grant, plan.commands)
             exchange.mutates = True
-            return self.respond(exchange, plan, await self._store.write(plan.commands, deadline=deadline))
+            results = await self._store.write(self._guard.scoped(exchange, plan.commands), deadline=deadline)
+            return self.respond(exchange, plan, results)
         reply = await self._store.read(
             plan.keys, plan.level, deadline=deadline, min_index=plan.min_index, freshness_s=plan.freshness_s
         )
@@ -87,7 +88,7 @@ class KeyValueRoutes:
             if not exchange.grant.is_admin:
                 check_commands(exchange.grant, plan.commands)
             exchange.mutates = True
-            self._store.begin_write(plan.commands, ticket, deadline=deadline)
+            self._store.begin_write(self._guard.scoped(exchange, plan.commands), ticket, deadline=deadline)
             return
         self._store.begin_read(
             plan.keys, plan.level, ticket, deadline=deadline, min_index=plan.min_index, freshness_s=plan.freshness_s

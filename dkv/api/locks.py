@@ -2,14 +2,15 @@
 
 A lock is somebody's by an ``id`` of their choice, for ``ttl`` seconds at a time. ``PUT`` asks for it, for ``wait``
 seconds if need be; 409 ``LOCKED`` says who has it. With the ``token`` of the grant it only renews. ``DELETE`` gives the
-lock back, or the place in its queue.
+lock back, or the place in its queue. ``POST /v1/unlock/{lock}`` is for admins: it revokes somebody else's lock.
 
-Law: a reply says how long the lock is still the client's (``ttl``), and how long this node had the request
+Invariant: a reply says how long the lock is still the client's (``ttl``), and how long this node had the request
 (``waited``). So a client that counts both from when it sent the request never believes in a lock that is not its own.
 """
 
 from __future__ import annotations
 
+import logging
 from typing import Any, Final
 
 import msgspec
@@ -23,7 +24,7 @@ from dkv.api.replies import encode, id_reused, shown
 from dkv.api.response import Response
 from dkv.api.routes import Need, Resource
 from dkv.clock import Clock
-from dkv.errors import BadRequest, Busy, DkvError, Locked, LockLost, ShuttingDown
+from dkv.errors import BadRequest, Busy, CasMismatch, DkvError, Locked, LockLost, ShuttingDown
 from dkv.kv import locks
 from dkv.kv.commands import Code, Command, Result
 from dkv.kv.locks import Lock
@@ -32,11 +33,13 @@ from dkv.store.contract import Store
 from dkv.store.locks import PLACE_S
 
 PATH: Final = "/v1/locks"
+UNLOCK_PATH: Final = "/v1/unlock"
 
-GET_PARAMETERS: Final = frozenset({"level"})
-LIST_PARAMETERS: Final = frozenset({"prefix", "after", "limit", "level"})
-PUT_PARAMETERS: Final = frozenset({"id", "ttl", "wait", "label", "token"})
-DELETE_PARAMETERS: Final = frozenset({"id"})
+GET_PARAMETERS: Final = frozenset({"level", "forward"})
+LIST_PARAMETERS: Final = frozenset({"prefix", "after", "limit", "level", "forward"})
+PUT_PARAMETERS: Final = frozenset({"id", "ttl", "wait", "label", "token", "forward"})
+DELETE_PARAMETERS: Final = frozenset({"id", "forward"})
+UNLOCK_PARAMETERS: Final = frozenset({"token", "now", "forward"})
 
 PAGE_LOCKS_MAX: Final = 1000
 """Of one reply: some 100 KB."""
@@ -44,13 +47,16 @@ PAGE_LOCKS_MAX: Final = 1000
 REPLY_MARGIN_S: Final = 0.05
 """So much earlier than a client gives up it is told that it has to ask again."""
 
+_logger = logging.getLogger("dkv.api")
 
-class Holder(msgspec.Struct, gc=False):
-    """``ttl``: seconds that are left, if it is not renewed."""
+
+class Holder(msgspec.Struct, gc=False, omit_defaults=True):
+    """``ttl``: seconds that are left, if it is not renewed. ``revoked``: it cannot be renewed any more."""
 
     label: str
     token: int
     ttl: float
+    revoked: bool = False
 
 
 class LockReply(msgspec.Struct, gc=False):
@@ -72,6 +78,14 @@ class FreedReply(msgspec.Struct, gc=False):
 
     name: str
     found: bool
+
+
+class RevokedReply(msgspec.Struct, gc=False):
+    """``token``: of the grant that was revoked, null if the lock was free. ``ttl``: seconds until it passes on."""
+
+    name: str
+    token: int | None
+    ttl: float
 
 
 class HeldReply(msgspec.Struct, gc=False):
@@ -97,6 +111,7 @@ class LockRoutes:
         return [
             Resource(PATH, {"GET": self._list}, need=Need.TOKEN),
             Resource(f"{PATH}/{{lock}}", by_name, need=Need.TOKEN),
+            Resource(f"{UNLOCK_PATH}/{{lock}}", {"POST": self._revoke}),
         ]
 
     def drain(self) -> None:
@@ -150,7 +165,7 @@ class LockRoutes:
         return LockReply(name, None, 0) if lock is None else LockReply(name, self._holder(lock), len(lock.waiting))
 
     def _holder(self, lock: Lock) -> Holder:
-        return Holder(lock.holder.label, lock.token, self._left_s(lock))
+        return Holder(lock.holder.label, lock.token, self._left_s(lock), lock.holder.is_revoked)
 
     def _left_s(self, lock: Lock) -> float:
         return max(0, lock.holder.until_ms - self._store.time_ms()) / 1000
@@ -179,8 +194,17 @@ class LockRoutes:
         if wait_s:
             self._store.locks().check_room()
         exchange.mutates = True
-        await self._write(command, deadline)
-        return self._held(exchange, name, await self._awaited(exchange, name, id, until))
+        await self._write(exchange, command, deadline)
+        lock = await self._awaited(exchange, name, id, until)
+        if exchange.is_abandoned:
+            if not self._store.locks().is_awaited(
+                name, id
+            ):  # Nobody hears of the grant, so the next one need not wait.
+                await self._write(exchange, locks.unlock(name, id), self._clock.now() + self._timeout_s)
+        elif lock.holder.until_ms - self._store.time_ms() <= locks.UNCLAIMED_MS < ttl_ms:
+            claim = locks.renew_lock(name, id, ttl_ms, lock.token)  # It was passed on, and the client is still there.
+            return await self._renew(exchange, claim, self._clock.now() + self._timeout_s)
+        return self._held(exchange, name, lock)
 
     async def _awaited(self, exchange: Exchange, name: str, id: str, until: float) -> Lock:
         """The lock, once it is that of ``id``. Raises ``Locked``."""
@@ -195,21 +219,16 @@ class LockRoutes:
             lock = desk.get(name)
         if lock is None or not _is_of(lock, id):
             raise self._locked(name, lock, id)
-        if exchange.is_abandoned and not desk.is_awaited(name, id):
-            # Nobody hears that the lock is theirs: the next one need not wait until its time is over.
-            await self._write(locks.unlock(name, id), self._clock.now() + self._timeout_s)
+        if lock.holder.is_revoked:
+            raise _lost(name, lock.token)
         return lock
 
     async def _renew(self, exchange: Exchange, command: Command, deadline: float) -> Response:
         exchange.mutates = True
-        result = await self._write(command, deadline)
+        result = await self._write(exchange, command, deadline)
         lock = self._store.locks().get(command.key)
         if result.code is Code.LOCK_LOST or lock is None or lock.token != command.cas:
-            lost = LockLost(
-                f"Lock {shown(command.key)} is no longer yours by token {command.cas}: its time was over, or it was "
-                "given back. Stop what it guards; to have it again, ask for it anew."
-            )
-            raise lost
+            raise _lost(command.key, command.cas)
         return self._held(exchange, command.key, lock)
 
     async def _delete(self, exchange: Exchange) -> Response:
@@ -219,11 +238,29 @@ class LockRoutes:
         exchange.grant.check_write(name)
         command = locks.unlock(name, id, exchange.header(IDEMPOTENCY_KEY) or "")
         exchange.mutates = True
-        result = await self._write(command, exchange.deadline(self._timeout_s))
+        result = await self._write(exchange, command, exchange.deadline(self._timeout_s))
         return self._envelope.reply(exchange, encode(FreedReply(name, result.found)))
 
-    async def _write(self, command: Command, deadline: float) -> Result:
-        (result,) = await self._store.write((command,), deadline=deadline)
+    async def _revoke(self, exchange: Exchange) -> Response:
+        """``?token=&now``. A lock that is free is no error."""
+        exchange.parse_parameters(UNLOCK_PARAMETERS)
+        name, token, at_once = parse_key(exchange.argument), exchange.integer("token"), exchange.flag("now")
+        command = locks.revoke_lock(name, token, at_once=at_once, command_id=exchange.header(IDEMPOTENCY_KEY) or "")
+        exchange.mutates = True
+        result = await self._write(exchange, command, exchange.deadline(self._timeout_s))
+        if result.code is Code.CAS_MISMATCH:
+            raise CasMismatch(
+                f"Lock {shown(name)} is held by token {result.revision}, not by {token}: it has changed hands. Nothing "
+                "was changed."
+            )
+        if result.found:
+            _logger.warning("lock %r, token %d, was revoked by %s", name, result.revision, exchange.grant.name)
+        lock = self._store.locks().get(name)
+        left_s = self._left_s(lock) if lock is not None and lock.token == result.revision else 0.0
+        return self._envelope.json(exchange, RevokedReply(name, result.revision if result.found else None, left_s))
+
+    async def _write(self, exchange: Exchange, command: Command, deadline: float) -> Result:
+        (result,) = await self._store.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
         if result.code is Code.ID_REUSED:
             raise id_reused(command)
         if result.code is Code.BUSY:
@@ -254,6 +291,13 @@ class LockRoutes:
         details: dict[str, Any] = {"holder": holder, "waiting": len(lock.waiting), "place": place}
         error.details.update(details)
         return error
+
+
+def _lost(name: str, token: int) -> LockLost:
+    return LockLost(
+        f"Lock {shown(name)} is no longer yours by token {token}: its time was over, it was given back, or an admin "
+        "revoked it. Stop what it guards; to have it again, ask for it anew."
+    )
 
 
 def _is_of(lock: Lock | None, id: str) -> bool:

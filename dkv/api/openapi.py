@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from dkv.api.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
-from dkv.api.response import JSON
+from dkv.api.response import BYTES, JSON
 from dkv.api.routes import Need, Resource
 from dkv.errors import DkvError, Forbidden, LeaderHint, Outcome, TlsRequired, Unauthorized, WrongCluster
 from dkv.kv.commands import ID_LENGTH_MAX, REVISION_MAX
@@ -45,8 +45,9 @@ class Refusal(msgspec.Struct):
 class Operation:
     """One method of one route, for people and generators of clients.
 
-    ``id``: what a generated client calls it. ``parameters``: names in the query, ``headers``: in the head; both tables
-    are below. ``body`` and ``answer``: types whose schemas are told; ``answer`` None: as the examples are. ``sent`` and
+    ``id``: what a generated client calls it. ``parameters``: names in the query, of which some are ``required``;
+    ``headers``: in the head. Both tables are below.
+    ``body`` and ``answer``: types whose schemas are told; ``answer`` None: as the examples are. ``sent`` and
     ``answered``: examples by name. ``errors``: beside those that any request may meet. ``other_types``: in which else
     the body may be sent, or the answer be asked for.
     """
@@ -56,6 +57,7 @@ class Operation:
     summary: str
     detail: str = ""
     parameters: frozenset[str] = frozenset()
+    required: tuple[str, ...] = ()
     headers: tuple[str, ...] = ()
     body: Any = None
     sent: Mapping[str, Any] = field(default_factory=dict)
@@ -73,14 +75,21 @@ _FLAG: Final = {"type": "boolean", "default": False}
 PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
     "after": ({"type": "string"}, "The page begins behind this key."),
     "cas": (_REVISION, "Take effect only if the key is at this revision; 0: only if it has no value."),
-    "encoding": ({"const": "base64"}, "The value is, or comes as, base64: for bytes that are no text."),
+    "encoding": (
+        {"type": "string", "enum": ["base64"]},
+        "The value is, or comes as, base64: for bytes that are no text.",
+    ),
     "figures": (_FLAG, "Ask all nodes for their keys and load as well."),
-    "forward": (_FLAG, "Let a follower ask the leader itself, in place of a redirect."),
+    "forward": (
+        {"type": "boolean"},
+        "Whether a follower asks the leader itself, in place of a redirect. Without it the node decides.",
+    ),
     "freshness": ({"type": "string", "examples": ["500ms"]}, "With level=none: how old the node's state may be."),
     "id": ({"type": "string", "maxLength": ID_LENGTH_MAX}, "Whose the lock is: text that nobody else uses."),
     "label": ({"type": "string"}, "What others see of the lock's holder."),
     "from": ({"type": "string"}, "The token behind which to begin."),
     "keys": (_FLAG, "Keys and revisions only, without values."),
+    "last": (_FLAG, "No page is wanted after this one: the state of a snapshot is let go."),
     "level": (
         {"type": "string", "enum": [level.value for level in Level], "default": Level.LINEARIZABLE.value},
         "How fresh the answer must be.",
@@ -90,10 +99,11 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
         "How many keys a page has at most.",
     ),
     "meta": (_FLAG, "With the revision of the key's creation, and what is left of its time to live."),
+    "now": (_FLAG, "Pass the lock on at once, though its holder may still be at work. Needs token."),
     "prefix": ({"type": "string"}, "Only keys that begin so."),
     "raw": (_FLAG, "The body is the value itself, and no JSON."),
     "snapshot": (_FLAG, "All pages together are one state."),
-    "token": ({"type": "string"}, "Of a scan: the next of the page before. Of a lock: only renew this grant."),
+    "token": ({"type": "string"}, "Of a scan: the next of the page before. Of a lock: the grant to renew or revoke."),
     "ttl": (
         {"type": "string", "examples": ["30s"]},
         "Then the key is gone, or the lock free: 500ms, 2s, 1.5m, 1h.",
@@ -174,7 +184,10 @@ def _unknown(template: str, method: str) -> Operation:
 def _operation(template: str, about: Operation, need: Need, schemas: Mapping[int, Json]) -> Json:
     name = template.partition("{")[2].rstrip("}")
     parameters = [_parameter(name, "path", {"type": "string"}, _PATHS.get(name, ""))] if name else []
-    parameters += [_parameter(each, "query", *PARAMETERS[each]) for each in sorted(about.parameters)]
+    parameters += [
+        _parameter(each, "query", *PARAMETERS[each], required=each in about.required)
+        for each in sorted(about.parameters)
+    ]
     parameters += [{"$ref": f"#/components/parameters/{each}"} for each in (*about.headers, "X-Request-Id")]
     shown: Json = {"operationId": about.id, "tags": [about.tag], "summary": about.summary}
     if about.detail:
@@ -182,11 +195,11 @@ def _operation(template: str, about: Operation, need: Need, schemas: Mapping[int
     shown["parameters"] = parameters
     if about.body is not None:
         content = {JSON: {"schema": schemas[id(about.body)], "examples": _examples(about.sent)}}
-        content |= {kind: {"schema": {"type": "string"}} for kind in about.sent_types}
+        content |= {kind: _raw(kind) for kind in about.sent_types}
         shown["requestBody"] = {"required": about.needs_body, "content": content}
     schema = _like(list(about.answered.values())) if about.answer is None else schemas[id(about.answer)]
     answer = {JSON: {"schema": schema, "examples": _examples(about.answered)}}
-    answer |= {kind: {"schema": {"type": "string"}} for kind in about.answer_types if kind != JSON}
+    answer |= {kind: _raw(kind) for kind in about.answer_types if kind != JSON}
     shown["responses"] = {
         "200": {
             "description": "Done.",
@@ -208,9 +221,14 @@ _PATHS: Final = {
 }
 
 
-def _parameter(name: str, place: str, schema: Json, description: str) -> Json:
+def _raw(kind: str) -> Json:
+    """Content that is no JSON. Generators tell bytes from text by ``format``."""
+    return {"schema": {"type": "string", "format": "binary"} if kind == BYTES else {"type": "string"}}
+
+
+def _parameter(name: str, place: str, schema: Json, description: str, *, required: bool = False) -> Json:
     told: Json = {"name": name, "in": place, "description": description, "schema": schema}
-    return {**told, "required": True} if place == "path" else told
+    return {**told, "required": True} if required or place == "path" else told
 
 
 def _refusals(errors: Iterable[type[DkvError]]) -> Json:
@@ -251,7 +269,12 @@ def _like(examples: Sequence[Any]) -> Json:
         return {}
     value = examples[0]
     if isinstance(value, dict):
-        return {"type": "object", "properties": {name: _like([each]) for name, each in value.items()}}
+        return {"type": "object", "properties": {name: _field_like(each) for name, each in value.items()}}
     if isinstance(value, list):
         return {"type": "array", "items": _like(value)}
     return {} if value is None else {"type": _TYPES[type(value)]}
+
+
+def _field_like(example: Any) -> Json:
+    """An object within an answer is null where there is none, such as a leader during an election."""
+    return {"anyOf": [_like([example]), {"type": "null"}]} if isinstance(example, dict) else _like([example])

@@ -108,13 +108,14 @@ KEYS: Final[Mapping[str, Operation]] = {
         answered={
             "last page": {"items": [{"key": "greeting", "val": "hello", "revision": 10}], "next": None, "token": "w"}
         },
-        errors=READ,
+        errors=(*READ, Compacted),
     ),
     "DELETE /v1/kv": Operation(
         id="deletePrefix",
         tag="Keys",
         summary="Delete all keys that begin with a prefix",
         parameters=scans.DELETE_PARAMETERS,
+        required=("prefix",),
         headers=WRITES,
         answer=scans.DeletedBody,
         answered={"deleted": {"deleted": 3, "revision": 11}},
@@ -140,7 +141,7 @@ KEYS: Final[Mapping[str, Operation]] = {
         headers=(*WRITES, *CONDITIONS),
         body=PutBody | str,
         sent={"object": {"val": "hello"}, "for 30 s": {"val": "hello", "ttl": 30.0}, "string": "hello"},
-        sent_types=(TEXT, BYTES),
+        sent_types=(BYTES,),
         answer=DetailedReply,
         answered={"set": _DONE},
         errors=(*WRITE, CasMismatch, PreconditionFailed, UpgradePending),
@@ -150,6 +151,7 @@ KEYS: Final[Mapping[str, Operation]] = {
         tag="Keys",
         summary="Give a key another time to live, and change nothing else",
         parameters=BY_KEY["PATCH"].parameters,
+        required=("ttl",),
         headers=(*WRITES, *CONDITIONS),
         answer=DetailedReply,
         answered={"renewed": {"val": None, "revision": 10, "found": True}},
@@ -223,6 +225,7 @@ LOCKS: Final[Mapping[str, Operation]] = {
         detail="It is yours for `ttl` + `waited` seconds from when you sent the request. Hand `token` to whatever it "
         "guards, and let that refuse a lower one than it has seen.",
         parameters=locks.PUT_PARAMETERS,
+        required=("id", "ttl"),
         headers=WRITES,
         answer=locks.HeldReply,
         answered={"yours": {"name": "backup", "token": 10, "ttl": 29.9, "waited": 0.01}},
@@ -233,10 +236,25 @@ LOCKS: Final[Mapping[str, Operation]] = {
         tag="Locks",
         summary="Give a lock back, or the place in its queue",
         parameters=locks.DELETE_PARAMETERS,
+        required=("id",),
         headers=WRITES,
         answer=locks.FreedReply,
         answered={"given back": {"name": "backup", "found": True}},
         errors=(*WRITE, UpgradePending),
+    ),
+    "POST /v1/unlock/{lock}": Operation(
+        id="revokeLock",
+        tag="Locks",
+        summary="Take a lock from its holder; for admins",
+        detail="Renewals are refused from now on, and the lock passes on when the holder's time is over.",
+        parameters=locks.UNLOCK_PARAMETERS,
+        headers=WRITES,
+        answer=locks.RevokedReply,
+        answered={
+            "held": {"name": "backup", "token": 10, "ttl": 29.9},
+            "free": {"name": "backup", "token": None, "ttl": 0.0},
+        },
+        errors=(*WRITE, CasMismatch, UpgradePending),
     ),
 }
 

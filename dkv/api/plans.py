@@ -422,7 +422,7 @@ def _get(exchange: Exchange, body: bytes) -> Plan:
     if IF_NONE_MATCH in headers or IF_MATCH in headers:
         condition = conditions.of_read(headers.get(IF_MATCH), headers.get(IF_NONE_MATCH))
     raw, level, forms = exchange.flag("raw"), _level(exchange, None), None
-    if "encoding" in exchange.parameters or "meta" in exchange.parameters:
+    if exchange.parameters and ("encoding" in exchange.parameters or exchange.flag("meta")):
         if raw:
             raise BadRequest("raw gives the value alone, as it is; encoding and meta go with JSON.")
         forms = (parse_form(exchange.parameters.get("encoding"), exchange.flag("meta")),)

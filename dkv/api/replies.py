@@ -28,7 +28,7 @@ import msgspec
 from dkv.api.bodies import DetailedReply, FailedReply, Reply
 from dkv.api.limits import REPLY_VALUE_BYTES_MAX
 from dkv.errors import BadRequest, CasMismatch, DkvError, IdReused, KeyNotFound, Outcome, PreconditionFailed, TooLarge
-from dkv.kv.commands import Code, Command, Op, Result, Row, Value
+from dkv.kv.commands import Code, Command, Op, Result, Row, Value, text_of
 
 BASE64: Final = "base64"
 
@@ -97,7 +97,7 @@ def error_of(command: Command, result: Result) -> DkvError | None:
 
 def id_reused(command: Command) -> IdReused:
     return IdReused(
-        f"The id {command.id!r} was used before for another command. Nothing was changed; "
+        f"The id {text_of(command.id)!r} was used before for another command. Nothing was changed; "
         "take a new id for each new command."
     )
 

@@ -25,7 +25,7 @@ from dkv.store.contract import Scan, Store
 KEYS_TARGET: Final = "/v1/kv"
 
 PARAMETERS: Final = frozenset(
-    {"prefix", "after", "limit", "keys", "level", "freshness", "token", "snapshot", "forward"}
+    {"prefix", "after", "limit", "keys", "level", "freshness", "token", "snapshot", "last", "forward"}
 )
 
 DELETE_PARAMETERS: Final = frozenset({"prefix", "forward"})
@@ -80,7 +80,7 @@ class ScanRoutes:
         reply = await self._store.scan(scan, deadline=exchange.deadline(self._timeout_s))
         self._guard.check_read(exchange, (reply.prefix,))
         items = [_item(key, row, reply.time_ms, keys_only=scan.keys_only) for key, row in reply.page.rows]
-        body = _encode(PageBody(items, reply.next, reply.token))
+        body = _encode(PageBody(items, None if scan.closes else reply.next, reply.token))
         return self._envelope.reply(exchange, body, index=reply.index, level=reply.level)
 
     async def _delete(self, exchange: Exchange) -> Response:
@@ -90,7 +90,7 @@ class ScanRoutes:
         exchange.grant.check_write(command.key)
         await exchange.body(self._store.check_leader)  # whatever is in it means nothing
         exchange.mutates = True
-        (result,) = await self._store.write((command,), deadline=deadline)
+        (result,) = await self._store.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
         if result.code is Code.ID_REUSED:
             raise id_reused(command)
         if result.code is Code.BUSY:
@@ -140,6 +140,7 @@ def plan_scan(exchange: Exchange) -> Scan:
         level=level,
         min_index=exchange.min_index(),
         freshness_s=None if freshness is None else parse_freshness(freshness),
+        closes=exchange.flag("last"),
     )
 
 

@@ -24,6 +24,7 @@ from dkv.api.cors import Cors, asks_first
 from dkv.api.docs_page import DocsRoutes
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import (
+    FORWARDED_BY,
     HOST,
     IF_MATCH,
     IF_NONE_MATCH,
@@ -67,7 +68,7 @@ from dkv.errors import (
 )
 from dkv.kv.commands import KEY_BYTES_MAX
 from dkv.metrics import Metrics
-from dkv.store.contract import Operations, Store
+from dkv.store.contract import HeldElsewhere, Operations, Store
 
 # A reply on its way through aiohttp: the methods that its server calls on every response (``prepare``, ``write_eof``,
 # ``keep_alive``). It bounds how long a client may take to read.
@@ -153,6 +154,7 @@ class ApiServer:
         clock: Clock | None = None,
         egress: Egress | None = None,
         cors_origins: Collection[str] = (),
+        allowed_hosts: Collection[str] = (),
         certificates: Certificates | None = None,
         policy: Policy | None = None,
         fast_lane: bool = True,
@@ -164,7 +166,7 @@ class ApiServer:
         self._https = None if certificates is None else Https(certificates, self._clock)
         guard = self._guard = Guard(store, policy or Policy(), metrics, has_tls=certificates is not None)
         self._envelope = Envelope(store.view, lambda: store.cluster)
-        self._cors = Cors(cors_origins)
+        self._cors = Cors(cors_origins, allowed_hosts)
         self._handling = Handling(
             self._envelope, self._limits, self._clock, on_fatal=on_fatal, on_follower=on_follower, cors=self._cors
         )
@@ -191,12 +193,12 @@ class ApiServer:
         admin = AdminRoutes(self._operations, self._envelope, self._admission, self._limits, metrics)
         root = Resource(COMMAND_TARGET, {"POST": self._kv.command, "GET": admin.greeting}, need=Need.TOKEN)
         scans = ScanRoutes(self._store, self._guard, self._envelope, self._limits)
-        txn = TxnRoutes(self._store, self._envelope, self._limits)
+        txn = TxnRoutes(self._store, self._guard, self._envelope, self._limits)
         keys = [scans.resource(), self._kv.resource(), txn.resource()]
         keys.append(BackupRoutes(self._operations, self._envelope, self._limits).resource())
         served = [root, *keys, self._watches.resource(), *self._locks.resources(), *admin.resources()]
         served += ShardRoutes(self._operations, self._envelope, self._limits).resources()
-        served += TokenRoutes(self._store, self._envelope, self._limits).resources()
+        served += TokenRoutes(self._store, self._guard, self._envelope, self._limits).resources()
         return [*served, *DocsRoutes(self._envelope, served).resources()]
 
     # Life
@@ -279,6 +281,7 @@ class ApiServer:
     async def _serve(self, exchange: Exchange) -> Response:
         route = self._routes.find(exchange)
         exchange.meter = route.meter
+        self._handling.screen(exchange)
         handler = route.handlers.get(exchange.method)
         if handler is None and asks_first(exchange):
             return self._preflight(exchange, route)
@@ -315,6 +318,11 @@ class ApiServer:
             timeout_s = self._limits.request_timeout_s if route.need is Need.TOKEN else self._limits.admin_timeout_s
             deadline = exchange.deadline(timeout_s + exchange.may_wait_s)
             return await self._forwarder.forward(exchange, error.leader, node, deadline)
+        except HeldElsewhere as error:  # A balancer hands each page of a scan to another node.
+            if FORWARDED_BY in exchange.headers or ("forward" in exchange.parameters and not exchange.flag("forward")):
+                raise
+            deadline = exchange.deadline(self._limits.request_timeout_s)
+            return await self._forwarder.forward(exchange, error.holder, self._store.view().node, deadline)
 
     # What is not quite a request
 

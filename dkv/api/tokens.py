@@ -11,7 +11,7 @@ import msgspec
 from dkv.access import ANYBODY, PREFIXES_MAX, ROW_PREFIX, Rights, TokenRow, hash_of, new_token, validate_name
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
-from dkv.api.guard import token_rows
+from dkv.api.guard import Guard, token_rows
 from dkv.api.limits import Limits
 from dkv.api.parameters import parse_key
 from dkv.api.plans import why_no_json
@@ -60,8 +60,8 @@ class TokensReply(msgspec.Struct):
 class TokenRoutes:
     """The handlers, over one ``Store``."""
 
-    def __init__(self, store: Store, envelope: Envelope, limits: Limits) -> None:
-        self._store, self._envelope, self._timeout_s = store, envelope, limits.request_timeout_s
+    def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits) -> None:
+        self._store, self._guard, self._envelope, self._timeout_s = store, guard, envelope, limits.request_timeout_s
 
     def resources(self) -> list[Resource]:
         by_name = {"PUT": self._create, "PATCH": self._update, "DELETE": self._revoke}
@@ -119,7 +119,7 @@ class TokenRoutes:
         validate(as_users)
         deadline = exchange.deadline(self._timeout_s)
         exchange.mutates = True
-        (result,) = await self._store.write((command,), deadline=deadline)
+        (result,) = await self._store.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
         if result.code is Code.ID_REUSED:
             raise id_reused(as_users)
         if result.code is Code.OK:

@@ -15,7 +15,7 @@ import msgspec
 from dkv.api.bodies import CommandBody, DetailedReply, Reply
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
-from dkv.api.guard import check_commands
+from dkv.api.guard import Guard, check_commands
 from dkv.api.limits import Limits
 from dkv.api.plans import one_id, parse_form, parse_value, to_command, why_no_json
 from dkv.api.replies import MARKED, check_reply_size, encode, id_reused, present, reply_of, shown
@@ -144,8 +144,8 @@ def _failed(compares: Sequence[Compare], result: Result) -> DkvError:
 class TxnRoutes:
     """The handler, over one ``Store``."""
 
-    def __init__(self, store: Store, envelope: Envelope, limits: Limits) -> None:
-        self._store, self._envelope, self._timeout_s = store, envelope, limits.request_timeout_s
+    def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits) -> None:
+        self._store, self._guard, self._envelope, self._timeout_s = store, guard, envelope, limits.request_timeout_s
 
     def resource(self) -> Resource:
         return Resource(PATH, {"POST": self._transact}, need=Need.TOKEN)
@@ -158,5 +158,5 @@ class TxnRoutes:
         exchange.grant.check_read(each.key for each in transaction.compares)
         check_commands(exchange.grant, [*transaction.then, *(transaction.otherwise or ())])
         exchange.mutates = True
-        (result,) = await self._store.write((command,), deadline=deadline)
+        (result,) = await self._store.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
         return self._envelope.reply(exchange, encode(txn_reply(transaction, command, result)))

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from dkv.client.history import Event, EventType, History
-from dkv.client.locks import AsyncLock, Election, Holder, Lock, LockState
+from dkv.client.locks import AsyncLock, Election, Holder, Lock, LockState, Revocation
 from dkv.client.protocol import Answer, Overloaded
 from dkv.client.retry import Retry
 from dkv.client.scans import AsyncScan, Item, Scan
@@ -104,6 +104,7 @@ __all__ = [
     "Overloaded",
     "PreconditionFailed",
     "Retry",
+    "Revocation",
     "RouteNotFound",
     "Row",
     "Scan",

@@ -12,6 +12,7 @@ import socket
 import ssl
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, TypeVar
 from weakref import WeakSet
@@ -24,11 +25,11 @@ from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.dialling import Trust
 from dkv.client.forks import Forkable
 from dkv.client.history import History
-from dkv.client.locks import AsyncLock, Election, Holder, LockState, Terms
+from dkv.client.locks import AsyncLock, Election, Holder, LockState, Revocation, Terms, revoke
 from dkv.client.pool_aio import CONNECTIONS_MAX, Pool
 from dkv.client.protocol import Answer, Value
 from dkv.client.retry import Retry
-from dkv.client.scans import PAGE_KEYS_MAX, AsyncScan, Item, Page, Paging, key_of
+from dkv.client.scans import CLOSING_S, PAGE_KEYS_MAX, AsyncScan, Item, Page, Paging, key_of
 from dkv.client.session import Row, Session, address_of, row_of
 from dkv.client.steps import Done, Event, Raise, Send
 from dkv.client.sync import Client
@@ -105,7 +106,7 @@ class AsyncClient(Forkable):
         of them are the same state, which one node keeps for this scan (``Compacted`` if it cannot any more). The
         scan's ``token`` is where a watch goes on without a gap. ``page_size``: keys fetched at once.
         """
-        return AsyncScan(Paging(prefix, after, level, page_size, snapshot, Item.of), self._page)
+        return self._scan(Paging(prefix, after, level, page_size, snapshot, Item.of))
 
     def keys(
         self,
@@ -117,7 +118,7 @@ class AsyncClient(Forkable):
         page_size: int = PAGE_KEYS_MAX,
     ) -> AsyncScan[str]:
         """As ``scan``, the keys alone: their values are not sent."""
-        return AsyncScan(Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True), self._page)
+        return self._scan(Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True))
 
     async def set(
         self,
@@ -200,6 +201,13 @@ class AsyncClient(Forkable):
     async def lock_state(self, name: str, level: str | None = None) -> LockState:
         """Who holds the lock, and how many wait for it."""
         return await self._run(self._session.lock_state(name, level))
+
+    async def unlock(self, name: str, *, token: int | None = None, now: bool = False) -> Revocation:
+        """For admins: take the lock from its holder, whose renewals are refused from now on. The lock passes on when
+        the holder's time is over; with ``now`` at once, though the holder may still be at work. ``token``: only this
+        grant, else ``CasMismatch``; ``now`` needs it.
+        """
+        return await self._run(revoke(name, token, now, self._session.fresh_id(True)))
 
     def election(self, name: str) -> Election[AsyncLock, Awaitable[Holder | None]]:
         """``async with client.election("scheduler").campaign("host 1"):`` leads while its block runs; ``leader()`` says
@@ -300,6 +308,7 @@ class AsyncClient(Forkable):
 
     async def close(self) -> None:
         """Close the connections of the running event loop; those of others end with their loop. Idempotent."""
+        await self._close_scans(only_dropped=len(self._leases) > 1)  # Another loop may still be reading.
         lease = self._leases.pop(asyncio.get_running_loop(), None)
         if lease is not None:
             await lease.end.aclose()
@@ -321,7 +330,24 @@ class AsyncClient(Forkable):
         client._session.nodes.cluster = session.nodes.cluster
         return client._ask, client.close
 
+    def _scan(self, paging: Paging[T]) -> AsyncScan[T]:
+        scan, session = AsyncScan(paging, self._page), self._session
+        if paging.snapshot:
+            with self._lock:
+                session.scans.add(paging, scan)
+        return scan
+
+    async def _close_scans(self, *, only_dropped: bool) -> None:
+        session = self._session
+        with self._lock:
+            ended = session.scans.take(only_dropped=only_dropped)
+        for paging in ended:
+            with suppress(DkvError):
+                await self._drive(session, paging.closing(), paging.node, CLOSING_S)
+
     async def _page(self, paging: Paging[Any]) -> Done[Page]:
+        if paging.snapshot and paging.token is None:
+            await self._close_scans(only_dropped=True)
         return await self._drive(self._session, self._session.page(paging), paging.node, None)
 
     async def _run(self, call: Call[T], only: str | None = None, timeout_s: float | None = None) -> T:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import signal
 import sys
 import time
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
@@ -178,19 +178,24 @@ def _write_lines(lines: Iterable[bytes], progress: Progress) -> None:
 
 @contextmanager
 def _interrupted_between_writes() -> Iterator[list[int]]:
-    """The first Ctrl-C is only noted, lest it cut a line in two; the second one ends the program at once."""
+    """The first Ctrl-C is only noted, lest it cut a line in two; the second one ends the program at once. SIGTERM and
+    SIGHUP end it at once too, but by way of the client's ``close``, which frees the state that a node keeps."""
     noted: list[int] = []
 
     def note(number: int, frame: object) -> None:
+        if number != signal.SIGINT:
+            raise SystemExit(128 + number)
         if noted:
             raise KeyboardInterrupt
         noted.append(number)
 
-    before = signal.signal(signal.SIGINT, note)
+    ending = [each for each in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(each) is signal.SIG_DFL]
+    before = {number: signal.signal(number, note) for number in (signal.SIGINT, *ending)}
     try:
         yield noted
     finally:
-        signal.signal(signal.SIGINT, before)
+        for number, handler in before.items():
+            signal.signal(number, handler)
 
 
 @client_command("import")
@@ -258,7 +263,11 @@ class Importer:
         try:
             line = _decode(raw)
             command: Command = {"cmd": "set", "key": line.key, "val": line.val}
-            if line.encoding is not None:
+            if line.type == "bytes" and line.encoding is None:
+                raise ValueError('its type is bytes, which need "encoding": "base64"')
+            if line.type == "text" and line.encoding == "base64":
+                command["val"] = b64decode(line.val, validate=True).decode()
+            elif line.encoding is not None:
                 command["encoding"] = line.encoding
             if line.ttl is not None:
                 command["ttl"] = arguments.ttl("ttl", line.ttl)

@@ -368,7 +368,7 @@ _COMMON = (
         show_envvar=True,
         metavar="HOST:PORT[,...]",
         callback=_check_nodes,
-        help="Any nodes of the cluster; several let the command survive the loss of one.",
+        help="Any nodes of the cluster, or the URL of a proxy; several let the command survive the loss of one.",
     ),
     click.option(
         "--timeout",
@@ -513,8 +513,8 @@ def _get(options: Options, key: str, level: str, meta: bool) -> None:
     help="The key is gone after so long.",
 )
 def _set(options: Options, key: str, value: str, cas: int | None, ttl: float | None) -> None:
-    """Write VALUE to KEY; "-" reads the value, to its last byte, from standard input. What is not UTF-8 is stored as
-    bytes.
+    """Write VALUE to KEY; "-" reads the value, to its last byte, from standard input, and stores it as bytes if it is
+    not UTF-8.
 
     \b
     Examples:

@@ -8,6 +8,7 @@ import ssl
 from collections.abc import Iterable
 
 from dkv.certificates import explain
+from dkv.client.http1 import Target
 from dkv.errors import BadArgument
 
 Trust = str | os.PathLike[str] | ssl.SSLContext | None
@@ -29,14 +30,13 @@ def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
 
 def dial(node: str, timeout_s: float, tls: ssl.SSLContext | None) -> socket.socket:
     """A blocking connection to ``host:port``. Raises ``OSError``, or ``UnicodeError`` for a name that cannot be one."""
-    host, _, port = node.rpartition(":")
-    host = host.strip("[]")
-    sock = socket.create_connection((host, int(port)), timeout_s)
+    target = Target(node)
+    sock = socket.create_connection((target.host, target.port), timeout_s)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if tls is None:
         return sock
     with sock:  # The wrapper takes the descriptor over.
-        return tls.wrap_socket(sock, server_hostname=host)
+        return tls.wrap_socket(sock, server_hostname=target.host)
 
 
 def url_of(node: str, path: str, tls: ssl.SSLContext | None) -> str:

@@ -12,14 +12,23 @@ HEAD_BYTES_MAX: Final = 1024 * 1024
 """A node's head has some hundred bytes. This ends one that never ends, and is more than one read brings."""
 
 
-def host_header(node: str) -> str:
-    """Raises ``UnicodeError`` for a name that cannot be one."""
-    host, _, port = node.rpartition(":")
-    return node if node.isascii() else f"{host.encode('idna').decode()}:{port}"
+class Target:
+    """The parts of a node's address (``nodes.parse_address``). Raises ``UnicodeError`` for a name that is none."""
+
+    def __init__(self, node: str) -> None:
+        authority, slash, path = node.partition("/")
+        host, _, port = authority.rpartition(":")
+        self.host = host.strip("[]")
+        self.port = int(port)
+        self.header = authority if authority.isascii() else f"{host.encode('idna').decode()}:{port}"
+        """For ``Host``."""
+        self.prefix = slash + path
+        """Of every path, where a proxy wants one."""
 
 
-def encoded(host: str, request: Request) -> bytes:
-    lines = [f"{request.method} {request.path} HTTP/1.1", f"Host: {host}", f"Content-Length: {len(request.body)}"]
+def encoded(target: Target, request: Request) -> bytes:
+    first = f"{request.method} {target.prefix}{request.path} HTTP/1.1"
+    lines = [first, f"Host: {target.header}", f"Content-Length: {len(request.body)}"]
     lines += [f"{name}: {value}" for name, value in request.headers.items()]
     head = "\r\n".join(lines)
     assert head.count("\n") == len(lines) - 1, f"a line break inside a header: {head!r}"

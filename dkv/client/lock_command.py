@@ -1,4 +1,4 @@
-"""``dkv lock``: run a command while holding a lock, as one would with flock on a single machine.
+"""``dkv lock``: run a command while holding a lock, as one would with flock on a single machine. And ``dkv unlock``.
 
 Invariant: the command does not begin without the lock, and it and its descendants are dead before the lock can pass on
 for want of renewals. ``lock_watchdog`` sees to that, also when this process is killed. At a terminal the command is in
@@ -66,7 +66,7 @@ TOKEN, NAME = "DKV_LOCK_TOKEN", "DKV_LOCK_NAME"
     "wait_s",
     type=click.FloatRange(min=0, max=arguments.PATIENCE_S_MAX),
     metavar="SECONDS",
-    help="For the lock; 0: not at all. [as long as it takes]",
+    help="For the lock, also while the cluster is down; 0: not at all. [as long as it takes]",
 )
 @click.option("--label", metavar="TEXT", help="What others see of its holder. [host:pid]")
 def lock_command(
@@ -95,6 +95,38 @@ def lock_command(
     ):
         code = run.carry_out(lock) if command else run.hold(lock, options)
     raise click.exceptions.Exit(code)
+
+
+@client_command("unlock")
+@click.argument("name")
+@click.option(
+    "--token", type=click.IntRange(1, arguments.REVISION_MAX), metavar="N", help="Only if it is held by this token."
+)
+@click.option("--now", "at_once", is_flag=True, help="Pass it on at once, though its holder may still be at work.")
+def unlock_command(options: Options, name: str, token: int | None, at_once: bool) -> None:
+    """Take the lock NAME from its holder; for admins.
+
+    The holder's renewals are refused from now on, which stops a job under "dkv lock". The lock passes on when the
+    holder gives it back or its time is over, so that two never hold it at once. --now does not wait for that, and needs
+    the --token that this command prints. A lock that is free is no error.
+
+    \b
+    Examples:
+      dkv unlock backup
+      dkv unlock backup --now --token 17      its holder is known to be dead
+    """
+    if at_once and token is None:
+        raise click.UsageError("--now needs --token N, which dkv unlock NAME prints; nothing was changed")
+    with options.changing() as client:
+        done = client.unlock(name, token=token, now=at_once)
+    if done.token is None:
+        sentence = "ok, the lock was free"
+    elif at_once:
+        complain(f"the holder of token {done.token} may still be at work; only what checks the token refuses it")
+        sentence = f"ok, token {done.token} holds the lock no more"
+    else:
+        sentence = f"ok, token {done.token} is not renewed any more; the lock passes on within {done.ttl:.1f} s"
+    options.say(sentence, done)
 
 
 class Stage(Enum):

@@ -10,11 +10,13 @@ refuse a token that is lower than one it has seen.
 
 from __future__ import annotations
 
+import math
 import os
 import socket
 import threading
 import time
 from collections.abc import Callable, Generator
+from contextlib import suppress
 from dataclasses import dataclass
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
@@ -25,7 +27,7 @@ import msgspec
 from dkv.client import arguments
 from dkv.client.calls import Call
 from dkv.client.protocol import Garbage, Reply, Request
-from dkv.errors import BadArgument, DkvError, Locked, LockLost
+from dkv.errors import BadArgument, DkvError, Locked, LockLost, UnknownOutcome, WrongCluster
 
 if TYPE_CHECKING:
     import asyncio
@@ -37,6 +39,13 @@ T = TypeVar("T")
 POLL_S: Final = 10.0
 """Asked for at once; who waits longer asks again, and keeps the place. A waiter that is killed leaves a place behind
 for so long at most, and some seconds."""
+
+WAITING_TTL_S: Final = 10.0
+"""A waiter asks for no longer a time to live, and renews the lock for the whole once it has the grant. So a waiter
+whose machine has died, which no node can notice, keeps the others waiting for so long at most."""
+
+PAUSE_S: Final = 0.25
+"""Before a waiter asks again after no node has served it."""
 
 LEAVING_S: Final = 2.0
 """For giving a lock back, or a place in its queue: if no node can be reached, both end by themselves."""
@@ -71,11 +80,22 @@ class Told(msgspec.Struct, frozen=True):
     waited: float
 
 
-class Holder(msgspec.Struct, frozen=True):
-    """Who has a lock, as they call themselves. ``ttl``: seconds that are left, if it is not renewed."""
+class Holder(msgspec.Struct, frozen=True, repr_omit_defaults=True):
+    """Who has a lock, as they call themselves. ``ttl``: seconds that are left, if it is not renewed. ``revoked``: an
+    admin has seen to it that it is not."""
 
     label: str
     token: int
+    ttl: float
+    revoked: bool = False
+
+
+class Revocation(msgspec.Struct, frozen=True):
+    """What ``unlock`` did. ``token``: of the grant that was revoked, None if the lock was free. ``ttl``: seconds until
+    the lock passes on."""
+
+    name: str
+    token: int | None
     ttl: float
 
 
@@ -105,6 +125,16 @@ def give_back(name: str, id: str) -> Call[Any]:
     return _call("DELETE", name, {"id": id}, lambda reply: None)
 
 
+def revoke(name: str, token: int | None, at_once: bool, command_id: str) -> Call[Revocation]:
+    """Take the lock from its holder. The id keeps a second attempt from meeting the next holder."""
+    query = {} if token is None else {"token": str(arguments.revision("token", token))}
+    if at_once:
+        query["now"] = "1"
+    path = f"{_path(name, '/v1/unlock')}?{urlencode(query)}"
+    request = Request("POST", path, headers={"Idempotency-Key": command_id})
+    return Call(request, _parser(Revocation), mutation=True, resendable=True, at_leader=True)
+
+
 def look(name: str, level: str) -> Call[LockState]:
     """Who has it."""
     request = Request("GET", f"{_path(name)}?level={quote(arguments.text('level', level), safe='')}")
@@ -118,9 +148,9 @@ def _call(
     return Call(request, parse, mutation=True, resendable=True, at_leader=True)
 
 
-def _path(name: str) -> str:
+def _path(name: str, route: str = "/v1/locks") -> str:
     try:
-        return f"/v1/locks/{quote(arguments.text('name', name), safe='')}"
+        return f"{route}/{quote(arguments.text('name', name), safe='')}"
     except UnicodeEncodeError as error:
         raise BadArgument("The name holds half a character (a lone surrogate); nothing was sent.") from error
 
@@ -163,8 +193,19 @@ class Terms:
         return Terms(name, arguments.ttl("ttl", ttl), timeout, own)
 
 
-Steps = Generator[tuple[Call[Any], float], Any, None]
-"""Calls with their patience in seconds; each one's value is sent back, or its error thrown."""
+Steps = Generator[tuple[Call[Any] | None, float], Any, None]
+"""Calls with their patience in seconds; each one's value is sent back, or its error thrown. None is a pause."""
+
+
+def _is_outage(error: DkvError) -> bool:
+    """Whether waiting can mend it. Another cluster at the same address knows nothing of this one's tokens."""
+    return isinstance(error, UnknownOutcome) or (error.retryable and not isinstance(error, WrongCluster))
+
+
+def _warn(sentence: str) -> None:
+    import logging  # Few programs ever come here, and the import is a tenth of a command's start.
+
+    logging.getLogger("dkv.client").warning("%s", sentence)
 
 
 def _random_id() -> str:
@@ -178,9 +219,14 @@ class Tenure:
     """
 
     def __init__(
-        self, terms: Terms, clock: Callable[[], float] | None = None, new_id: Callable[[], str] = _random_id
+        self,
+        terms: Terms,
+        clock: Callable[[], float] | None = None,
+        new_id: Callable[[], str] = _random_id,
+        warn: Callable[[str], None] = _warn,
     ) -> None:
-        """``clock``: ``now``, but for simulations."""
+        """``clock``: ``now``, but for simulations. ``warn`` hears once of each outage that is waited out."""
+        self._warn = warn
         self.terms = terms
         self.now = clock or now
         self._new_id = new_id
@@ -208,19 +254,31 @@ class Tenure:
         self._is_over = True
 
     def taking(self) -> Steps:
-        """Until the lock is held. Raises ``Locked`` when the time is over, and leaves the queue however it ends."""
-        terms, began, wait_s = self.terms, self.now(), 0.0
+        """Until the lock is held, through any outage. When the time is over it raises ``Locked``, or why no node has
+        answered. It leaves the queue however it ends."""
+        timeout_s, wait_s, is_warned = self.terms.timeout_s, 0.0, False
+        until = math.inf if timeout_s is None else self.now() + timeout_s
         try:
             while not self.token:
-                left_s = POLL_S if terms.timeout_s is None else began + terms.timeout_s - self.now()
-                wait_s = max(0.0, min(POLL_S, left_s))
+                left_s = max(0.0, until - self.now())
+                wait_s = min(POLL_S, left_s)
                 try:
-                    yield from self._asking(wait_s)
-                except Locked:
-                    if terms.timeout_s is not None and self.now() >= began + terms.timeout_s:
+                    # Of several nodes one that is silent gets half of the patience: more than it may take to answer.
+                    yield from self._asking(wait_s, min(2 * wait_s, left_s) + PATIENCE_S)
+                except LockLost:  # The grant ran out, or was revoked, before it was used.
+                    self.token, self._ends_at = 0, -math.inf
+                    with suppress(DkvError):
+                        yield give_back(self.terms.name, self.id), LEAVING_S
+                except DkvError as error:
+                    self.token, self._ends_at = 0, -math.inf
+                    if self.now() >= until or not (isinstance(error, Locked) or _is_outage(error)):
                         raise
-                except LockLost:
-                    self.token, self._ends_at = 0, float("-inf")
+                    was_warned, is_warned = is_warned, not isinstance(error, Locked)
+                    if is_warned and not was_warned:
+                        cause = error.__cause__ if isinstance(error.__cause__, DkvError) else error
+                        self._warn(f"dkv: no node serves lock {self.terms.name!r}; still waiting. {cause.message}")
+                    if is_warned:
+                        yield None, PAUSE_S
         except GeneratorExit:
             raise
         except BaseException as error:
@@ -228,12 +286,12 @@ class Tenure:
                 yield from self.giving_back()
             raise
 
-    def _asking(self, wait_s: float) -> Steps:
+    def _asking(self, wait_s: float, patience_s: float) -> Steps:
         terms, asked_at = self.terms, self.now()
-        call = ask(terms.name, self.id, terms.ttl_s, wait_s, terms.label, self._new_id())
-        # Of several nodes one that is silent gets half of the patience: more than it may take to answer.
-        self._hold((yield call, 2 * wait_s + PATIENCE_S), asked_at)
-        if self._ends_at - self.now() < terms.ttl_s * 2 / 3:  # an earlier attempt took long, and counts
+        ttl_s = min(terms.ttl_s, WAITING_TTL_S) if wait_s else terms.ttl_s
+        self._hold((yield ask(terms.name, self.id, ttl_s, wait_s, terms.label, self._new_id()), patience_s), asked_at)
+        # An earlier attempt may have taken long, and counts.
+        if ttl_s < terms.ttl_s or self._ends_at - self.now() < terms.ttl_s * 2 / 3:
             yield from self.renewing()
 
     def renewing(self) -> Steps:
@@ -295,7 +353,7 @@ class Claim:
         if self._tenure.pid != os.getpid():
             return LockLost(f"Lock {self.name!r} is the parent's: a forked process does not have it. Take it anew.")
         return LockLost(
-            f"Lock {self.name!r} was lost: it could not be renewed in time, or was given back. Somebody else may "
+            f"Lock {self.name!r} was lost: it could not be renewed in time, or was revoked. Somebody else may "
             "have it, and what was done since then may be done twice, unless its token guards it."
         )
 
@@ -316,13 +374,13 @@ class Claim:
         return tenure, lost
 
 
-def drive(steps: Steps, run: Callable[[Call[Any], float], Any]) -> None:
+def drive(steps: Steps, run: Callable[[Call[Any], float], Any], sleep: Callable[[float], None] | None = None) -> None:
     """Carry out steps one by one."""
     try:
         call, patience_s = next(steps)
         while True:
             try:
-                value = run(call, patience_s)
+                value = (sleep or time.sleep)(patience_s) if call is None else run(call, patience_s)
             except BaseException as error:
                 call, patience_s = steps.throw(error)
             else:
@@ -333,11 +391,13 @@ def drive(steps: Steps, run: Callable[[Call[Any], float], Any]) -> None:
 
 async def drive_async(steps: Steps, run: Callable[[Call[Any], float], Awaitable[Any]]) -> None:
     """The same, awaited."""
+    import asyncio
+
     try:
         call, patience_s = next(steps)
         while True:
             try:
-                value = await run(call, patience_s)
+                value = await (asyncio.sleep(patience_s) if call is None else run(call, patience_s))
             except BaseException as error:
                 call, patience_s = steps.throw(error)
             else:

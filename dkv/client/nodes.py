@@ -37,6 +37,10 @@ _AROUND = "\ufeff\"'`“”‘’"
 
 _BETWEEN = re.compile(r"[,;\s]+")
 
+_PORTS = {"http": 80, "https": 443}
+_PREFIX = re.compile(r"(?!/v1(/|$))(/[A-Za-z0-9._~%@:+=-]+)*/?")
+"""A proxy's path. One that begins with ``/v1`` is a route of the node's own, which somebody has pasted along."""
+
 
 def parse_addresses(text: str) -> list[str]:
     """Several, as people keep them in ``DKV_NODES``: with commas or blanks between them, in any number, line ends and
@@ -50,16 +54,19 @@ def parse_addresses(text: str) -> list[str]:
 
 
 def parse_address(given: object) -> str:
-    """``http(s)://host:port``, ``host:port`` or ``[v6]:port`` → ``host:port``; ``ValueError`` with a hint if it
-    is none.
+    """``host:port``, ``[v6]:port`` or a URL → ``host:port``, and behind it the path under which a proxy serves the
+    nodes, if there is one. Only a URL may leave its scheme's port out. Raises ``ValueError`` with a hint.
     """
     text = arguments.text("the address of a node", given)
     bare = text.strip().strip(_AROUND)
     try:
         url = urlsplit(bare if "://" in bare else f"//{bare}", scheme="http")
-        plain = url.path in ("", "/") and not url.query and url.username is None and not _has_space(bare)
-        if url.scheme in ("http", "https") and url.hostname and url.port and plain:
-            return url.netloc
+        plain = _PREFIX.fullmatch(url.path) and not url.query and url.username is None and not _has_space(bare)
+        if url.scheme in _PORTS and url.hostname and plain:
+            if url.port:
+                return url.netloc + url.path.rstrip("/")
+            if "://" in bare and url.port is None and not url.netloc.endswith(":"):
+                return f"{url.netloc}:{_PORTS[url.scheme]}{url.path.rstrip('/')}"
     except ValueError:  # a bracket that is not closed, a port beyond 65535
         pass
     raise ValueError(f"{text!r} is not the address of a node{_cause(bare)}; {EXAMPLE}")
@@ -69,7 +76,7 @@ def _cause(text: str) -> str:
     """What people get wrong most; "" for the rest."""
     if text.count(":") > 1 and "[" not in text and "://" not in text:
         return " (an IPv6 address stands in brackets: [::1]:30001)"
-    return "" if ":" in text.rpartition("://")[2] else " (it has no port)"
+    return "" if ":" in text else " (it has no port)"
 
 
 def _has_space(text: str) -> bool:

@@ -17,7 +17,7 @@ from typing import cast
 from aiohappyeyeballs import AddrInfoType, SocketFactoryType, start_connection
 
 from dkv.certificates import explain
-from dkv.client.http1 import ReplyReader, encoded, host_header
+from dkv.client.http1 import ReplyReader, Target, encoded
 from dkv.client.protocol import Reply, Request
 from dkv.client.steps import Failed, Failure, Send
 
@@ -34,8 +34,8 @@ NEXT_ADDRESS_S = 0.25
 class _Connection(asyncio.Protocol):
     """One exchange at a time. Whatever does not end in a whole reply ends the connection."""
 
-    def __init__(self, host: str) -> None:
-        self._host, self._loop = host, asyncio.get_running_loop()
+    def __init__(self, target: Target) -> None:
+        self._target, self._loop = target, asyncio.get_running_loop()
         self._outcome: asyncio.Future[Reply | Failed] | None = None
         self._reader: ReplyReader | None = None
         self.is_open = True
@@ -46,7 +46,7 @@ class _Connection(asyncio.Protocol):
         if self._transport.is_closing():
             self.close()
             return Failed(Failure.NOT_SENT, "the server hung up")
-        data = encoded(self._host, request)
+        data = encoded(self._target, request)
         self._reader, outcome = ReplyReader(), self._loop.create_future()
         self._outcome = outcome
         timer = self._loop.call_at(deadline, self._fail, Failure.SILENT, "timed out")
@@ -161,10 +161,12 @@ class Pool:
         return None
 
     async def _dial(self, node: str) -> _Connection:
-        host, _, port = node.rpartition(":")
-        host, connection = host.strip("[]"), _Connection(host_header(node))
+        target = Target(node)
+        host, connection = target.host, _Connection(target)
         sock = await start_connection(
-            await self._resolve(host, int(port)), happy_eyeballs_delay=NEXT_ADDRESS_S, socket_factory=self._make_socket
+            await self._resolve(host, target.port),
+            happy_eyeballs_delay=NEXT_ADDRESS_S,
+            socket_factory=self._make_socket,
         )
         name = None if self._tls is None else host.rstrip(".")
         await self._loop.create_connection(lambda: connection, sock=sock, ssl=self._tls, server_hostname=name)

@@ -14,7 +14,7 @@ import time
 
 from dkv.certificates import explain
 from dkv.client.dialling import dial
-from dkv.client.http1 import ReplyReader, encoded, host_header
+from dkv.client.http1 import ReplyReader, Target, encoded
 from dkv.client.protocol import Reply, Request
 from dkv.client.steps import Failed, Failure, Send
 
@@ -39,7 +39,7 @@ class Connection:
     """One TCP connection to one node; one exchange at a time."""
 
     def __init__(self, node: str, timeout_s: float, tls: ssl.SSLContext | None = None) -> None:
-        self._host = host_header(node)
+        self._target = Target(node)
         self._sock = dial(node, timeout_s, tls)
         self.reusable = True
 
@@ -48,7 +48,7 @@ class Connection:
         ``TimeoutError``.
         """
         self.reusable = False
-        self._send(encoded(self._host, request), deadline)
+        self._send(encoded(self._target, request), deadline)
         reader, reply = ReplyReader(), None
         try:
             while reply is None:

@@ -6,6 +6,7 @@ page is an operation of its own, with the whole patience of the client and the r
 
 from __future__ import annotations
 
+import weakref
 from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
@@ -25,6 +26,9 @@ T = TypeVar("T")
 
 PAGE_KEYS_MAX = 1000
 """What a node gives at once."""
+
+CLOSING_S = 1.0
+"""For telling a node that a scan has ended. A node that is not told lets the state go after a minute."""
 
 
 class _Found(msgspec.Struct, frozen=True):
@@ -134,11 +138,21 @@ class Paging(Generic[T]):
         if snapshot:
             self._query["snapshot"] = 1
         self._level = None if level is None else arguments.text("level", level)
-        self._snapshot = snapshot
+        self.snapshot = snapshot
         self._convert = convert
         self.node: str | None = None
         self.token: str | None = None
         self.has_more = True
+
+    @property
+    def holds_state(self) -> bool:
+        """Whether a node keeps a state for the pages that are still to come."""
+        return self.has_more and self.node is not None
+
+    def closing(self) -> Call[Page]:
+        """Ask for the least that tells the node that no further page is wanted."""
+        path = f"/v1/kv?{_query(token=self._query['token'], limit=1, keys=1, last=1)}"
+        return Call(Request("GET", path), partial(parse_page, keys_only=True))
 
     def call(self, level: str) -> Call[Page]:
         """Ask for the next page. ``level``: of a scan that names none."""
@@ -157,8 +171,25 @@ class Paging(Generic[T]):
             # The token knows the prefix too; a long one beside it would be more than a URL may have.
             self._query = {name: value for name, value in self._query.items() if name not in ("prefix", "after")}
             self._query["token"] = page.next
-            self.node = done.node if self._snapshot else None
+            self.node = done.node if self.snapshot else None
         return [self._convert(found) for found in page.items]
+
+
+class OpenScans:
+    """One client's scans for which a node may keep a state. A node has room for few, so the client tells it of those
+    that a program has left unfinished: before the next such scan, and when the client is closed."""
+
+    def __init__(self) -> None:
+        self._scans: dict[Paging[Any], weakref.ref[Any]] = {}
+
+    def add(self, paging: Paging[Any], scan: object) -> None:
+        self._scans[paging] = weakref.ref(scan)
+
+    def take(self, *, only_dropped: bool) -> list[Paging[Any]]:
+        """Those to close. ``only_dropped``: not those that the program can still read."""
+        ended = [paging for paging, scan in self._scans.items() if not only_dropped or scan() is None]
+        self._scans = {paging: scan for paging, scan in self._scans.items() if paging.has_more and paging not in ended}
+        return [paging for paging in ended if paging.holds_state]
 
 
 class Scan(Iterator[T]):

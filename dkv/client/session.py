@@ -23,7 +23,7 @@ from dkv.client.locks import LockState, look
 from dkv.client.nodes import Nodes, parse_address, parse_addresses
 from dkv.client.protocol import Answer, Value, find_rest
 from dkv.client.retry import Retry
-from dkv.client.scans import Page, Paging
+from dkv.client.scans import OpenScans, Page, Paging
 from dkv.client.steps import Done
 from dkv.client.txn import Txn
 from dkv.client.watching import Watching
@@ -92,6 +92,7 @@ class Session:
         self.token, self.tls = token, tls_for(given, ca)
         self.process = process
         self.index = 0
+        self.scans = OpenScans()
         self._timeout_s = arguments.patience("timeout", timeout_s)
         self._level = level
         self._retry = retry or Retry()
@@ -103,7 +104,7 @@ class Session:
 
     def disinherit(self, pid: int, rng: random.Random) -> None:
         """In a forked child, the process ``pid``: other ids than the parent's, and another number in the history."""
-        self._rng = rng
+        self._rng, self.scans = rng, OpenScans()
         self.process = pid * PROCESSES_MAX + self.process % PROCESSES_MAX
 
     def get(self, key: str, level: str | None, *, meta: bool = False) -> Call[Answer]:

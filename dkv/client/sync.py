@@ -8,6 +8,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, TypeVar
 
@@ -17,11 +18,11 @@ from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.dialling import Trust
 from dkv.client.forks import Forkable
 from dkv.client.history import History
-from dkv.client.locks import Election, Holder, Lock, LockState, Terms
+from dkv.client.locks import Election, Holder, Lock, LockState, Revocation, Terms, revoke
 from dkv.client.pool_sync import Pool
 from dkv.client.protocol import Answer, Value
 from dkv.client.retry import Retry
-from dkv.client.scans import PAGE_KEYS_MAX, Item, Page, Paging, Scan, key_of
+from dkv.client.scans import CLOSING_S, PAGE_KEYS_MAX, Item, Page, Paging, Scan, key_of
 from dkv.client.session import Row, Session, address_of, row_of
 from dkv.client.steps import Done, Event, Raise, Send
 from dkv.client.tokens import Prefixes, TokenInfo
@@ -111,7 +112,7 @@ class Client(Forkable):
         of them are the same state, which one node keeps for this scan (``Compacted`` if it cannot any more). The
         scan's ``token`` is where a watch goes on without a gap. ``page_size``: keys fetched at once.
         """
-        return Scan(Paging(prefix, after, level, page_size, snapshot, Item.of), self._page)
+        return self._scan(Paging(prefix, after, level, page_size, snapshot, Item.of))
 
     def keys(
         self,
@@ -123,7 +124,7 @@ class Client(Forkable):
         page_size: int = PAGE_KEYS_MAX,
     ) -> Scan[str]:
         """As ``scan``, the keys alone: their values are not sent."""
-        return Scan(Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True), self._page)
+        return self._scan(Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True))
 
     def set(
         self,
@@ -205,6 +206,13 @@ class Client(Forkable):
     def lock_state(self, name: str, level: str | None = None) -> LockState:
         """Who holds the lock, and how many wait for it."""
         return self._run(self._session.lock_state(name, level))
+
+    def unlock(self, name: str, *, token: int | None = None, now: bool = False) -> Revocation:
+        """For admins: take the lock from its holder, whose renewals are refused from now on. The lock passes on when
+        the holder's time is over; with ``now`` at once, though the holder may still be at work. ``token``: only this
+        grant, else ``CasMismatch``; ``now`` needs it.
+        """
+        return self._run(revoke(name, token, now, self._session.fresh_id(True)))
 
     def election(self, name: str) -> Election[Lock, Holder | None]:
         """``with client.election("scheduler").campaign("host 1"):`` leads while its block runs; ``leader()`` says who
@@ -298,7 +306,8 @@ class Client(Forkable):
         self._session.process = process
 
     def close(self) -> None:
-        """Close the connections. Idempotent."""
+        """Close the connections, and end the scans of one state that are unfinished. Idempotent."""
+        self._close_scans(only_dropped=False)
         self._pool.close()
 
     def __enter__(self) -> Client:
@@ -315,7 +324,24 @@ class Client(Forkable):
     def _ask(self, call: Call[T], patience_s: float) -> T:
         return self._run(call, None, patience_s)
 
+    def _scan(self, paging: Paging[T]) -> Scan[T]:
+        scan, session = Scan(paging, self._page), self._session
+        if paging.snapshot:
+            with self._lock:
+                session.scans.add(paging, scan)
+        return scan
+
+    def _close_scans(self, *, only_dropped: bool) -> None:
+        session = self._session
+        with self._lock:
+            ended = session.scans.take(only_dropped=only_dropped)
+        for paging in ended:
+            with suppress(DkvError):
+                self._drive(session, paging.closing(), paging.node, CLOSING_S)
+
     def _page(self, paging: Paging[Any]) -> Done[Page]:
+        if paging.snapshot and paging.token is None:
+            self._close_scans(only_dropped=True)
         return self._drive(self._session, self._session.page(paging), paging.node, None)
 
     def _run(self, call: Call[T], only: str | None = None, timeout_s: float | None = None) -> T:

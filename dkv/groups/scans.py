@@ -89,7 +89,7 @@ class ShardedScans:
             page, seen = await self._new_page(ReadPage(0, query, freshness, scan.held), positions, deadline)
             positions = positions or self._positions(seen, query.prefix, level)
             holds = _holds_in(seen)
-        if page.last is None:
+        if page.last is None or scan.closes:
             self._release(holds)
         start = Token(fingerprint(self._cluster), positions)
         more = page.last and write_token(

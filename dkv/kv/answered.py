@@ -5,6 +5,10 @@ carries: one hash and one small object for many ids. Groups stand in the order o
 oldest first, whole, by number and by age on the state's clock. A repetition, being rare, pays for decoding
 its group. Groups stand in segments, lists that only grow and are dropped whole, so a snapshot shares them
 without copying.
+
+Each token has ids of its own. An id without a token's name was sent anonymously, before feature level 5, or by way of a
+node that had not heard of that level yet. So two attempts of one write may have both forms, in either order: an id with
+a name and one without are the same id if they come with the same command.
 """
 
 from __future__ import annotations
@@ -17,6 +21,7 @@ from itertools import islice
 import msgspec
 
 from dkv.kv.answers import Answer, Group
+from dkv.kv.commands import FINGERPRINT_BYTES, Id
 from dkv.kv.digest import hash_part
 
 IDS_MAX = 200_000
@@ -39,28 +44,43 @@ _decode = msgspec.msgpack.Decoder(Group).decode
 
 
 class AnsweredIds:
-    """``find`` and ``record`` while an entry is applied, ``close`` at its end; ``digest`` sums all groups."""
+    """``recall`` and ``record`` while an entry is applied, ``close`` at its end; ``digest`` sums all groups."""
 
-    __slots__ = ("_cached", "_first", "_fresh", "_groups", "_oldest", "_segments", "digest")
+    __slots__ = ("_cached", "_first", "_fresh", "_groups", "_oldest", "_scopes", "_segments", "digest")
 
     def __init__(self) -> None:
-        self._groups: dict[str, bytes] = {}
+        self._groups: dict[Id, bytes] = {}
         """id → the group that holds it."""
         self._segments: deque[list[bytes]] = deque()
         self._first = 0
         """Where the oldest group stands in the first segment."""
         self._oldest: Group | None = None
         """The oldest group, decoded once; None where it is not decoded yet or there is none."""
-        self._fresh: dict[str, Answer] = {}
+        self._fresh: dict[Id, Answer] = {}
         """Of the entry that is being applied."""
-        self._cached: tuple[bytes, dict[str, Answer]] = (b"", {})
+        self._cached: tuple[bytes, dict[Id, Answer]] = (b"", {})
         """The last group that was looked into: a repeated batch asks for one group again and again."""
+        self._scopes: dict[str, int] = {}
+        """Name of a token → how many of the ids, fresh ones included, are that token's. Never 0."""
         self.digest = 0
 
     def __len__(self) -> int:
         return len(self._groups)
 
-    def find(self, id: str) -> Answer | None:
+    def recall(self, id: Id, fingerprint: bytes) -> Answer | None:
+        """The answer to an earlier attempt of this command, or to another command under this very id."""
+        answer = self.find(id)
+        if answer is not None or (isinstance(id, str) and not self._scopes):
+            return answer
+        others: list[Id] = [(name, id) for name in sorted(self._scopes)] if isinstance(id, str) else [id[1]]
+        for other in others:
+            answer = self.find(other)
+            if answer is not None and answer.fingerprint[:FINGERPRINT_BYTES] == fingerprint[:FINGERPRINT_BYTES]:
+                return answer
+        return None
+
+    def find(self, id: Id) -> Answer | None:
+        """The answer under exactly this id."""
         answer = self._fresh.get(id)
         if answer is not None:
             return answer
@@ -74,6 +94,11 @@ class AnsweredIds:
     def record(self, answer: Answer) -> None:
         assert answer.id not in self._groups, f"id {answer.id!r} is recorded twice"
         self._fresh[answer.id] = answer
+        self._count(answer.id, 1)
+
+    def _count(self, id: Id, change: int) -> None:
+        if not isinstance(id, str) and (count := self._scopes.pop(id[0], 0) + change):
+            self._scopes[id[0]] = count
 
     def close(self, index: int, clock_ms: int) -> None:
         """The entry at ``index`` has been applied: keep its ids, forget the oldest ones."""
@@ -107,6 +132,7 @@ class AnsweredIds:
         self.digest -= hash_part(segment[self._first])
         for answer in oldest.answers:
             del self._groups[answer.id]
+            self._count(answer.id, -1)
         self._oldest = None
         self._first += 1
         if self._first == len(segment):
@@ -130,7 +156,10 @@ class AnsweredIds:
     def restore(self, groups: list[bytes]) -> None:
         """Add groups behind those already there. Raises ``commands.UNREADABLE`` for bytes that are none."""
         for data in groups:
-            self._append(data, _decode(data).answers)
+            answers = _decode(data).answers
+            self._append(data, answers)
+            for answer in answers:
+                self._count(answer.id, 1)
 
     def retire(self, step: int) -> Iterator[None]:
         """Drop everything, ``step`` ids at a time."""

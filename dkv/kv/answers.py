@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
-from dkv.kv.commands import Result
+from dkv.kv.commands import Id, Result
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What a command with this id did (``commands.fingerprint``) and how it ended."""
 
-    id: str
+    id: Id
     fingerprint: bytes
     result: Result
 

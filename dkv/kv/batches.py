@@ -29,6 +29,9 @@ BATCH_OVERHEAD_BYTES: Final = 16
 
 _GET: Final = Op.GET
 
+_SCOPE_OVERHEAD: Final = "..."
+"""As long as the headers that a token's name adds to an id."""
+
 _ALONE: Final = ("",)
 """What such a deletion writes: as if each payload had written it already. It is no key."""
 
@@ -43,6 +46,8 @@ class Payload(msgspec.Struct):
 def size_bytes(command: Command) -> int:
     """An upper bound of the command's bytes within a payload."""
     key, value, id = command.key, command.value, command.id
+    if not isinstance(id, str):
+        id = f"{id[0]}{id[1]}{_SCOPE_OVERHEAD}"
     if key.isascii() and value.isascii() and (not id or id.isascii()):  # bytes have isascii as well
         return COMMAND_OVERHEAD_BYTES + len(key) + len(value) + len(id)
     return COMMAND_OVERHEAD_BYTES + utf8_bytes(key) + utf8_bytes(value) + utf8_bytes(id)

@@ -44,6 +44,15 @@ else:  # msgspec takes no union of both. What comes from outside is checked by `
 """Text or bytes. Which of both it is, is stored with it, by MessagePack's own types."""
 
 
+Id = str | tuple[str, str]
+"""An idempotency id: the client's text, or from feature level 5 on the name of the client's token and that text."""
+
+
+def text_of(id: Id) -> str:
+    """The id as the client wrote it."""
+    return id if isinstance(id, str) else id[1]
+
+
 class Op(IntEnum):
     """``GET`` is a read through the log (``level=strong``); ``CLOCK`` only moves time on, for expiry. ``TXN`` has a
     transaction (``transactions``) for its value. From it on, nodes need feature level 2 (``features``).
@@ -63,6 +72,7 @@ class Op(IntEnum):
     RENEW_LOCK = 8
     UNLOCK = 9
     SHARD = 10
+    REVOKE_LOCK = 11
 
 
 class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -76,7 +86,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
     value: Value = ""
     cas: Annotated[int, msgspec.Meta(ge=ANY_REVISION, le=REVISION_MAX)] = ANY_REVISION
     ttl_ms: Annotated[int, msgspec.Meta(ge=0, le=TTL_MS_MAX)] = 0
-    id: str = ""
+    id: Id = ""
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -202,9 +212,14 @@ def validate(command: Command) -> None:
         )
     if not 0 <= command.ttl_ms <= TTL_MS_MAX:
         raise BadRequest(f"The time to live is {command.ttl_ms} ms; the limits are 0 and {TTL_MS_MAX} ms (100 years).")
-    if len(command.id) > ID_LENGTH_MAX:
-        raise BadRequest(f"The id has {len(command.id)} characters; the limit is {ID_LENGTH_MAX}.")
-    _utf8_size("id", command.id)
+    validate_id(text_of(command.id))
+
+
+def validate_id(id: str) -> None:
+    """Raises ``BadRequest`` for an idempotency id that a user may not send."""
+    if len(id) > ID_LENGTH_MAX:
+        raise BadRequest(f"The id has {len(id)} characters; the limit is {ID_LENGTH_MAX}.")
+    _utf8_size("id", id)
 
 
 def value_too_large(value_bytes: int, limit: int) -> TooLarge:

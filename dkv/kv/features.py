@@ -12,6 +12,9 @@ Level 3: several groups. It is written only when a cluster below level 4 is shar
 
 Level 4: each node keeps its log in a journal and segments, in which damage is noticed (``dkv.raft.log_files``), and the
 members compare their digests. It includes level 3, whether the cluster is sharded or not.
+
+Level 5: idempotency ids belong to the token that sent them (``answered``); a lock can be revoked, and a waiter has to
+claim the lock that is passed on to it (``locks``).
 """
 
 from __future__ import annotations
@@ -29,13 +32,15 @@ FIRST: Final = 1
 TRANSACTIONS: Final = 2
 SHARDED: Final = 3
 JOURNAL: Final = 4
-LATEST: Final = JOURNAL
+SCOPED_IDS: Final = 5
+REVOCABLE_LOCKS: Final = 5
+LATEST: Final = 5
 """What this version speaks, and all levels below it."""
 
-AUTOMATIC: Final = (JOURNAL, TRANSACTIONS)
+AUTOMATIC: Final = (LATEST, JOURNAL, TRANSACTIONS)
 """Where a cluster goes by itself, highest first."""
 
-_SPOKEN_SINCE: Final = (((0, 6), 4), ((0, 5), 3), ((0, 3), 2))
+_SPOKEN_SINCE: Final = (((0, 7), 5), ((0, 6), 4), ((0, 5), 3), ((0, 3), 2))
 """Version of dkv → the level that it speaks, newest first. Nodes tell their version in gossip and when they join."""
 
 _VERSION: Final = re.compile(r"(\d{1,6})\.(\d{1,6})")
@@ -67,4 +72,6 @@ def needed_by(command: Command) -> int:
     """The least level at which it may be proposed. A new group has no level until its first step is applied."""
     if command.op is Op.SHARD:
         return FIRST
+    if command.op is Op.REVOKE_LOCK:
+        return REVOCABLE_LOCKS
     return TRANSACTIONS if command.op >= Op.TXN or isinstance(command.value, bytes) else FIRST

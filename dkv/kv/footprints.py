@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from dkv.kv.commands import SYSTEM_PREFIX, Command, Op
+from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, text_of
 from dkv.kv.transactions import Compare, transaction_of
 from dkv.slots import slot_of
 
@@ -61,7 +61,7 @@ def footprint_of(commands: Iterable[Command], compares: Sequence[Compare] = (), 
             inner = footprint_of([*transaction.then, *(transaction.otherwise or ())], transaction.compares)
             reads |= inner.reads
             writes |= inner.writes
-            id = command.id
+            id = text_of(command.id)
     return Footprint(frozenset(reads), frozenset(writes), id=id)
 
 

@@ -4,6 +4,9 @@ Laws: every grant has a greater *token* than all grants before it, whichever loc
 order of coming, and whoever no longer waits is passed over; a time to live begins with the grant, and ends by an entry
 of the log and nothing else. So what is guarded by a lock need only refuse a token that is lower than one it has seen.
 
+Nobody knows whether a waiter still lives. So from feature level 5 on a lock that is passed on lasts ``UNCLAIMED_MS`` at
+most, until its new holder claims it by a renewal.
+
 The numbers below decide what an entry does, so they are the same on all nodes: another one needs a feature level.
 """
 
@@ -29,6 +32,7 @@ from dkv.kv.commands import (
     Op,
     Result,
     utf8_bytes,
+    validate_id,
 )
 from dkv.kv.digest import hash_part
 from dkv.kv.expiries import Expiries
@@ -43,18 +47,26 @@ NAME_BYTES_MAX: Final = 512
 LABEL_BYTES_MAX: Final = 256
 """UTF-8 bytes, both."""
 
+UNCLAIMED_MS: Final = 5000
+"""As long as a waiter has for asking again (``dkv.store.locks.PLACE_S``): enough for an election."""
+
 GRANTS_KEPT: Final = 4096
 """Of the newest grants, for whoever wakes those who wait; no part of the state. A turn brings fewer."""
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """``id``: whose it is. ``label``: what others are told of them. ``until_ms``, on the state's clock: when the lock
-    is taken from its holder, or how long somebody waits for it."""
+    is taken from its holder, or how long somebody waits for it. ``ttl_ms`` 0: an admin has revoked it."""
 
     id: str
     label: str
     ttl_ms: int
     until_ms: int
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether renewals are refused. The holder keeps the lock for the time that it was promised."""
+        return self.ttl_ms == 0
 
 
 class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -81,6 +93,9 @@ class _Ask(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknow
     wait_ms: int
 
 
+_AT_ONCE: Final = "now"
+"""The value of a ``REVOKE_LOCK`` that does not wait for the end of the holder's time."""
+
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_ask: Final = msgspec.msgpack.Decoder(_Ask).decode
 
@@ -88,7 +103,7 @@ _decode_ask: Final = msgspec.msgpack.Decoder(_Ask).decode
 def lock(name: str, id: str, ttl_ms: int, *, label: str = "", wait_ms: int = 0, command_id: str = "") -> Command:
     """Ask for the lock, and keep a place in its queue for so long if it is taken. Whoever has the lock renews it, and
     whoever waits keeps the place. Raises ``BadRequest`` or ``TooLarge``."""
-    _validate(name, id, ttl_ms)
+    _validate(name, id, ttl_ms, command_id)
     if _size("label", label) > LABEL_BYTES_MAX:
         raise TooLarge(f"The label has more than {LABEL_BYTES_MAX} bytes of UTF-8. Nothing was done.")
     return Command(Op.LOCK, name, _encode(_Ask(id, label, wait_ms)), ANY_REVISION, ttl_ms, command_id)
@@ -96,14 +111,27 @@ def lock(name: str, id: str, ttl_ms: int, *, label: str = "", wait_ms: int = 0, 
 
 def renew_lock(name: str, id: str, ttl_ms: int, token: int, command_id: str = "") -> Command:
     """Let the grant with this token last for ``ttl_ms`` from now on. Raises ``BadRequest`` or ``TooLarge``."""
-    _validate(name, id, ttl_ms)
+    _validate(name, id, ttl_ms, command_id)
     return Command(Op.RENEW_LOCK, name, id, token, ttl_ms, command_id)
 
 
 def unlock(name: str, id: str, command_id: str = "") -> Command:
     """Give the lock back, or the place in its queue. Raises ``BadRequest`` or ``TooLarge``."""
-    _validate(name, id, 1)
+    _validate(name, id, 1, command_id)
     return Command(Op.UNLOCK, name, id, ANY_REVISION, 0, command_id)
+
+
+def revoke_lock(name: str, token: int | None, *, at_once: bool, command_id: str = "") -> Command:
+    """Refuse the renewals of the grant with this token, or of any. Raises ``BadRequest`` or ``TooLarge``."""
+    validate_name(name)
+    validate_id(command_id)
+    if at_once and token is None:
+        raise BadRequest(
+            "To pass a lock on at once, name the token of the holder that you mean: it may have changed hands since "
+            "you looked. Nothing was done."
+        )
+    cas = ANY_REVISION if token is None else token
+    return Command(Op.REVOKE_LOCK, name, _AT_ONCE if at_once else "", cas, 0, command_id)
 
 
 def claimant(command: Command) -> str:
@@ -122,8 +150,9 @@ def validate_name(name: str) -> None:
         raise TooLarge(f"The name of the lock has more than {NAME_BYTES_MAX} bytes of UTF-8. Nothing was done.")
 
 
-def _validate(name: str, id: str, ttl_ms: int) -> None:
+def _validate(name: str, id: str, ttl_ms: int, command_id: str) -> None:
     validate_name(name)
+    validate_id(command_id)
     _size("id", id)
     if not 1 <= len(id) <= ID_LENGTH_MAX:
         raise BadRequest(
@@ -146,12 +175,24 @@ def _size(what: str, text: str) -> int:
 class Locks:
     """``token``: of the newest grant. ``count``: of all who hold or wait. ``grants``: the newest, oldest first."""
 
-    __slots__ = ("_digest", "_expiries", "_hashes", "_kept_since", "_locks", "count", "grants", "token")
+    __slots__ = (
+        "_digest",
+        "_expiries",
+        "_hashes",
+        "_kept_since",
+        "_locks",
+        "count",
+        "grants",
+        "must_be_claimed",
+        "token",
+    )
 
     def __init__(self) -> None:
         self.token = 0
         self.count = 0
         self.grants: deque[Grant] = deque(maxlen=GRANTS_KEPT)
+        self.must_be_claimed = False
+        """Whether a lock that is passed on lasts ``UNCLAIMED_MS`` at most. The feature level decides."""
         self._kept_since = 0
         """The newest token that is not among them."""
         self._locks: dict[str, Lock] = {}
@@ -162,14 +203,16 @@ class Locks:
     # Writing
 
     def execute(self, command: Command, index: int, clock_ms: int) -> Result:
-        """A ``LOCK``, ``RENEW_LOCK`` or ``UNLOCK`` of the entry at ``index``. The result's ``revision`` is the token by
-        which the lock is held after it, by whomever; ``found``: whether it is, or was, that of who asks.
+        """A command about a lock, of the entry at ``index``. The result's ``revision`` is the token by which the lock
+        is held after it, by whomever; ``found``: whether it is, or was, that of who asks.
 
         Raises ``BadBatch`` for a value that is none.
         """
         self._settle(command.key, index, clock_ms)
         if command.op is Op.LOCK:
             return self._ask(command, index, clock_ms)
+        if command.op is Op.REVOKE_LOCK:
+            return self._revoke(command, index, clock_ms)
         if not isinstance(command.value, str):
             raise BadBatch("an id of a lock's holder that is no text")
         if command.op is Op.RENEW_LOCK:
@@ -186,8 +229,10 @@ class Locks:
         if lock is None:
             if self.count >= CLAIMS_MAX:
                 return Result(Code.BUSY, 0, False)
-            self._put(name, self._grant(name, claim, (), index, clock_ms))
+            self._put(name, self._grant(name, claim, (), index, clock_ms + claim.ttl_ms))
         elif lock.holder.id == claim.id:
+            if lock.holder.is_revoked:
+                return Result(Code.LOCK_LOST, lock.token, False)
             held = msgspec.structs.replace(claim, until_ms=clock_ms + claim.ttl_ms)
             self._put(name, Lock(lock.token, held, _waiting(lock, clock_ms)))
         else:
@@ -200,7 +245,7 @@ class Locks:
 
     def _renew(self, command: Command, clock_ms: int) -> Result:
         lock = self._locks.get(command.key)
-        if lock is None or lock.token != command.cas or lock.holder.id != command.value:
+        if lock is None or lock.token != command.cas or lock.holder.id != command.value or lock.holder.is_revoked:
             return Result(Code.LOCK_LOST, 0 if lock is None else lock.token, False)
         held = msgspec.structs.replace(lock.holder, ttl_ms=command.ttl_ms, until_ms=clock_ms + command.ttl_ms)
         self._put(command.key, Lock(lock.token, held, _waiting(lock, clock_ms)))
@@ -217,6 +262,19 @@ class Locks:
                 self._put(name, Lock(lock.token, lock.holder, left))
         return Result(Code.OK, 0 if lock is None else lock.token, False)
 
+    def _revoke(self, command: Command, index: int, clock_ms: int) -> Result:
+        """The result has the token of the grant that was met, and ``found`` whether there was one."""
+        name, lock = command.key, self._locks.get(command.key)
+        if lock is None:
+            return Result(Code.OK, 0, False)
+        if command.cas not in (ANY_REVISION, lock.token):
+            return Result(Code.CAS_MISMATCH, lock.token, True)
+        if command.value == _AT_ONCE:
+            self._put(name, self._pass_on(name, lock, index, clock_ms))
+        else:
+            self._put(name, Lock(lock.token, msgspec.structs.replace(lock.holder, ttl_ms=0), lock.waiting))
+        return Result(Code.OK, lock.token, True)
+
     def sweep(self, index: int, clock_ms: int, count_max: int) -> None:
         """At the beginning of an entry: take up to so many locks from those whose time is over."""
         for name in self._expiries.take(clock_ms, count_max):
@@ -231,15 +289,18 @@ class Locks:
     def _pass_on(self, name: str, lock: Lock, index: int, clock_ms: int) -> Lock | None:
         """To the first who still waits."""
         waiting = _waiting(lock, clock_ms)
-        return self._grant(name, waiting[0], waiting[1:], index, clock_ms) if waiting else None
+        if not waiting:
+            return None
+        ttl_ms = min(waiting[0].ttl_ms, UNCLAIMED_MS) if self.must_be_claimed else waiting[0].ttl_ms
+        return self._grant(name, waiting[0], waiting[1:], index, clock_ms + ttl_ms)
 
-    def _grant(self, name: str, claim: Claim, waiting: tuple[Claim, ...], index: int, clock_ms: int) -> Lock:
+    def _grant(self, name: str, claim: Claim, waiting: tuple[Claim, ...], index: int, until_ms: int) -> Lock:
         # An entry may grant one lock more than once: its index alone would not tell the holders apart.
         self.token = max(index, self.token + 1)
         if len(self.grants) == GRANTS_KEPT:
             self._kept_since = self.grants[0].token
         self.grants.append(Grant(self.token, name, claim.id))
-        return Lock(self.token, msgspec.structs.replace(claim, until_ms=clock_ms + claim.ttl_ms), waiting)
+        return Lock(self.token, msgspec.structs.replace(claim, until_ms=until_ms), waiting)
 
     def _put(self, name: str, lock: Lock | None) -> None:
         old = self._locks.get(name)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from dkv.kv import blocks, votes
 from dkv.kv.answered import IDS_MAX
 from dkv.kv.answers import Group
-from dkv.kv.commands import FINGERPRINT_BYTES, SYSTEM_PREFIX, Batch, Row, encode_batch
+from dkv.kv.commands import FINGERPRINT_BYTES, SYSTEM_PREFIX, Batch, Id, Row, encode_batch
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, hash_part, number
 from dkv.kv.rows import Rows
 from dkv.kv.state_machine import KeyValue
@@ -199,7 +199,7 @@ class Merge:
 
     def _newest_ids(self, ids: list[list[bytes]]) -> tuple[list[bytes], int]:
         """As many as one group remembers, oldest first, and their number. Their indexes only keep that order."""
-        seen: set[str] = set()
+        seen: set[Id] = set()
         kept: list[bytes] = []
         for group in heapq.merge(*map(self._ids_of, self._replicas, ids), key=lambda group: -group.time_ms):
             if len(seen) + len(group.answers) > IDS_MAX:

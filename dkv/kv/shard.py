@@ -147,7 +147,7 @@ class Shard:
         return self.prepared.add(Record(step.txn, step.groups, vote, step.part), footprint)
 
     def _earlier(self, part: Part) -> Result | None:
-        if part.anchor is None or (answer := self._answered.find(part.anchor.id)) is None:
+        if part.anchor is None or (answer := self._answered.recall(part.anchor.id, part.anchor.fingerprint)) is None:
             return None
         is_same = answer.fingerprint[:FINGERPRINT_BYTES] == part.anchor.fingerprint[:FINGERPRINT_BYTES]
         return answer.result if is_same else Result(Code.ID_REUSED, 0, False)

@@ -66,7 +66,7 @@ MARKS_KEPT: Final = 16
 """Busy replicas are never at the same entry, so they compare their digests at these. They have one in common as long
 as they are some seconds apart at most."""
 
-_fields: Final[Callable[[Command], tuple[object, str, Value, int, int, str]]] = astuple
+_fields: Final[Callable[[Command], tuple[object, str, Value, int, int, object]]] = astuple
 """Compiled code asks for each field of a Struct by its name, which costs as much as this does for all."""
 _SET: Final = Op.SET
 _GET: Final = Op.GET
@@ -197,6 +197,7 @@ class KeyValue:
         self._system = self._rows.system
         self.feature_level = max(features.level_in(self._system), 0 if self.shard is None else features.SHARDED)
         self._rows.keeps_created = self.feature_level >= features.TRANSACTIONS
+        self.locks.must_be_claimed = self.feature_level >= features.REVOCABLE_LOCKS
         # Only home has settings. Values for the other groups are checked against them before they are sent there.
         is_home = self.shard is None or bool(self._system)
         self.value_bytes_max = settings.value_bytes_max(self._system) if is_home else VALUE_BYTES_MOST
@@ -211,7 +212,7 @@ class KeyValue:
 
     def _execute_once(self, command: Command) -> Result:
         what = fingerprint(command) if self.shard is None else slotted_fingerprint(command)
-        answer = self._answered.find(command.id)
+        answer = self._answered.recall(command.id, what)
         if answer is None:
             result = self._change(command)
             if result.code is not _BUSY:
@@ -314,9 +315,9 @@ class KeyValue:
             return None
         return row
 
-    def has_answered(self, id: str) -> bool:
-        """Whether a command with this idempotency id would only be told how the first one ended."""
-        return self._answered.find(id) is not None
+    def has_answered(self, command: Command) -> bool:
+        """Whether the command, which has an idempotency id, would only be told how the first one ended."""
+        return self._answered.recall(command.id, fingerprint(command)) is not None
 
     def page(self, query: Query, hold: Hold | None = None) -> Page:
         """Keys in order, of the state as it is, or as it was when ``hold`` began, which must not be lost."""

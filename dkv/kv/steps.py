@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from dkv.kv.answers import Answer
-from dkv.kv.commands import SYSTEM_PREFIX, UNREADABLE, BadBatch, Command, Op, Result, Row
+from dkv.kv.commands import SYSTEM_PREFIX, UNREADABLE, BadBatch, Command, Id, Op, Result, Row, text_of
 from dkv.kv.footprints import NO_DELETION, Footprint, footprint_of
 from dkv.kv.transactions import Compare
 from dkv.slots import SLOTS
@@ -43,7 +43,7 @@ class TxnId(_Stored, frozen=True):
 class Anchor(_Stored, frozen=True):
     """The idempotency id of a whole transaction, which one of its groups remembers."""
 
-    id: str
+    id: Id
     fingerprint: bytes
 
 
@@ -68,7 +68,7 @@ class Part(_Stored, frozen=True):
         if self.is_hold:
             return Footprint(frozenset(self.held_keys), prefix=self.held_prefix)
         compares = [compare for _, compare in self.compares]
-        return footprint_of(self.commands(), compares, self.anchor.id if self.anchor else "")
+        return footprint_of(self.commands(), compares, text_of(self.anchor.id) if self.anchor else "")
 
 
 class Stand(IntEnum):

@@ -25,6 +25,7 @@ from dkv.kv.commands import (
     Row,
     Value,
     validate,
+    validate_id,
     validate_key,
 )
 
@@ -73,6 +74,7 @@ _decode: Final = msgspec.msgpack.Decoder(Transaction).decode
 def command_of(transaction: Transaction, command_id: str = "") -> Command:
     """As it goes through the log. Raises ``BadRequest`` or ``TooLarge``."""
     _validate(transaction)
+    validate_id(command_id)
     return Command(Op.TXN, "", _encode(transaction), ANY_REVISION, 0, command_id)
 
 

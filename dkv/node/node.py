@@ -134,6 +134,7 @@ class Node:
             clock=self._clock,
             egress=egress,
             cors_origins=config.cors_origin,
+            allowed_hosts=config.host_names,
             certificates=self._certificates,
             policy=self._credentials.policy,
         )

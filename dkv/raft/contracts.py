@@ -95,6 +95,10 @@ class LogStore(Protocol):
 
     def be_sparing(self, sparing: bool) -> None: ...
 
+    def raise_format(self, to: int) -> None:
+        """Versions that know only lower formats refuse the files from now on. The format never falls."""
+        ...
+
     def read(self, group: GroupId) -> list[Entry]:
         """The whole log. Raises ``Damaged``."""
         ...

@@ -25,7 +25,7 @@ from dkv.raft import journal, segments
 from dkv.raft.contracts import Change, Damaged, DiskFull, Entry, GroupId, GroupState
 from dkv.raft.data_directory import UNREADABLE, PartFile, disk_errors, passing, unusable
 from dkv.raft.journal import JOURNAL_BYTES, Journal, Record
-from dkv.raft.segments import Manifest, Run, Segment
+from dkv.raft.segments import FIRST_FORMAT, Manifest, Run, Segment
 
 JOURNAL: Final = "journal"
 SEGMENT: Final = "segment-"
@@ -106,9 +106,11 @@ class _Group:
 class LogFiles:
     """A ``contracts.LogStore``, from ``open_log``. One caller at a time."""
 
-    def __init__(self, directory: Path, files: Files, identity: bytes, salt: int, journal_bytes: int) -> None:
+    def __init__(
+        self, directory: Path, files: Files, identity: bytes, salt: int, journal_bytes: int, file_format: int
+    ) -> None:
         self._directory, self._files, self._salt, self._journal_bytes = directory, files, salt, journal_bytes
-        self._identity = identity
+        self._identity, self._format = identity, file_format
         self._groups: dict[GroupId, _Group] = {}
         self._journal: Journal | None = None
         self._number = 0
@@ -170,6 +172,15 @@ class LogFiles:
         except DiskFull:
             self._identity = before
             raise
+
+    def raise_format(self, to: int) -> None:
+        if to > self._format:
+            before, self._format, self._must_roll = self._format, to, True
+            try:
+                self.write([])
+            except DiskFull:
+                self._format = before
+                raise
 
     def replace(self, identity: bytes, change: Change) -> None:
         self._groups = {}
@@ -254,7 +265,7 @@ class LogFiles:
         ]
         journaled = (0, 0) if last is None else (last.generation, last.serial)
         manifest = Manifest(number, self._salt, self._journal_bytes, journaled, self._identity, self.states, runs)
-        data = segments.encode(manifest, entries)
+        data = segments.encode(manifest, entries, self._format)
         part = PartFile(self._directory / f"{SEGMENT}part", self._files)
         part.write(data)
         part.sync()
@@ -354,17 +365,23 @@ def open_log(directory: Path, files: Files) -> LogFiles:
         raise Damaged(f"{directory} has a journal, and the segment that it follows is missing")
     newest, file = _segment(files, directory, max(numbers))
     manifest = newest.manifest
-    log = LogFiles(directory, files, manifest.identity, manifest.salt, manifest.journal_bytes)
+    log = LogFiles(directory, files, manifest.identity, manifest.salt, manifest.journal_bytes, newest.format)
     log.load(newest, file, numbers)
     return log
 
 
 def create_log(
-    path: Path, files: Files, identity: bytes, logs: Iterable[Change], salt: int, journal_bytes: int = JOURNAL_BYTES
+    path: Path,
+    files: Files,
+    identity: bytes,
+    logs: Iterable[Change],
+    salt: int,
+    journal_bytes: int = JOURNAL_BYTES,
+    file_format: int = FIRST_FORMAT,
 ) -> None:
     """Write the segments of whole ``logs`` beside ``path``, and then their journal there. It is a log for ``open_log``
     once that file is called ``JOURNAL``. ``salt``: 64 random bits. Raises ``DiskFull`` or ``FatalError``."""
-    number = LogFiles(path.parent, files, identity, salt, journal_bytes).fill(logs)
+    number = LogFiles(path.parent, files, identity, salt, journal_bytes, file_format).fill(logs)
     journal.create(files, path, salt, number, journal_bytes)
 
 

@@ -18,8 +18,9 @@ from dkv.errors import StartupError
 from dkv.raft.contracts import Change, Entry, GroupId, GroupState
 
 MAGIC: Final = b"dkv-segm"
-FORMAT: Final = 4
-"""The feature level that brought it."""
+FIRST_FORMAT: Final = 4
+FORMAT: Final = 5
+"""A log's format is its cluster's feature level. The files are laid out alike; the entries of 5 have more kinds."""
 _BODY_AT: Final = len(MAGIC) + 16
 
 SMALL_BYTES: Final = 128 * 1024
@@ -73,8 +74,8 @@ decode_changes: Final = msgspec.msgpack.Decoder(list[Change]).decode
 """The payload of a record of the journal."""
 
 
-def encode(manifest: Manifest, entries: list[tuple[GroupId, list[Entry]]]) -> bytes:
-    body = msgspec.msgpack.encode(Segment(FORMAT, manifest, entries))
+def encode(manifest: Manifest, entries: list[tuple[GroupId, list[Entry]]], file_format: int) -> bytes:
+    body = msgspec.msgpack.encode(Segment(file_format, manifest, entries))
     return b"".join((MAGIC, xxh3_128_digest(body), body))
 
 

@@ -40,7 +40,7 @@ from dkv.raft.data_directory import DirectoryLock, PartFile, default_reserve_byt
 from dkv.raft.log_buffer import Deed, LogBuffer, genesis_state
 from dkv.raft.log_database import DATABASE, WAL, LogDatabase
 from dkv.raft.log_files import JOURNAL, SEGMENT, LogFiles, Written, create_log, open_log
-from dkv.raft.segments import FORMAT
+from dkv.raft.segments import FIRST_FORMAT, FORMAT
 
 LOG_NAMES: Final = (DATABASE, JOURNAL, SEGMENT)
 """How the names of the log's files begin."""
@@ -122,10 +122,10 @@ class Storage:
         assert to <= FORMAT, f"format {to} is not known here"
         with self._one_at_a_time:
             store = self._store
-            if isinstance(store, LogDatabase) and to < FORMAT:
+            if isinstance(store, LogDatabase) and to >= FIRST_FORMAT:
+                self._migrate(store, to)
+            else:
                 store.raise_format(to)
-            elif isinstance(store, LogDatabase):
-                self._migrate(store)
 
     def begin_anew(self, identity: bytes, header: CheckpointHeader, file_format: int) -> None:
         """Become another node, whose log begins at the checkpoint of ``header``. That happens in one step."""
@@ -136,6 +136,8 @@ class Storage:
             self._store.replace(identity, Change(group, state, [previous, last]))
             self._logs = {group: self._buffer(group, state)}
             self._mend_marker()
+            with suppress(DiskFull):  # Only a log with an identity can leave SQLite. The first start tries again.
+                self.raise_format(file_format)
 
     # ---- the groups
 
@@ -265,15 +267,15 @@ class Storage:
             raise
         return database
 
-    def _migrate(self, database: LogDatabase) -> None:
+    def _migrate(self, database: LogDatabase, to: int) -> None:
         directory, files, identity = self._directory, self._files, database.identity
         assert identity is not None, "a log is migrated before it has an identity"
         logs = [Change(group, state, database.read(group)) for group, state in database.states.items()]
         try:
             database.empty_wal()
-            create_log(directory / NEW_JOURNAL, files, identity, logs, secrets.randbits(64))
+            create_log(directory / NEW_JOURNAL, files, identity, logs, secrets.randbits(64), file_format=to)
             marker = PartFile((directory / DATABASE).with_suffix(".part"), files)
-            marker.write(log_database.marker(identity, FORMAT))
+            marker.write(log_database.marker(identity, FIRST_FORMAT))
             marker.sync()
         except DiskFull:
             self._discard_migration()
@@ -285,7 +287,7 @@ class Storage:
             self._store = self._open()
         except (DiskFull, OSError) as error:
             raise FatalError(f"{directory}: the log's migration failed ({error}); the next start goes on") from error
-        log.info("the log has format %d from now on, which versions before 0.6 refuse", FORMAT)
+        log.info("the log has format %d from now on, which versions before 0.6 refuse", to)
 
     def _discard_migration(self) -> None:
         with disk_errors(self._directory):
@@ -301,7 +303,7 @@ class Storage:
 
     def _mend_marker(self) -> None:
         if isinstance(self._store, LogFiles):
-            marker = log_database.marker(self._store.identity, FORMAT)
+            marker = log_database.marker(self._store.identity, FIRST_FORMAT)
             if _database_head(self._directory, self._files) != marker:
                 try:
                     self._delete_wal()

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import msgspec
 
 from dkv.directory import JoinAnswer, JoinRequest
-from dkv.errors import LeaderHint
+from dkv.errors import Compacted, LeaderHint
 from dkv.kv.commands import Command, Result, Row
 from dkv.kv.queries import Page
 from dkv.kv.state_machine import KeyValue
@@ -63,7 +63,8 @@ Look = Callable[[KeyValue], Any]
 
 class Scan(msgspec.Struct, frozen=True):
     """What one page is asked for: up to ``limit`` keys that begin with ``prefix``, behind ``after`` ("": from the
-    first). ``token``: goes on where the page that told it ended. ``held``: all pages are of one state."""
+    first). ``token``: goes on where the page that told it ended. ``held``: all pages are of one state.
+    ``closes``: the reader wants no page after this one, so that such a state can be let go."""
 
     prefix: str | None
     after: str
@@ -74,6 +75,15 @@ class Scan(msgspec.Struct, frozen=True):
     level: Level
     min_index: int = 0
     freshness_s: float | None = None
+    closes: bool = False
+
+
+class HeldElsewhere(Compacted):
+    """The state that a scan reads is kept by another member, which the HTTP edge asks for the page."""
+
+    def __init__(self, message: str, holder: LeaderHint) -> None:
+        super().__init__(message)
+        self.holder = holder
 
 
 class ScanReply(msgspec.Struct, frozen=True):

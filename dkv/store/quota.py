@@ -47,7 +47,7 @@ def estimate_bytes(machine: KeyValue) -> int:
 
 def grows(command: Command, machine: KeyValue) -> bool:
     """Whether a full store refuses it. Any set counts, because what it replaces may be gone when it is applied."""
-    if command.key.startswith(SYSTEM_PREFIX) or (command.id and machine.has_answered(command.id)):
+    if command.key.startswith(SYSTEM_PREFIX) or (command.id and machine.has_answered(command)):
         return False
     if command.op is Op.TXN:
         return any(grows(each, machine) for each in commands_in(command))

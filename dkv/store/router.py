@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dkv.clock import NEVER, Clock
 from dkv.directory import Directory
-from dkv.errors import Busy, DkvError, NoLeader, NotLeader, Outcome, SlotMoved, Timeout, UpgradePending
+from dkv.errors import Busy, DkvError, LeaderHint, NoLeader, NotLeader, Outcome, SlotMoved, Timeout, UpgradePending
 from dkv.kv import features
 from dkv.kv.batches import check_values, form_payloads, validate_request
 from dkv.kv.commands import SYSTEM_PREFIX, Batch, Code, Command, Op, Result, encode_batch
@@ -52,6 +52,7 @@ def elsewhere() -> SlotMoved:
 
 
 _ELSEWHERE: Final = Code.ELSEWHERE
+_REVOKE_LOCK: Final = Op.REVOKE_LOCK
 
 
 class Write(Waiter):
@@ -332,6 +333,10 @@ class Router:
                 self._seen = View(self._directory.me.name, leader, term, index)
         return self._seen
 
+    def member(self, name: str) -> LeaderHint | None:
+        """Where the member of this name is asked; None if there is none."""
+        return next((LeaderHint(name, each.rest) for each in self._directory.named(name)), None)
+
     def not_leader(self) -> DkvError:
         """Why this node cannot take a write, and who can."""
         identity = self._replica.leader
@@ -399,7 +404,7 @@ class Router:
             raise self.not_leader()
         size_bytes = validate_request(commands)
         machine = self._replica.machine
-        if machine.feature_level < features.TRANSACTIONS:
+        if machine.feature_level < features.TRANSACTIONS or commands[0].op is _REVOKE_LOCK:
             self._require_features(commands)
         if size_bytes > machine.value_bytes_max:
             check_values(commands, machine.value_bytes_max)
@@ -440,9 +445,9 @@ class Router:
     def _require_features(self, commands: Sequence[Command]) -> None:
         if max(map(features.needed_by, commands), default=features.FIRST) > self._replica.machine.feature_level:
             raise UpgradePending(
-                "Some member of the cluster runs an older version, which could not read this (a transaction, a lock, a "
-                "renewal, bytes as a value, or the deletion of a prefix). Nothing was changed; GET /status says who "
-                "holds it back."
+                "Some member of the cluster runs an older version, which could not read this (a transaction, a lock or "
+                "its revocation, a renewal, bytes as a value, or the deletion of a prefix). Nothing was changed; GET "
+                "/status says who holds it back."
             )
 
     def _knows_leader(self) -> bool:
@@ -633,7 +638,7 @@ class Router:
         self._clock_asked, self._clock_due = False, self._clock.now() + pause_s
 
 
-_SPARING: Final = frozenset({Op.DELETE, Op.DELETE_PREFIX, Op.RENEW_LOCK, Op.UNLOCK})
+_SPARING: Final = frozenset({Op.DELETE, Op.DELETE_PREFIX, Op.RENEW_LOCK, Op.UNLOCK, Op.REVOKE_LOCK})
 """What brings room back; and what a lock's holder needs, who would lose it for want of some bytes."""
 
 

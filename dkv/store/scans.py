@@ -16,7 +16,7 @@ from dkv.kv.queries import Page, Query
 from dkv.kv.state_machine import KeyValue
 from dkv.levels import Level
 from dkv.raft.contracts import GroupId
-from dkv.store.contract import Scan, ScanReply
+from dkv.store.contract import HeldElsewhere, Scan, ScanReply
 from dkv.store.router import Router, elsewhere
 from dkv.store.tokens import Held, Position, Token, fingerprint, read_token, write_token
 
@@ -146,7 +146,7 @@ class Scans:
             if machine.shard is not None:
                 raise elsewhere()
             page = machine.page(query)
-            if scan.held and page.last is not None:
+            if scan.held and page.last is not None and not scan.closes:
                 begun.append(self._held.begin(machine, self._clock.now()))
             return page
 
@@ -160,11 +160,12 @@ class Scans:
     def _go_on(self, scan: Scan, query: Query, token: Token, held: Held) -> ScanReply:
         """A later page of a state that is here, or nowhere."""
         if held.node != self._node:
-            raise Compacted(
-                f"The state that this scan reads is kept by the node {held.node}, and this is {self._node}. Ask that "
-                "one for the next page, or begin the scan again."
-            )
+            text = f"The state that this scan reads is kept by the node {held.node}, and this is {self._node}. {AGAIN}"
+            holder = self._router.member(held.node)
+            raise Compacted(text) if holder is None else HeldElsewhere(text, holder)
         page = self._held.read(held.number, query, self._router.machine, self._clock.now())
+        if scan.closes:
+            self._held.finish(held.number, self._clock.now())
         return self._reply(page, query, token.positions, held, token.positions[0].index, scan.level)
 
     def _reply(

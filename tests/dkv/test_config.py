@@ -127,6 +127,12 @@ def test_origins_are_as_browsers_write_them(given: object, origins: tuple[str, .
     assert load(LEAST, {"DKV_CORS_ORIGIN": ",".join(origins)}).cors_origin == origins
 
 
+def test_allowed_hosts_include_the_name_that_the_other_nodes_use() -> None:
+    assert load({**LEAST, "advertise_rest": "N1.example:7400"}, {}).host_names == ()
+    config = load({**LEAST, "advertise_rest": "N1.example:7400"}, {"DKV_ALLOWED_HOSTS": "LocalHost, dkv.example."})
+    assert config.host_names == ("localhost", "dkv.example", "n1.example")
+
+
 def test_there_is_no_fault_port_unless_it_is_asked_for() -> None:
     assert load(LEAST, {}).fault_port is None
     assert load(LEAST, {}).effective()["fault_port"] is None
@@ -185,6 +191,8 @@ def test_bad_addresses_are_refused(text: str) -> None:
         ({"cors_origin": ["https://app.example/page"]}, "--cors-origin 'https://app.example/page' is no origin"),
         ({"cors_origin": ["app.example"]}, "is no origin"),
         ({"cors_origin": ["null"]}, "is no origin"),
+        ({"allowed_hosts": ["dkv.example:443"]}, "--allowed-hosts 'dkv.example:443' is no name of a host"),
+        ({"allowed_hosts": ["*.example"]}, "without a scheme, a port or a wildcard"),
         ({"log_level": "loud"}, "debug, info"),
         ({"fault_port": "0.0.0.0:7"}, "--fault-port '0.0.0.0:7': a port, and no host"),
         ({"fault_port": "70000"}, "--fault-port"),

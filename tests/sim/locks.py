@@ -16,7 +16,7 @@ from dkv.client.calls import Call
 from dkv.client.locks import Steps, Tenure, Terms, Told
 from dkv.errors import DkvError, Locked, LockLost, UnknownOutcome
 from dkv.kv.commands import Code, Command, Result
-from dkv.kv.locks import lock, renew_lock, unlock
+from dkv.kv.locks import lock, renew_lock, revoke_lock, unlock
 from dkv.store.locks import PLACE_S
 from tests.sim.clients import Reply
 from tests.sim.node import Node
@@ -57,6 +57,12 @@ class Yard:
     def later(self, seconds: float, action: Callable[[], None]) -> None:
         self.world.clock.after(self.rng.random() * seconds, action)
 
+    def revoke(self) -> None:
+        """An admin takes the lock from whoever has it."""
+        for node in self.world.nodes.values():
+            if node.replica.is_leader and node.me not in self.world.paused:
+                node.propose([revoke_lock("jobs", None, at_once=False)], Reply(lambda results, error: None))
+
     def write(self, tenure: Tenure, *, looks: bool) -> None:
         """``looks``: only if it still holds the lock, by its own clock."""
         if looks and not tenure.is_held:
@@ -87,7 +93,7 @@ class Worker:
         if self.yard.world.calm:
             return
         terms = Terms("jobs", self.yard.rng.choice(TTL_S), None, f"worker {self.number}")
-        self.tenure = tenure = Tenure(terms, self.yard.world.clock.now, self._new_id)
+        self.tenure = tenure = Tenure(terms, self.yard.world.clock.now, self._new_id, warn=lambda sentence: None)
         self._carry_out(tenure.taking(), lambda error: self._work(tenure) if error is None else self._rest())
 
     def _new_id(self) -> str:
@@ -102,6 +108,8 @@ class Worker:
             self.yard.later(3 * tenure.terms.ttl_s, lambda: self.yard.write(tenure, looks=False))
         if self.yard.rng.random() < 0.7:  # else no renewal reaches a node, and it works to the last moment
             self._keep(tenure)
+        if self.yard.rng.random() < 0.15:
+            self.yard.later(1.0, self.yard.revoke)
         self._step(tenure, self.yard.world.clock.time + self.yard.rng.random() * 3)
 
     def _step(self, tenure: Tenure, end: float) -> None:
@@ -138,7 +146,10 @@ class Worker:
             except DkvError as ended:
                 done(ended)
             else:
-                Exchange(self.yard, call, self.yard.world.clock.time + patience_s, go_on).send()
+                if call is None:
+                    self.yard.world.clock.after(patience_s, lambda: go_on(None, None))
+                else:
+                    Exchange(self.yard, call, self.yard.world.clock.time + patience_s, go_on).send()
 
         go_on(None, None)
 

@@ -25,6 +25,7 @@ from tests.system.processes import eventually
 
 KEPT = Path(__file__).parent / "kept-data"
 NEWEST, NEWEST_SHARDED = (KEPT / f"level-{LATEST}{kind}.tar.xz" for kind in ("", "-sharded"))
+ROOT_TOKEN = "the-root-token-of-kept-data"
 SETTINGS = "[raft_options]\ncheckpoint_entries = 40\nkeep_entries = 2\n"
 GROUPS = 3
 READY_S = 60.0
@@ -36,6 +37,8 @@ def node(directory: Path) -> Iterator[tuple[str, subprocess.Popen[str]]]:
     (directory / "dkv.toml").write_text(SETTINGS)
     command = [sys.executable, "-m", "dkv", "serve", "--id", "n1", "--data-dir", str(directory / "n1")]
     command += ["--config", str(directory / "dkv.toml"), "--gossip-profile", "local", "--groups", "1"]
+    (directory / "token").write_text(ROOT_TOKEN)
+    command += ["--token-file", str(directory / "token"), "--anonymous", "allow"]
     for flag in ("--rest", "--gossip", "--raft"):
         command += [flag, "127.0.0.1:0"]
     with (directory / "log").open("w") as log:
@@ -116,10 +119,12 @@ def found(client: Client) -> dict[str, list[object]]:
 def main() -> None:
     is_sharded = asks_for_groups()
     with tempfile.TemporaryDirectory() as folder, node(Path(folder)) as (rest, process):
-        with Client(rest) as client:
-            tokens = {"early": take(client, "early")}
+        with Client(rest, token=ROOT_TOKEN) as client:  # So its ids have a token's name.
+            tokens = {"early": take(client, "early"), "revoked early": take(client, "revoked early")}
+            client.unlock("revoked early")
             (fill_groups if is_sharded else fill)(client)
-            tokens["late"] = take(client, "late")
+            tokens |= {name: take(client, name) for name in ("late", "revoked late")}
+            client.unlock("revoked late")
             status, want = client.status(), found(client)
         assert 0 < status["checkpoint_index"] < status["applied_index"], status
         process.kill()

@@ -25,6 +25,7 @@ def test_all_that_was_written_is_there(archive, tmp_path):
             assert found(client) == want["keys"]
             holders = {name: client.lock_state(name).holder for name in want["locks"]}
             assert {name: holder and holder.token for name, holder in holders.items()} == want["locks"]
+            assert all(holder.revoked == name.startswith("revoked") for name, holder in holders.items())
             eventually(lambda: client.status()["feature_level"], LATEST)
             eventually((tmp_path / "n1" / "journal").exists, True)
 

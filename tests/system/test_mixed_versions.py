@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from dkv.client import Client, Set
+from dkv.client import Client, DkvError, Set
+from dkv.client.calls import put
 from dkv.kv.features import LATEST
 from tests.system.kept_data import settle
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
@@ -128,3 +129,39 @@ def test_a_node_mends_itself_among_older_members(start: Start, tmp_path: Path) -
     founder = start("n1", wait=False).wait_damaged().wait_ready()
     assert (founder.get("kept"), founder.ready["cluster"]) == ("1", nodes[1].ready["cluster"])
     assert founder.ready["identity"] != nodes[0].ready["identity"]
+
+
+@pytest.mark.parametrize("groups", [1, 3])
+def test_ids_become_each_tokens_own_and_keep_their_answers(start: Start, tmp_path: Path, groups: int) -> None:
+    (tmp_path / "token").write_text(root := "r" * 20)
+    flags = ("--token-file", str(tmp_path / "token"), "--anonymous", "allow")
+    nodes = cluster(released("0.5.0.dev0", start, tmp_path), 2, *flags)
+    addresses = [node.ready["rest"] for node in nodes]
+
+    def order(token: str, key: str) -> int | str:
+        with Client(addresses, timeout=PATIENCE_S, token=token) as client:
+            try:
+                return client._run(put(key, "17", cas=None, ttl_s=None, id="order-17")).revision
+            except DkvError as error:
+                return error.code
+
+    def upgrade(place: int) -> None:
+        assert nodes[place].end() == 0
+        nodes[place] = start(nodes[place].name, *flags, rest=addresses[place])
+        assert nodes[place].settled("GET", "/readyz").status == 200
+
+    with Client(addresses, timeout=PATIENCE_S, token=root) as admin:
+        books, toys = (admin.create_token(name, write=[""]) for name in ("books", "toys"))
+        if groups > 1:
+            admin.set_shards(groups=groups)
+            settle(admin)
+    first = order(books, "{shop}/books")
+    upgrade(0)
+    assert (order(books, "{shop}/books"), order(toys, "{shop}/toys")) == (first, "ID_REUSED")
+    assert nodes[0].settled("POST", "/v1/unlock/a?forward=1").status in (404, 501)
+    upgrade(1)
+    eventually(lambda: [level(node) for node in nodes], [LATEST] * 2)
+    second = order(toys, "{shop}/toys")
+    assert [order(books, "{shop}/books"), order(toys, "{shop}/toys")] == [first, second]
+    assert isinstance(first, int)
+    assert isinstance(second, int)

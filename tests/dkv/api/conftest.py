@@ -49,6 +49,7 @@ class FakeStore:
     tasks: set[asyncio.Task[Any]] = field(default_factory=set)
     scans: Scans | None = None
     desk: LockDesk | None = None
+    members: dict[str, LeaderHint] = field(default_factory=dict)
 
     def system(self) -> Mapping[str, Any]:
         return self.machine.system
@@ -95,6 +96,9 @@ class FakeStore:
         if self.scans is None:
             self.scans = Scans(self, MonotonicClock(), cluster="c1", group=1, node=self.name, first_number=1)
         return await self.scans.scan(scan, deadline=deadline)
+
+    def member(self, name: str) -> LeaderHint | None:
+        return self.members.get(name)
 
     def locks(self) -> LockDesk:
         if self.desk is None:

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import re
+from pathlib import Path
 from typing import Any
 
 import pytest
 from aiohttp import web
 
+import dkv
 from dkv.api.handling import OnFollower
+from dkv.api.openapi_operations import OPERATIONS
 from dkv.errors import LeaderHint, NotLeader
 from tests.browser import browser, program
 from tests.dkv.api.conftest import FakeStore
@@ -84,9 +88,71 @@ async def test_the_leader_is_asked_for_a_page_that_cannot_follow_a_redirect(
         store = FakeStore(leader=hint, fail=NotLeader("It is n2.", leader=hint))
         async with start_edge(store, cors_origins=[APP], on_follower=OnFollower.REDIRECT) as edge:
             written = await edge.ask("PUT", f"/v1/kv/a{query}", "1", Origin=APP)
-            other = await edge.ask("PUT", f"/v1/kv/a{query}", "1", Origin=OTHER)
+            other = await edge.ask("PUT", f"/v1/kv/a{query}", "1")
     assert (written.status, written.headers[ALLOW_ORIGIN]) == (status, APP)
     assert other.status == 307
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("site", "origin", "host", "is_served"),
+    [
+        (None, None, "n1:7400", True),
+        ("same-origin", "https://dkv.example", "inner:7400", True),
+        ("none", None, "n1:7400", True),
+        ("same-site", "http://n1:3000", "n1:7400", False),
+        ("cross-site", OTHER, "n1:7400", False),
+        ("cross-site", None, "n1:7400", False),
+        ("cross-site", "http://n1:7400", "n1:7400", False),
+        ("cross-site", APP, "n1:7400", True),
+        (None, APP, "n1:7400", True),
+        (None, "http://n1:7400", "N1:7400", True),
+        (None, "https://n1", "n1", True),
+        (None, "https://n1", "n1:443", True),
+        (None, "http://n1:3000", "n1:7400", False),
+        (None, "http://n1", "n1:7400", False),
+        (None, "null", "n1:7400", False),
+    ],
+)
+async def test_only_the_own_page_and_named_ones_change_anything(
+    start_edge: Any, site: str | None, origin: str | None, host: str, is_served: bool
+) -> None:
+    headers = {name: text for name, text in {"Sec-Fetch-Site": site, "Origin": origin, "Host": host}.items() if text}
+    async with start_edge(cors_origins=[APP]) as edge:
+        answer = await edge.ask("POST", "/", {"cmd": "set", "key": "a", "val": "1"}, **headers)
+        assert (await edge.ask("GET", "/status", **headers)).status == 200
+    assert (answer.status, len(edge.store.writes)) == ((200, 1) if is_served else (403, 0))
+
+
+@pytest.mark.asyncio
+async def test_no_route_serves_a_foreign_page_or_name(start_edge: Any) -> None:
+    async with start_edge(allowed_hosts=["localhost"]) as edge:
+        for place in OPERATIONS:
+            method, target = re.sub("[{}]", "", place).split()
+            assert (await edge.ask(method, target, Host="other.example")).status == 403, place
+            assert method == "GET" or (await edge.ask(method, target, Origin=OTHER)).status == 403, place
+    assert edge.store.writes == edge.store.reads == edge.operations.calls == []
+
+
+@pytest.mark.asyncio
+async def test_names_in_host(start_edge: Any) -> None:
+    good = ["localhost", "LocalHost.:7400", "127.0.0.1:9", "[::1]:7400", "192.0.2.1"]
+    bad = ["other.example:7400", "localhost.other.example", "127.0.0.1.other.example", "a.localhost"]
+    async with start_edge(allowed_hosts=["localhost"]) as strict, start_edge() as plain:
+        for host in (*good, *bad, *good):
+            assert (await strict.ask("GET", "/v1/kv", Host=host)).status == (403 if host in bad else 200), host
+            assert (await plain.ask("GET", "/v1/kv", Host=host)).status == 200
+
+
+@pytest.mark.asyncio
+async def test_a_page_may_use_every_header_of_the_manual(start_edge: Any) -> None:
+    manual = (Path(dkv.__file__).parent / "docs" / "http-api.md").read_text()
+    tables = manual.partition("\n## Headers\n")[2].partition("\n## ")[0].split("| answer | meaning |")
+    sent, read = (set(re.findall(r"`([A-Z][\w-]+)`", "".join(re.findall(r"(?m)^\|[^|]*", each)))) for each in tables)
+    async with start_edge(cors_origins=[APP]) as edge:
+        answer = await edge.ask("OPTIONS", "/", Origin=APP, Access_Control_Request_Method="POST")
+    assert {"X-DKV-Shards"} < read <= set(answer.headers[EXPOSE].split(", "))
+    assert {"Authorization"} < sent <= set(answer.headers["Access-Control-Allow-Headers"].split(", "))
 
 
 @pytest.mark.asyncio
@@ -112,6 +178,8 @@ async def test_a_real_browser_agrees(start_edge: Any) -> None:
             await page.visit(origin, "document.title === 'app'")
             assert await page.evaluate(ask.format(friend.rest)) == [200, f'"{friend.store.index}"', "1"]
             assert await page.evaluate(ask.format(stranger.rest)) is None
+            form = "fetch('http://{}/', {{method: 'POST', mode: 'no-cors', body: '{}'}}).then(() => true)"
+            assert await page.evaluate(form.format(stranger.rest, '{"cmd": "set", "key": "a", "val": "1"}'))
             assert stranger.store.writes == []
     finally:
         await runner.cleanup()

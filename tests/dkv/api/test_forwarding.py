@@ -68,8 +68,34 @@ async def test_a_node_can_be_told_to_forward_always(start_edge: Any) -> None:
         follower.operations.fail = follower.store.fail
         assert (await follower.ask("PUT", "/v1/kv/a", "1")).status == 200
         assert (await follower.ask("PUT", "/v1/kv/a?forward=0", "1")).status == 307
-        assert (await follower.ask("POST", "/leave")).status == 307
-        assert leader.operations.calls == []
+        assert (await follower.ask("PUT", "/v1/locks/a?id=me&ttl=5")).status == 200
+        assert (await follower.ask("DELETE", "/v1/locks/a?id=me&forward=0")).status == 307
+        assert (await follower.ask("DELETE", "/nodes/n3")).status == 200
+        assert (await follower.ask("POST", "/leave")).body["code"] == "NO_LEADER"
+        assert leader.operations.calls == [("remove", "n3")], "the leader is not made to leave"
+
+
+async def test_a_client_behind_a_balancer_is_not_sent_on_by_a_leader_that_leads_no_more(start_edge: Any) -> None:
+    async with start_edge() as former, start_edge(on_follower=OnFollower.FORWARD) as follower:
+        follow(former, "127.0.0.1:9")
+        follow(follower, former.rest)
+        answer = await follower.ask("PUT", "/v1/kv/a", "1")
+    assert (answer.status, answer.body["outcome"], answer.body["retryable"]) == (503, "not_applied", True)
+
+
+async def test_the_leader_learns_that_a_forwarded_waiter_has_gone(start_edge: Any) -> None:
+    async with start_edge() as leader, start_edge(on_follower=OnFollower.FORWARD) as follower, asyncio.timeout(30):
+        follow(follower, leader.rest)
+        await leader.ask("PUT", "/v1/locks/a?id=holder&ttl=60")
+        waiter = asyncio.create_task(follower.ask("PUT", "/v1/locks/a?id=dead&ttl=3600&wait=60"))
+        while not len(leader.store.locks()):  # noqa: ASYNC110 - bounded
+            await asyncio.sleep(0.01)
+        waiter.cancel()
+        while follower.server._admission.in_flight:  # noqa: ASYNC110 - bounded
+            await asyncio.sleep(0.01)
+        await leader.ask("GET", "/livez")
+        await leader.ask("DELETE", "/v1/locks/a?id=holder")
+        assert (await leader.ask("PUT", "/v1/locks/a?id=next&ttl=5&wait=20")).status == 200
 
 
 async def test_at_most_one_hop(start_edge: Any) -> None:

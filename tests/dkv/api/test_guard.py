@@ -11,12 +11,14 @@ from dkv.api.openapi_operations import OPERATIONS
 from dkv.client import AsyncClient, WrongCluster
 from dkv.client.retry import Retry
 from dkv.errors import LeaderHint, NoLeader, NotLeader
+from dkv.kv import features
+from dkv.kv.commands import Command, Op
 from dkv.kv.state_machine import KeyValue
 from tests.dkv.api.conftest import FakeStore
 from tests.dkv.api.test_watches import Watched, listening
 
 pytestmark = pytest.mark.asyncio
-ROOTS = ("r" * 20,)
+ROOTS = ("r" * 20, "s" * 20)
 ROOT = {"Authorization": f"Bearer {ROOTS[0]}"}
 PROBES = {"GET /livez", "GET /readyz", "GET /metrics"}
 PAGES = {"GET /docs", "GET /openapi.json"}
@@ -53,7 +55,7 @@ async def test_the_cluster_itself_is_for_admins(start_edge):
         made = await edge.ask("PUT", "/v1/tokens/all", {"write": [""]}, **ROOT)
         assert await places_with(403, edge, Authorization=f"bearer {made.body['token']}") == {
             *("POST /join", "POST /leave", "POST /leader", "DELETE /nodes/{name}", "GET /v1/backup"),
-            *("PATCH /v1/shards", "POST /v1/shards/moves"),
+            *("PATCH /v1/shards", "POST /v1/shards/moves", "POST /v1/unlock/{lock}"),
             *(place for place in OPERATIONS if "/v1/tokens" in place),
         }
 
@@ -241,3 +243,51 @@ async def test_a_client_outlives_a_cluster_that_was_wiped(start_edge):
         await client.set("a", "1")
         edge.store.cluster = "c2"
         assert await client.set("a", "2")
+
+
+WRITES = {
+    "put": lambda key: ("PUT", f"/v1/kv/{key}", "v"),
+    "delete": lambda key: ("DELETE", f"/v1/kv/{key}"),
+    "batch": lambda key: ("POST", "/", [{"cmd": "set", "key": key, "val": "v"}]),
+    "prefix": lambda key: ("DELETE", f"/v1/kv?prefix={key}"),
+    "transaction": lambda key: ("POST", "/v1/txn", {"then": [{"cmd": "set", "key": key, "val": "v"}]}),
+    "lock": lambda key: ("PUT", f"/v1/locks/{key}?id=me&ttl=5"),
+    "unlock": lambda key: ("DELETE", f"/v1/locks/{key}?id=me"),
+}
+
+
+async def reach(edge, level):
+    await edge.store.write([Command(Op.SET, features.KEY, str(level))], deadline=0)
+
+
+@pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
+async def test_each_token_has_ids_of_its_own_and_all_root_tokens_have_the_same(start_edge, write):
+    async with start_edge(policy=policy()) as edge:
+        await reach(edge, features.SCOPED_IDS)
+        team, other_root = await shop(edge), {"Authorization": f"Bearer {ROOTS[1]}"}
+
+        async def is_reused(key, token):
+            answer = await edge.ask(*write(key), Idempotency_Key="order-17", **token)
+            assert answer.status == 200 or "The id 'order-17" in str(answer.body)
+            return answer.status != 200
+
+        assert [await is_reused("w/1", ROOT), await is_reused("w/2", team)] == [False, False]
+        assert [await is_reused("w/3", other_root), await is_reused("w/3", team)] == [True, True]
+
+
+async def test_an_id_that_was_answered_before_the_upgrade_still_gets_its_answer(start_edge):
+    async with start_edge(policy=policy()) as edge:
+        await reach(edge, features.JOURNAL)
+        team = {**await shop(edge), "Idempotency_Key": "order-17"}
+        first = await edge.ask("PUT", "/v1/kv/w/a", "1", **team)
+        assert edge.store.writes[-1][0].id == "order-17", "older members could not read another form"
+        await reach(edge, features.SCOPED_IDS)
+        assert (await edge.ask("PUT", "/v1/kv/w/a", "1", **team)).body == first.body
+        assert (await edge.ask("PUT", "/v1/kv/b", "2", Idempotency_Key="order-17", **ROOT)).status == 200
+
+
+@pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
+async def test_no_route_takes_an_id_beyond_the_limit(start_edge, write):
+    async with start_edge() as edge:
+        answer = await edge.ask(*write("a"), Idempotency_Key="i" * 129)
+    assert (answer.status, edge.store.writes) == (400, [])

@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 
 from dkv.api.limits import Limits
+from dkv.kv import features
+from dkv.kv.commands import Command, Op
 from dkv.store import locks as desk_module
 
 pytestmark = pytest.mark.asyncio
@@ -84,6 +86,38 @@ async def test_a_lock_that_nobody_hears_of_goes_to_the_next(start_edge: Any) -> 
         assert (await waiting).status == 200
 
 
+async def test_a_waiter_that_is_still_there_gets_its_whole_time_and_one_that_is_not_five_seconds(
+    start_edge: Any,
+) -> None:
+    async with start_edge() as edge:
+        await edge.store.write([Command(Op.SET, features.KEY, str(features.LATEST))], deadline=0)
+        await edge.ask("PUT", path("a", ttl=10))
+        waiting = await begin(edge, 1, path("b", ttl=3600, wait=20))
+        assert (await edge.ask("PUT", path("gone", ttl=3600, wait="1ms"))).body["place"] == 2
+        await edge.ask("DELETE", path("a"))
+        assert (await waiting).body["ttl"] == 3600
+        await edge.ask("DELETE", path("b"))
+        assert (await edge.ask("GET", "/v1/locks/jobs")).body["holder"]["ttl"] == 5
+        assert (await edge.ask("PUT", path("gone", ttl=3600))).body["ttl"] == 3600, "it came back in time"
+
+
+async def test_an_admin_revokes_a_lock(start_edge: Any) -> None:
+    async with start_edge() as edge:
+        assert (await edge.ask("POST", "/v1/unlock/jobs")).body == {"name": "jobs", "token": None, "ttl": 0}
+        token = (await edge.ask("PUT", path("a", ttl=10))).body["token"]
+        waiting = await begin(edge, 1, path("b", ttl=10, wait=20))
+        assert (await edge.ask("POST", "/v1/unlock/jobs")).body == {"name": "jobs", "token": token, "ttl": 10}
+        for renewal in (path("a", ttl=10, token=token), path("a", ttl=10)):
+            assert (await edge.ask("PUT", renewal)).body["code"] == "LOCK_LOST"
+        assert (await edge.ask("GET", "/v1/locks/jobs")).body["holder"]["revoked"] is True
+        assert (await edge.ask("POST", f"/v1/unlock/jobs?now&token={token + 1}")).body["code"] == "CAS_MISMATCH"
+        assert not waiting.done()
+        for _ in ("first", "repeated"):
+            freed = await edge.ask("POST", f"/v1/unlock/jobs?now&token={token}", Idempotency_Key="once")
+            assert freed.body == {"name": "jobs", "token": token, "ttl": 0}
+        assert (await waiting).body["token"] > token
+
+
 async def test_a_deposed_leader_and_one_that_stops_send_them_on(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", path("a", ttl=10))
@@ -131,11 +165,13 @@ async def test_a_late_copy_is_answered_by_what_is_so(start_edge: Any) -> None:
         ("PUT", "/v1/locks/jobs?id=a&ttl=0", 400, "more than 0"),
         ("PUT", "/v1/locks/jobs?id=a&ttl=5&wait=61", 400, "from 0 to 60 seconds"),
         ("PUT", "/v1/locks/jobs?id=a&ttl=5&token=3&wait=1", 400, "renews a lock"),
-        ("PUT", "/v1/locks/jobs?id=a&ttl=5&forward=1", 400, "Unknown query parameter"),
+        ("PUT", "/v1/locks/jobs?id=a&ttl=5&cas=1", 400, "Unknown query parameter"),
         ("PUT", "/v1/locks/?id=a&ttl=5", 400, "no name"),
         ("PUT", "/v1/locks/%00a?id=a&ttl=5", 400, "NUL"),
         ("PUT", "/v1/locks/" + "x" * 513 + "?id=a&ttl=5", 413, "512 bytes"),
         ("DELETE", "/v1/locks/jobs", 400, "needs an id"),
+        ("POST", "/v1/unlock/jobs?now", 400, "name the token"),
+        ("POST", "/v1/unlock/", 400, "no name"),
         ("GET", "/v1/locks?limit=0", 400, "1 to 1000"),
         ("POST", "/v1/locks/jobs", 405, "DELETE, GET, HEAD, PUT"),
     ],

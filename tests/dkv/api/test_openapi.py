@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Iterator
 from typing import Any
+from urllib.parse import urlencode
 
 import msgspec
 import pytest
@@ -142,6 +143,39 @@ async def test_parameters_are_those_that_the_routes_know(start_edge: Any) -> Non
                 checked += 1
                 assert set(known[1].split(", ")) == (about.parameters or {"none"}), place
     assert checked >= 6
+
+
+VALUES = {"id": "me", "ttl": "30", "prefix": "x"}
+"""For the parameters that some route requires."""
+ASKED = [place for place, about in OPERATIONS.items() if about.parameters and "watch" not in place]
+
+
+async def outcome(start_edge: Any, place: str, query: dict[str, Any]) -> tuple[Any, ...]:
+    """All that a client and the store see of one request, at a node of its own."""
+    method, path = re.sub("{.*", "x", place).split()
+    async with start_edge() as edge:
+        await edge.ask("PUT", "/v1/kv/x", "1")
+        text = urlencode({name: str(value).lower() for name, value in query.items()})
+        examples = OPERATIONS[place].sent.values() if OPERATIONS[place].needs_body else ()
+        answer = await edge.ask(method, f"{path}?{text}", next(iter(examples), None))
+    body = re.sub(r"'(request_id|waited)': [^,}]*", "", str(answer.body))
+    return answer.status, body, edge.store.writes, edge.store.reads
+
+
+@pytest.mark.parametrize("place", ASKED)
+async def test_a_default_means_the_same_as_nothing_and_what_is_required_is_marked(start_edge: Any, place: str) -> None:
+    method, path = place.split()
+    async with start_edge() as edge:
+        own = [each for each in (await read(edge))["paths"][path][method.lower()]["parameters"] if "in" in each]
+    least = {each["name"]: VALUES[each["name"]] for each in own if each["in"] == "query" and each.get("required")}
+    defaults = {each["name"]: each["schema"]["default"] for each in own if "default" in each["schema"]}
+    assert "forward" not in defaults, "without it the node's settings and the token decide"
+    assert (await outcome(start_edge, place, least))[0] == 200
+    for name in least:
+        assert (await outcome(start_edge, place, {key: least[key] for key in least if key != name}))[0] == 400
+    for chosen in ({}, *({name: True} for name, default in defaults.items() if default is False)):
+        asked = least | chosen
+        assert await outcome(start_edge, place, defaults | asked) == await outcome(start_edge, place, asked), chosen
 
 
 @pytest.mark.skipif(program() is None, reason="needs Chromium or Chrome")

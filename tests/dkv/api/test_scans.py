@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
 
+from dkv.client import AsyncClient, Client
 from dkv.errors import LeaderHint, NotLeader
 from dkv.kv.state_machine import KeyValue
 from dkv.levels import Level
+from dkv.store.scans import HOLDS_MAX
+from tests.dkv.api.conftest import FakeStore
 
 pytestmark = pytest.mark.asyncio
 
@@ -136,3 +140,38 @@ async def test_a_follower_sends_whoever_wants_the_leaders_state_to_the_leader(st
         edge.store.fail = NotLeader("not me", leader=edge.store.leader)
         answer = await edge.ask("GET", "/v1/kv?prefix=a&level=weak")
     assert (answer.status, answer.headers["Location"]) == (307, "http://127.0.0.1:2/v1/kv?prefix=a&level=weak")
+
+
+async def test_any_node_gets_the_next_page_from_the_one_that_holds_the_state(start_edge: Any) -> None:
+    async with start_edge() as holder, start_edge(FakeStore(name="n2")) as other:
+        await fill(holder, "a", "b")
+        target = f"/v1/kv?token={(await holder.ask('GET', '/v1/kv?limit=1&snapshot')).body['next']}"
+        assert (await other.ask("GET", target)).status == 410, "n1 is no member"
+        other.store.members["n1"] = LeaderHint("n1", other.rest)
+        assert (await other.ask("GET", target)).status == 410, "one hop at most"
+        other.store.members["n1"] = LeaderHint("n1", holder.rest)
+        assert (await other.ask("GET", f"{target}&forward=0")).status == 410
+        assert [item["key"] for item in (await other.ask("GET", target)).body["items"]] == ["b"]
+
+
+async def test_scans_that_end_early_make_room_for_others(start_edge: Any) -> None:
+    def peek(rest: str) -> None:
+        with Client(rest) as client:
+            kept = client.keys(snapshot=True, page_size=1)
+            assert next(kept) == "a"
+            for _ in range(2 * HOLDS_MAX):
+                assert next(client.keys(snapshot=True, page_size=1)) == "a"
+                with Client(rest) as brief:
+                    unfinished = brief.scan(snapshot=True, page_size=1)
+                    assert next(unfinished).key == "a"
+            assert list(kept) == ["b", "c", "d"]
+
+    async with start_edge() as edge, AsyncClient(edge.rest) as client:
+        await fill(edge, *"abcd")
+        await asyncio.to_thread(peek, edge.rest)
+        for _ in range(2 * HOLDS_MAX):
+            assert await anext(client.keys(snapshot=True, page_size=1)) == "a"
+            async with AsyncClient(edge.rest) as brief:
+                unfinished = brief.scan(snapshot=True, page_size=1)
+                assert (await anext(unfinished)).key == "a"
+            assert (await edge.ask("GET", "/v1/kv?limit=1&snapshot&last")).body["next"] is None

@@ -437,7 +437,7 @@ def test_half_a_character_is_refused_here(node: Any, connect: Connect) -> None:
     assert node.seen == []
 
 
-@pytest.mark.parametrize("nodes", [[], ["127.0.0.1"], ["ftp://a:1"], ["a b:1"], ["a:x"], ["http://a:1/path"]])
+@pytest.mark.parametrize("nodes", [[], ["127.0.0.1"], ["ftp://a:1"], ["a b:1"], ["a:x"], ["http://a:1/v1/kv"]])
 def test_bad_addresses_are_refused(connect: Connect, nodes: list[str]) -> None:
     with pytest.raises(ValueError, match=r"127\.0\.0\.1:30001"):
         connect(*nodes)

@@ -141,7 +141,7 @@ def test_nodes_as_people_write_them_into_the_environment(node: Any, written: str
         (",", "names no node"),
         ("n1", "it has no port"),
         ("::1:30001", "stands in brackets"),
-        ("https://n1", "no port"),
+        ("n1/dkv", "no port"),
         ("n1:30001\x1b[2J", r"\x1b[2J"),
     ],
 )

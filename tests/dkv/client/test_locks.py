@@ -14,6 +14,7 @@ import pytest
 from dkv.client import AsyncClient, BadArgument, Client, Locked, LockLost, Unreachable, locks
 from dkv.client.calls import Call
 from dkv.client.locks import Tenure, Terms, Told
+from dkv.errors import Forbidden, NoLeader, UnknownOutcome, WrongCluster
 
 from .conftest import Answer
 
@@ -89,9 +90,9 @@ def test_a_lock_that_came_late_is_renewed_before_it_is_entered(clock: Clock) -> 
 
 def test_lost_meanwhile_it_is_asked_for_anew(clock: Clock) -> None:
     tenure = Tenure(terms())
-    cluster = Cluster(clock, (12.0, Told(7, 9.0, 0.1)), (0.1, LockLost("late")), (0.1, Told(9, 9.0, 0.0)))
+    cluster = Cluster(clock, (12.0, Told(7, 9.0, 0.1)), (0.1, LockLost("late")), (0, None), (0.1, Told(9, 9.0, 0.0)))
     locks.drive(tenure.taking(), cluster)
-    assert (cluster.asked, tenure.token) == (["PUT 10", "PUT token 0", "PUT 10"], 9)
+    assert (cluster.asked, tenure.token) == (["PUT 10", "PUT token 0", "DELETE 0", "PUT 10"], 9)
 
 
 @pytest.mark.parametrize(
@@ -99,7 +100,10 @@ def test_lost_meanwhile_it_is_asked_for_anew(clock: Clock) -> None:
     [
         (0, [(0.1, Locked("a"))], ["PUT 0"]),
         (12, [(10, Locked("a")), (2, Locked("a")), (0, None)], ["PUT 10", "PUT 2", "DELETE 0"]),
-        (5, [(1, Unreachable("a")), (0, None)], ["PUT 5", "DELETE 0"]),
+        (5, [(5, Unreachable("a")), (0, None)], ["PUT 5", "DELETE 0"]),
+        (0, [(0.1, Unreachable("a")), (0, None)], ["PUT 0", "DELETE 0"]),
+        (None, [(1, Forbidden("a")), (0, None)], ["PUT 10", "DELETE 0"]),
+        (None, [(1, WrongCluster("a")), (0, None)], ["PUT 10", "DELETE 0"]),
         (5, [(1, KeyboardInterrupt()), (0, Unreachable("a"))], ["PUT 5", "DELETE 0"]),
     ],
 )
@@ -111,6 +115,38 @@ def test_who_does_not_get_it_leaves_the_queue(
         locks.drive(tenure.taking(), cluster)
     assert cluster.asked == asked
     assert not tenure.is_held
+
+
+def test_without_a_limit_any_outage_is_waited_out_and_told_once(clock: Clock) -> None:
+    outage = [(25, Unreachable("refused")), (25, UnknownOutcome("silent")), (0, NoLeader("election"))] * 500
+    warnings, pauses = [], []
+    tenure = Tenure(terms(), warn=warnings.append)
+    cluster = Cluster(clock, *outage, (10, Locked("held")), *outage, (0.1, Told(7, 9.0, 0.0)))
+    locks.drive(tenure.taking(), cluster, pauses.append)
+    assert (tenure.is_held, set(cluster.asked), len(pauses)) == (True, {"PUT 10"}, 2 * len(outage))
+    assert warnings == ["dkv: no node serves lock 'jobs'; still waiting. refused"] * 2
+
+
+def test_with_a_limit_an_outage_is_waited_out_until_then(clock: Clock) -> None:
+    cluster = Cluster(clock, *[(4, Unreachable("refused"))] * 3, (0, None))
+    with pytest.raises(Unreachable):
+        locks.drive(Tenure(terms(12), warn=len).taking(), cluster, lambda seconds: None)
+    assert cluster.asked == ["PUT 10", "PUT 8", "PUT 4", "DELETE 0"]
+    assert cluster.patience[:3] == [left_s + locks.PATIENCE_S for left_s in (12, 8, 4)]
+
+
+def test_a_lock_whose_first_renewal_fails_is_not_entered(clock: Clock) -> None:
+    tenure = Tenure(terms(), warn=len)
+    cluster = Cluster(clock, (12.0, Told(7, 9.0, 0.1)), (9, Unreachable("a")), (0.1, Told(9, 9.0, 0.0)))
+    locks.drive(tenure.taking(), cluster, lambda seconds: None)
+    assert (tenure.token, tenure.is_held) == (9, True)
+
+
+def test_a_waiter_asks_for_a_short_time_and_renews_for_the_whole(node: Any) -> None:
+    node.script = [Answer(body=HELD), Answer(body={**HELD, "ttl": 3600}), Answer(body=GONE)]
+    with Client(node.address) as client, client.lock("jobs", ttl=3600) as lock:
+        assert lock.held_until > locks.now() + 3000
+    assert [dict(parse_qsl(urlsplit(each.path).query))["ttl"] for each in node.seen[:2]] == ["10.000000", "3600.000000"]
 
 
 def test_a_silent_node_leaves_time_to_ask_another(clock: Clock) -> None:

@@ -22,15 +22,38 @@ def make(*addresses: str) -> Nodes:
         ("127.0.0.1:30001", "127.0.0.1:30001"),
         ("http://n1.example:80/", "n1.example:80"),
         ("[::1]:30001", "[::1]:30001"),
+        ("http://n1", "n1:80"),
+        ("HTTPS://dkv.example", "dkv.example:443"),
+        ("https://[::1]/", "[::1]:443"),
+        ("https://example.org/a/dkv/", "example.org:443/a/dkv"),
+        ("example.org:8443/v1x", "example.org:8443/v1x"),
         ("http://[::1]:30001", "[::1]:30001"),
     ],
 )
 def test_addresses(text: str, address: str) -> None:
-    assert parse_address(text) == address
+    assert parse_address(text) == parse_address(address) == address
 
 
 @pytest.mark.parametrize(
-    "text", ["", ":1", "n1", "n1:", "n1:0", "n1:65536", "n1:1/x", "n1:1?x", "u@n1:1", "ftp://n1:1", "n\r1:1", "[::1:1"]
+    "text",
+    [
+        "",
+        ":1",
+        "n1",
+        "n1:",
+        "n1:0",
+        "n1:65536",
+        "n1:1/v1/kv",
+        "http://n1:",
+        "http://n1:0",
+        "http://n1//",
+        "http://n1/é",
+        "n1:1?x",
+        "u@n1:1",
+        "ftp://n1:1",
+        "n\r1:1",
+        "[::1:1",
+    ],
 )
 def test_what_is_no_address(text: str) -> None:
     with pytest.raises(ValueError, match=r"write it as 127\.0\.0\.1:30001"):
@@ -58,8 +81,6 @@ def test_several_addresses_as_people_keep_them(text: str, addresses: list[str]) 
         ("", "names no node"),
         (" ,\n", "names no node"),
         ("n1:1,n2", "'n2' is not the address of a node (it has no port)"),
-        ("http://n1", "it has no port"),
-        ("https://n1", "it has no port"),
         ("fe80::1:30001", "an IPv6 address stands in brackets"),
     ],
 )

@@ -10,9 +10,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dkv.errors import BadRequest, FatalError, TooLarge
-from dkv.kv import blocks, expiries, locks
+from dkv.kv import blocks, expiries, features, locks
 from dkv.kv.commands import Batch, Code, Command, Op, Result, encode_batch
-from dkv.kv.locks import lock, renew_lock, unlock
+from dkv.kv.locks import lock, renew_lock, revoke_lock, unlock
 from dkv.kv.state_machine import KeyValue
 
 
@@ -85,6 +85,26 @@ def test_the_time_to_live_begins_with_the_grant(at: Story) -> None:
     assert at.standing() == ["b"]
     at(1600, CLOCK)
     assert at.standing() == []
+
+
+@pytest.mark.parametrize(("level", "then"), [(features.JOURNAL, ["dead", "c"]), (features.REVOCABLE_LOCKS, ["c"])])
+def test_a_lock_that_is_not_claimed_passes_on_after_five_seconds(at: Story, level: int, then: list[str]) -> None:
+    at(1, Command(Op.SET, features.KEY, str(level)))
+    at(10, ask("a"), ask("dead", ttl_ms=3_600_000, wait_ms=500), ask("c", wait_ms=60_000))
+    at(20, unlock("jobs", "a"))
+    at.machine = KeyValue.load(at.machine.freeze())
+    at(5019, CLOCK)
+    assert at.standing() == ["dead", "c"]
+    at(5200, CLOCK)
+    assert at.standing() == then
+
+
+def test_a_revoked_lock_lasts_as_long_as_its_holder_was_promised(at: Story) -> None:
+    at(10, ask("a", ttl_ms=1000), ask("b", wait_ms=5000))
+    assert at(20, revoke_lock("jobs", None, at_once=False)) == [(Code.OK, 1, True)]
+    assert at(1009, renew_lock("jobs", "a", 1000, 1), ask("a")) == [(Code.LOCK_LOST, 1, False)] * 2
+    assert at.standing() == ["a", "b"]
+    assert at(1010, ask("b"))[0][0] is Code.OK
 
 
 def test_who_asks_again_keeps_the_place_or_the_lock(at: Story) -> None:
@@ -188,6 +208,7 @@ def test_a_state_without_locks_is_the_one_that_older_versions_have(at: Story) ->
 class Twin:
     """Everything in lists, looked at from end to end."""
 
+    unclaimed_ms: float
     token: int = 0
     held: dict[str, list[Any]] = field(default_factory=dict)
     """Name → token, id, time to live, end."""
@@ -200,7 +221,7 @@ class Twin:
         while queue and name not in self.held:
             id, ttl, until = queue.pop(0)
             if until > now:
-                self.grant(name, id, ttl, index, now)
+                self.grant(name, id, min(ttl, self.unclaimed_ms), index, now)
 
     def grant(self, name: str, id: str, ttl: int, index: int, now: int) -> None:
         self.token = max(index, self.token + 1)
@@ -218,8 +239,16 @@ class Twin:
             self.pass_on(name, index, now)
         held, queue = self.held.get(name), self.queues.setdefault(name, [])
         token = held[0] if held else 0
+        if command.op is Op.REVOKE_LOCK:
+            if held and command.cas not in (-1, token):
+                return Result(Code.CAS_MISMATCH, token, True)
+            if held and command.value:
+                self.pass_on(name, index, now)
+            elif held:
+                held[2] = "revoked"
+            return Result(Code.OK, token, bool(held))
         if command.op is Op.RENEW_LOCK:
-            if not held or held[:2] != [command.cas, command.value]:
+            if not held or held[:2] != [command.cas, command.value] or held[2] == "revoked":
                 return Result(Code.LOCK_LOST, token, False)
             held[2:] = [command.ttl_ms, now + command.ttl_ms]
             return Result(Code.OK, token, True)
@@ -233,6 +262,8 @@ class Twin:
         id, wait = claim.id, claim.wait_ms
         if held is None:
             self.grant(name, id, command.ttl_ms, index, now)
+        elif held[1:3] == [id, "revoked"]:
+            return Result(Code.LOCK_LOST, token, False)
         elif held[1] == id:
             held[2:] = [command.ttl_ms, now + command.ttl_ms]
         else:
@@ -254,20 +285,23 @@ class Twin:
 
 
 NAMES, OWNERS = st.sampled_from(["x", "y"]), st.sampled_from(["a", "b", "c", "d"])
-TTLS = st.sampled_from([1, 40, 100, 500])
+TTLS = st.sampled_from([1, 40, 100, 500, 9000])
 COMMANDS = st.one_of(
     *[st.builds(lock, NAMES, OWNERS, TTLS, wait_ms=st.sampled_from([0, 0, 30, 200, 900]))] * 3,
     st.builds(renew_lock, NAMES, OWNERS, TTLS, st.integers(1, 30)),
     st.builds(unlock, NAMES, OWNERS),
+    st.builds(revoke_lock, NAMES, st.none(), at_once=st.just(False)),
+    st.builds(revoke_lock, NAMES, st.integers(1, 8), at_once=st.booleans()),
 )
 STEPS = st.lists(st.tuples(st.sampled_from([0, 0, 1, 30, 64, 200]), st.lists(COMMANDS, max_size=4)), max_size=40)
 
 
-@given(STEPS, st.integers(0, 40))
+@given(STEPS, st.integers(0, 40), st.sampled_from([features.JOURNAL, features.REVOCABLE_LOCKS]))
 @settings(derandomize=True, max_examples=400, deadline=None)
-def test_any_script(steps: list[tuple[int, list[Command]]], load_at: int) -> None:
+def test_any_script(steps: list[tuple[int, list[Command]]], load_at: int, level: int) -> None:
     """One machine applies everything; another one begins with its snapshot, which is read after it went on."""
-    machine, twin, now = KeyValue(), Twin(), 1000
+    machine, twin, now = KeyValue(), Twin(5000 if level == features.REVOCABLE_LOCKS else float("inf")), 1000
+    machine.apply(1, encode_batch(Batch(now, [Command(Op.SET, features.KEY, str(level))])))
     frozen = other = None
     for place, (passed, commands) in enumerate(steps):
         now += passed

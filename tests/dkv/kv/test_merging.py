@@ -119,7 +119,7 @@ def test_of_too_many_ids_the_youngest_stay_by_each_group_s_own_clock(groups, mon
     other.do(Command(Op.CLOCK))
     monkeypatch.setattr(merging, "IDS_MAX", 2)
     machine = merged(home.at(), other.at())
-    assert [machine.has_answered(id) for id in ("early", "late", "youngest")] == [False, True, True]
+    assert [machine.has_answered(put("any", "", id=id)) for id in ("early", "late", "youngest")] == [False, True, True]
 
 
 BEFORE, PREPARED, FINISHED, FORGOTTEN, LOST = -4, -3, -2, -1, None
@@ -151,7 +151,7 @@ def test_a_prepared_transaction_ends_as_its_votes_say(groups, at_home, at_other,
     replicas = [group.at(moment) for group, moment in zip(groups, (at_home, at_other), strict=True) if moment]
     assert merging.end_transactions(replicas) == endings
     machine = merged(*replicas)
-    assert (values(machine, "stays", "{m}a"), machine.has_answered("once")) == (shown, shown == "TT")
+    assert (values(machine, "stays", "{m}a"), machine.has_answered(command)) == (shown, shown == "TT")
     if (at_home, shown) == (PREPARED, "TT"):
         revisions = [machine.get(key).revision for key in ("stays", "{m}a")]
         assert [result.revision for result in apply(machine, command).value] == revisions

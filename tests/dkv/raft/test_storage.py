@@ -14,8 +14,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from dkv.errors import StartupError
-from dkv.kv.features import FIRST, JOURNAL
-from dkv.raft import log_database
+from dkv.kv.features import FIRST, JOURNAL, LATEST
+from dkv.raft import log_database, segments
 from dkv.raft.contracts import GENESIS, LoggedState
 from dkv.raft.data_directory import RESERVE_BYTES_MAX
 from dkv.raft.storage import Storage
@@ -254,3 +254,18 @@ def test_a_commit_and_a_change_of_the_identity_take_turns(tmp_path, open_either,
     with open_either(tmp_path) as storage:
         assert storage.identity == b"19"
         assert storage.group(1).load().entries == [*GENESIS, *map(make_entry, range(2, 60))]
+
+
+@pytest.mark.parametrize("levels", [(LATEST,), (JOURNAL, LATEST), (LATEST, JOURNAL)])
+def test_a_version_that_knows_an_older_format_refuses_the_journal(levels, tmp_path, monkeypatch):
+    storage = Storage(tmp_path)
+    storage.write_identity(b"n1")
+    for level in levels:
+        storage.raise_format(level)
+    storage.close()
+    storage = Storage(tmp_path)
+    storage.write_identity(b"n1 again")  # Every later segment has that format.
+    storage.close()
+    monkeypatch.setattr(segments, "FORMAT", JOURNAL)
+    with pytest.raises(StartupError, match=f"written by a newer dkv .format {LATEST}"):
+        Storage(tmp_path)

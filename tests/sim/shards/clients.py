@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any
+from zlib import crc32
 
 from msgspec.structs import replace
 
@@ -135,8 +136,12 @@ class Clients:
 
     async def send(self, request: Request) -> list[Result]:
         request.attempts += 1
+        commands = request.commands
+        if commands[0].id and crc32(f"{commands[0].id} {request.attempts}".encode()) % 2:
+            # During an upgrade some nodes add the token's name to an id and others do not yet.
+            commands = [replace(command, id=("token", command.id)) for command in commands]
         try:
-            results = await self._ask(lambda at, deadline: at.store.write(request.commands, deadline=deadline))
+            results = await self._ask(lambda at, deadline: at.store.write(commands, deadline=deadline))
         except DkvError as error:
             self._world.tell(request, "→", repr(error), error.outcome)
             request.attempts -= error.outcome is Outcome.NOT_APPLIED
