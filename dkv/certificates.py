@@ -5,22 +5,34 @@ other. Between nodes the authority and the node's name are checked, and not the 
 
 Files are taken up only after a handshake of the node with itself has succeeded, and always into new contexts. So half a
 renewal, or a wrong one, leaves the node with what it had.
+
+Every context that verifies a certificate is made here, the clients' and the testbed's too, so all apply the same rules.
 """
 
 from __future__ import annotations
 
+import os
 import ssl
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn, cast
 
 from dkv.errors import StartupError
 
 _EXPIRED, _NOT_YET_VALID = 10, 9
 _UNKNOWN_ISSUER: Final = frozenset({2, 7, 18, 19, 20, 21})
-"""These are OpenSSL's numbers, ``X509_V_ERR_*``."""
+_NO_AUTHORITY: Final = "an authority above it lacks CA:TRUE in basicConstraints, or keyCertSign in keyUsage"
+_OUTSIDE_CONSTRAINTS: Final = "it has a name or an address that the nameConstraints of an authority above it forbid"
+_FLAWS: Final = {
+    26: "it, or an authority above it, lacks serverAuth or clientAuth in extendedKeyUsage, or the keyUsage for them",
+    32: _NO_AUTHORITY,
+    47: _OUTSIDE_CONSTRAINTS,
+    48: _OUTSIDE_CONSTRAINTS,
+    79: _NO_AUTHORITY,
+}
+"""All these numbers are OpenSSL's, ``X509_V_ERR_*``."""
 
 _NO_TLS: Final = "the other side speaks no TLS"
 _REASONS: Final = {
@@ -40,12 +52,13 @@ def explain(error: BaseException) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         clock = f"by this machine's clock, which says {datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
         if error.verify_code == _EXPIRED:
-            return f"the certificate has expired {clock}: renew it, or set the clock"
+            return f"the certificate has expired {clock}: renew it or the authority above it, or set the clock"
         if error.verify_code == _NOT_YET_VALID:
             return f"the certificate is not valid yet {clock}: set the clock, here or where it was made"
         if error.verify_code in _UNKNOWN_ISSUER:
-            return "the certificate was signed by no authority that is believed here: see --tls-ca"
-        return f"the certificate is refused: {error.verify_message.rstrip('.')}"
+            advice = "see --tls-ca, and that intermediates follow the certificate in its file"
+            return f"the certificate was signed by no authority that is believed here: {advice}"
+        return f"the certificate is refused: {_FLAWS.get(error.verify_code) or error.verify_message.rstrip('.')}"
     if isinstance(error, ssl.SSLError):
         reason = getattr(error, "reason", None) or ""
         known = (text for name, text in _REASONS.items() if reason.endswith(name))
@@ -61,6 +74,36 @@ def misnamed(certificate: Mapping[str, Any], node: str) -> str:
     if any(name.partition(".")[0].lower() == node.lower() for name in names):
         return ""
     return f"the certificate is for {', '.join(dict.fromkeys(names))[:200] or 'no name'}, and not for {node}"
+
+
+def trusting(file: str | os.PathLike[str] | None = None, *, pem: str | None = None) -> ssl.SSLContext:
+    """A client's context that believes the authorities in ``file`` or ``pem``; without both, those of the system.
+    Raises ``OSError``."""
+    return _with_our_rules(ssl.create_default_context(cafile=file, cadata=pem))
+
+
+def _with_our_rules(context: ssl.SSLContext) -> ssl.SSLContext:
+    """Python 3.13 changed both flags, so neither is left to Python. As for curl and Go, an intermediate is believed
+    without its root, and an authority needs no keyUsage or key identifier: ``openssl req -x509`` writes no keyUsage."""
+    context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
+    return context
+
+
+class Unfit(StartupError):
+    """The files can be read, but other nodes would refuse the certificate. ``why`` is a clause."""
+
+    def __init__(self, cert: Path, why: str) -> None:
+        super().__init__(f"--tls-cert {cert}: {why}.")
+        self.why = why
+
+
+class Link(NamedTuple):
+    """One certificate of a chain. Its times are in seconds since 1970."""
+
+    ends_s: float
+    begins_s: float
+    subject: str
+    der: bytes
 
 
 class Contexts(NamedTuple):
@@ -91,19 +134,18 @@ class Certificates:
         server, client = ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT
         contexts = Contexts(self._context(server, asks=False), self._context(server), self._context(client))
         try:
-            own = _rehearse(contexts)
-            wrong = misnamed(own, self._node)
+            dialler = _shake_hands(contexts.dialling, contexts.accepting)
         except ssl.SSLError as error:
-            wrong = explain(error)
-        if wrong:
-            raise StartupError(f"--tls-cert {self.files[0]}: {wrong}.")
-        authority_ends_s = max(map(_end_s, contexts.dialling.get_ca_certs()), default=float("inf"))
-        self.contexts, self.expires_at_s = contexts, min(_end_s(own), authority_ends_s)
-        self.lifetime_s = _end_s(own) - ssl.cert_time_to_seconds(own["notBefore"])
+            raise Unfit(self.files[0], explain(error)) from None
+        if wrong := misnamed(dialler.getpeercert() or {}, self._node):
+            raise Unfit(self.files[0], wrong)
+        first = _first_to_end(contexts, _verified_chain(dialler))
+        self.contexts, self.first_to_end = contexts, first.subject
+        self.expires_at_s, self.lifetime_s = first.ends_s, first.ends_s - first.begins_s
 
     def _context(self, protocol: int, *, asks: bool = True) -> ssl.SSLContext:
         cert, key, ca = self.files
-        context = ssl.SSLContext(protocol)
+        context = _with_our_rules(ssl.SSLContext(protocol))
         context.minimum_version = ssl.TLSVersion.TLSv1_3 if asks else ssl.TLSVersion.TLSv1_2
         context.options |= ssl.OP_NO_RENEGOTIATION
         context.check_hostname = False
@@ -124,16 +166,56 @@ def _no_password() -> NoReturn:
     raise OSError("the key is encrypted")
 
 
-def _end_s(certificate: Mapping[str, Any]) -> float:
-    return float(ssl.cert_time_to_seconds(certificate["notAfter"]))
+def _first_to_end(contexts: Contexts, verified: Sequence[Link]) -> Link:
+    """The link of the node's chain that expires first.
+
+    ``verified`` stops at the first authority that is believed. Clients may believe the root alone, so the chain up to
+    the root counts where --tls-ca has it. An authority that is there twice, renewed with its name and key, lasts as
+    long as its later certificate, to which OpenSSL turns when the earlier one has expired.
+    """
+    authorities = contexts.dialling.get_ca_certs(binary_form=True)
+    to_root = _chain_under(authorities, contexts.serving, needs_root=True)
+    ends = [min(to_root or verified)]
+    while ends[-1].der in authorities:
+        authorities.remove(ends[-1].der)
+        chain = _chain_under(authorities, contexts.serving, needs_root=bool(to_root))
+        if not any(link.subject == ends[-1].subject and link.der in authorities for link in chain):
+            break
+        ends.append(min(chain))
+    return max(ends)
 
 
-def _rehearse(contexts: Contexts) -> Mapping[str, Any]:
-    """Shake hands as two nodes would, in memory; returns the certificate. Raises ``ssl.SSLError``."""
+def _chain_under(authorities: Sequence[bytes], serving: ssl.SSLContext, *, needs_root: bool) -> list[Link]:
+    """The chain that a client verifies which believes only these authorities; empty if that client refuses."""
+    if not authorities:
+        return []
+    client = _with_our_rules(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+    client.check_hostname = False
+    if needs_root:
+        client.verify_flags &= ~ssl.VERIFY_X509_PARTIAL_CHAIN
+    try:
+        client.load_verify_locations(cadata=b"".join(authorities))
+        return _verified_chain(_shake_hands(client, serving))
+    except ssl.SSLError:
+        return []
+
+
+def _verified_chain(dialler: ssl.SSLObject) -> list[Link]:
+    """The method is public only from Python 3.13 on, and there gives no dates. The inner one is there since 3.10."""
+    links = []
+    for certificate in cast(Any, dialler)._sslobj.get_verified_chain():
+        fields = certificate.get_info()
+        ends_s, begins_s = (float(ssl.cert_time_to_seconds(fields[name])) for name in ("notAfter", "notBefore"))
+        subject = ", ".join(text for part in fields["subject"] for _, text in part)
+        links.append(Link(ends_s, begins_s, subject, ssl.PEM_cert_to_DER_cert(certificate.public_bytes())))
+    return links
+
+
+def _shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> ssl.SSLObject:
+    """A handshake in memory; returns the client's end. Raises ``ssl.SSLError``."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    dialler = contexts.dialling.wrap_bio(back, there)
-    acceptor = contexts.accepting.wrap_bio(there, back, server_side=True)
+    dialler, acceptor = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
     for side in (dialler, acceptor) * 3:  # TLS 1.3 takes two rounds, and three if it has to agree on a curve first.
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()
-    return acceptor.getpeercert() or {}
+    return dialler

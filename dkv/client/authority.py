@@ -1,16 +1,20 @@
-"""A small certificate authority for one cluster: ECDSA on P-256, which every TLS client knows and which signs fast."""
+"""A small certificate authority for one cluster, which signs with a key of its own making or of another tool's.
+
+The keys that it makes are ECDSA on P-256, which every TLS client knows and which signs fast.
+"""
 
 from __future__ import annotations
 
 import ipaddress
 import secrets
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 AUTHORITY_DAYS: Final = 3650
@@ -22,7 +26,7 @@ LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
 
 class Pair(NamedTuple):
-    """A certificate and its key, in PEM."""
+    """A certificate, followed by the intermediates above it, and its key, in PEM."""
 
     certificate: bytes
     key: bytes
@@ -44,28 +48,73 @@ class Authority:
         try:
             signer = serialization.load_pem_private_key(key, password=None)
             known = x509.load_pem_x509_certificates(certificates)
-        except (TypeError, ValueError):
-            raise ValueError("they are no PEM files, or the key is encrypted") from None
-        own = [each for each in known if each.public_key() == signer.public_key()]
-        if not own or not isinstance(signer, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
-            raise ValueError("the key is not the certificate's, or is neither ECDSA nor RSA")
-        self._certificate, self._key = own[0], signer
+        except (TypeError, ValueError, UnsupportedAlgorithm):
+            raise ValueError("they are no PEM files, or the key is encrypted or of an unknown kind") from None
+        if not isinstance(
+            signer, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey
+        ):
+            raise ValueError("the key is none of ECDSA, RSA, Ed25519 and Ed448")
+        known.sort(key=lambda each: each.not_valid_after_utc, reverse=True)  # Of a renewed one, the later counts.
+        own = next((each for each in known if _has_key(each, signer.public_key())), None)
+        if own is None:
+            raise ValueError("the key is not the certificate's")
+        self._chain, self._key = _chain_from(own, known), signer
 
     def issue(self, node: str, hosts: Iterable[str], now: datetime, days: float) -> Pair:
-        """For the node of this name, reached as any of ``hosts`` or on loopback. It ends with the authority at the
-        latest. Raises ``ValueError``."""
-        ends = min(now + timedelta(days=days), self._certificate.not_valid_after_utc)
+        """For the node of this name, reached as any of ``hosts`` or on loopback. It ends with the first of the
+        authorities above it at the latest. Raises ``ValueError``."""
+        ends = min(now + timedelta(days=days), *(each.not_valid_after_utc for each in self._chain))
         if ends < now:
             raise ValueError(f"the authority expired on {ends:%Y-%m-%d}")
         key = ec.generate_private_key(ec.SECP256R1())
-        builder = _builder(_name(node), key, now, ends, is_authority=False).issuer_name(self._certificate.subject)
+        builder = _builder(_name(node), key, now, ends, is_authority=False).issuer_name(self._chain[0].subject)
         for extension in (
             x509.SubjectAlternativeName(map(_host, dict.fromkeys([node, *hosts, *LOOPBACK]))),
             x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]),
-            x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()),
+            self._key_identifier(),
         ):
             builder = builder.add_extension(extension, critical=False)
-        return _pair(builder.sign(self._key, hashes.SHA256()), key)
+        is_edwards = isinstance(
+            self._key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey
+        )  # They hash by themselves.
+        certificate = builder.sign(self._key, None if is_edwards else hashes.SHA256())
+        return _pair(certificate, key, [each for each in self._chain if each.issuer != each.subject])
+
+    def _key_identifier(self) -> x509.AuthorityKeyIdentifier:
+        """Verifiers look an authority up by the identifier that it states, and tools derive that in different ways."""
+        try:
+            stated = self._chain[0].extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+        except x509.ExtensionNotFound:
+            return x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
+        except (x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
+            raise ValueError(f"the authority's extensions cannot be read: {error}") from None
+        return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(stated)
+
+
+def _has_key(certificate: x509.Certificate, public_key: object) -> bool:
+    try:
+        return certificate.public_key() == public_key
+    except UnsupportedAlgorithm:
+        return False
+
+
+def _chain_from(first: x509.Certificate, known: Sequence[x509.Certificate]) -> list[x509.Certificate]:
+    """``first`` and the authorities above it, as far as they are ``known``."""
+    chain = [first]
+    while chain[-1].issuer != chain[-1].subject:
+        above = next((each for each in known if each not in chain and _has_signed(each, chain[-1])), None)
+        if above is None:
+            break
+        chain.append(above)
+    return chain
+
+
+def _has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(authority)
+    except (InvalidSignature, TypeError, UnsupportedAlgorithm, ValueError):
+        return False
+    return True
 
 
 def _builder(
@@ -106,7 +155,10 @@ def _host(text: str) -> x509.GeneralName:
         return x509.DNSName(text)
 
 
-def _pair(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> Pair:
+def _pair(
+    certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey, above: Sequence[x509.Certificate] = ()
+) -> Pair:
     pem = serialization.Encoding.PEM
     private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    return Pair(certificate.public_bytes(pem), private, certificate.not_valid_after_utc)
+    chain = b"".join(each.public_bytes(pem) for each in (certificate, *above))
+    return Pair(chain, private, certificate.not_valid_after_utc)

@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from dkv.certificates import Certificates, Unfit
 from dkv.client.commands import complain, explained, print_line, print_rows
-from dkv.errors import ClientExit, exit_codes
+from dkv.errors import ClientExit, StartupError, exit_codes
 
 if TYPE_CHECKING:
     from dkv.client.authority import Pair
@@ -57,6 +58,7 @@ def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None
 
     NAME is the node's --id, and the HOSTs are the names and addresses by which clients reach it; loopback is always
     among them. An authority that DIR has already is used again, so the same command renews certificates or adds a node.
+    That authority may be another tool's, also an intermediate: put it there as ca.pem and ca-key.pem.
 
     \b
     Examples:
@@ -97,11 +99,24 @@ def _issue(directory: Path, nodes: Mapping[str, list[str]], days: float) -> dict
     try:
         authority = Authority(*(path.read_bytes() for path in files))
         pairs = {name: authority.issue(name, hosts, now, days) for name, hosts in nodes.items()}
-    except (OSError, ValueError) as error:
-        raise ValueError(f"ca.pem and ca-key.pem cannot sign, so nothing was written: {error}") from None
+        _try_out(pairs, files[0])
+    except (OSError, StartupError, ValueError) as error:
+        why = error.why if isinstance(error, Unfit) else str(error).rstrip(".")
+        raise ValueError(f"ca.pem and ca-key.pem cannot sign, so nothing was written: {why}") from None
     for name, pair in pairs.items():
         write_pair(directory, name, pair)
     return pairs
+
+
+def _try_out(pairs: Mapping[str, Pair], ca: Path) -> None:
+    """Loads each pair as its node would, since another tool's authority may forbid what was signed. Raises
+    ``StartupError``."""
+    with tempfile.TemporaryDirectory(dir=ca.parent, prefix=".trial.") as folder:
+        cert, key = Path(folder, "certificate.pem"), Path(folder, "key.pem")
+        for name, pair in pairs.items():
+            cert.write_bytes(pair.certificate)
+            key.write_bytes(pair.key)
+            Certificates(cert, key, ca, name)
 
 
 def write_pair(directory: Path, name: str, pair: Pair) -> None:

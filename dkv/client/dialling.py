@@ -7,7 +7,7 @@ import socket
 import ssl
 from collections.abc import Iterable
 
-from dkv.certificates import explain
+from dkv.certificates import explain, trusting
 from dkv.errors import BadArgument
 
 Trust = str | os.PathLike[str] | ssl.SSLContext | None
@@ -22,7 +22,7 @@ def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
     if ca is None and not any("https://" in address.lower() for address in addresses):
         return None
     try:
-        return ssl.create_default_context(cafile=ca)
+        return trusting(ca)
     except (OSError, TypeError, ValueError) as error:
         raise BadArgument(f"{ca} is no PEM file of authorities ({explain(error)}). Nothing was sent.") from None
 

@@ -102,6 +102,10 @@ class Credentials:
             self.certificates = Certificates(*files, config.id, plain_peers=config.plain_peers == "allow")
         else:
             self.certificates.load()
+        ends = time.strftime("%Y-%m-%d %H:%M", time.gmtime(self.certificates.expires_at_s))
+        log.info(
+            "the certificate's chain is valid until %s UTC, when that of %r ends", ends, self.certificates.first_to_end
+        )
 
     def _load_tokens(self, path: Path) -> None:
         try:

@@ -10,8 +10,8 @@ from click.testing import CliRunner, Result
 from dkv.cli import program
 
 
-def dkv(*words: object, code: int = 0) -> Result:
-    result = CliRunner().invoke(program, [str(word) for word in words], catch_exceptions=False)
+def dkv(*words: object, code: int = 0, stdin: bytes | None = None) -> Result:
+    result = CliRunner().invoke(program, [str(word) for word in words], input=stdin, catch_exceptions=False)
     assert result.exit_code == code, result.output
     return result
 

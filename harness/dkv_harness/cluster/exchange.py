@@ -74,7 +74,9 @@ ANONYMOUS = Credentials()
 
 @lru_cache(maxsize=8)
 def _trusting(authority: str) -> ssl.SSLContext:
-    return ssl.create_default_context(cadata=authority)
+    from dkv.certificates import trusting  # Only a cluster with TLS pays for this import.
+
+    return trusting(pem=authority)
 
 
 class KeptConnections:

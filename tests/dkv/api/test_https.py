@@ -10,12 +10,13 @@ from dkv import tls
 from dkv.api.guard import Policy
 from dkv.api.limits import Limits
 from dkv.api.peer_calls import Egress, PeerCalls
+from dkv.certificates import Certificates
 from dkv.client import AsyncClient, Client, Retry, TlsRequired, Unreachable
 from dkv.clock import MonotonicClock
 from dkv.errors import LeaderHint, NotLeader
 from tests.dkv.api.conftest import FakeStore
 from tests.dkv.api.test_watches import Watched
-from tests.pki import Pki
+from tests.pki import Foreign, Pki, bundle
 
 pytestmark = pytest.mark.asyncio
 STRICT = Policy(allows_plain_http=False)
@@ -118,3 +119,17 @@ async def test_handshakes_take_turns_with_everything_else():
         await asyncio.sleep(0)
         seen.append(len(done) / tls.STEPS_PER_PASS)
     assert (seen, done) == ([1, 2, 3], sorted(done))
+
+
+async def test_both_clients_and_other_nodes_believe_an_intermediate_alone(start_edge, pki, tmp_path):
+    mid, clock = Foreign("mid", Foreign("root")), MonotonicClock()
+    leaf, ca = mid.leaf("n1"), bundle(tmp_path / "mid.pem", mid)
+    (tmp_path / "key.pem").write_bytes(leaf.key_pem)
+    certificates = Certificates(bundle(tmp_path / "chain.pem", leaf, mid), tmp_path / "key.pem", ca, "n1")
+    calls = PeerCalls(clock, Egress(certificates=certificates))
+    async with start_edge(certificates=certificates, policy=STRICT) as edge, AsyncClient(edge.rest, 60, ca=ca) as aio:
+        await aio.set("a", "v")
+        with Client(edge.rest, 60, ca=ca) as client:
+            assert await asyncio.to_thread(client.get, "a") == "v"
+        assert await calls.call(edge.rest, "GET", "/livez", None, clock.now() + 30) == {"status": "ok"}
+        await calls.close()

@@ -1,0 +1,167 @@
+"""Authorities of other people's making: who believes them, when their chains end, and how ``dkv certs`` signs."""
+
+import ssl
+import time
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
+from dkv_harness.cluster.exchange import Credentials
+
+from dkv.certificates import Certificates
+from dkv.client.dialling import tls_for
+from dkv.errors import StartupError
+from tests.pki import Foreign, bundle
+from tests.system.commands import dkv
+
+
+def node(directory, chain, believed):
+    key = directory / "n1-key.pem"
+    key.write_bytes(chain[0].key_pem)
+    return Certificates(bundle(directory / "n1.pem", *chain), key, bundle(directory / "ca.pem", *believed), "n1")
+
+
+def connect(client, server):
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    dialler = client.wrap_bio(back, there, server_hostname="127.0.0.1" if client.check_hostname else None)
+    for side in (dialler, server.wrap_bio(there, back, server_side=True)) * 3:
+        try:
+            side.do_handshake()
+        except ssl.SSLWantReadError:
+            continue
+    assert dialler.getpeercert()
+
+
+def clients(ca):
+    """That of both clients, the command and Locust's users, and the testbed's."""
+    return [tls_for([], ca), Credentials(ca=ca).context()]
+
+
+@pytest.fixture(params=["before 3.13", "from 3.13 on"])
+def python(request, monkeypatch):
+    """The default contexts of each Python, whichever runs the test."""
+    create, flags = ssl.create_default_context, ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+
+    def default(**arguments):
+        context = create(**arguments)
+        context.verify_flags = context.verify_flags & ~flags | (flags if request.param == "from 3.13 on" else 0)
+        return context
+
+    monkeypatch.setattr(ssl, "create_default_context", default)
+
+
+def test_an_intermediate_alone_is_believed_and_its_siblings_are_not(tmp_path, python):
+    root = Foreign("root")
+    ours, theirs = Foreign("ours", root), Foreign("theirs", root)
+    stranger = node(tmp_path, [theirs.leaf("n1"), theirs], [root]).contexts
+    own = node(tmp_path, [ours.leaf("n1"), ours], [ours]).contexts
+    for client in (*clients(tmp_path / "ca.pem"), own.dialling):
+        connect(client, own.serving)
+        with pytest.raises(ssl.SSLCertVerificationError):
+            connect(client, stranger.serving)
+    with pytest.raises(ssl.SSLCertVerificationError):
+        connect(stranger.dialling, own.accepting)
+
+
+def test_an_authority_without_key_usage_and_identifiers_is_believed(tmp_path, python):
+    root = Foreign("root", is_bare=True)
+    own = node(tmp_path, [root.leaf("n1")], [root]).contexts
+    for client in clients(tmp_path / "ca.pem"):
+        connect(client, own.serving)
+
+
+DAYS = {"leaf": 300, "mid": 400, "root": 500}
+
+
+@pytest.mark.parametrize(
+    ("short", "shown", "believed", "left_days"),
+    [
+        ("leaf", "leaf mid", "root", 2),
+        ("mid", "leaf mid", "root", 2),
+        ("mid", "leaf", "mid", 2),
+        ("mid", "leaf mid", "other root", 2),
+        ("root", "leaf mid", "root other", 2),
+        ("root", "leaf", "mid root", 2),
+        ("root", "leaf mid", "mid", 300),
+        ("other", "leaf mid other", "other root", 300),
+        ("root", "leaf mid", "root renewed", 300),
+        ("root", "leaf mid", "renewed root", 300),
+        ("root", "leaf mid", "root namesake", 2),
+    ],
+)
+def test_a_chain_ends_with_its_first_link(tmp_path, short, shown, believed, left_days):
+    days = DAYS | {"other": 600, short: 2}
+    made = {"root": Foreign("root", days=days["root"]), "other": Foreign("other", days=days["other"])}
+    made["renewed"], made["namesake"] = Foreign("root", days=900, key=made["root"].key), Foreign("root", days=900)
+    made["mid"] = Foreign("mid", made["root"], days=days["mid"])
+    made["leaf"] = made["mid"].leaf("n1", days=days["leaf"])
+    tls = node(tmp_path, *([made[name] for name in names.split()] for names in (shown, believed)))
+    assert round((tls.expires_at_s - time.time()) / 86400) == left_days
+    assert round(tls.lifetime_s / 86400) == left_days + Foreign.AGE_DAYS
+    assert tls.first_to_end == (short if left_days == 2 and short != "leaf" else "n1")
+
+
+def test_a_certificate_that_is_its_own_authority_still_serves(tmp_path):
+    alone = Foreign("n1", days=7, is_authority=False, is_bare=True)
+    assert round((node(tmp_path, [alone], [alone]).expires_at_s - time.time()) / 86400) == 7
+
+
+def test_an_expired_intermediate_is_refused(tmp_path):
+    mid = Foreign("mid", Foreign("root"), days=-1)
+    with pytest.raises(StartupError, match=r"has expired .* or the authority above it"):
+        node(tmp_path, [mid.leaf("n1")], [mid])
+
+
+def certs(directory, *chain, code=0):
+    bundle(directory / "ca.pem", *reversed(chain))
+    (directory / "ca-key.pem").write_bytes(chain[0].key_pem)
+    return dkv("certs", directory, "n1", code=code)
+
+
+KEYS = {
+    "RSA": lambda: rsa.generate_private_key(65537, 2048),
+    "P-384": lambda: ec.generate_private_key(ec.SECP384R1()),
+    "Ed25519": ed25519.Ed25519PrivateKey.generate,
+    "Ed448": ed448.Ed448PrivateKey.generate,
+}
+
+
+@pytest.mark.parametrize("kind", KEYS)
+def test_certs_signs_with_any_key_under_the_identifier_that_the_authority_states(tmp_path, kind):
+    root = Foreign("root", key=KEYS[kind]())
+    certs(tmp_path, root)
+    made = x509.load_pem_x509_certificate((tmp_path / "n1.pem").read_bytes())
+    assert made.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier == root.identifier
+    Certificates(tmp_path / "n1.pem", tmp_path / "n1-key.pem", tmp_path / "ca.pem", "n1")
+
+
+def test_certs_signs_with_an_authority_that_states_no_identifier(tmp_path):
+    certs(tmp_path, Foreign("root", is_bare=True))
+    Certificates(tmp_path / "n1.pem", tmp_path / "n1-key.pem", tmp_path / "ca.pem", "n1")
+
+
+def test_certs_puts_the_intermediates_behind_the_certificate_and_ends_with_the_first(tmp_path):
+    root = Foreign("root")
+    upper = Foreign("upper", root, days=20)
+    lower = Foreign("lower", upper)
+    certs(tmp_path, lower, upper)
+    own, *above = x509.load_pem_x509_certificates((tmp_path / "n1.pem").read_bytes())
+    assert (own.not_valid_after_utc, above) == (
+        upper.certificate.not_valid_after_utc,
+        [lower.certificate, upper.certificate],
+    )
+    Certificates(tmp_path / "n1.pem", tmp_path / "n1-key.pem", bundle(tmp_path / "root.pem", root), "n1")
+
+
+@pytest.mark.parametrize(
+    ("flaw", "words"),
+    [
+        ({"is_authority": False}, "lacks CA:TRUE"),
+        ({"more": x509.NameConstraints([x509.DNSName("example.com")], None)}, "nameConstraints"),
+        ({"more": x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH])}, "clientAuth"),
+        ({"days": -1}, "expired"),
+    ],
+)
+def test_certs_says_what_an_authority_lacks_and_writes_nothing(tmp_path, flaw, words):
+    assert words in certs(tmp_path, Foreign("mid", Foreign("root"), **flaw), code=1).stderr
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["ca-key.pem", "ca.pem"]
