@@ -1,4 +1,5 @@
 # Three nodes with TLS and tokens. It needs the image dkv:local and the directory ./secrets: see ../hosts.md.
+# After a change, a plain `docker compose up` replaces all nodes at once; that page shows how to take one at a time.
 name: dkv
 
 x-node: &node

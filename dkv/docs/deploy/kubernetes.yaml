@@ -42,6 +42,9 @@ spec:
   replicas: 3
   # Started in order, the first pod would wait for the others and the others for the first.
   podManagementPolicy: Parallel
+  # With Parallel, a RollingUpdate deletes the highest pod though a lower one is down, and asks no disruption budget.
+  # So a changed template replaces no pod until roll-out.sh does. The null clears what a RollingUpdate left.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: dkv}

@@ -1,0 +1,68 @@
+#!/bin/sh
+# Replaces the pods of the StatefulSet dkv that are older than its template, and waits until all are ready.
+# It evicts pods and never deletes one, so the disruption budget refuses any step that would cost the majority.
+set -eu
+
+if [ $# -lt 1 ] || [ $# -gt 2 ]; then
+    echo "usage: $0 NAMESPACE [SECONDS]" >&2
+    exit 2
+fi
+namespace=$1
+left_s=${2:-900}
+pause_s=3
+
+set_fields='{.metadata.generation},{.status.observedGeneration},{.status.updateRevision},{.spec.replicas},{.status.availableReplicas}'
+pod_fields='{.metadata.name},{.metadata.labels.controller-revision-hash},{.status.conditions[?(@.type=="Ready")].status},{.metadata.deletionTimestamp}'
+
+evict() {
+    if printf '{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "%s"}}' "$1" |
+        kubectl create --raw "/api/v1/namespaces/$namespace/pods/$1/eviction" -f - > /dev/null; then
+        echo "replacing $1"
+    fi
+}
+
+# Without the budget, every eviction would be granted.
+kubectl -n "$namespace" get poddisruptionbudget dkv > /dev/null
+
+while [ "$left_s" -gt 0 ]; do
+    statefulset=$(kubectl -n "$namespace" get statefulset dkv -o jsonpath="$set_fields")
+    pods=$(kubectl -n "$namespace" get pods -l app.kubernetes.io/name=dkv -o jsonpath="{range .items[*]}$pod_fields {end}")
+    IFS=, read -r generation observed wanted replicas available <<END
+$statefulset
+END
+    ready=0 next='' broken=''
+    for pod in $pods; do
+        IFS=, read -r name revision is_ready deleted <<END
+$pod
+END
+        if [ -n "$deleted" ]; then
+            continue
+        elif [ "$is_ready" = True ]; then
+            ready=$((ready + 1))
+            [ "$revision" = "$wanted" ] || next=$name
+        elif [ "$revision" != "$wanted" ]; then
+            broken="$broken $name"
+        fi
+    done
+
+    # Until the controller has seen the template, the wanted revision is that of an earlier one.
+    if [ "$observed" = "$generation" ]; then
+        # Old pods that are down go first, since the new template may be what mends them.
+        for name in $broken; do
+            evict "$name"
+        done
+        if [ "$ready" = "$replicas" ] && [ "${available:-0}" = "$replicas" ]; then
+            if [ -z "$next" ]; then
+                echo "all $replicas pods are up to date and ready"
+                exit 0
+            fi
+            evict "$next"
+        fi
+    fi
+    sleep "$pause_s"
+    left_s=$((left_s - pause_s))
+done
+
+echo "$0: the time is over, and not all pods are up to date and ready. Mend that and run this again." >&2
+kubectl -n "$namespace" get pods -l app.kubernetes.io/name=dkv >&2
+exit 1
