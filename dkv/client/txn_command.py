@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -15,6 +17,17 @@ from dkv.errors import ClientExit
 
 CONDITIONS: Final = "KEY exists · KEY absent · KEY = VALUE (or != < >) · KEY revision = NUMBER · KEY created = NUMBER"
 ACTIONS: Final = "set KEY VALUE [TTL] · get KEY · delete KEY"
+
+_BLANKS: Final = " \t\r\n"
+_WORD: Final = re.compile(
+    r"""(?: '[^']*' (?: (?:"'"|\\') '[^']*' )*    # in single quotes, with an apostrophe as shlex.quote or bash write it
+          | "(?: [^"\\] | \\. )*"                 # in double quotes
+          | (?: [^ \t\r\n'"\\] | \\[ \t\r\n] )+   # bare, with a backslash only before a blank
+        ) (?= [ \t\r\n] | \Z )""",
+    re.VERBOSE | re.DOTALL,
+)
+"""The words whose quotes and backslashes can only be meant as quoting. A shell drops all others too, but those may as
+well belong to the value."""
 
 
 def parse_condition(text: str) -> dict[str, Any]:
@@ -44,10 +57,33 @@ def parse_action(text: str) -> dict[str, Any]:
 
 
 def _words(text: str) -> list[str]:
+    """Raises ``click.UsageError`` where a quote or a backslash could be either quoting or a part of its word."""
+    words, rest = [], text.lstrip(_BLANKS)
+    while rest:
+        if typed := _json_at_start(rest):
+            words.append(typed)
+        elif found := _WORD.match(rest):
+            typed = found[0]
+            words += shlex.split(typed)
+        else:
+            raise click.UsageError(
+                f"{text!r} cannot be read from {rest!r:.40} on: a quote is not closed, or it is unclear whether a "
+                "quote or backslash belongs to the word. Put the whole word in single quotes, as in 'C:\\dir', or in "
+                "double quotes if it has an apostrophe. Nothing was sent."
+            )
+        rest = rest[len(typed) :].lstrip(_BLANKS)
+    return words
+
+
+def _json_at_start(text: str) -> str:
+    """The JSON object or array that is the first word of ``text``, as it is typed; empty if there is none."""
+    if not text.startswith(("{", "[")):
+        return ""
     try:
-        return shlex.split(text)
-    except ValueError as error:
-        raise click.UsageError(f"{text!r} cannot be read: {str(error).lower()}") from None
+        end = json.JSONDecoder().raw_decode(text)[1]
+    except (RecursionError, ValueError):
+        return ""
+    return "" if text[end : end + 1].strip(_BLANKS) else text[:end]
 
 
 @client_command("txn")
@@ -57,12 +93,14 @@ def _words(text: str) -> list[str]:
 def txn_command(options: Options, conditions: Sequence[str], then: Sequence[str], otherwise: Sequence[str]) -> None:
     """Compare keys, then change others: all of it at one moment, or nothing.
 
-    Exit code 0 if all conditions held, 1 if one did not. Words with spaces stand in quotes of their own.
+    Exit code 0 if all conditions held, 1 if one did not. A key or value with blanks, quotes or backslashes stands as a
+    whole in quotes of its own. A JSON object or array needs none, and is taken as it is typed.
 
     \b
     Examples:
       dkv txn --if "seat/12a absent" --then "set seat/12a alice" --else "get seat/12a"
       dkv txn --if "stock revision = 41" --then "set stock 7" --then "set order/9 'two chairs'"
+      dkv txn --if "config absent" --then 'set config {"host": "db1"}'
     """
     compares = [parse_condition(text) for text in conditions]
     branches = [[parse_action(text) for text in texts] for texts in (then, otherwise)]

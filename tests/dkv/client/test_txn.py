@@ -2,13 +2,17 @@
 
 import asyncio
 import json
+import shlex
 
 import pytest
 from click.testing import CliRunner
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from dkv.cli import program
 from dkv.client import Answer as Told
 from dkv.client import BadArgument, BadRequest, Delete, Get, Set, TxnFailed, UnknownOutcome
+from dkv.client.txn_command import parse_action, parse_condition
 
 from .conftest import Answer
 
@@ -147,6 +151,14 @@ def test_a_transaction_on_the_command_line(node):
     [
         (["--if", "a"], "is no condition"),
         (["--if", "a = 'b"], "cannot be read"),
+        (["--then", 'set a b="c"'], "Put the whole word in single quotes"),
+        (["--then", r"set a C:\dir"], "cannot be read"),
+        (["--then", "set a ['b','c']"], "cannot be read"),
+        (["--then", "set a rock'n'roll"], "cannot be read"),
+        (["--then", 'set a "b""c"'], "cannot be read"),
+        (["--then", 'set a {"b":1}x'], "cannot be read"),
+        (["--else", 'delete a"b"'], "cannot be read"),
+        (["--if", r"a = \d+", "--then", "get a"], "cannot be read"),
         (["--then", "sett a b"], "is no command"),
         (["--then", "set a b soon"], "is no command"),
         (["--if", "a exists"], "nothing to do"),
@@ -157,3 +169,32 @@ def test_a_transaction_that_cannot_be_read_is_not_sent(node, args, says):
     assert refused.exit_code == 2
     assert says in refused.stderr
     assert not node.seen
+
+
+@pytest.mark.parametrize(
+    ("typed", "stored"),
+    [
+        ('{"host":"db1"}', None),
+        (r'{"a b":  ["\n", "it' + "'" + 's", 1.50]}', None),
+        ("[1,2]", None),
+        ("{42}#ä\u00a0$x", None),
+        ("'two chairs'", "two chairs"),
+        ('"it' + "'" + 's so"', "it's so"),
+        (r"two\ chairs", "two chairs"),
+        (r"'C:\dir'", r"C:\dir"),
+        (r'"C:\dir \"x\""', r'C:\dir "x"'),
+        (r"'it'\''s'", "it's"),
+        ("''", ""),
+    ],
+)
+def test_a_value_is_taken_as_it_was_typed_but_for_quotes_around_it(typed, stored):
+    value = typed if stored is None else stored
+    assert parse_action(f"set k {typed}") == Set("k", value)
+    assert parse_action(f" set k {typed} 5 ") == Set("k", value, ttl=5)
+    assert parse_condition(f"k = {typed}")["value"] == value
+
+
+@settings(derandomize=True, max_examples=200, deadline=None)
+@given(*[st.text(alphabet="'\"\\ \n{}[]1a", max_size=8)] * 2)
+def test_what_a_program_quotes_as_for_a_shell_is_taken(key, value):
+    assert parse_action(shlex.join(["set", key, value])) == Set(key, value)
