@@ -1,4 +1,4 @@
-"""The command ``dkv backup``: the whole state of a running cluster, in one file."""
+"""The command ``dkv backup``: the whole state of a running cluster, in one file or through a pipe."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ import signal
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stdout
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 import click
 
@@ -31,6 +31,23 @@ def backup_commands() -> list[click.Command]:
 
 def keys_text(count: int) -> str:
     return "1 key" if count == 1 else f"{count:,} keys"
+
+
+def path_or_pipe(argument: str) -> Path | None:
+    """None for ``-``. This is decided on the text, because ``Path`` makes ``-`` of the file ``./-`` as well."""
+    return None if argument == "-" else Path(argument)
+
+
+@contextmanager
+def reading(file: Path | None) -> Iterator[BinaryIO]:
+    """A backup's bytes; for None, standard input. Raises ``OSError`` or ``click.UsageError``."""
+    if file is not None:
+        with file.open("rb") as source:
+            yield source
+    elif sys.stdin is None or sys.stdin.isatty():
+        raise click.UsageError("standard input is closed or a terminal: pipe a backup in, or name its file")
+    else:
+        yield sys.stdin.buffer
 
 
 class StatusLine:
@@ -62,44 +79,53 @@ def working() -> Iterator[StatusLine]:
 
 
 @client_command("backup")
-@click.argument("file", type=click.Path(dir_okay=False, readable=False, path_type=Path))
+@click.argument("file", type=click.Path(dir_okay=False, readable=False, allow_dash=True))
 @click.option("--check", is_flag=True, help="Only read FILE, and say whether it is whole. No node is asked.")
 @click.option("--direct", is_flag=True, help="Ask --nodes in their order, and look for no follower.")
-def _backup(options: Options, file: Path, check: bool, direct: bool) -> None:
+def _backup(options: Options, file: str, check: bool, direct: bool) -> None:
     """Save the state of a running cluster in FILE, for "dkv restore".
 
     FILE holds all that was acknowledged before the command began. It gets its name only when it is whole, checked and
     on disk, so an earlier FILE outlives a failure. A follower makes it, or else any other node. Without --timeout the
     command waits for as long as that node works. Where the cluster asks for tokens, it takes an admin's.
 
+    FILE "-" is standard output, and with --check standard input. What a failure leaves in a pipe is cut short, so
+    --check and "dkv restore" refuse it.
+
     \b
     Examples:
       dkv backup monday.backup
       dkv backup --check monday.backup
+      dkv backup - | gzip > monday.backup.gz
     """
-    checked = _check(file) if check else _save(options, file, direct)
-    manifest = checked.manifest
-    options.say(
-        f"ok, {file} holds {keys_text(manifest.keys)} at revision {manifest.revision} "
-        f"({checked.size_bytes:,} bytes), from {manifest.node} of cluster {manifest.cluster} at {manifest.created}",
-        {"file": click.format_filename(file), **checked.document()},
-    )
+    path = path_or_pipe(file)
+    checked = _check(path) if check else _save(options, path, direct)
+    manifest, name = checked.manifest, path or ("standard input" if check else "standard output")
+    with redirect_stdout(sys.stdout if path or check else sys.stderr):
+        options.say(
+            f"ok, {name} holds {keys_text(manifest.keys)} at revision {manifest.revision} "
+            f"({checked.size_bytes:,} bytes), from {manifest.node} of cluster {manifest.cluster} at {manifest.created}",
+            {"file": click.format_filename(path or file), **checked.document()},
+        )
 
 
-def _check(file: Path) -> Checked:
+def _check(file: Path | None) -> Checked:
+    name = file or "standard input"
     try:
-        with working() as line, file.open("rb") as source:
+        with working() as line, reading(file) as source:
             return backup_format.Reader(source.read).check(partial(line.count, "checking"))
     except OSError as error:
-        complain(f"{file} cannot be read: {error.strerror}.")
+        complain(f"{name} cannot be read: {error.strerror}.")
     except BadBackup as error:
-        complain(f"{file} cannot be restored, because {error}.")
+        complain(f"{name} cannot be restored, because {error}.")
     raise click.exceptions.Exit(ClientExit.REFUSED)
 
 
-def _save(options: Options, file: Path, direct: bool) -> Checked:
-    if str(file) == "-" or (os.path.exists(file) and not os.path.isfile(file)):
-        raise click.UsageError(f"{file} is no ordinary file. For a pipe, fetch GET /v1/backup; nothing was saved")
+def _save(options: Options, file: Path | None, direct: bool) -> Checked:
+    if file is None and sys.stdout is not None and sys.stdout.isatty():
+        raise click.UsageError("a backup is binary, and standard output is a terminal: redirect it, or name a file")
+    if file is not None and os.path.exists(file) and not os.path.isfile(file):
+        raise click.UsageError(f"{file} is no ordinary file. For a pipe, give - and redirect it; nothing was saved")
 
     def failed(error: DkvError) -> None:
         line.say("")
@@ -112,7 +138,7 @@ def _save(options: Options, file: Path, direct: bool) -> Checked:
                 waiting=lambda node: line.say(f"{node} prepares the backup"),
                 progress=partial(line.count, "receiving"),
                 failed=failed,
-            ).save(Path(os.path.realpath(file)), direct=direct)
+            ).save(file and Path(os.path.realpath(file)), direct=direct)
     except Unsaved as error:
-        complain(f"{file} cannot be written: {error}. No backup was saved.")
+        complain(f"{file or 'standard output'} cannot be written: {error}. No backup was saved.")
         raise click.exceptions.Exit(ClientExit.UNWRITTEN) from error

@@ -1,4 +1,8 @@
-"""Fetches a backup from a cluster into a file, which gets its name only when it is whole, checked and on disk."""
+"""Fetches a backup from a cluster into a file or to standard output.
+
+A file gets its name only when it is whole, checked and on disk. Standard output gets the backup's last bytes only when
+all were checked, so whatever a failure leaves there is cut short, and every reader of backups refuses it.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +19,10 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from dkv import backup_format
-from dkv.backup_format import PREPARE_S_MAX, BadBackup, Checked
+from dkv.backup_format import CHUNK_BYTES, PREPARE_S_MAX, BadBackup, Checked
 from dkv.certificates import explain
 from dkv.client.arguments import credentials
-from dkv.client.commands import TIMEOUT_S, Options, rows_of
+from dkv.client.commands import TIMEOUT_S, Options, Unwritten, rows_of, write_bytes
 from dkv.client.dialling import dial
 from dkv.client.protocol import Reply, parse_refusal
 from dkv.client.retry import Retry
@@ -34,7 +38,7 @@ from dkv.errors import (
     UpgradePending,
     WrongCluster,
 )
-from dkv.files import OS_FILES, Writable
+from dkv.files import OS_FILES
 
 SILENCE_S: Final = 2.0
 """After so long without a byte a node is asked whether it still lives. One that writes its state down does answer."""
@@ -46,9 +50,11 @@ PAUSE_S: Final = 1.0
 REFUSAL_BYTES_MAX: Final = 64 * 1024
 """A refusal is a few sentences."""
 
+Write = Callable[[bytes], object]
+
 
 class Unsaved(Exception):
-    """The local disk did not take the backup, so another node would not help."""
+    """The local disk or standard output did not take the backup, so another node would not help."""
 
 
 def candidates(given: list[str], nodes: Any) -> list[str]:
@@ -74,9 +80,11 @@ class Download:
         self._options, self._waiting, self._progress, self._failed = options, waiting, progress, failed
         self._deadline = time.monotonic() + (options.timeout or float("inf"))
         self._cluster = ""
+        self._has_piped = False
 
-    def save(self, path: Path, *, direct: bool) -> Checked:
-        """``direct``: ask the given nodes in their order, and no others. Raises ``DkvError`` or ``Unsaved``."""
+    def save(self, path: Path | None, *, direct: bool) -> Checked:
+        """``path`` None: to standard output. ``direct``: ask the given nodes in their order, and no others. Raises
+        ``DkvError`` or ``Unsaved``."""
         nodes = list(self._options.nodes) if direct else self._discover()
         errors: list[DkvError] = []
         for turn in range(ROUNDS):
@@ -87,17 +95,41 @@ class Download:
                     self._left_s(PAUSE_S)
                     self._failed(errors[-1])
                 try:
-                    with _part_of(path) as file:
-                        return self._fetch(node, file)
+                    with self._pipe() if path is None else _part_of(path) as write:
+                        return self._fetch(node, write)
                 except (Unauthorized, Forbidden):
                     raise
                 except DkvError as error:
                     error.node, error.outcome = node, Outcome.NOT_APPLIED
+                    if self._has_piped:  # Another node's backup has other bytes, so it cannot go on from here.
+                        error.message += " What went to standard output is cut short: discard it, and begin again."
+                        raise
                     errors.append(error)
                     if not error.retryable:
                         nodes.remove(node)
         # What a node said explains more than the silence of another.
         raise next((error for error in reversed(errors) if not isinstance(error, Unreachable)), errors[-1])
+
+    @contextmanager
+    def _pipe(self) -> Iterator[Write]:
+        """Holds the last ``CHUNK_BYTES`` back until the block has ended well."""
+        held = bytearray()
+
+        def pass_on(size_bytes: int) -> None:
+            self._has_piped = True
+            try:
+                write_bytes(bytes(held[:size_bytes]))
+            except Unwritten as error:
+                raise Unsaved(str(error)) from error
+            del held[:size_bytes]
+
+        def write(data: bytes) -> None:
+            held.extend(data)
+            if len(held) > CHUNK_BYTES:
+                pass_on(len(held) - CHUNK_BYTES)
+
+        yield write
+        pass_on(len(held))
 
     def _discover(self) -> list[str]:
         with self._options.client() as client:
@@ -112,11 +144,11 @@ class Download:
             raise Timeout(text, outcome=Outcome.NOT_APPLIED)
         return min(left_s, most_s)
 
-    def _fetch(self, node: str, file: Writable) -> Checked:
+    def _fetch(self, node: str, write: Write) -> Checked:
         def read(size_bytes: int) -> bytes:
             data = response.read(size_bytes)
             with _saving():
-                file.write(data)
+                write(data)
             return data
 
         self._waiting(node)
@@ -126,15 +158,18 @@ class Download:
                 HTTPResponse(cast(socket.socket, _Reader(partial(self._receive, node, sock)))) as response,
             ):
                 self._ask(node, sock, response)
-                checked = backup_format.Reader(read).check(self._progress)
+                reader = backup_format.Reader(read)
+                self._require_cluster(node, reader.manifest.cluster)
+                return reader.check(self._progress)
         except (OSError, HTTPException, UnicodeError) as error:
             raise Unreachable(f"{node} sent no whole backup: {explain(error)}. Nothing was saved.") from None
         except BadBackup as error:
             raise Unreachable(f"What {node} sent is refused, because {error}. Nothing was saved.") from None
-        if self._cluster not in ("", checked.manifest.cluster):
-            text = f"{node} is of cluster {checked.manifest.cluster}, not of {self._cluster}. Nothing was saved."
+
+    def _require_cluster(self, node: str, cluster: str) -> None:
+        if self._cluster not in ("", cluster):
+            text = f"{node} is of cluster {cluster}, not of {self._cluster}. Nothing was saved."
             raise WrongCluster(text, retryable=False)
-        return checked
 
     def _ask(self, node: str, sock: socket.socket, response: HTTPResponse) -> None:
         host, _, port = node.rpartition(":")
@@ -178,12 +213,12 @@ class _Reader(io.RawIOBase):
 
 
 @contextmanager
-def _part_of(path: Path) -> Iterator[Writable]:
+def _part_of(path: Path) -> Iterator[Write]:
     """A file that takes the place of ``path`` if the block ends well, and is removed if it does not."""
     part = path.with_name(f".dkv-{secrets.token_hex(8)}.part")
     try:
         with _saving(), closing(OS_FILES.create(part)) as file:
-            yield file
+            yield file.write
             file.sync()
             OS_FILES.rename(part, path)
             OS_FILES.fsync_directory(path.parent)

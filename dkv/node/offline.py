@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from dkv.backup_format import BadBackup
-from dkv.client.backup_command import keys_text, working
+from dkv.client.backup_command import keys_text, path_or_pipe, reading, working
 from dkv.client.commands import Unwritten, complain, print_json, print_line, print_rows
 from dkv.errors import ClientExit, FatalError, StartupError, exit_codes
 from dkv.slots import HOME
@@ -48,19 +48,20 @@ _partial = click.option("--partial", is_flag=True, help="Go on though the direct
 
 
 @click.command("restore", epilog=exit_codes("dkv"))
-@click.argument("sources", metavar="FILE", nargs=-1, required=True, type=click.Path(readable=False, path_type=Path))
+@click.argument("files", metavar="FILE", nargs=-1, required=True, type=click.Path(readable=False, allow_dash=True))
 @click.option("--data-dir", type=_DIRECTORY, required=True, metavar="DIR", help="An empty one; made if absent.")
 @click.option("--id", "name", default="n1", show_default=True, metavar="NAME", help="The node that will run there.")
 @_partial
 @_above
 @_output
-def _restore(sources: tuple[Path, ...], data_dir: Path, name: str, partial: bool, above: int, output: str) -> None:
+def _restore(files: tuple[str, ...], data_dir: Path, name: str, partial: bool, above: int, output: str) -> None:
     """Make the first node of a new cluster from the backup FILE.
 
     Restore on one node only and start it; the others join it with empty directories. The new cluster never mixes with
     the one that FILE came from, which may go on running. A FILE that is cut short or changed is refused.
 
-    In the place of FILE may stand the data directories of stopped nodes, whose data stay as they are.
+    FILE "-" is standard input. In the place of FILE may stand the data directories of stopped nodes, whose data stay as
+    they are.
 
     \b
     Example:
@@ -73,14 +74,18 @@ def _restore(sources: tuple[Path, ...], data_dir: Path, name: str, partial: bool
 
     if not NAME.fullmatch(name):
         raise click.BadParameter("a node's name is 1 to 64 letters, digits, '_' or '-'.", param_hint="'--id'")
+    if "-" in files and len(files) > 1:
+        raise click.UsageError("- stands for one backup, and goes with no other FILE")
+    first = path_or_pipe(files[0])
     more: dict[str, Any] = {}
-    with _explained(f"{sources[0]} was not restored"):
+    with _explained(f"{first or 'standard input'} was not restored"):
         restoring.require_empty(data_dir)
         with working() as line, ExitStack() as stack:
-            if len(sources) == 1 and not sources[0].is_dir():
-                state = stack.enter_context(restoring.from_backup(sources[0], line.count))
+            if first is None or (len(files) == 1 and not first.is_dir()):
+                source = stack.enter_context(reading(first))
+                state = stack.enter_context(restoring.from_backup(source, first, line.count))
             else:
-                found = stack.enter_context(survivors_in(sources, line.count))
+                found = stack.enter_context(survivors_in([Path(file) for file in files], line.count))
                 state, more = restoring.from_survivors(found), _describe_groups(found)
                 line.say("")
                 if output == "text" and found.is_sharded:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
+import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple
 
 from dkv import backup_format
 from dkv.backup_format import BadBackup
@@ -107,47 +108,50 @@ def restore(state: Source, directory: Path, name: str, *, above: int, wall_ms: i
 
 
 @contextmanager
-def from_backup(path: Path, progress: Progress) -> Iterator[Source]:
-    """Raises ``BadBackup``, as the source's blocks do."""
-    with path.open("rb") as source:
-        reader = backup_format.Reader(source.read)
-        manifest = reader.manifest
-        if reader.format == 1:
-            with _from_format_1(path, reader, progress) as state:
-                yield state
-            return
-        if manifest.feature_level > features.LATEST:
-            raise BadBackup(
-                f"it needs a newer dkv: version {manifest.version} made it, with features that this one lacks"
-            )
+def from_backup(source: BinaryIO, path: Path | None, progress: Progress) -> Iterator[Source]:
+    """``path`` is where ``source`` was opened, if anywhere. Raises ``BadBackup``, as the state's blocks do."""
+    reader = backup_format.Reader(source.read)
+    manifest = reader.manifest
+    if reader.format == 1:
+        with _checkpoint_in(reader, path, progress) as file:
+            survey = copies.survey(counted(file.blocks(), "reading", file.size_bytes, progress))
+            written = counted(file.blocks(), "writing", file.size_bytes, progress)
+            copy = partial(copies.copy, written, without=seeds.LEFT_BEHIND)
+            yield Source(manifest.cluster, manifest.revision, file.header.last.term, survey, manifest.created_ms, copy)
+        return
+    if manifest.feature_level > features.LATEST:
+        raise BadBackup(f"it needs a newer dkv: version {manifest.version} made it, with features that this one lacks")
 
-        def blocks(revision: int) -> Iterator[bytes]:
-            return seeds.blocks(seeds.Seed(revision, manifest.parts), reader.body(partial(progress, "restoring")))
+    def blocks(revision: int) -> Iterator[bytes]:
+        return seeds.blocks(seeds.Seed(revision, manifest.parts), reader.body(partial(progress, "restoring")))
 
-        survey = copies.Survey(manifest.keys, manifest.fencing_token, features.unsharded(manifest.feature_level))
-        yield Source(
-            manifest.cluster,
-            manifest.revision,
-            manifest.term,
-            survey,
-            manifest.created_ms,
-            blocks,
-            FORMAT_OF_SEED,
-            len(manifest.parts),
-        )
+    survey = copies.Survey(manifest.keys, manifest.fencing_token, features.unsharded(manifest.feature_level))
+    yield Source(
+        manifest.cluster,
+        manifest.revision,
+        manifest.term,
+        survey,
+        manifest.created_ms,
+        blocks,
+        FORMAT_OF_SEED,
+        len(manifest.parts),
+    )
 
 
 @contextmanager
-def _from_format_1(path: Path, reader: backup_format.Reader, progress: Progress) -> Iterator[Source]:
-    if not path.is_file():
-        raise BadBackup("it is no ordinary file, and its format has to be read more than once: save it first")
-    manifest = reader.check(partial(progress, "checking")).manifest
-    with closing(OpenCheckpoint(path, within=(reader.body_at, manifest.checkpoint_bytes))) as file:
-        survey = copies.survey(counted(file.blocks(), "reading", file.size_bytes, progress))
-        blocks = partial(
-            copies.copy, counted(file.blocks(), "writing", file.size_bytes, progress), without=seeds.LEFT_BEHIND
-        )
-        yield Source(manifest.cluster, manifest.revision, file.header.last.term, survey, manifest.created_ms, blocks)
+def _checkpoint_in(reader: backup_format.Reader, path: Path | None, progress: Progress) -> Iterator[OpenCheckpoint]:
+    """The checkpoint in a backup of format 1, checked. It is read twice more, so that of a pipe is saved first."""
+    size_bytes, checking = reader.manifest.checkpoint_bytes, partial(progress, "checking")
+    if path is not None and path.is_file():
+        reader.check(checking)
+        with closing(OpenCheckpoint(path, within=(reader.body_at, size_bytes))) as file:
+            yield file
+        return
+    with tempfile.NamedTemporaryFile(prefix="dkv-restore-") as saved:
+        saved.writelines(reader.body(checking))
+        saved.flush()
+        with closing(OpenCheckpoint(Path(saved.name), within=(0, size_bytes))) as file:
+            yield file
 
 
 def from_survivors(found: Survivors) -> Source:

@@ -3,6 +3,9 @@
 import errno
 import json
 import os
+import pty
+import subprocess
+import sys
 import threading
 from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -78,7 +81,7 @@ def test_places_that_take_no_backup(serve, tmp_path, monkeypatch):
 
     reach = ("--direct", "-n", serve(200, BACKUP))
     os.mkfifo(tmp_path / "pipe")
-    for place, code in ((tmp_path, 2), (tmp_path / "pipe", 2), ("-", 2), (tmp_path / "absent" / "file", 5)):
+    for place, code in ((tmp_path, 2), (tmp_path / "pipe", 2), (tmp_path / "absent" / "file", 5)):
         dkv("backup", place, *reach, code=code)
     monkeypatch.setattr("dkv.files.write_all", full)
     assert "No space" in dkv("backup", tmp_path / "file", *reach, code=5).stderr
@@ -88,3 +91,45 @@ def test_places_that_take_no_backup(serve, tmp_path, monkeypatch):
 def test_followers_come_first_and_of_them_those_that_were_given():
     members = [{"rest": name, "leader": name == "a", "reachable": name != "d"} for name in "abcd"]
     assert candidates(["proxy", "a", "c"], {"members": members}) == ["c", "b", "a", "proxy"]
+
+
+def test_a_backup_goes_through_a_pipe_alone_and_another_node_steps_in_before_its_first_byte(serve):
+    nodes = f"{serve(200, BACKUP[:-1])},{serve(200, BACKUP)}"
+    assert dkv("backup", "-", "--direct", "-n", nodes).stdout_bytes == BACKUP
+    done = dkv("backup", "-", "--direct", "-n", serve(200, BACKUP), "-o", "json")
+    assert done.stdout_bytes == BACKUP
+    assert json.loads(done.stderr) == json.loads(dkv("backup", "--check", "-", "-o", "json", stdin=BACKUP).stdout)
+
+
+@pytest.mark.parametrize("bad", [BACKUP[:-1], BACKUP[:999] + b"rot" + BACKUP[1002:], BACKUP + b"x"], ids=len)
+def test_a_failure_within_a_pipe_leaves_what_the_check_refuses(serve, monkeypatch, bad):
+    monkeypatch.setattr(backup_download, "CHUNK_BYTES", 100)
+    failed = dkv("backup", "-", "--direct", "-n", f"{serve(200, bad)},{serve(200, BACKUP)}", code=4)
+    assert (failed.stdout_bytes, "discard it" in failed.stderr) == (bad[:-100], True)
+    assert "cut short" in dkv("backup", "--check", "-", stdin=failed.stdout_bytes, code=1).stderr
+
+
+def test_a_file_named_as_the_pipe_is_still_a_file(serve, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    dkv("backup", "./-", "--direct", "-n", serve(200, BACKUP))
+    assert (tmp_path / "-").read_bytes() == BACKUP
+    dkv("backup", "--check", "./-")
+    dkv("restore", "./-", "--data-dir", "n1")
+
+
+@pytest.mark.parametrize(
+    ("opened", "stream", "more", "code", "said"),
+    [
+        (pty.openpty, "stdout", [], 2, "is a terminal"),
+        (pty.openpty, "stdin", ["--check"], 2, "or a terminal"),
+        (os.pipe, "stdout", [], 5, "Broken pipe. No backup was saved"),
+    ],
+)
+def test_a_terminal_and_a_closed_pipe_get_a_sentence(serve, opened, stream, more, code, said):
+    command = [sys.executable, "-m", "dkv", "backup", "-", *more, "--direct", "-n", serve(200, BACKUP)]
+    far, near = opened()
+    with open(far, "rb") as other_end, open(near, "wb"):
+        if opened is os.pipe:
+            other_end.close()
+        done = subprocess.run(command, stderr=subprocess.PIPE, text=True, timeout=120, **{stream: near})
+    assert (done.returncode, said in done.stderr, "Traceback" in done.stderr) == (code, True, False)

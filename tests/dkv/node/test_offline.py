@@ -203,3 +203,14 @@ def test_only_a_recovery_replaces_and_only_its_own_forebears(first):
 )
 def test_a_recovery_that_looks_like_a_mistake(voters, signs, said):
     assert objection("a", [tuple(group) for group in voters.split()], signs).split()[:2] == said.split()
+
+
+@pytest.mark.parametrize("file", sorted(NEWEST.parent.glob("*.backup")), ids=lambda path: path.name)
+def test_each_format_is_restored_from_standard_input(file, tmp_path):
+    data = file.read_bytes()
+    dkv("restore", "-", tmp_path, "--data-dir", tmp_path / "piped", stdin=data, code=2)
+    assert "cut short" in dkv("restore", "-", "--data-dir", tmp_path / "piped", stdin=data[:-1], code=1).stderr
+    assert os.listdir(tmp_path) == []
+    dkv("restore", "-", "--data-dir", tmp_path / "piped", stdin=data)
+    dkv("restore", file, "--data-dir", tmp_path / "named")
+    assert look(tmp_path / "piped")[1:] == look(tmp_path / "named")[1:]
