@@ -5,7 +5,7 @@ it. Our own, because what PyPI has is either built on a parser generator and two
 (edn-format), or unfinished. Law: what is not understood raises ``EdnError`` with its line; nothing is guessed.
 
 Keywords become ``Keyword``, symbols ``Symbol``, lists and vectors tuples, sets frozensets, maps dicts (frozen when they
-are keys or members), tagged literals ``Tagged``; integers of any size, ratios as float, characters as str.
+are keys or members), tagged literals ``Tagged``; ratios as float, characters as str.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any
 
 TOKEN = re.compile(
     r"""(?:[\s,]+|;[^\n]*)*+(?:               # white space, comments, and then
-    (?P<string>"(?:[^"\\]|\\.)*")
+    (?P<string>"(?:[^"\\]++|\\.)*+")
     |(?P<open>\#\{|[\[({])|(?P<close>[\])}])
     |(?P<discard>\#_)
     |(?P<symbolic>\#\#-?[A-Za-z]+)
@@ -33,6 +33,9 @@ TOKEN = re.compile(
 INTEGER = re.compile(r"[+-]?\d+N?\Z")
 FLOAT = re.compile(r"[+-]?\d+(\.\d*)?([eE][+-]?\d+)?M?\Z")
 RATIO = re.compile(r"[+-]?\d+/\d+\Z")
+NUMBER_START = re.compile(r"[+-]?\d")
+NUMBER_CHARACTERS_MAX = 4300
+"""Python's own limit for integers, whose conversion takes quadratic time."""
 STRING_ESCAPES = {"t": "\t", "r": "\r", "n": "\n", "\\": "\\", '"': '"', "b": "\b", "f": "\f"}
 CHARACTERS = {"newline": "\n", "space": " ", "tab": "\t", "return": "\r", "backspace": "\b", "formfeed": "\f"}
 CONSTANTS = {"nil": None, "true": True, "false": False}
@@ -179,6 +182,8 @@ def _scalar(kind: str, token: str, line: int) -> Any:
         return Keyword(token[1:])
     if token in CONSTANTS:
         return CONSTANTS[token]
+    if len(token) > NUMBER_CHARACTERS_MAX and NUMBER_START.match(token):
+        raise EdnError(f"line {line}: a number of more than {NUMBER_CHARACTERS_MAX:,} characters, which is the limit")
     if INTEGER.match(token):
         return int(token.rstrip("N"))
     if FLOAT.match(token):

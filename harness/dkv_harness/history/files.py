@@ -16,7 +16,7 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from dkv_harness.history import edn, intervals, jepsen, lines, porcupine, tables, times
+from dkv_harness.history import edn, intervals, jepsen, limits, lines, porcupine, tables, times
 from dkv_harness.history.events import FORMAT, VERSION, Event, Header
 from dkv_harness.history.operations import HistoryError
 from dkv_harness.history.text import NoText, decoded
@@ -24,10 +24,10 @@ from dkv_harness.history.times import Ordered
 
 ENCODER = msgspec.json.Encoder()
 HEADERS = msgspec.json.Decoder(Header, strict=False)
-JSON_START = re.compile(r'\s*\[?\s*\{\s*"')
-OWN = re.compile(r'\s*\{[^{}\n]*"format"')
+JSON_START = re.compile(r'\s*+\[?\s*+\{\s*+"')
+OWN = re.compile(r'\s*+\{[^{}\n]*"format"')
 """Begins a file of ours; other JSON is in Jepsen's words."""
-COMMENT = re.compile(r"^[ \t]*//.*$", re.MULTILINE)
+COMMENT = re.compile(r"^[ \t]*+//.*$", re.MULTILINE)
 GZIP = b"\x1f\x8b"
 UNKNOWN = (
     "this is no history that can be read: neither JSON lines, nor EDN (Jepsen, Knossos, Elle), nor Jepsen's log or "
@@ -35,7 +35,7 @@ UNKNOWN = (
     'The simplest to write is a line for each event, as {"process":0,"type":"invoke","f":"write",'
     '"key":"k","value":1}, and when it ends the same with "type":"ok"'
 )
-EDN_START = re.compile(r"[\s,]*(;[^\n]*\n[\s,]*)*(\^|#_|#[:A-Za-z\[{]|\[|\(|\{)")
+EDN_START = re.compile(r"[\s,]*+(?:;[^\n]*+\n[\s,]*+)*+(\^|#_|#[:A-Za-z\[{]|\[|\(|\{)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,11 +108,16 @@ def parse(content: bytes) -> History:
 
 def _recognised(text: str) -> History | None:
     if JSON_START.match(text):
+        if limits.long_line(text, limits.TOKEN_CHARACTERS_MAX) is not None:  # No token of JSON goes beyond its line.
+            limits.refuse_long_tokens(text)
         return _own(text) if OWN.match(text) else _foreign("JSON", jepsen.of_json(text), _as_json)
     if jepsen.is_plain(text):
+        limits.refuse_long_lines(text)
         return _foreign("Jepsen's history.txt", list(jepsen.rows(text)))
     if EDN_START.match(text):
+        limits.refuse_long_tokens(text)
         return _foreign("EDN", jepsen.of_edn(text))
+    limits.refuse_long_lines(text)
     if jepsen.is_log(text):
         history = _foreign("Jepsen log", list(jepsen.rows(text)))
         if not history.events:  # maybe it tells them in a way that is not known here
@@ -153,6 +158,7 @@ def _unpacked(content: bytes) -> bytes:
 
 
 def _own(text: str) -> History:
+    limits.refuse_long_lines(text)
     start = lines.end_of_line(text, text.index("{"))
     header = next(iter(lines.records(HEADERS, text, 0, start)), None)
     if header is None or header.format != FORMAT or not 1 <= header.version <= VERSION:

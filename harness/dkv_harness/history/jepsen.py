@@ -30,10 +30,13 @@ from dkv_harness.history.times import Ordered
 
 
 WORDS = r"(?P<process>-?\d+|:[\w.-]+)\s+:(?P<type>invoke|ok|fail|info)\s+(?P<rest>:[^\s,].*)$"
-PLAIN = re.compile(rf"\s*(?P<bracket>\[?)\s*{WORDS}")
+PLAIN = re.compile(rf"\s*+(?P<bracket>\[?)\s*+{WORDS}")
+PREAMBLE = re.compile(r"(?:\s++|;[^\n]*+)*+")
+BEGINNING_CHARACTERS = 4096
+"""Of the first line, for recognising the format. A process, a type and a function take some tens."""
 LOGGED = re.compile(rf"(?P<before>.*?\bjepsen\.(?:util|print)\b\s*(?P<mark>[-:]+)\s*)(?:\[ ?\d+ ?\]\s*)?{WORDS}")
 MOMENT = re.compile(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d:\d\d[.,]\d{3}")
-LOG = re.compile(r"^\s*INFO\b|^.*\[[^\]\n]*\]\s+jepsen\.\w", re.MULTILINE)
+LOG = re.compile(r"^[^\S\n]*+INFO\b|\[[^\[\]\n]*+\]\s++jepsen\.\w", re.MULTILINE)
 """A line that Jepsen logs, whatever it says."""
 TIMED_OUT = frozenset({"timed-out", "timeout", "timed_out"})
 NANOSECONDS = 10**9
@@ -79,7 +82,8 @@ def rows(text: str) -> Iterator[Map]:
 
 
 def _first(text: str) -> str:
-    return next((line for line in text.splitlines() if line.strip() and not line.lstrip().startswith(";")), "")
+    start = PREAMBLE.match(text).end()  # type: ignore[union-attr]
+    return next(iter(text[start : start + BEGINNING_CHARACTERS].splitlines()), "")
 
 
 def _words(rest: str) -> Sequence[Any]:

@@ -8,7 +8,7 @@ import json
 import re
 from typing import Any
 
-from dkv_harness.history import intervals
+from dkv_harness.history import intervals, limits
 from dkv_harness.history.edn import Map
 from dkv_harness.history.jepsen import as_edn
 from dkv_harness.history.operations import HistoryError
@@ -16,6 +16,8 @@ from dkv_harness.history.operations import HistoryError
 DELIMITERS = ",;\t|"
 TITLE_LINES_MAX = 10
 """A title and remarks may stand above the header."""
+HEADER_CHARACTERS_MAX = 16 * 1024
+"""Room for a thousand columns. A longer line is not searched for their names."""
 WORDS = {"": None, "nil": None, "null": None, "none": None, "true": True, "false": False}
 MARKERS = ("na", "n/a", "#n/a", "nan", "-", "\\n")
 """Programs write these for a missing value, but they may be values as well."""
@@ -25,7 +27,7 @@ def rows(text: str) -> list[Map] | None:
     """None if the text has no header of a history. Raises HistoryError."""
     lines = text.split("\n", TITLE_LINES_MAX)
     for skipped, line in enumerate(lines[:TITLE_LINES_MAX]):
-        for delimiter in DELIMITERS:
+        for delimiter in DELIMITERS if len(line) <= HEADER_CHARACTERS_MAX else "":
             names = [intervals.canonical(cell.strip().strip('"')) for cell in line.split(delimiter)]
             if "f" in names and {"process", "type", "start"} & set(names):
                 return _rows("\n".join(lines[skipped + 1 :]), delimiter, names, skipped + 1)
@@ -38,10 +40,11 @@ def _rows(text: str, delimiter: str, names: list[str], above: int) -> list[Map]:
     if not {"value", "result"} & set(names):
         raise HistoryError(f"line {above}: no column is called value or result")
     found, reader = [], csv.reader(io.StringIO(text), delimiter=delimiter, skipinitialspace=True, strict=True)
+    limit_before = csv.field_size_limit(limits.TOKEN_CHARACTERS_MAX)  # The module's own is less than a value of dkv.
     try:
         for cells in reader:
             cells, line = [cell.strip() for cell in cells], above + reader.line_num
-            if not any(cells) or list(map(intervals.canonical, cells)) == names:
+            if not any(cells) or (len(cells) == len(names) and list(map(intervals.canonical, cells)) == names):
                 continue
             if any(cells[len(names) :]):
                 raise HistoryError(
@@ -55,6 +58,8 @@ def _rows(text: str, delimiter: str, names: list[str], above: int) -> list[Map]:
             found.append(row)
     except csv.Error as error:
         raise HistoryError(f"line {above + reader.line_num} is no CSV: {error}") from error
+    finally:
+        csv.field_size_limit(limit_before)
     if any(row.get("type") == "invoke" for row in found):  # An event has one value, in whichever column it stands.
         for row in found:
             row["value"] = row.get("value") if row.get("result") is None else row["result"]

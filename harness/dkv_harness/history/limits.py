@@ -1,0 +1,62 @@
+"""How long a token and a line of a history may be, checked before anything is parsed.
+
+A file may have any size. One endless token or line is a damaged file or no history at all, and would keep the readers
+busy for minutes. Each check looks no further ahead than its limit, so it refuses such a file at once.
+"""
+
+from __future__ import annotations
+
+import re
+
+from dkv_harness.history.operations import HistoryError
+
+TOKEN_CHARACTERS_MAX = 16 * 1024 * 1024
+"""dkv's largest value has 2 MiB, and 12 MiB where each of its characters is written as an escape."""
+
+LINE_CHARACTERS_MAX = 4 * TOKEN_CHARACTERS_MAX
+"""For formats with a line for each event. A line holds several values, and a reply of dkv up to 32 MiB of them."""
+
+WHOLE_TOKENS = re.compile(
+    r"""(?: [\s,\[\](){}]++
+          | "(?:[^"\\]++|\\.)*+"            # a string
+          | [^\s,"\[\](){};\\]++(?=.)       # a number or a word, if its end is in sight
+          | ;[^\n]*+\n | \\.                # EDN's comments and characters
+        )*+""",
+    re.VERBOSE | re.DOTALL,
+)
+"""As many tokens of EDN or JSON as end within the searched part of the text."""
+
+
+def refuse_long_tokens(text: str) -> None:
+    """For EDN and JSON, in which a whole history may be one line. Raises HistoryError."""
+    place = 0
+    while len(text) - place > TOKEN_CHARACTERS_MAX:
+        found = WHOLE_TOKENS.match(text, place, place + TOKEN_CHARACTERS_MAX + 1)
+        if found is None or found.end() == place:
+            raise _too_long(text, place, "a string, word or comment of", TOKEN_CHARACTERS_MAX)
+        place = found.end()
+
+
+def refuse_long_lines(text: str) -> None:
+    """Raises HistoryError."""
+    if (place := long_line(text, LINE_CHARACTERS_MAX)) is not None:
+        raise _too_long(text, place, "a length of", LINE_CHARACTERS_MAX)
+
+
+def long_line(text: str, characters_max: int) -> int | None:
+    """Where the first line begins that is longer; None if there is none."""
+    place = 0
+    while len(text) - place > characters_max:
+        end = text.rfind("\n", place, place + characters_max + 1)
+        if end < 0:
+            return place
+        place = end + 1
+    return None
+
+
+def _too_long(text: str, place: int, what: str, characters_max: int) -> HistoryError:
+    line = text.count("\n", 0, place) + 1
+    return HistoryError(
+        f"line {line} has {what} more than {characters_max:,} characters, which is the limit; it begins with "
+        f"{text[place : place + 20]!r}. See whether the file is damaged there, or record hashes of such large values"
+    )

@@ -1,0 +1,72 @@
+"""One endless token or line is refused in every format; large values and long histories are not."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from dkv_harness.history import files, limits
+from dkv_harness.history.operations import HistoryError
+
+from dkv.kv.commands import VALUE_BYTES_MOST
+
+OWN = '{"format":"dkv-history","version":1}\n'
+FORMATS = {
+    "EDN": "{:process 0 :type :invoke :f :write :value %s}\n",
+    "JSON": '{"process":0,"type":"invoke","f":"write","value":%s}\n',
+    "own": OWN + '{"process":0,"type":"invoke","f":"write","value":%s,"time_s":0}\n',
+    "history.txt": "0\t:invoke\t:write\t%s\n",
+    "log": "INFO jepsen.util - 0\t:invoke\t:write\t%s\n",
+    "CSV": "process,type,f,value\n0,invoke,write,%s\n",
+}
+
+
+@pytest.fixture
+def small(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "TOKEN_CHARACTERS_MAX", 100)
+    monkeypatch.setattr(limits, "LINE_CHARACTERS_MAX", 400)
+
+
+@pytest.mark.parametrize(
+    "token", ["a" * 500, "1" * 500, '"' + "a " * 250 + '"', '"' + '\\" ' * 200], ids=lambda t: t[:3]
+)
+@pytest.mark.parametrize("form", [*FORMATS.values(), "%s"], ids=[*FORMATS, "none"])
+def test_an_endless_token_is_refused_with_its_line_and_the_limit(small: None, form: str, token: str) -> None:
+    line = 1 + form.partition("%s")[0].count("\n")
+    with pytest.raises(HistoryError, match=rf"line {line} has .* more than [14]00 characters, which is the limit"):
+        files.parse((form % token).encode())
+
+
+@pytest.mark.parametrize("name", ["EDN", "JSON"])
+def test_a_history_in_one_line_has_no_limit_and_a_token_may_reach_its_own(small: None, name: str) -> None:
+    def history(characters: int) -> bytes:
+        rows = [FORMATS[name].strip() % json.dumps("; [" + "a" * (size - 5)) for size in (*range(5, 99), characters, 5)]
+        return f"[{','.join(rows)}]".encode()
+
+    assert len(files.parse(history(100)).events) == 96
+    with pytest.raises(HistoryError, match="which is the limit"):
+        files.parse(history(102))
+
+
+def test_a_quote_in_a_comment_or_a_character_begins_no_string(small: None) -> None:
+    rows = FORMATS["EDN"] % 1 * 20
+    assert len(files.parse(f'; 5" disk\n{rows}{FORMATS["EDN"] % (chr(92) + chr(34))}{rows}'.encode()).events) == 41
+
+
+@pytest.mark.parametrize("form", FORMATS.values(), ids=FORMATS)
+def test_the_largest_value_of_dkv_is_read(form: str) -> None:
+    value = "a" * VALUE_BYTES_MOST
+    assert len(json.dumps("\0" * VALUE_BYTES_MOST)) < limits.TOKEN_CHARACTERS_MAX
+    assert files.parse((form % f'"{value}"').encode()).events[0].value == value
+
+
+def test_an_endless_number_is_refused() -> None:
+    with pytest.raises(HistoryError, match="line 1: a number of more than 4,300 characters"):
+        files.parse((FORMATS["EDN"] % ("1" * 5000)).encode())
+
+
+@pytest.mark.parametrize("filler", "[ \n,")
+def test_recognising_a_format_takes_no_quadratic_time(filler: str) -> None:
+    """Quadratic time would be hours, and end the test by its timeout."""
+    with pytest.raises(HistoryError, match="no history that can be read"):
+        files.parse(f"{'x' * (filler == '[')}{filler * 1_000_000}x".encode())
