@@ -24,7 +24,8 @@ from dkv.certificates import explain
 from dkv.client.arguments import credentials
 from dkv.client.commands import TIMEOUT_S, Options, Unwritten, rows_of, write_bytes
 from dkv.client.dialling import dial
-from dkv.client.protocol import Reply, parse_refusal
+from dkv.client.http1 import Target, encoded
+from dkv.client.protocol import Reply, Request, parse_refusal
 from dkv.client.retry import Retry
 from dkv.client.steps import CONNECT_TIMEOUT_S
 from dkv.errors import (
@@ -58,11 +59,17 @@ class Unsaved(Exception):
 
 
 def candidates(given: list[str], nodes: Any) -> list[str]:
-    """Whom to ask, by the answer of ``/nodes``. Followers come first, because sending slows a leader's writes."""
+    """Whom to ask, by the answer of ``/nodes``. Followers come first, because sending slows a leader's writes.
+
+    Given addresses that do not even have a member's port are a proxy's. They come first then, because the members' own
+    may be out of reach.
+    """
     members = [row for row in rows_of(nodes) if isinstance(row.get("rest"), str)]
     followers = [row["rest"] for row in members if row.get("reachable") and not row.get("leader")]
     leaders = [row["rest"] for row in members if row.get("leader")]
-    return list(dict.fromkeys([*sorted(followers, key=lambda node: node not in given), *leaders, *given]))
+    ports = {row["rest"].rpartition(":")[2] for row in members}
+    proxies = given if ports.isdisjoint(node.rpartition(":")[2] for node in given) else []
+    return list(dict.fromkeys([*proxies, *sorted(followers, key=lambda node: node not in given), *leaders, *given]))
 
 
 class Download:
@@ -172,10 +179,7 @@ class Download:
             raise WrongCluster(text, retryable=False)
 
     def _ask(self, node: str, sock: socket.socket, response: HTTPResponse) -> None:
-        host, _, port = node.rpartition(":")
-        headers = {"Host": f"{host.encode('idna').decode()}:{port}", **credentials(self._options.token)}
-        lines = ("GET /v1/backup HTTP/1.1", *(f"{name}: {text}" for name, text in headers.items()), "", "")
-        sock.sendall("\r\n".join(lines).encode("ascii"))
+        sock.sendall(encoded(Target(node), Request("GET", "/v1/backup", headers=credentials(self._options.token))))
         response.begin()
         if response.status == 200:
             return

@@ -190,7 +190,7 @@ class Run:
             self.end()
             watchdog.wait()
         lock_watchdog.kill_descendants()
-        why = "its watchdog was killed" if watchdog.returncode else f"lock {lock.name!r} could not be renewed in time"
+        why = "its watchdog was killed" if watchdog.returncode else f"lock {lock.name!r} could not be renewed"
         raise LockLost(f"The command was ended, because {why}. Its work may be half done.")
 
     def hold(self, lock: Lock, options: Options) -> int:

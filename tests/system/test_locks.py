@@ -15,7 +15,9 @@ import psutil
 import pytest
 
 from dkv.client import AsyncClient, Client, Locked, LockLost
-from tests.system.processes import Process, Start, cluster, eventually, leading
+from tests.free_ports import free_pair
+from tests.system.commands import dkv
+from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
 
 pytestmark = pytest.mark.slow
 
@@ -251,3 +253,29 @@ def test_a_job_with_a_pipe_for_its_input_can_ask_at_the_terminal(start: Start) -
     finally:
         os.close(keyboard)
         os.close(terminal)
+
+
+def test_a_standby_outlasts_an_outage_and_an_admin_stops_its_job(start: Start, tmp_path) -> None:
+    node = start("n1", rest=f"127.0.0.1:{free_pair()[0]}")
+    rest, began = address(node), tmp_path / "began"
+    held = node.settled("PUT", "/v1/locks/jobs?id=dead&ttl=3600").json["token"]
+    assert node.end() == 0
+    words = ["lock", "jobs", "-n", rest, "--ttl", "6", "--", "sh", "-c", f"touch {began}; exec sleep 250"]
+    with subprocess.Popen(
+        [sys.executable, "-m", "dkv", *words], stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True
+    ) as standby:
+        try:
+            assert "no node serves lock 'jobs'; still waiting" in standby.stderr.readline()
+            node = start("n1", rest=rest)
+            eventually(lambda: node.settled("GET", "/v1/locks/jobs").json["waiting"], 1)
+            assert f"token {held} is not renewed any more" in dkv("unlock", "jobs", "-n", rest).stdout
+            dkv("unlock", "jobs", "-n", rest, "--now", code=2)
+            assert "changed hands" in dkv("unlock", "jobs", "-n", rest, "--now", "--token", held + 1, code=1).stderr
+            assert not began.exists()
+            assert "may still be at work" in dkv("unlock", "jobs", "-n", rest, "--now", "--token", held).stderr
+            eventually(began.exists, True)
+            dkv("unlock", "jobs", "-n", rest)
+            assert standby.wait(PATIENCE_S) == 1
+        finally:
+            standby.kill()
+    assert dkv("unlock", "jobs", "-n", rest).stdout == "ok, the lock was free\n"

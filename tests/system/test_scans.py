@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import threading
 
 import pytest
 
-from dkv.client import Client, Compacted
-from tests.system.processes import Process, Start, cluster
+from dkv.client import Busy, Client, Compacted, Retry, Set
+from dkv.store.scans import HOLDS_MAX
+from tests.system.kept_data import settle
+from tests.system.processes import PATIENCE_S, Process, Start, cluster
 
 pytestmark = pytest.mark.slow
 
@@ -72,3 +76,26 @@ def test_a_restart_ends_what_was_held_and_goes_on_with_what_was_not(start: Start
         assert len(list(plain)) == KEYS - 1
         with pytest.raises(Compacted, match="begin the scan again"):
             list(held)
+
+
+@pytest.mark.parametrize(("groups", "ending"), [(1, "head"), (2, "head"), (1, "SIGTERM")])
+def test_an_export_that_ends_early_frees_its_state(start: Start, groups: int, ending: str) -> None:
+    rest = address(start("n1"))
+    with (
+        Client(rest, timeout=PATIENCE_S, retry=Retry(max_attempts=1)) as once,
+        Client(rest, timeout=PATIENCE_S) as client,
+    ):
+        if groups > 1:
+            client.set_shards(groups=groups)
+            settle(client)
+        for begin in range(0, 4000, 1000):
+            client.batch([Set(f"k{number}", "v" * 200) for number in range(begin, begin + 1000)])
+        others = [client.keys(snapshot=True, page_size=1) for _ in range(HOLDS_MAX - 1)]
+        assert {next(scan) for scan in others} == {"k0"}
+        with subprocess.Popen([sys.executable, "-m", "dkv", "export", "-n", rest], stdout=subprocess.PIPE) as export:
+            assert export.stdout.readline()
+            with pytest.raises(Busy):
+                next(once.keys(snapshot=True))
+            export.stdout.close() if ending == "head" else export.terminate()
+            assert export.wait(PATIENCE_S) == (5 if ending == "head" else 143)
+        assert next(client.keys(snapshot=True)) == "k0"

@@ -95,6 +95,15 @@ def test_lines_go_in_batches_and_one_can_go_on_from_any(node: Any, monkeypatch: 
     assert [[command["key"] for command in seen.command] for seen in node.seen] == [["c", "d"], ["e"]]
 
 
+def test_the_type_of_a_line_counts(node: Any) -> None:
+    node.script = [stored(node, 1)]
+    text = json.dumps({"key": "a", "val": "aGk=", "encoding": "base64", "type": "text"})
+    assert run("import", "-n", node.address, input=text).exit_code == 0
+    assert [(each["val"], each.get("encoding")) for each in json.loads(node.seen[0].body)] == [("hi", None)]
+    refused = run("import", "-n", node.address, input=json.dumps({"key": "a", "val": "aGk=", "type": "bytes"}))
+    assert (refused.exit_code, len(node.seen)) == (1, 1)
+
+
 def test_what_is_there_can_be_kept(node: Any) -> None:
     done = {"val": "v", "revision": 7, "found": False}
     mismatch = {"error": "It is there.", "code": "CAS_MISMATCH", "outcome": "not_applied", "revision": 3}
