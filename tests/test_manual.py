@@ -68,3 +68,31 @@ def test_each_command_and_setting_is_listed() -> None:
     assert serve is not None
     names = [option.opts[0].removeprefix("--").replace("-", "_") for option in serve.params]
     assert [name for name in names if f"`{name}`" not in settings] == []
+
+
+BY_NAME = re.compile(
+    r"""\bdkv\[[a-z,]+\](?! @ )|\b(?:pipx?|uv(?: pip| tool)?) (?:install|add)(?: -\S+)* ['"]?dkv(?![\w./-]|\S* @ )"""
+)
+"""dkv is in no package index, where its name finds nothing or a stranger's package."""
+
+
+def test_nobody_is_told_to_install_dkv_by_its_name() -> None:
+    suffixes = (".py", ".md", ".yml", ".yaml", ".sh", ".html", ".js", "Dockerfile")
+    files = [path for top in ("dkv", "harness", "loadtests") for path in (ROOT / top).rglob("*")]
+    texts = [*PAGES, *(path for path in files if path.name.endswith(suffixes))]
+    assert [str(path.relative_to(ROOT)) for path in texts if BY_NAME.search(path.read_text())] == []
+
+
+@pytest.mark.parametrize(
+    ("advice", "is_by_name"),
+    [
+        ("pip install 'dkv[load]'", True),
+        ("install `dkv[load]` on each", True),
+        ("pip install -U dkv", True),
+        ("pip install '.[load]'", False),
+        ("pip install 'dkv[load] @ git+URL'", False),
+        ("pip install dkv-0.6.0-py3-none-any.whl", False),
+    ],
+)
+def test_advice_by_name_is_found(advice: str, is_by_name: bool) -> None:
+    assert bool(BY_NAME.search(advice)) == is_by_name

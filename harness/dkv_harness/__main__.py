@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from dkv_harness import terminal
+from dkv_harness import signals, terminal
 from dkv_harness.cli.main import verbs
 from dkv_harness.errors import explained
 
@@ -13,6 +13,7 @@ from dkv_harness.errors import explained
 def main() -> None:
     """Run one verb; exits 0 (fine), 1 (refused or failed), 2 (unknown) or 64 (wrong usage)."""
     terminal.prepare()
+    signals.install()
     code: Any = 0
     try:
         try:

@@ -74,3 +74,8 @@ def describe_exit(exit_code: int | None) -> str:
     if exit_code is None:
         return "in an unknown way"
     return f"by signal {-exit_code}" if exit_code < 0 else f"with exit code {exit_code}"
+
+
+def how_to_install(extra: str) -> str:
+    """The advice for a missing extra. dkv is in no package index, where its name may be a stranger's."""
+    return f"run `pip install '.[{extra}]'` in the checkout of dkv"

@@ -15,12 +15,15 @@ import random
 import threading
 import warnings
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Self, TypeVar
+
+from msgspec.structs import replace
 
 from dkv.client import AsyncClient, Client
 from dkv.slots import HOME, slot_of
@@ -37,6 +40,7 @@ from dkv_harness.checker.checker import Checker, checks, explanations
 from dkv_harness.cluster import moves, ports, roster, startup
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.damage import DamageKind
+from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.partitions import DELAY_S_MAX
 from dkv_harness.cluster.rundir import RunDir
@@ -45,9 +49,10 @@ from dkv_harness.errors import UsageError
 from dkv_harness.faults.catalog import asked
 from dkv_harness.faults.fault import Fault
 from dkv_harness.faults.world import View
+from dkv_harness.history.operations import MISMATCH
 from dkv_harness.history.records import Check, FaultRecord, Validity, Verdict
 from dkv_harness.plan.drawing import draw
-from dkv_harness.recorded_client import RecordedClient
+from dkv_harness.recorded_client import RecordedClient, unrecorded_writer
 from dkv_harness.report import files as reports
 from dkv_harness.system import Shape
 from dkv_harness.systems import registry
@@ -86,7 +91,9 @@ class History:
         return verdict
 
 
-def _manifest(system: str, n: int, seed: int, again: str, node_command: str | None) -> Manifest:
+def _manifest(
+    system: str, n: int, seed: int, again: str, node_command: str | None, *, tls: bool, tokens: bool
+) -> Manifest:
     return Manifest(
         versions={"python": platform.python_version()},
         git="",
@@ -99,7 +106,21 @@ def _manifest(system: str, n: int, seed: int, again: str, node_command: str | No
         began=datetime.now(UTC).isoformat(timespec="seconds"),
         node_command=node_command,
         again=again,
+        tls=tls,
+        tokens=tokens,
     )
+
+
+def _check_arguments(n: int, force: bool, port_offset: int, node_command: str | None, time_s: float) -> None:
+    """Raises HarnessError for a cluster that cannot be."""
+    roster.check_count(n)
+    if not force:
+        startup.check_room(n)
+    ports.offsets(port_offset)  # refuses one that no cluster can have
+    if node_command is not None:
+        startup.words_of(node_command)
+    if not 0 < time_s <= LONGEST_S:  # nor is nan
+        raise UsageError(f"time_s is the seconds in which there are faults, up to {LONGEST_S:g}, not {time_s:g}")
 
 
 class ClusterUnderTest(ABC):
@@ -122,21 +143,17 @@ class ClusterUnderTest(ABC):
         groups: int | str = 1,
         replicas: int | None = None,
         zones: Sequence[str] = (),
+        tls: bool = False,
+        tokens: bool = False,
     ) -> None:
         layout = Layout(groups, replicas, tuple(zones))
-        roster.check_count(n)
-        if not force:
-            startup.check_room(n)
-        ports.offsets(port_offset)  # refuses one that no cluster can have
-        if node_command is not None:
-            startup.words_of(node_command)
-        if not 0 < time_s <= LONGEST_S:  # nor is nan
-            raise UsageError(f"time_s is the seconds in which there are faults, up to {LONGEST_S:g}, not {time_s:g}")
+        _check_arguments(n, force, port_offset, node_command, time_s)
         kinds, name = asked(faults, abilities(system, has_kernel=False), n, layout), registry.name_of(system)
         self._plan, _ = draw(
             seed=seed, duration_s=time_s, nodes=n, kinds=kinds, workload="register", clients=1, rate=1.0, system=name
         )
-        self._files = RunFiles(path, _manifest(name, n, seed, again, node_command), self._plan, [])
+        manifest = _manifest(name, n, seed, again, node_command, tls=tls, tokens=tokens)
+        self._files = RunFiles(path, manifest, self._plan, [])
         self._rig = build(
             system,
             path / CLUSTER,
@@ -146,6 +163,8 @@ class ClusterUnderTest(ABC):
             node_command=node_command,
             settings=self._plan.settings,
             layout=layout,
+            tls=tls,
+            tokens=tokens,
         )
         self.cluster = Cluster(RunDir(path / CLUSTER), random.Random(seed), lambda _: None)
         """Its verbs (kill, pause, start, …) by hand."""
@@ -165,6 +184,9 @@ class ClusterUnderTest(ABC):
         self._verdict: Verdict | None = None
         self._judged = 0
         """Events of the history that the verdict is on."""
+        self._epilogues: list[range] = []
+        """The places in the history of the testbed's own events."""
+        self._addresses_known = False
 
     def start(self) -> None:
         """Returns when every node votes; faults begin now. Raises HarnessError."""
@@ -202,7 +224,8 @@ class ClusterUnderTest(ABC):
 
     @property
     def addresses(self) -> list[str]:
-        """REST, of all nodes."""
+        """REST, of all nodes. What other clients do there is not recorded."""
+        self._addresses_known = True
         return list(self._names())
 
     def _names(self) -> dict[str, str]:
@@ -267,15 +290,32 @@ class ClusterUnderTest(ABC):
         """Of everything so far; the reports are written. What is done after it needs another one."""
         self.heal()
         if self._verdict is None or len(self._witness.events) != self._judged:
-            done = judge.acknowledged(sum(event.type == "ok" for event in self._witness.events))
+            done, first = self._acknowledged(), len(self._witness.events)
             following = self._thread.submit(lambda: self._runner.run(self._following()))
             found = _await(following, EPILOGUE_S + (self._rig.recovery_s or 0.0))
+            self._epilogues.append(range(first, len(self._witness.events)))
             self._verdict = self._decided([*found, done])
             self._files.verdict(self._verdict)
             reports.write(self._files.path)
         if self._plan.faults and not self._records:  # last: it is an error where somebody's pytest makes it one
             warnings.warn(TOO_SHORT, stacklevel=3)
         return self._verdict
+
+    def _acknowledged(self) -> Check:
+        """Whether enough of the test's own operations succeeded. A cas that met another value is no failure."""
+        counts = Counter(
+            "mismatch" if event.error == MISMATCH else event.type
+            for place, event in enumerate(list(self._witness.events))
+            if not any(place in epilogue for epilogue in self._epilogues)
+        )
+        return judge.acknowledged(counts["ok"], counts["invoke"] - counts["mismatch"])
+
+    def _with_suspicion(self, check: Check) -> Check:
+        """A violation also says whether a writer outside the history may be its cause."""
+        if check.validity is not Validity.INVALID:
+            return check
+        suspicion = unrecorded_writer(self._witness.events, check.key, addresses_known=self._addresses_known)
+        return replace(check, sentence=f"{check.sentence}. {suspicion}") if suspicion else check
 
     def _decided(self, found: list[Check]) -> Verdict:
         events = list(self._witness.events)
@@ -287,7 +327,7 @@ class ClusterUnderTest(ABC):
         self._judged = len(events)
         judgement = checker.verdict()
         found = [
-            *checks(judgement, explanations(checker, judgement)),
+            *map(self._with_suspicion, checks(judgement, explanations(checker, judgement))),
             *found,
             *self._safety.checks(),
             judge.crashes(self._rig.system.crashes()),
@@ -345,13 +385,33 @@ class ClusterUnderTest(ABC):
 class PytestCluster(ClusterUnderTest):
     """A cluster of dkv, with dkv's own clients."""
 
+    @property
+    def ca(self) -> Path | None:
+        """The certificate of the authority that clients have to trust; None without ``tls``."""
+        return self._user.ca
+
+    @property
+    def token(self) -> str | None:
+        """The clients' token, which reads and writes all keys; None without ``tokens``."""
+        return self._user.token
+
+    @property
+    def root_token(self) -> str | None:
+        """The token that may do everything, such as make other tokens; None without ``tokens``."""
+        return self.cluster.credentials.token
+
+    @property
+    def _user(self) -> Credentials:
+        assert self._rig.shards is not None, "the rig of dkv has its system"
+        return self._rig.shards.user
+
     def client(self, timeout_s: float = CLIENT_S) -> Client:
         """One for one thread, recorded."""
-        return self._witness.client(self.addresses, timeout_s)
+        return self._witness.client([*self._names()], timeout_s, self.token, self.ca)
 
     def async_client(self, timeout_s: float = CLIENT_S) -> AsyncClient:
         """One for any number of tasks, recorded as well."""
-        return self._witness.async_client(self.addresses, timeout_s)
+        return self._witness.async_client([*self._names()], timeout_s, self.token, self.ca)
 
     def group_of(self, key: str) -> int:
         """The group that has this key now, as for the selector ``leader:GROUP``."""

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import itertools
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from pathlib import Path
 
 from dkv import client as users
 from dkv.client import AsyncClient, Client
@@ -17,6 +18,10 @@ from dkv_harness.errors import UsageError
 from dkv_harness.history.events import Event, EventType
 
 WORDS = {"get": "read", "set": "write", "delete": "delete"}
+UNRECORDED = (
+    "A writer that was not recorded may be the cause, since {why}. Only the clients of `cluster.client()` and "
+    "`cluster.async_client()` are recorded: let every other writer use keys that these clients do not touch"
+)
 
 
 class RecordedClient:
@@ -29,7 +34,9 @@ class RecordedClient:
         self._lock = threading.Lock()
         self.events: list[Event] = []
 
-    def client(self, addresses: list[str], timeout_s: float) -> Client:
+    def client(
+        self, addresses: list[str], timeout_s: float, token: str | None = None, ca: Path | None = None
+    ) -> Client:
         """One more client, for one thread, whose reads are linearizable and whose deeds are recorded."""
         made: Client
 
@@ -38,10 +45,14 @@ class RecordedClient:
             if event.type is users.EventType.INFO:
                 made.process = next(self.processes)
 
-        made = Client(addresses, timeout_s, history=hear, process=next(self.processes), clock=self._clock)
+        made = Client(
+            addresses, timeout_s, history=hear, process=next(self.processes), clock=self._clock, token=token, ca=ca
+        )
         return made
 
-    def async_client(self, addresses: list[str], timeout_s: float) -> AsyncClient:
+    def async_client(
+        self, addresses: list[str], timeout_s: float, token: str | None = None, ca: Path | None = None
+    ) -> AsyncClient:
         """The same for asyncio. Tasks may share it, so each operation is a process of its own."""
         made: AsyncClient
 
@@ -50,7 +61,9 @@ class RecordedClient:
             if event.type is users.EventType.INVOKE:
                 made.process = next(self.processes)
 
-        made = AsyncClient(addresses, timeout_s, history=hear, process=next(self.processes), clock=self._clock)
+        made = AsyncClient(
+            addresses, timeout_s, history=hear, process=next(self.processes), clock=self._clock, token=token, ca=ca
+        )
         return made
 
     def hear(self, told: users.Event) -> None:
@@ -88,3 +101,16 @@ class RecordedClient:
         if (key, revision) not in self._values:
             raise UsageError(f"a cas of {key!r} on revision {revision}, which no recorded client has seen")
         return self._values[key, revision]
+
+
+def unrecorded_writer(events: Sequence[Event], key: str | None, *, addresses_known: bool) -> str:
+    """A sentence if the violation on ``key`` may be the work of a client that is not in ``events``, else "".
+
+    ``addresses_known``: the test has asked for the nodes' addresses. An unrecorded delete leaves no other trace.
+    """
+    own = [event for event in events if event.key == key]
+    written = [event.value[1] if event.f == "cas" else event.value for event in own if event.type is EventType.INVOKE]
+    read = [event.value for event in own if event.type is EventType.OK and event.f == "read"]
+    if any(value is not None and value not in written for value in read):
+        return UNRECORDED.format(why="no recorded client wrote what was read")
+    return UNRECORDED.format(why="the test took `cluster.addresses`") if addresses_known else ""

@@ -145,7 +145,7 @@ def one_doubling(folder: Path, keys: int, rng: random.Random) -> list[Pair]:
     config.write_text(f"[raft_options]\ncheckpoint_entries = {NEVER}\ncheckpoint_bytes = {NEVER}\n")
     command = [sys.executable, "-m", "tests.benchmarks.switching_node", str(folder), "serve", "--config", str(config)]
     testbed = Testbed(
-        folder / "run", shlex.join(command), {"DKV_GROUPS": "1", "PYTHONPATH": str(Path(__file__).parents[2])}
+        folder / "run", shlex.join(["env", "DKV_GROUPS=1", *command]), {"PYTHONPATH": str(Path(__file__).parents[2])}
     )
     try:
         testbed.up(3)

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 from dkv_harness.checker import models
-from dkv_harness.cli.check import MODELS, check
+from dkv_harness.cli.check import MODELS, PROMISES, check
 from dkv_harness.history import files
 from dkv_harness.history.events import Event, EventType, Header
 from dkv_harness.history.operations import MISMATCH
@@ -98,7 +98,7 @@ def test_several_files_end_with_a_sum(stale: Path, valid: Path, tmp_path: Path) 
 def test_exit_codes(valid: Path, tmp_path: Path) -> None:
     (tmp_path / "garbage").write_text("hello")
     (tmp_path / "empty").write_text("")
-    assert run(valid, tmp_path / "empty").exit_code == 0
+    assert run(valid, tmp_path / "empty").exit_code == 2
     assert run(valid, tmp_path / "garbage").exit_code == 2
     assert "no history" in run(tmp_path / "garbage").output
     assert "cannot be read: No such file" in run(tmp_path / "absent").output
@@ -304,3 +304,22 @@ def test_a_terminal_that_knows_only_ascii_gets_the_verdict(tmp_path: Path) -> No
     done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
     assert (done.returncode, done.stderr) == (1, "")
     assert "process 0 returned :gr\\xfcn although nobody ever wrote it" in done.stdout
+
+
+EMPTY = {
+    "no byte": "",
+    "white space": " \n\n",
+    "an empty list": "[]",
+    "a header of CSV": "process,type,f,key,value,time\n",
+    "only the nemesis": "{:process :nemesis, :type :info, :f :start, :value nil}\n",
+}
+
+
+@pytest.mark.parametrize("content", EMPTY.values(), ids=EMPTY.keys())
+def test_an_empty_history_is_unknown_under_every_promise_and_model(tmp_path: Path, content: str) -> None:
+    (tmp_path / "empty").write_text(content)
+    for options in ((), *(("--promise", name) for name in PROMISES), *(("--model", name) for name in MODELS)):
+        result = run(tmp_path / "empty", "-o", "json", "--page", tmp_path / "page.html", *options)
+        assert (result.exit_code, json.loads(result.output)["validity"]) == (2, "unknown"), options
+        assert "defect" not in result.output
+        assert run(tmp_path / "empty", *options).output.splitlines()[0].partition(": ")[2].startswith("unknown")

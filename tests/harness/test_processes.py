@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -12,7 +13,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from dkv_harness.cluster import ports
+from dkv_harness.cluster import ports, security
 
 from dkv.errors import VerbExit
 from tests.harness.command import FAKE_NODE, PORT_OFFSET, VERB_S, Harness
@@ -225,6 +226,47 @@ def test_the_foreground_tells_what_other_commands_do(harness: Harness) -> None:
     out, _ = up.communicate(timeout=VERB_S)
     assert "stopped by another command" in out
     assert up.returncode == 0
+
+
+def test_nodes_get_this_machines_names_and_none_of_the_users_settings(harness: Harness) -> None:
+    harness.environ = {"DKV_REST": "127.0.0.1:1", "DKV_CONFIG": "theirs.toml", "DKV_ALLOWED_HOSTS": "x", "OURS": "1"}
+    harness.up("1")
+    harness.run("add")
+    for node in harness.status()["nodes"]:
+        environ = psutil.Process(node["pid"]).environ()
+        assert [name for name in environ if name.startswith("DKV_")] == ["DKV_ALLOWED_HOSTS"]
+        assert {"localhost", socket.gethostname().lower()} <= set(environ["DKV_ALLOWED_HOSTS"].split(","))
+        assert environ["OURS"] == "1"
+
+
+@pytest.mark.parametrize(
+    ("host_name", "names"),
+    [
+        ("Ada", "localhost,ada,ada.local"),
+        ("ada.example.org.", "localhost,ada.example.org,ada,ada.local"),
+        ("Adas-Mac.local", "localhost,adas-mac.local,adas-mac"),
+        ("(none)", "localhost"),
+        ("", "localhost"),
+    ],
+)
+def test_the_names_of_a_machine(host_name: str, names: str) -> None:
+    assert ",".join(security.own_names(host_name)) == names
+
+
+@pytest.mark.parametrize("is_replaced", [False, True], ids=["deleted", "replaced"])
+def test_a_cluster_ends_with_its_run_directory(harness: Harness, is_replaced: bool) -> None:
+    url = harness.up("1").last["nodes"][0]["url"]
+    (supervisor,) = (each for each in harness.processes() if "dkv_harness.cluster.supervisor" in each.cmdline())
+    supervisor.suspend()
+    shutil.rmtree(harness.directory)
+    if is_replaced:
+        harness.directory.mkdir()
+        for name in ("lock", "control.sock"):
+            (harness.directory / name).touch()
+    supervisor.resume()
+    assert until_gone(harness) == []
+    assert (harness.directory / "control.sock").exists() == is_replaced
+    assert harness.up("1").last["nodes"][0]["url"] == url
 
 
 def test_without_pidfd_open(harness: Harness, tmp_path: Path) -> None:

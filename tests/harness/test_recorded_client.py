@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from dkv_harness.errors import UsageError
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.recorded_client import RecordedClient
+from dkv_harness.recorded_client import RecordedClient, unrecorded_writer
 
 from dkv.client import Event as Told
 from dkv.client import EventType as Type
@@ -70,3 +70,25 @@ def test_after_an_unknown_outcome_a_client_is_somebody_else(monkeypatch: pytest.
     assert first.process == 2
     first.close()
     second.close()
+
+
+@pytest.mark.parametrize(
+    ("read", "addresses_known", "why"),
+    [
+        ("a stranger's", False, "no recorded client wrote what was read"),
+        ("of another key", False, "no recorded client wrote what was read"),
+        ("set", False, ""),
+        ("by cas", False, ""),
+        (None, False, ""),
+        (None, True, "the test took `cluster.addresses`"),
+    ],
+)
+def test_when_an_unrecorded_writer_is_suspected(read: str | None, addresses_known: bool, why: str) -> None:
+    here = witness()
+    here.hear(Told(0, Type.INVOKE, "set", "k", "set", 101.0))
+    here.hear(Told(1, Type.INVOKE, "set", "k", "by cas", 101.0, cas=0))
+    here.hear(Told(2, Type.INVOKE, "set", "other", "of another key", 101.0))
+    here.hear(Told(3, Type.OK, "get", "k", read, 102.0))
+    sentence = unrecorded_writer(here.events, "k", addresses_known=addresses_known)
+    assert why in sentence
+    assert bool(sentence) == bool(why)

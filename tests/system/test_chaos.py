@@ -7,6 +7,7 @@ import shlex
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
@@ -67,13 +68,19 @@ def test_a_broken_node_is_found_while_the_run_goes_on(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_whoever_ends_it_gets_no_verdict_and_no_processes(tmp_path: Path, number: signal.Signals) -> None:
+    """SIGTERM comes as to a shell's background job, which ignores SIGINT and is not on a processor just then."""
     command = [sys.executable, "-m", "dkv_harness", "chaos", "--nodes", "3", "--time", "60", "--network", "hook"]
+    if number is signal.SIGTERM:
+        command = ["sh", "-c", 'trap "" INT; exec "$@"', "sh", *command]
     with subprocess.Popen([*command, "--out", str(tmp_path / "run")], stderr=subprocess.PIPE, text=True) as run:
         assert run.stderr is not None
         for line in run.stderr:
             if " chaos " in line:
                 break
+        run.send_signal(signal.SIGSTOP)
+        time.sleep(0.3)
         run.send_signal(number)
+        run.send_signal(signal.SIGCONT)
         told = run.stderr.read()
         assert run.wait(TIMEOUT_S) == 130, told
     assert "nothing was judged" in told

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import shlex
 import subprocess
@@ -13,7 +14,7 @@ import pytest
 from dkv_harness.errors import UsageError
 from dkv_harness.pytest_plugin import MakeCluster
 
-from dkv.client import DkvError
+from dkv.client import Client, DkvError
 from tests.system.test_chaos import FORGETFUL
 
 pytestmark = pytest.mark.slow
@@ -96,6 +97,7 @@ def test_a_guest_in_a_project_where_warnings_are_errors(
         ({"time_s": float("nan")}, "not nan"),
         ({"time_s": float("inf")}, "up to 86400, not inf"),
         ({"node_command": ""}, "is empty"),
+        ({"system": "pysyncobj", "tls": True}, "tls and tokens are for dkv"),
         ({"faults": "lunch"}, "lunch"),
     ],
     ids=str,
@@ -136,6 +138,39 @@ def test_a_test_that_did_nothing_shows_nothing(dkv_cluster: MakeCluster) -> None
     cluster = dkv_cluster(n=1, port_offset=4500)
     with pytest.raises(AssertionError, match="no operation succeeded"):
         cluster.history.assert_linearizable()
+    with cluster.kill("all"), cluster.client(timeout_s=0.01) as client:
+        for _ in range(100):
+            with pytest.raises(DkvError):
+                client.get("k")
+    with pytest.raises(AssertionError, match="no operation succeeded"):  # The first verdict's own write is none.
+        cluster.history.assert_linearizable()
+    with cluster.client(timeout_s=60) as client:
+        client.set("k", "v")
+    with pytest.raises(AssertionError, match="only 1 of 101 operations succeeded"):
+        cluster.history.assert_linearizable()
+
+
+def test_tls_tokens_and_a_writer_that_is_not_recorded(dkv_cluster: MakeCluster) -> None:
+    cluster = dkv_cluster(n=1, tls=True, tokens=True, port_offset=4500)
+
+    async def read() -> object:
+        async with cluster.async_client(timeout_s=60) as client:
+            return await client.get("order")
+
+    with cluster.client(timeout_s=60) as client:
+        client.set("order", "new")
+    with cluster.kill("leader"):
+        pass
+    assert asyncio.run(read()) == "new"
+    cluster.history.assert_linearizable()
+    with Client(cluster.addresses, 60, ca=cluster.ca) as stranger, pytest.raises(DkvError, match="token"):
+        stranger.get("order")
+    assert cluster.root_token not in (None, cluster.token)
+    with Client(cluster.addresses, 60, ca=cluster.ca, token=cluster.token) as application:
+        application.set("order", "paid")
+    assert asyncio.run(read()) == "paid"
+    with pytest.raises(AssertionError, match="A writer that was not recorded may be the cause"):
+        cluster.history.assert_linearizable()
 
 
 def test_a_failure_says_the_sentence_the_report_and_the_command(tmp_path: Path) -> None:
@@ -146,6 +181,7 @@ def test_a_failure_says_the_sentence_the_report_and_the_command(tmp_path: Path) 
     done = subprocess.run([*run, "test_theirs.py"], cwd=tmp_path, capture_output=True, text=True, timeout=280)
     assert done.returncode == 1, done.stdout + done.stderr
     assert "although the key had been deleted" in done.stdout, done.stdout
+    assert "not recorded" not in done.stdout
     assert "again:  pytest test_theirs.py::test_theirs" in done.stdout
     assert "--replay" not in done.stdout, "its plan has no operations: the test did them"
     (page,) = tmp_path.glob("base/**/report.html")

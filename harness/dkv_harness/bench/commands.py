@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import compileall
 import json
 import os
@@ -21,6 +20,7 @@ import uvloop
 
 import dkv
 from dkv.errors import BenchExit
+from dkv_harness import signals
 from dkv_harness.bench import costs, failovers, machine, matrix, recording, run, scaling, watches, wording, wrk
 from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.measurements import Cell
@@ -31,8 +31,7 @@ from dkv_harness.bench.systems import lineup
 from dkv_harness.bench.systems.dkv_nodes import builds
 from dkv_harness.bench.systems.lineup import Programs
 from dkv_harness.bench.workbench import Workbench
-from dkv_harness.cluster import foreground
-from dkv_harness.errors import HarnessError, Refused, UsageError
+from dkv_harness.errors import HarnessError, Refused, UsageError, how_to_install
 
 # Python's bytecode of what is started again and again, as an installer leaves it.
 #
@@ -108,9 +107,8 @@ OTHERS_PER_PROCESSOR = 0.5
 
 def bench(*, as_json: bool, **options: Any) -> int:
     """The exit code. Raises HarnessError for trouble that is not the systems'."""
-    foreground.interrupt_on_signals()
     if find_spec("hdrh") is None:
-        raise Refused("latencies are kept by hdrhistogram, which is not installed: pip install 'dkv[bench]'")
+        raise Refused(f"latencies are kept by hdrhistogram, which is not installed: {how_to_install('bench')}")
     said = Programs(options["node_command"], options["etcd"], options["port_offset"], builds(options["build"]))
     systems, missing = lineup.present(lineup.chosen(options["against"], said.builds), said)
     cells = (
@@ -204,8 +202,7 @@ def _unable(cells: Sequence[Cell], systems: Sequence[str]) -> list[str]:
 def _execute(everything: Callable[[], Coroutine[Any, Any, None]], files: RunFiles, watch: Watch) -> int:
     files.note("ended", "broken off")
     try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            runner.run(everything())
+        signals.run(everything(), uvloop.new_event_loop)
     except KeyboardInterrupt:
         files.note("ended", "interrupted")
         watch.say(

@@ -21,6 +21,7 @@ from dkv_harness.bench.recording import Recording, keep
 from dkv_harness.bench.statistics import FigureKey, Spread, of_median, of_ratio_of_medians, spread
 from dkv_harness.bench.targets import Reading, TargetOutcome, measured, readings
 from dkv_harness.bench.wording import OURS
+from dkv_harness.errors import how_to_install
 
 if TYPE_CHECKING:
     from random import Random
@@ -187,7 +188,7 @@ def _draw(directory: Path, drawn: Sequence[Chart]) -> str:
     try:
         images = {f"{chart.stem}.svg": plots.svg(chart) for chart in drawn}
     except ImportError as error:
-        return f"There are no plots: {str(error).rstrip('.')}. `pip install 'dkv[bench]'` has what they need."
+        return f"There are no plots: {str(error).rstrip('.')}. For what they need, {how_to_install('bench')}."
     for name, image in images.items():
         directory.mkdir(exist_ok=True)
         (directory / name).write_text(image, "utf-8")

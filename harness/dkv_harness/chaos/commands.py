@@ -25,6 +25,7 @@ import uvloop
 
 import dkv
 from dkv.errors import NodeExit
+from dkv_harness import signals
 from dkv_harness.chaos import seeds
 from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.files import CLUSTER, Manifest, RunFiles, load_manifest, load_plan, load_verdict
@@ -32,7 +33,6 @@ from dkv_harness.chaos.live import ChildJudge
 from dkv_harness.chaos.rig import Rig, abilities, adapter_for, build
 from dkv_harness.chaos.run import Director, Glance, Run
 from dkv_harness.chaos.shrink import Outcome, Shrinker
-from dkv_harness.cluster import foreground
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.view import WIDE
@@ -216,7 +216,6 @@ class Setting:
 
 def chaos(*, as_json: bool, **options: Any) -> int:
     """The exit code. Raises HarnessError for trouble that is not the system's."""
-    foreground.interrupt_on_signals()
     given = options["replay"] or options["shrink"]
     setting = _setting(options, load_manifest(given) if given else None, as_json)
     out = options["out"] or Path("runs") / datetime.now(UTC).strftime("%Y%m%d-%H%M%S")
@@ -377,12 +376,17 @@ def _run(
 
 def run_to_end(work: Coroutine[Any, Any, T]) -> T:
     """Run it on a new event loop, and raise what went wrong without the task groups around it."""
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.get_loop().set_exception_handler(_unhandled)
-        try:
-            return runner.run(work)
-        except BaseExceptionGroup as group:
-            raise _cause(group) from group
+
+    async def main() -> T:
+        asyncio.get_running_loop().set_exception_handler(_unhandled)
+        return await work
+
+    try:
+        return signals.run(main(), uvloop.new_event_loop)
+    except BaseExceptionGroup as group:
+        raise _cause(group) from group
+    finally:
+        work.close()  # An early signal keeps it from ever starting.
 
 
 def _unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

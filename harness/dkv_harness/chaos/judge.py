@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -19,6 +20,13 @@ PROGRESS, DIGESTS, CRASHES = "progress", "equal digests", "crashes"
 MENDED = "damage mended"
 WORK, HARM = "something was acknowledged", "faults were felt"
 SHOWN_MAX = 3
+ASKED_PER_SUCCESS_MAX = 100
+"""One operation in so many has to succeed. Faults and a busy machine bring honest runs down to one in fifty; a cluster
+that serves only until the first fault of a minute's run may have one in 120."""
+SUCCESSES_MIN = 10
+"""A short run needs so many all the same, or a quarter of its operations if that is less."""
+SUCCESSES_ENOUGH = 1000
+"""So many are a test, however far the planned rate lies beyond the machine."""
 
 
 def verdict(checks: Sequence[Check], assumptions: Sequence[Assumption], statistics: Mapping[str, Any]) -> Verdict:
@@ -121,11 +129,27 @@ def mended(unmended: Mapping[str, str], samples: Mapping[str, NodeSample], bound
     return Check(name=MENDED, validity=Validity.INVALID if wrong else Validity.VALID, sentence="; ".join(wrong))
 
 
-def acknowledged(count: int) -> Check:
-    """A history without a success shows nothing."""
-    if count:
-        return Check(name=WORK, validity=Validity.VALID, detail={"operations": count})
-    return Check(name=WORK, validity=Validity.UNKNOWN, sentence="no operation succeeded, so nothing was tested")
+def acknowledged(succeeded: int, asked: int = 0, least: int = 1) -> Check:
+    """A history in which next to nothing succeeded shows nothing. The numbers leave out the testbed's own final write
+    and reads, which succeed on any healed cluster."""
+    needed = max(least, min(math.ceil(asked / ASKED_PER_SUCCESS_MAX), SUCCESSES_ENOUGH))
+    if succeeded >= needed:
+        return Check(name=WORK, validity=Validity.VALID, detail={"operations": succeeded})
+    sentence = "no operation succeeded, so nothing was tested"
+    if succeeded:
+        sentence = (
+            f"only {succeeded} of {asked} operations succeeded, so next to nothing was tested; a verdict needs {needed}"
+        )
+    return Check(name=WORK, validity=Validity.UNKNOWN, sentence=sentence)
+
+
+def worked(events: Iterable[Event], succeeded: int, asked: int) -> Check:
+    """The same check for the testbed's own clients, which ask for much. ``events`` end where those clients stopped."""
+    check = acknowledged(succeeded, asked, least=max(1, min(SUCCESSES_MIN, asked // 4)))
+    changed = any(event.type is EventType.OK and event.f not in ("read", "scan") for event in events)
+    if check.validity is Validity.VALID and not changed:
+        return Check(name=WORK, validity=Validity.UNKNOWN, sentence="only reads succeeded, so nothing could be lost")
+    return check
 
 
 def harmed(due: int, fired: int) -> Check:

@@ -73,6 +73,7 @@ class ChildJudge:
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             limit=LINE_BYTES_MAX,
+            start_new_session=True,  # A terminal's signals are for the run, which then ends its judge.
         )
         self._pending[:0] = self._encoder.encode(header) + b"\n"
         try:

@@ -108,6 +108,8 @@ def build(
         return dkv_rig(dkv)
     if layout != ONE_GROUP:
         raise UsageError(f"groups, replicas and zones are for dkv, not for {registry.name_of(system)}")
+    if tls or tokens:
+        raise UsageError(f"tls and tokens are for dkv, not for {registry.name_of(system)}")
     adapted = AdaptedSystem(
         registry.name_of(system),
         adapter_for(system, workload, node_command, settings),

@@ -215,6 +215,8 @@ class Run:
             beating = group.create_task(self._now.beat())
             await self._chaos()
             elapsed_s = self.clock()
+            asked = sum(operation.time_s <= elapsed_s for operation in self._operations)
+            work = judge.worked(self._events, self._clients.punctuality.succeeded, asked)
             if self._stop.is_set():
                 self._phase = "frozen"
                 await self._freeze()
@@ -228,7 +230,7 @@ class Run:
                 task.cancel()
             if self._listeners is not None:
                 self._listeners.stop()
-        return self._verdict(checks, elapsed_s)
+        return self._verdict(checks, work, elapsed_s)
 
     async def _ready(self) -> Sequence[NodeSample]:
         give_up = self._now() + READY_S
@@ -354,7 +356,7 @@ class Run:
         if not self._keep_going and self._phase in ("chaos", "last faults"):
             self._stop.set()
 
-    def _verdict(self, checks: list[Check], elapsed_s: float) -> Verdict:
+    def _verdict(self, checks: list[Check], work: Check, elapsed_s: float) -> Verdict:
         safety = self._observer.safety
         due = judge.due(self._plan.faults, self._records, elapsed_s)
         if self._plan.is_steady:
@@ -366,7 +368,7 @@ class Run:
             *(self._audit.checks() if self._audit else []),
             *([self._order.check()] if self._order.is_promised else []),
             judge.crashes(self._rig.system.crashes()),
-            judge.acknowledged(self._recorder.counts[EventType.OK]),
+            work,
         ]
         if not self._stop.is_set():  # what was cut short was no test of its faults, and found something all the same
             checks.append(judge.harmed(len(due), sum(not idle for _, idle in due)))

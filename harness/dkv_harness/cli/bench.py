@@ -12,7 +12,7 @@ from click.core import ParameterSource
 
 from dkv.errors import exit_codes
 from dkv_harness.cluster.ports import OFFSET_MAX
-from dkv_harness.errors import Refused
+from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json
 
 MATRICES = ("quick", "full", "shards", "none")
@@ -138,7 +138,7 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
 
     def told(as_json: bool) -> int:
         if missing := [package for package in ("hdrh", "locust") if find_spec(package) is None]:
-            raise Refused(f"the load test needs {' and '.join(missing)}, which are not here: pip install 'dkv[load]'")
+            raise Refused(f"the load test cannot run without {' and '.join(missing)}: {how_to_install('load')}")
         print(json.dumps({"path": str(LOADTESTS)}) if as_json else LOADTESTS)
         return 0
 

@@ -132,8 +132,8 @@ def check(
     log (or the directory of its store), Porcupine's records as JSON, or CSV, each also packed by gzip; - is the
     standard input.
 
-    Valid means linearizable, or what --promise names. The verdict is unknown if it was not decided, or if a file cannot
-    be understood.
+    Valid means linearizable, or what --promise names. The verdict is unknown if it was not decided, if nothing was
+    acknowledged, or if a file cannot be understood.
 
     \b
     Examples:

@@ -92,6 +92,7 @@ TIMELESS = Assumption(
     sentence="The history has none. Its events are drawn a millisecond apart: durations, throughput and latency mean "
     "nothing here.",
 )
+NO_OPERATIONS = "there is no operation in it, so nothing was judged"
 NOTHING_ACKNOWLEDGED = (
     "nothing in it was acknowledged: every operation failed or is of unknown outcome, so there is no answer to judge"
 )
@@ -168,7 +169,7 @@ def _judged(path: str, history: files.History, meaning: Meaning, steps_max: int)
         else:
             doubt = TIES
     if not checker.operations:
-        note = "there is no operation in it, so nothing was judged"
+        doubt = NO_OPERATIONS
     elif not any(operation.known or operation.error == MISMATCH for operation in checker.operations):
         doubt = NOTHING_ACKNOWLEDGED
     elif judgement.validity is Validity.VALID and not history.beginnings:
@@ -178,7 +179,7 @@ def _judged(path: str, history: files.History, meaning: Meaning, steps_max: int)
     if not history.sessions:
         note = f"{note}; {NO_SESSIONS}" if note else NO_SESSIONS
     assessment = None
-    if meaning.promise is not None and doubt != NOTHING_ACKNOWLEDGED:
+    if meaning.promise is not None and doubt not in (NO_OPERATIONS, NOTHING_ACKNOWLEDGED):
         assessment = assess(Promise(meaning.promise), checker, judgement, steps_max, doubt, sessions=history.sessions)
         anomaly = assessment.standing.anomaly
         explained = [explanation_of(None, anomaly.sentence, anomaly.operations)] if anomaly else []

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import sys
 import tempfile
@@ -13,8 +12,8 @@ import msgspec
 import uvloop
 
 from dkv.errors import DoctorExit
+from dkv_harness import signals
 from dkv_harness.chaos.rig import build
-from dkv_harness.cluster import foreground
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.view import WIDE, View, print_fitting, table_of
 from dkv_harness.doctor import NODES, Doctor, Finding, State, counted
@@ -30,7 +29,6 @@ _STYLE = {State.WORKS: "green", State.SUBSTITUTE: "yellow", State.NOT_AVAILABLE:
 
 def examine(*, as_json: bool, port_offset: int) -> int:
     """The exit code. Raises HarnessError if no cluster can be started."""
-    foreground.interrupt_on_signals()
     reason = available() or ""
     if not reason and not is_inside():
         enter_namespace([*module_command("dkv_harness"), *sys.argv[1:]])
@@ -39,8 +37,7 @@ def examine(*, as_json: bool, port_offset: int) -> int:
     try:
         with tempfile.TemporaryDirectory(prefix="dkv-doctor-") as directory, view.progress() as say:
             rig = build("dkv", Path(directory), NODES, kernel=kernel, port_offset=port_offset)
-            with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-                findings = runner.run(Doctor(rig, reason, say).examine())
+            findings = signals.run(Doctor(rig, reason, say).examine(), uvloop.new_event_loop)
     finally:
         if kernel is not None:
             kernel.close()

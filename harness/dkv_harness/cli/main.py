@@ -6,6 +6,7 @@ import functools
 import random
 import shlex
 import signal
+import socket
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -69,8 +70,11 @@ class Verbs(click.Group):
             return super().make_context(*arguments, **extra)
 
     def invoke(self, context: click.Context) -> Any:
-        with _wrong_usage():
-            return super().invoke(context)
+        try:
+            with _wrong_usage():
+                return super().invoke(context)
+        except KeyboardInterrupt:  # click would exit with 1, which is a verdict
+            sys.exit(VerbExit.INTERRUPTED)
 
 
 @click.group(cls=Verbs, epilog=exit_codes("dkv-harness"), context_settings={"help_option_names": ["-h", "--help"]})
@@ -99,8 +103,6 @@ def verb(name: str) -> Callable[[Body], click.Command]:
             except HarnessError as error:
                 view.failed(error)
                 sys.exit(error.exit_code)
-            except KeyboardInterrupt:
-                sys.exit(VerbExit.INTERRUPTED)
 
         return verbs.command(name, epilog=exit_codes("dkv-harness"))(run)
 
@@ -186,8 +188,8 @@ def up(
         layout=layout.parse(groups, replicas, zones),
     )
     not_done = startup.passed_over(plan, port_offset, fault_ports)
-    foreground.interrupt_on_signals()
-    supervisor = startup.launch(run_dir, plan.held, attached=not detach)
+    names = security.own_names(socket.gethostname())
+    supervisor = startup.launch(run_dir, plan.held, attached=not detach, allowed_hosts=names)
     cluster = Cluster(run_dir, random.Random(), lambda _: None)
     try:
         with view.progress() as cluster.say:
@@ -200,7 +202,8 @@ def up(
         try:
             foreground.watch(cluster, supervisor, serving.survey, view)
         except foreground.Ended:
-            view.say("the cluster was stopped by another command")
+            why = "by another command" if run_dir.is_used else "because its run directory is gone"
+            view.say(f"the cluster was stopped {why}")
             return
         except KeyboardInterrupt:
             pass

@@ -6,7 +6,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from dkv_harness.cluster.process import module_command
+from dkv_harness.cluster.process import module_command, without_settings
 from dkv_harness.errors import Refused, Undecided, describe_exit
 
 COMMAND_S = 120.0
@@ -14,11 +14,7 @@ COMMAND_S = 120.0
 
 
 def run_dkv(*words: str | Path) -> str:
-    """Return what the command prints. Raises Refused if it fails, and Undecided if it does not end.
-
-    ``DKV_*`` variables are kept from it, because they may be those of another cluster.
-    """
-    environ = {name: value for name, value in os.environ.items() if not name.startswith("DKV_")}
+    """Return what the command prints. Raises Refused if it fails, and Undecided if it does not end."""
     try:
         done = subprocess.run(
             [*module_command("dkv"), *words],
@@ -26,7 +22,7 @@ def run_dkv(*words: str | Path) -> str:
             capture_output=True,
             text=True,
             timeout=COMMAND_S,
-            env=environ,
+            env=without_settings(os.environ),
             check=False,
         )
     except subprocess.TimeoutExpired:

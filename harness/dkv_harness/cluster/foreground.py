@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import signal
 import subprocess
 import time
-from types import FrameType
 
 from dkv_harness import terminal
 from dkv_harness.cluster import partitions, startup
@@ -21,19 +19,6 @@ WATCH_S = 0.5
 
 class Ended(Exception):
     """The supervisor is gone: another command stopped the cluster, or somebody killed it."""
-
-
-def interrupt_on_signals() -> None:
-    """A closed terminal and a polite kill end a verb as Ctrl-C does: everything is stopped in order."""
-
-    def interrupt(_: int, frame: FrameType | None) -> None:
-        on_ctrl_c = signal.getsignal(signal.SIGINT)  # asyncio has its own while it runs
-        if not callable(on_ctrl_c):  # a shell's background job: it heeds no Ctrl-C
-            raise KeyboardInterrupt
-        on_ctrl_c(signal.SIGINT, frame)
-
-    signal.signal(signal.SIGTERM, interrupt)
-    signal.signal(signal.SIGHUP, interrupt)
 
 
 def watch(cluster: Cluster, supervisor: subprocess.Popen[bytes], survey: Survey, view: View) -> None:

@@ -18,9 +18,6 @@ from pathlib import Path
 LOOK_S = 0.05
 """Between two looks at a process whose end nobody tells."""
 _PR_SET_PDEATHSIG = 1
-_NOT_FOR_NODES = frozenset(
-    {"DKV_JOIN", "DKV_FAULT_PORT", "DKV_GOSSIP_KEY", "DKV_GOSSIP_LABEL", "DKV_TLS_CA", "DKV_TOKEN_FILE"}
-)
 
 
 def die_with_parent(parent_pid: int) -> Callable[[], None]:
@@ -48,6 +45,11 @@ def module_command(name: str) -> tuple[str, ...]:
     """
     in_checkout = Path(__file__).parents[3].samefile(".")
     return (sys.executable, *(() if in_checkout else ("-P",)), "-m", name)
+
+
+def without_settings(environ: Mapping[str, str]) -> dict[str, str]:
+    """The environment without ``DKV_*``: a user's variables are meant for a client or a node of another cluster."""
+    return {name: value for name, value in environ.items() if not name.startswith("DKV_")}
 
 
 def watch(pid: int, on_end: Callable[[], None]) -> Callable[[], object] | None:
@@ -93,8 +95,7 @@ class Child:
         self.log_start = self.log_end = 0
         """Bytes of the log between which the last life wrote; the end is known when it is over."""
         self._log, self._out, self._cwd = log, out, cwd
-        self._environment = {name: value for name, value in os.environ.items() if name not in _NOT_FOR_NODES}
-        self._environment.update(environment)
+        self._environment = {**without_settings(os.environ), **environment}
         self._process: subprocess.Popen[bytes] | None = None
         self._together: list[subprocess.Popen[bytes]] = []
         self._on_end: Callable[[Child], None] = lambda _: None
@@ -110,10 +111,7 @@ class Child:
         return self._process.pid if self._process is not None and self.running else None
 
     def start(self, command: Sequence[str], on_end: Callable[[Child], None]) -> None:
-        """Start the process; ``on_end`` is called by ``reap`` when it has ended. Must not be running.
-
-        What decides who may found a cluster, join it or be broken is kept from its environment: only the roster does.
-        """
+        """Start the process; ``on_end`` is called by ``reap`` when it has ended. Must not be running."""
         self._begin(command, self._out, on_end)
 
     def start_together(self, commands: Sequence[Sequence[str]], on_end: Callable[[Child], None]) -> None:

@@ -147,6 +147,13 @@ class RunDir:
         os.close(descriptor)
         return None
 
+    def has_lock(self, descriptor: int) -> bool:
+        """Whether the file that ``take_lock`` opened is still this directory's: not deleted, moved or replaced."""
+        try:
+            return os.path.samestat(os.fstat(descriptor), os.stat(self.path / "lock"))
+        except OSError as error:  # A disk that fails for a moment has deleted nothing.
+            return not isinstance(error, FileNotFoundError | NotADirectoryError)
+
     def supervisor_pid(self) -> int | None:
         """The living supervisor's process id, None if there is none."""
         try:

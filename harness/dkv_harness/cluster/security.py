@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 import secrets
 import shlex
 import socket
@@ -53,6 +54,14 @@ def client_credentials(run_dir: RunDir, roster: Roster) -> Credentials:
     name = f"testbed-{secrets.token_hex(4)}"  # A restored cluster has the token of its origin already.
     grants = ("--read", "", "--write", "")
     return replace(root, token=run_dkv("token", "create", name, *grants, *flags(run_dir, roster)).strip())
+
+
+def own_names(host_name: str) -> list[str]:
+    """The names by which a user reaches this machine, without a look-up that could hang. Nodes that take no others in
+    ``Host`` are safe from a web page that has pointed its own name at 127.0.0.1."""
+    short = host_name.lower().partition(".")[0]
+    names = ("localhost", host_name.lower().rstrip("."), short, f"{short}.local")
+    return [name for name in dict.fromkeys(names) if re.fullmatch(r"[a-z0-9][a-z0-9._-]*", name)]
 
 
 def flags(run_dir: RunDir, roster: Roster) -> list[str]:

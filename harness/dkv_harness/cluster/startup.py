@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -215,12 +216,16 @@ def _hold_ports(known: Roster) -> Held:
         ) from None
 
 
-def launch(run_dir: RunDir, held: Held, *, attached: bool) -> subprocess.Popen[bytes]:
+def launch(
+    run_dir: RunDir, held: Held, *, attached: bool, allowed_hosts: Sequence[str] = ()
+) -> subprocess.Popen[bytes]:
     """Start the supervisor, which starts the nodes, and leave ``held`` to it. ``attached``: it dies with this process,
-    however that ends."""
+    however that ends. ``allowed_hosts``: the names that the nodes take in ``Host``; without any they take all."""
     command = [*module_command("dkv_harness.cluster.supervisor"), "--dir", str(run_dir.path)]
     if attached:
         command += ["--parent", str(os.getpid())]
+    if allowed_hosts:
+        command += ["--allowed-hosts", ",".join(allowed_hosts)]
     with closing(held), run_dir.supervisor_log.open("ab") as log:
         return subprocess.Popen(
             command,

@@ -88,16 +88,25 @@ cores this lead brings five nodes' first write to about 2 s (0.5 s: 2.4 s), and 
 """
 KILL_WAIT_S = 10.0
 """Longest wait for the kernel to end a process that was sent SIGKILL."""
+LOOK_S = 0.2
+"""Between two looks at the run directory: less than the next ``up`` takes to start, which wants the same ports."""
 
 Request = dict[str, Any]
 Verb = Callable[[Request], Awaitable[Request]]
 
 
 class Supervisor:
-    """Owns the children and the roster. ``origin``: the directory in which nodes run."""
+    """Owns the children and the roster. ``origin``: the directory in which nodes run. ``lock``: the descriptor of
+    the run directory's lock. ``parent``: the process that it must not outlive. ``allowed_hosts``: the nodes' setting.
+    """
 
-    def __init__(self, run_dir: RunDir, cluster: Roster, origin: str) -> None:
+    def __init__(
+        self, run_dir: RunDir, cluster: Roster, origin: str, lock: int, parent: int | None, allowed_hosts: str
+    ) -> None:
         self._run_dir, self._roster, self._origin = run_dir, cluster, origin
+        self._lock, self._parent = lock, parent
+        # A variable and not a flag, which older builds of dkv would refuse.
+        self._environment = {"DKV_ALLOWED_HOSTS": allowed_hosts} if allowed_hosts else {}
         self._children = {name: self._child(name) for name in cluster.names}
         self._held: list[ports.Held] = []
         """Of nodes that were added. What holds the ports of the first ones was inherited, and stays open by itself."""
@@ -116,7 +125,7 @@ class Supervisor:
         }
 
     async def run(self) -> None:
-        """Start every node, then serve verbs until ``down`` or SIGTERM."""
+        """Start every node, then serve verbs until ``down`` or SIGTERM, or until it is abandoned."""
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, self._done.set)
         # By SIGCHLD, not by pidfd_open, which older kernels, some builds of Python and some sandboxes do not have.
@@ -124,13 +133,25 @@ class Supervisor:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])  # whoever started us may have blocked it
         self._run_dir.control.unlink(missing_ok=True)  # of a supervisor that was killed; ours is the lock
         server = await asyncio.start_unix_server(self._serve, self._run_dir.control.name, limit=LINE_BYTES_MAX)
+        looking = asyncio.create_task(self._end_when_abandoned())
         try:
             await self._start_all()
             await self._done.wait()
         finally:
             await self._down({"grace_s": GRACE_S})
-            self._run_dir.control.unlink(missing_ok=True)
+            looking.cancel()
+            if self._run_dir.has_lock(self._lock):  # else the path may be the next cluster's by now
+                self._run_dir.control.unlink(missing_ok=True)
             server.close()
+
+    async def _end_when_abandoned(self) -> None:
+        """Without its directory no verb can reach the cluster. The nodes are killed, because one that stops in order
+        writes files, and their paths may be the next cluster's. The parent is looked at where the kernel does not."""
+        while self._run_dir.has_lock(self._lock) and self._parent in (None, os.getppid()):  # noqa: ASYNC110
+            await asyncio.sleep(LOOK_S)
+        self._is_going_down = True
+        await self._signal({"names": list(self._children), "signal": signal.SIGKILL})
+        self._done.set()
 
     def _reap(self) -> None:
         """One signal may stand for several children."""
@@ -242,9 +263,8 @@ class Supervisor:
         return self._children[name]
 
     def _child(self, name: str) -> Child:
-        return Child(
-            name, self._run_dir.log(name), self._run_dir.out(name), self._origin, self._roster.layout.environment
-        )
+        environment = {**self._environment, **self._roster.layout.environment}
+        return Child(name, self._run_dir.log(name), self._run_dir.out(name), self._origin, environment)
 
     def _launch(self, child: Child) -> None:
         run_dir, name = self._run_dir, child.name
@@ -314,17 +334,18 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="dkv_harness.cluster.supervisor")
     parser.add_argument("--dir", required=True)
     parser.add_argument("--parent", type=int, help="die with this process")
+    parser.add_argument("--allowed-hosts", default="", help="the names that nodes take in Host")
     arguments = parser.parse_args()
     if arguments.parent is not None:
         die_with_parent(arguments.parent)()
     run_dir = find(arguments.dir)
     cluster = run_dir.load()
-    if cluster is None or run_dir.take_lock() is None:
+    if cluster is None or (lock := run_dir.take_lock()) is None:
         sys.exit(f"{run_dir.path}: no cluster.json, or another supervisor is at work")
     origin = os.getcwd()
     os.chdir(run_dir.path)  # the socket is bound by a relative name: its address has room for 107 bytes
     try:
-        asyncio.run(Supervisor(run_dir, cluster, origin).run())
+        asyncio.run(Supervisor(run_dir, cluster, origin, lock, arguments.parent, arguments.allowed_hosts).run())
     except OSError as error:  # a folder of a node that cannot be written, say: `up` shows this line
         sys.exit(f"{run_dir.path}: {explained(error)}")
 

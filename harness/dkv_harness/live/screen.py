@@ -19,7 +19,8 @@ from rich.console import Console, Group
 from rich.live import Live
 from rich.text import Text
 
-from dkv_harness.cluster import foreground, placement
+from dkv_harness import signals
+from dkv_harness.cluster import placement
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.view import View
 from dkv_harness.errors import Refused, UsageError
@@ -261,9 +262,8 @@ def top(run_dir: RunDir, view: View, *, once: bool) -> None:
         raise Refused(f"no cluster is running in {run_dir.path}: `dkv-harness up` starts one")
     if not once and not view.as_json and not sys.stdout.isatty():
         raise UsageError("top needs a terminal; `top --once` prints one frame, `-o json top` a document a second")
-    foreground.interrupt_on_signals()  # the terminal has to be put back
     with suppress(KeyboardInterrupt):
-        asyncio.run(_once(run_dir, view) if once else _follow(run_dir, view))
+        signals.run(_once(run_dir, view) if once else _follow(run_dir, view))
 
 
 async def _once(run_dir: RunDir, view: View) -> None:

@@ -13,7 +13,7 @@ from importlib import resources
 import msgspec
 from aiohttp import web
 
-from dkv_harness.cluster import foreground
+from dkv_harness import signals
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.view import View
@@ -252,9 +252,8 @@ class Server:
 
 def ui(run_dir: RunDir, view: View, port: int, options: list[str]) -> None:
     """Serve the page until Ctrl-C."""
-    foreground.interrupt_on_signals()
     with suppress(KeyboardInterrupt):
-        asyncio.run(_serve(run_dir, view, port, options))
+        signals.run(_serve(run_dir, view, port, options))
 
 
 async def _serve(run_dir: RunDir, view: View, port: int, options: list[str]) -> None:

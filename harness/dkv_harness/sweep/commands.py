@@ -22,7 +22,6 @@ from dkv_harness.chaos.commands import run_to_end
 from dkv_harness.chaos.files import Manifest, RunFiles
 from dkv_harness.chaos.live import ChildJudge
 from dkv_harness.chaos.rig import Rig, build
-from dkv_harness.cluster import foreground
 from dkv_harness.cluster.exchange import Unanswered, exchange
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.view import WIDE
@@ -49,7 +48,6 @@ ASK_S = 0.3
 def sweep(*, as_json: bool, **options: Any) -> int:
     """The exit code. Raises HarnessError for trouble that is not the system's."""
     crashes = _crashes(options)
-    foreground.interrupt_on_signals()
     given: Path | None = options["out"]
     out = given or Path(tempfile.mkdtemp(prefix="dkv-sweep-"))
     told = (lambda _: None) if as_json else _teller(len(crashes))

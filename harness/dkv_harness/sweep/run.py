@@ -98,7 +98,8 @@ class Sweep:
             beating = group.create_task(self._now.beat())
             await self._crash()
             self._traffic.stop()
-            elapsed_s = self.clock()
+            elapsed_s, counts = self.clock(), self._recorder.counts
+            work = judge.worked(self._events, counts[EventType.OK], counts[EventType.INVOKE])
             checks = [] if self._stop.is_set() else await self._finish(working, observing)
             observing.cancel()
             working.cancel()
@@ -107,7 +108,7 @@ class Sweep:
             checks += await self._court.finish()
             judging.cancel()
             beating.cancel()
-        return self._verdict(checks, elapsed_s)
+        return self._verdict(checks, work, elapsed_s)
 
     async def _crash(self) -> None:
         """All of them, or as many as it takes until something is violated."""
@@ -166,14 +167,14 @@ class Sweep:
         if self._court.violated.is_set() or self._observer.safety.violations or self._order.violation:
             self._stop.set()
 
-    def _verdict(self, checks: list[Check], elapsed_s: float) -> Verdict:
+    def _verdict(self, checks: list[Check], work: Check, elapsed_s: float) -> Verdict:
         checks = [
             *checks,
             *self._observer.safety.checks(),
             self._order.check(),
             judge.crashes(self._rig.system.crashes()),
             *found.checks(self.findings, len(self._crashes)),
-            judge.acknowledged(self._recorder.counts[EventType.OK]),
+            work,
         ]
         self._held += [judge.sequential(self._events), judge.awake(self._now.lost_s)]
         leaders = list(self._observer.safety.leaders)

@@ -208,3 +208,22 @@ def test_crashes_and_idleness() -> None:
 @pytest.mark.parametrize(("due", "fired", "validity"), [(0, 0, "valid"), (4, 2, "valid"), (4, 1, "unknown")])
 def test_a_run_without_its_faults_shows_nothing(due: int, fired: int, validity: str) -> None:
     assert judge.harmed(due, fired).validity == validity
+
+
+@pytest.mark.parametrize(
+    ("succeeded", "asked", "f", "sentence"),
+    [
+        (0, 0, "write", "no operation succeeded"),
+        (1, 3, "write", ""),
+        (9, 60, "write", "only 9 of 60 operations succeeded"),
+        (10, 60, "write", ""),
+        (150, 18_000, "write", "a verdict needs 180"),
+        (180, 18_000, "write", ""),
+        (1000, 3_000_000, "write", ""),
+        (9000, 18_000, "read", "only reads succeeded"),
+    ],
+)
+def test_a_run_needs_some_successes(succeeded: int, asked: int, f: str, sentence: str) -> None:
+    check = judge.worked([Event(process=0, type=EventType.OK, f=f, key="k", time_s=0.0)], succeeded, asked)
+    assert check.validity is (Validity.UNKNOWN if sentence else Validity.VALID)
+    assert sentence in check.sentence

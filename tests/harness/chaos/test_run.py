@@ -12,9 +12,10 @@ from dkv_harness.chaos.run import Glance, Run
 from dkv_harness.errors import HarnessError
 from dkv_harness.history import files as histories
 from dkv_harness.history.records import Validity, Verdict
+from dkv_harness.system import NotApplied
 
 from tests.harness.chaos.runs import MANIFEST, executed, planned
-from tests.harness.fake_system import FakeSystem
+from tests.harness.fake_system import FakeClient, FakeSystem
 from tests.harness.local_judge import LocalJudge
 from tests.harness.virtual_time import run
 
@@ -135,3 +136,18 @@ def test_a_store_that_does_not_answer_is_not_valid(tmp_path: Path) -> None:
     verdict = run(body())
     assert verdict.validity is Validity.INVALID
     assert "progress" in failed(verdict)
+
+
+def test_a_run_that_serves_only_its_final_reads_is_unknown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    reach = FakeClient._reach
+
+    async def refusing(client: FakeClient, *, effect: bool) -> object:
+        if not any(glance.phase == "last faults" or glance.elapsed_s > 6 for glance in glances[-1:]):
+            raise NotApplied("NO_LEADER", "n1")
+        return await reach(client, effect=effect)
+
+    glances = list[Glance]()
+    monkeypatch.setattr(FakeClient, "_reach", refusing)
+    verdict = executed(tmp_path / "run", planned(1, "", duration_s=6.0), glances=glances)
+    assert verdict.statistics["ok"] > 0
+    assert (verdict.validity, failed(verdict)) == (Validity.UNKNOWN, [judge.WORK])

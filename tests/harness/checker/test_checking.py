@@ -44,7 +44,7 @@ def test_no_operation_is_no_verdict_where_they_may_have_been_overlooked(tmp_path
     empty.write_text("[]")
     assert checking.exit_code([checking.check_file(log)]) == 2
     verdict = checking.check_file(empty)
-    assert checking.exit_code([verdict]) == 0
+    assert checking.exit_code([verdict]) == 2
     assert "nothing was judged" in checking.render(verdict)
 
 

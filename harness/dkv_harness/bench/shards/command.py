@@ -15,6 +15,7 @@ from typing import Any
 import uvloop
 
 from dkv.errors import BenchExit
+from dkv_harness import signals
 from dkv_harness.bench import commands, plots, recording
 from dkv_harness.bench.progress import watching
 from dkv_harness.bench.recording import RunFiles
@@ -23,8 +24,7 @@ from dkv_harness.bench.shards.page import Page
 from dkv_harness.bench.shards.trials import BEFORE, ONE, PARTS, SHAPES, Trials
 from dkv_harness.bench.systems.dkv_nodes import builds, this_build
 from dkv_harness.bench.workbench import Workbench
-from dkv_harness.cluster import foreground
-from dkv_harness.errors import Refused, UsageError
+from dkv_harness.errors import Refused, UsageError, how_to_install
 
 BLOCK_S = 3
 NOT_TAKEN = ("against", "figures", "repetitions", "into", "etcd")
@@ -33,7 +33,6 @@ NOT_TAKEN = ("against", "figures", "repetitions", "into", "etcd")
 def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
     """``given`` names the options that somebody typed. Raises HarnessError."""
     _check(given, options)
-    foreground.interrupt_on_signals()
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # Each client may connect to each node.
     ours = this_build(options["node_command"])
@@ -56,7 +55,8 @@ def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
         with watching(as_json=as_json) as watch:
             workbench = Workbench(make, files, watch, seed)
             parts = list(dict.fromkeys(options["only"] or PARTS))
-            uvloop.run(_measure(workbench, Trials(workbench, list(systems), rounds, block_s), parts))
+            trials = Trials(workbench, list(systems), rounds, block_s)
+            signals.run(_measure(workbench, trials, parts), uvloop.new_event_loop)
         files.note("ended", f"broken off: {', '.join(workbench.broken)}" if workbench.broken else "complete")
         return BenchExit.TROUBLE if workbench.broken else BenchExit.DONE
     except KeyboardInterrupt:
@@ -75,7 +75,7 @@ def _check(given: Sequence[str], options: dict[str, Any]) -> None:
     if len(options["build"]) > 1:
         raise UsageError("--matrix shards takes one --build: the version that one group is compared with")
     if find_spec("matplotlib") is None:
-        raise Refused("plots are drawn by matplotlib, which is not installed: pip install 'dkv[bench]'")
+        raise Refused(f"plots are drawn by matplotlib, which is not installed: {how_to_install('bench')}")
 
 
 async def _measure(workbench: Workbench, trials: Trials, parts: Sequence[str]) -> None:

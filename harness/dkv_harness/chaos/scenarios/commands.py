@@ -20,7 +20,6 @@ from dkv_harness.chaos.files import Manifest, RunFiles
 from dkv_harness.chaos.scenarios import disasters
 from dkv_harness.chaos.scenarios.stage import CLIENTS, WORKLOAD, Script, Stage
 from dkv_harness.chaos.scenarios.upgrade import upgrade
-from dkv_harness.cluster import foreground
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import UsageError
@@ -30,7 +29,6 @@ from dkv_harness.systems.dkv import DkvSystem
 
 def scenario(*, as_json: bool, **options: Any) -> int:
     """The exit code. Raises HarnessError for trouble that is not the system's."""
-    foreground.interrupt_on_signals()
     if options["name"] != "upgrade":
         script = disasters.restore if options["name"] == "restore" else disasters.recover
         return _execute(script, None, options, as_json)
