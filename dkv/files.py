@@ -13,11 +13,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
+from dkv.linux import release_pages, sync, sync_data
+
 WRITEBACK_BYTES = 1024 * 1024
 """How much is written before the disk is told to begin with it."""
-
-sync_data = getattr(os, "fdatasync", os.fsync)
-"""It leaves the file's times out, which would take a second write to the disk."""
 
 
 class Writable(Protocol):
@@ -133,9 +132,8 @@ def write_all_at(fd: int, offset: int, data: bytes) -> None:
 
 def drop_cache(path: Path) -> None:
     """Let the next read of ``path`` come from the disk and not from memory, where the system offers that."""
-    if hasattr(os, "posix_fadvise"):
-        with suppress(OSError), path.open("rb", buffering=0) as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    with suppress(OSError), path.open("rb", buffering=0) as file:
+        release_pages(file.fileno())
 
 
 class OsFiles:
@@ -162,7 +160,7 @@ class OsFiles:
     def fsync_directory(self, directory: Path) -> None:
         fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            os.fsync(fd)
+            sync(fd)
         finally:
             os.close(fd)
 
@@ -186,13 +184,12 @@ class _NewFile:
         write_all(self._fd, data)
         self._size_bytes += len(data)
         pending_bytes = self._size_bytes - self._handed_over_bytes
-        if pending_bytes >= WRITEBACK_BYTES and hasattr(os, "posix_fadvise"):
-            # What Linux makes of it: begin to write these pages out, and do not wait.
-            os.posix_fadvise(self._fd, self._handed_over_bytes, pending_bytes, os.POSIX_FADV_DONTNEED)
+        if pending_bytes >= WRITEBACK_BYTES:
+            release_pages(self._fd, self._handed_over_bytes, pending_bytes)
             self._handed_over_bytes = self._size_bytes
 
     def sync(self) -> None:
-        os.fsync(self._fd)
+        sync(self._fd)
 
     def close(self) -> None:
         os.close(self._fd)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
 from fractions import Fraction
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Final
+
+from dkv import linux
 
 _PREFIXES: Final = "KMGT"
 _SIZE: Final = re.compile(r"([0-9]{1,18})(?:\s*B|(\.[0-9]{1,9})?\s*([KMGT])(I?B?))?")
@@ -16,36 +17,12 @@ _SIZE: Final = re.compile(r"([0-9]{1,18})(?:\s*B|(\.[0-9]{1,9})?\s*([KMGT])(I?B?
 def memory_bytes(root: Path = Path("/")) -> int:
     """The machine's memory, or the limit of a container or a systemd unit where that is less, used or not."""
     machine = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    limits = [int(text) for text in map(_read, _limit_files(root)) if text.isdecimal()]
-    return min([machine, *filter(None, limits)])
+    return min([machine, *linux.memory_limits(root)])
 
 
 def share_of_memory(share: float) -> int:
     """``share`` of it, in whole bytes."""
     return int(memory_bytes() * share)
-
-
-def _limit_files(root: Path) -> Iterator[Path]:
-    """Those of this process's cgroup and of all above it, because each of them binds. A container may see its own
-    cgroup at the top, whatever the path says. Without a limit, version 2 has "max" there, and version 1 a huge number.
-    """
-    top = root / "sys/fs/cgroup"
-    for line in _read(root / "proc/self/cgroup").splitlines() or ("0::/", "1:memory:/"):
-        controllers, _, path = line.partition(":")[2].partition(":")
-        own = PurePosixPath(path.lstrip("/"))
-        for group in (own, *own.parents):
-            if not controllers:
-                # Beyond memory.high the kernel slows a process down so much that the others take it for dead.
-                yield from (top / group / "memory.max", top / group / "memory.high")
-            elif "memory" in controllers.split(","):
-                yield top / "memory" / group / "memory.limit_in_bytes"
-
-
-def _read(path: Path) -> str:
-    try:
-        return os.fsdecode(path.read_bytes()).strip()
-    except OSError:
-        return ""
 
 
 def parse_size(text: str) -> int | None:

@@ -95,6 +95,35 @@ def test_nothing_swallows_errors_or_unpickles(path: Path) -> None:
             assert not any(module.split(".")[0] == "pickle" for module in names), f"line {node.lineno}"
 
 
+LINUX_ONLY = re.compile(
+    r"(.*\s)?/(proc|sys)/.*|ctypes|prctl|pidfd_\w+|f(data)?sync|posix_f(allocate|advise)|O_(DIRECT|TMPFILE|PATH|NOATIME)"
+    r"|F_FULLFSYNC|TCP_(?!NODELAY)[A-Z_]+|CLOCK_BOOTTIME|sched_[gs]etaffinity|waitid|epoll|eventfd|timerfd_\w+|memfd_create"
+    r"|pipe2|setns|sigtimedwait|sigwaitinfo|MSG_(MORE|NOSIGNAL)|SO_PEERCRED|io_counters|cpu_affinity|127\.0\.0\.[2-9]"
+)
+"""Names and texts that macOS lacks, or where they mean less, as ``fsync``."""
+BESIDE_THE_DOOR = {
+    "dkv/client/lock_watchdog.py": {"CLOCK_BOOTTIME", "ctypes", "prctl"},  # It runs by its path, without dkv.
+    "harness/dkv_harness/bench/machine.py": {"io_counters"},  # `bench` refuses to run on other systems.
+}
+
+
+def linux_only(source: str) -> set[str]:
+    """What the code has of LINUX_ONLY. Docstrings may speak of anything, and "fsync" is also a fault point's name."""
+    nodes = list(ast.walk(ast.parse(source)))
+    prose = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    words = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
+    words |= {node.name for node in nodes if isinstance(node, ast.alias)}
+    texts = {node.value for node in nodes if isinstance(node, ast.Constant) and node not in prose} - {"fsync"}
+    return {word for word in words | texts if isinstance(word, str) and LINUX_ONLY.fullmatch(word)}
+
+
+def test_what_is_linuxs_own_is_behind_one_door() -> None:
+    found = {str(path.relative_to(ROOT)): linux_only(path.read_text()) for path in sources(*PACKAGES)}
+    assert {"/proc/self/stat", "TCP_USER_TIMEOUT", "ctypes", "fsync", "prctl"} <= found.pop("dkv/linux.py")
+    beside = {name: words - BESIDE_THE_DOOR.get(name, set()) for name, words in found.items()}
+    assert {name: words for name, words in beside.items() if words} == {}
+
+
 def test_no_rooms_without_a_noun() -> None:
     lazy = re.compile(r"(^|_)(utils?|helpers?|common|managers?|misc)(_|$)")
     assert [path for path in sources(*PACKAGES, "tests") if lazy.search(path.stem)] == []

@@ -1,4 +1,5 @@
-# Every push: what .ci/run does, chaos in short seeds included. Every night: chaos for long, with everything on.
+# Every push: what .ci/run does, chaos in short seeds included, and on macOS what is promised there.
+# Every night: chaos for long, with everything on.
 name: ci
 
 on:
@@ -19,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13"]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
@@ -45,6 +46,26 @@ jobs:
             runs/**/*.json
             runs/**/*.jsonl
             runs/**/*.log
+
+  macos:
+    if: github.event_name != 'schedule'
+    runs-on: macos-15
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.14"]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: python3 -m venv .venv && .venv/bin/python -m pip install --quiet -e '.[dev]'
+      - name: Node, client, up and its verbs, Locust, the fixture and chaos
+        run: >-
+          .venv/bin/python -m pytest tests/system/test_portable.py tests/dkv/test_linux.py tests/harness/test_signals.py
+          tests/harness/test_processes.py tests/system/test_pytest_plugin.py tests/system/test_pytest_faults.py
+          tests/system/test_chaos.py tests/loadtests
 
   night:
     if: github.event_name != 'push' && github.event_name != 'pull_request'

@@ -16,6 +16,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from dkv import linux
 from dkv.api.connection import Places
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import AUTHORIZATION, Exchange
@@ -201,7 +202,7 @@ class Streams:
             return
         sock = transport.get_extra_info("socket")
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, DEAD_MS)
+        linux.give_up_after(sock, DEAD_MS)
         transport.set_write_buffer_limits(high=0)
         if self._watchers is None:
             self._words = EventStream(feed.token)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from dkv import linux
 from dkv.client.commands import complain, explained, print_line, print_rows
 from dkv.errors import ClientExit, exit_codes
 
@@ -113,7 +114,7 @@ def write_pair(directory: Path, name: str, pair: Pair) -> None:
                 file.write(content)
                 file.flush()
                 os.fchmod(descriptor, mode)
-                os.fsync(descriptor)
+                linux.sync(descriptor)
             os.replace(partial, directory / file_name)
         finally:
             Path(partial).unlink(missing_ok=True)

@@ -84,7 +84,7 @@ def _when_reader_leaves(tell: Callable[[], None]) -> None:
     def wait() -> None:
         poll = select.poll()
         poll.register(descriptor, 0)  # errors alone
-        if poll.poll():
+        if any(events != select.POLLNVAL for _, events in poll.poll()):  # macOS cannot poll a terminal
             tell()
 
     threading.Thread(target=wait, daemon=True).start()

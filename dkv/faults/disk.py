@@ -29,7 +29,8 @@ from typing import Annotated, Any, Protocol
 import msgspec
 
 from dkv.faults.points import Points
-from dkv.files import OS_FILES, Overwritable, Readable, Writable, sync_data, write_all_at
+from dkv.files import OS_FILES, Overwritable, Readable, Writable, write_all_at
+from dkv.linux import sync_data
 
 # Renames that no fsync of their directory has made durable: a program sees them, a power loss undoes them.
 #

@@ -51,7 +51,7 @@ class _Base:
         return apsw.VFSFile.xFileSize(self._file)
 
     def sync(self) -> None:
-        apsw.VFSFile.xSync(self._file, apsw.SQLITE_SYNC_NORMAL)
+        apsw.VFSFile.xSync(self._file, apsw.SQLITE_SYNC_FULL)
 
 
 class _DatabaseFile(apsw.VFSFile):

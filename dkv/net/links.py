@@ -13,8 +13,10 @@ import socket
 import ssl
 import struct
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import Any, Protocol, TypeVar, cast
 
+from dkv import linux
 from dkv.clock import Clock
 from dkv.net.frames import LINK_GROUP, Frame, FrameDecoder, FrameError, encode
 from dkv.net.handshake import Acceptor, Dialler, HandshakeRefused, Refusal
@@ -31,7 +33,7 @@ RTT_WEIGHT = 0.125
 ACK = struct.Struct(">Q")
 PING = encode([(LINK_GROUP, b"")])
 _RESETS = (ConnectionResetError, BrokenPipeError)
-_KEEPALIVE_S = {"TCP_KEEPIDLE": 5, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 3}
+_KEEPALIVE = {"idle_s": 5, "interval_s": 1, "probes": 3}
 """The kernel finds a vanished machine within 8 s, for the direction in which we have nothing to say."""
 
 
@@ -304,8 +306,6 @@ async def close_all(links: Collection[Link], deadline_s: float) -> None:
 
 
 def _configure(sock: Any) -> None:
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in _KEEPALIVE_S.items():
-        if hasattr(socket, name):  # absent on some systems
-            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    with suppress(OSError):  # macOS takes no options for a connection that was reset; its next read tells of that.
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        linux.keep_alive(sock, **_KEEPALIVE)

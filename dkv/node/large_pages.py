@@ -8,20 +8,14 @@ large pages off (``never``) is obeyed.
 
 from __future__ import annotations
 
-import ctypes
 import logging
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Callable
 from typing import Any
 
 log = logging.getLogger(__name__)
 
-PAGE_BYTES = 2 * 1024 * 1024
 STATE_BYTES_MIN = 4 * 1024 * 1024
 """Some 50,000 small rows, in 15 MiB of memory. Less than that the processor's own tables cover."""
-_MADV_COLLAPSE = 25
-_SETTING = Path("/sys/kernel/mm/transparent_hugepage/enabled")
-_MAPS = Path("/proc/self/maps")
 
 Background = Callable[[Callable[[], object], Callable[[Any], None]], None]
 
@@ -45,26 +39,3 @@ def _moved(outcome: object) -> None:
         log.info("the memory stays in small pages (%s): with many keys a set takes somewhat longer", outcome)
     elif isinstance(outcome, BaseException):
         raise outcome
-
-
-def move_heap() -> None:
-    """Blocking, about a second for 200 MB. Raises ``OSError`` where it cannot be had."""
-    if "[never]" in _SETTING.read_text():
-        raise OSError(f"{_SETTING} says never")
-    madvise = ctypes.CDLL(None, use_errno=True).madvise
-    madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
-    for first, last in heap_ranges(_MAPS.read_text()):
-        # An error of one range (freed meanwhile, no large page left) is none of the others'.
-        madvise(first, last - first, _MADV_COLLAPSE)
-
-
-def heap_ranges(maps: str) -> Iterator[tuple[int, int]]:
-    """What ``/proc/self/maps`` says → from where to where there are whole large pages of the process's own data."""
-    for line in maps.splitlines():
-        addresses, rights, _, _, inode, *name = line.split(maxsplit=5)
-        if rights != "rw-p" or inode != "0" or name not in ([], ["[heap]"]):
-            continue
-        first, last = (int(address, 16) for address in addresses.split("-"))
-        first, last = -(-first // PAGE_BYTES) * PAGE_BYTES, last // PAGE_BYTES * PAGE_BYTES
-        if first < last:
-            yield first, last

@@ -29,11 +29,12 @@ from dkv.groups.digests import Comparer
 from dkv.groups.sharding import Sharding, Surroundings
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.state_machine import KeyValue
+from dkv.linux import move_heap
 from dkv.metrics import Metrics
 from dkv.net.peers import Peers
 from dkv.node import seeds
 from dkv.node.damage import check_replicas
-from dkv.node.large_pages import LargePages, move_heap
+from dkv.node.large_pages import LargePages
 from dkv.node.memory_watch import MemoryWatch
 from dkv.node.scrubbing import Scrubber
 from dkv.node.status import Components

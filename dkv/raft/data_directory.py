@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from dkv import linux
 from dkv.errors import FatalError, StartupError
 from dkv.files import Files, make_directory, write_all
 from dkv.raft.contracts import DiskFull
@@ -137,7 +138,7 @@ def has_room(directory: Path, offset: int, size_bytes: int) -> bool:
     try:
         os.lseek(fd, offset, os.SEEK_SET)
         write_all(fd, bytes(size_bytes))
-        os.fsync(fd)
+        linux.sync(fd)
     except OSError as error:
         return error.errno not in NO_ROOM
     finally:

@@ -55,6 +55,8 @@ PRAGMAS = (
     f"page_size = {PAGE_BYTES}",
     # Nobody else may open the file: no reader can hold up the copying of the WAL; no shared memory.
     "locking_mode = EXCLUSIVE",
+    # On macOS a plain fsync leaves the data in the drive's cache. Elsewhere this changes nothing.
+    "fullfsync = ON",
     "journal_mode = WAL",
     "synchronous = FULL",
     f"journal_size_limit = {2 * WAL_BYTES}",

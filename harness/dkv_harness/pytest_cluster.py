@@ -18,6 +18,7 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -154,18 +155,21 @@ class ClusterUnderTest(ABC):
         )
         manifest = _manifest(name, n, seed, again, node_command, tls=tls, tokens=tokens)
         self._files = RunFiles(path, manifest, self._plan, [])
-        self._rig = build(
-            system,
-            path / CLUSTER,
-            n,
-            kernel=None,
-            port_offset=port_offset,
-            node_command=node_command,
-            settings=self._plan.settings,
-            layout=layout,
-            tls=tls,
-            tokens=tokens,
-        )
+        with ExitStack() as undo:
+            undo.callback(self._files.close)
+            self._rig = build(
+                system,
+                path / CLUSTER,
+                n,
+                kernel=None,
+                port_offset=port_offset,
+                node_command=node_command,
+                settings=self._plan.settings,
+                layout=layout,
+                tls=tls,
+                tokens=tokens,
+            )
+            undo.pop_all()
         self.cluster = Cluster(RunDir(path / CLUSTER), random.Random(seed), lambda _: None)
         """Its verbs (kill, pause, start, …) by hand."""
         self.history = History(self.judge, path, again)
@@ -175,17 +179,14 @@ class ClusterUnderTest(ABC):
         self._records: list[FaultRecord] = []
         self._ending, self._calm = threading.Event(), threading.Event()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="dkv-trial")
-        self._runner = asyncio.Runner()
-        """Of that thread alone: one loop for the faults and for what follows them."""
+        self._runner = asyncio.Runner()  # of that thread alone: one loop for the faults and what follows them
         self._torment: Future[None] | None = None
         self._resuming = threading.Lock()
         self._is_stopped = False
         self._calm_s = 0.0
         self._verdict: Verdict | None = None
-        self._judged = 0
-        """Events of the history that the verdict is on."""
-        self._epilogues: list[range] = []
-        """The places in the history of the testbed's own events."""
+        self._judged = 0  # events of the history that the verdict is on
+        self._epilogues: list[range] = []  # the places in the history of the testbed's own events
         self._addresses_known = False
 
     def start(self) -> None:

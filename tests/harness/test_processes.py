@@ -267,18 +267,3 @@ def test_a_cluster_ends_with_its_run_directory(harness: Harness, is_replaced: bo
     assert until_gone(harness) == []
     assert (harness.directory / "control.sock").exists() == is_replaced
     assert harness.up("1").last["nodes"][0]["url"] == url
-
-
-def test_without_pidfd_open(harness: Harness, tmp_path: Path) -> None:
-    """As in Python builds for older kernels: the end of a process is seen all the same."""
-    (tmp_path / "sitecustomize.py").write_text("import os\ndel os.pidfd_open\n")
-    harness.environ["PYTHONPATH"] = str(tmp_path)
-    assert harness.up("2").last["health"] == "healthy"
-    harness.run("kill", "n2")
-    assert harness.node("n2")["state"] == "killed"
-    frame = harness.run("top", "--once").out.splitlines()
-    assert [line.split()[:3] for line in frame if line.startswith("n1")] == [["n1", "running", "leader"]]
-    assert harness.run("stop", "n1").code == 0
-    assert harness.node("n1")["state"] == "stopped"
-    assert harness.run("down").code == 0
-    assert until_gone(harness) == []

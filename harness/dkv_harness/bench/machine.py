@@ -19,6 +19,7 @@ from types import TracebackType
 
 import psutil
 
+from dkv import linux
 from dkv_harness.bench import traffic, wrk
 from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.matrix import BUSY
@@ -68,7 +69,7 @@ class Pauses:
             while not self._over.is_set():
                 self._longest_s, self._beat = self.longest_s, time.monotonic()
                 file.write(b".")
-                os.fdatasync(file.fileno())
+                linux.sync_data(file.fileno())
                 self._over.wait(EVERY_S)
         self._path.unlink(missing_ok=True)
 

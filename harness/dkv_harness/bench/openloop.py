@@ -8,9 +8,7 @@ generator's own is how much later than it could have it sent: it tells if that w
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import os
-import struct
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
@@ -19,6 +17,7 @@ from typing import cast
 import httptools
 import msgspec
 
+from dkv import linux
 from dkv_harness.bench import generator_process
 from dkv_harness.bench.generator_process import Counted, cpu_s
 from dkv_harness.bench.statistics import p99_ms
@@ -29,24 +28,13 @@ from dkv_harness.bench.traffic import Traffic
 
 TICK_NS_MIN = 200_000
 """More than 5,000 wake-ups a second tell nothing more, and cost: what is due is taken together."""
-_NONBLOCK_CLOEXEC = os.O_NONBLOCK | os.O_CLOEXEC
-_CLOCK_MONOTONIC = 1
-_NS_PER_S = 1_000_000_000
 
 
 class Metronome:
     """Calls ``tick`` on the running loop every ``period_ns`` or TICK_NS_MIN, whichever is longer, until ``close``."""
 
     def __init__(self, period_ns: float, tick: Callable[[], None]) -> None:
-        libc = ctypes.CDLL(None, use_errno=True)
-        self._descriptor: int = libc.timerfd_create(_CLOCK_MONOTONIC, _NONBLOCK_CLOEXEC)
-        if self._descriptor < 0:
-            raise OSError(ctypes.get_errno(), "timerfd_create failed")
-        seconds, rest = divmod(max(int(period_ns), TICK_NS_MIN), _NS_PER_S)
-        # struct itimerspec: interval, then the first expiration, each as seconds and nanoseconds
-        timing = struct.pack("qqqq", seconds, rest, 0, 1)
-        if libc.timerfd_settime(self._descriptor, 0, timing, None) != 0:
-            raise OSError(ctypes.get_errno(), "timerfd_settime failed")
+        self._descriptor = linux.open_timer(max(int(period_ns), TICK_NS_MIN))
         self._tick = tick
         asyncio.get_running_loop().add_reader(self._descriptor, self._expired)
 

@@ -21,8 +21,8 @@ MENDED = "damage mended"
 WORK, HARM = "something was acknowledged", "faults were felt"
 SHOWN_MAX = 3
 ASKED_PER_SUCCESS_MAX = 100
-"""One operation in so many has to succeed. Faults and a busy machine bring honest runs down to one in fifty; a cluster
-that serves only until the first fault of a minute's run may have one in 120."""
+"""One operation in so many has to succeed. Of the 378 valid runs in results/zoo, two on a badly overloaded machine had
+less; the next had one in 60. A cluster that serves only until the first fault of a minute's run may have one in 120."""
 SUCCESSES_MIN = 10
 """A short run needs so many all the same, or a quarter of its operations if that is less."""
 SUCCESSES_ENOUGH = 1000

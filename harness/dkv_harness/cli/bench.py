@@ -10,6 +10,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from dkv import linux
 from dkv.errors import exit_codes
 from dkv_harness.cluster.ports import OFFSET_MAX
 from dkv_harness.errors import Refused, how_to_install
@@ -96,13 +97,17 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
     """
     from dkv_harness.bench import commands  # other verbs start nodes, which need the processor more than our imports do
 
-    if options["matrix"] == "shards":
+    def work(as_json: bool) -> int:
+        if not linux.has_timers():
+            raise Refused("bench needs Linux's timers and counters; Locust loads a cluster anywhere (`loadtests`)")
+        if options["matrix"] != "shards":
+            return commands.bench(as_json=as_json, **options)
         from dkv_harness.bench.shards import command
 
         given = [name for name in options if context.get_parameter_source(name) is not ParameterSource.DEFAULT]
-        ended(lambda as_json: command.bench(given, as_json=as_json, **options), wants_json(context, output))
-    else:
-        ended(lambda as_json: commands.bench(as_json=as_json, **options), wants_json(context, output))
+        return command.bench(given, as_json=as_json, **options)
+
+    ended(work, wants_json(context, output))
 
 
 @click.command("compare", epilog=exit_codes("dkv-harness compare"))

@@ -15,6 +15,7 @@ from typing import Any
 import click
 
 import dkv
+from dkv import linux
 from dkv.errors import VerbExit, exit_codes
 from dkv_harness import terminal
 from dkv_harness.cli.bench import bench, compare, loadtests
@@ -173,7 +174,7 @@ def up(
     force: bool,
 ) -> None:
     """Start COUNT nodes (default 3), or the stopped cluster of the run directory from its data."""
-    began = startup.process_began()
+    began = linux.process_began()  # the user's own stopwatch, with the interpreter's start
     if count is not None and not force and run_dir.load() is None:
         startup.check_room(count)
     plan = startup.prepare(

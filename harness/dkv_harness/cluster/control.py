@@ -5,10 +5,13 @@ from __future__ import annotations
 import json
 import os
 import socket
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
+from dkv import linux
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.waking import is_heard
 from dkv_harness.errors import Refused, Undecided, explained
@@ -44,12 +47,24 @@ def ask(run_dir: RunDir, verb: str, timeout_s: float = ANSWER_S, **arguments: An
 
 @contextmanager
 def _connection(run_dir: RunDir, timeout_s: float) -> Iterator[socket.socket]:
-    # An address of a unix socket has room for 107 bytes; a deep run directory is reached through a descriptor of it.
-    directory = os.open(run_dir.path, os.O_RDONLY | os.O_DIRECTORY)
+    with socket.socket(socket.AF_UNIX) as stream:
+        stream.settimeout(timeout_s)
+        with _short_path(run_dir.path) as directory:
+            stream.connect(str(directory / run_dir.control.name))
+        yield stream
+
+
+@contextmanager
+def _short_path(directory: Path) -> Iterator[Path]:
+    """The address of a unix socket has room for 103 bytes on macOS and 107 on Linux, and a run directory may lie
+    deeper. It is reached through a descriptor of it, or else through a link."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        with socket.socket(socket.AF_UNIX) as stream:
-            stream.settimeout(timeout_s)
-            stream.connect(f"/proc/self/fd/{directory}/{run_dir.control.name}")
-            yield stream
+        if (path := linux.path_of_descriptor(descriptor)) is not None:
+            yield path
+            return
+        with tempfile.TemporaryDirectory(prefix="dkv-", dir="/tmp") as near:  # TMPDIR may be too deep as well.
+            (path := Path(near, "run")).symlink_to(directory)
+            yield path
     finally:
-        os.close(directory)
+        os.close(descriptor)

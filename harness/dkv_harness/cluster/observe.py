@@ -136,7 +136,7 @@ def is_paused(pid: int) -> bool:
 
     try:
         return bool(psutil.Process(pid).status() == psutil.STATUS_STOPPED)
-    except psutil.NoSuchProcess:
+    except psutil.Error:
         return False
 
 
@@ -151,12 +151,12 @@ def _usage(pids: list[int]) -> dict[int, tuple[int, float]]:
             process = psutil.Process(pid)
             process.cpu_percent()
             processes.append(process)
-        except psutil.NoSuchProcess:
+        except psutil.Error:
             continue
     time.sleep(CPU_SAMPLE_S)
     for process in processes:
         try:
             found[process.pid] = (process.memory_info().rss, process.cpu_percent())
-        except psutil.NoSuchProcess:
+        except psutil.Error:
             continue
     return found

@@ -9,16 +9,23 @@ Whoever chooses a block holds it from that moment on, and hands what holds it ov
 by a bound socket that never listens, so that no connection gets it; the node itself can still listen there, because
 both sockets set SO_REUSEADDR and only one of them listens (Linux). Such a port looks free to another cluster, so each
 node is claimed by an abstract unix socket as well (unix(7)), which is gone when the last process that has it ends.
+Other systems keep no TCP port for a node, and a locked file is the claim.
 """
 
 from __future__ import annotations
 
+import errno
+import fcntl
+import os
 import socket
+import tempfile
 from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from io import FileIO
 from pathlib import Path
 from typing import NamedTuple
 
+from dkv import linux
 from dkv_harness.errors import Refused, UsageError
 
 HOST = "127.0.0.1"
@@ -44,9 +51,10 @@ class Ports(NamedTuple):
 
 LOW = Ports(rest=30_000, raft=17_000, gossip=11_000, gossip_rpc=14_000, fault=20_000)
 HIGH = Ports(rest=30_000, raft=50_000, gossip=40_000, gossip_rpc=45_000, fault=20_000)
-LINUX_EPHEMERAL = range(32_768, 61_000)
-"""Where the kernel does not tell its range."""
-_SETTINGS = Path("/proc/sys/net/ipv4")
+USUAL_EPHEMERAL = range(32_768, 65_536)
+"""Where the kernel does not tell its range. It covers the defaults of Linux and of macOS."""
+
+Holder = socket.socket | FileIO
 
 
 class Taken(Exception):
@@ -63,18 +71,18 @@ class Held:
     ``offset``: of their block.
     """
 
-    def __init__(self, offset: int, sockets: Collection[socket.socket]) -> None:
+    def __init__(self, offset: int, holders: Collection[Holder]) -> None:
         self.offset = offset
-        self._sockets = tuple(sockets)
+        self._holders = tuple(holders)
 
     @property
     def descriptors(self) -> tuple[int, ...]:
         """What a child has to inherit to hold them too."""
-        return tuple(held.fileno() for held in self._sockets)
+        return tuple(held.fileno() for held in self._holders)
 
     def close(self) -> None:
         """Let them go."""
-        for held in self._sockets:
+        for held in self._holders:
             held.close()
 
 
@@ -106,10 +114,9 @@ def ephemeral(port_range: str, reserved: str) -> frozenset[int]:
 def ephemeral_here() -> frozenset[int]:
     """The same of this machine."""
     try:
-        texts = [(_SETTINGS / f"ip_local_{name}").read_text() for name in ("port_range", "reserved_ports")]
-        return ephemeral(*texts)
-    except (OSError, ValueError):  # not Linux, or a sandbox that does not show it
-        return frozenset(LINUX_EPHEMERAL)
+        return ephemeral(*linux.source_port_settings())
+    except ValueError:  # not Linux, or a sandbox that does not show it
+        return frozenset(USUAL_EPHEMERAL)
 
 
 def take(numbers: Iterable[int], first_offset: int = 0, *, ours: bool = False) -> Held:
@@ -125,7 +132,7 @@ def take(numbers: Iterable[int], first_offset: int = 0, *, ours: bool = False) -
         if block is None and not ours:
             continue
         with ExitStack() as stack:
-            held = [] if block is None else [stack.enter_context(block)]
+            held = [] if block is None else [stack.enter_context(closing(block))]
             try:
                 held += [kept for number in wanted for kept in _kept(stack, ports_of(number, offset))]
             except Taken:
@@ -148,12 +155,18 @@ def keep(nodes: Iterable[Sequence[int]], offset: int) -> Held:
         return Held(offset, held)
 
 
-def _kept(stack: ExitStack, ports: Sequence[int]) -> list[socket.socket]:
+def _kept(stack: ExitStack, ports: Sequence[int]) -> list[Holder]:
     """``stack`` closes them. Raises Taken."""
-    holders = [claim(f"node/{ports[0]}"), *map(reserve, ports)]
-    kept = [stack.enter_context(holder) for holder in holders if holder is not None]
-    for port, holder in zip((ports[0], *ports), holders, strict=True):
-        if holder is None or not is_free(port):
+    if (node := claim(f"node/{ports[0]}")) is None:
+        raise Taken(ports[0])
+    stack.callback(node.close)
+    kept = [node]
+    for port in ports:
+        if linux.shares_bound_ports():
+            if (holder := reserve(port)) is None:
+                raise Taken(port)
+            kept.append(stack.enter_context(holder))
+        if not is_free(port):
             raise Taken(port)
     return kept
 
@@ -171,12 +184,22 @@ def is_free(port: int) -> bool:
     return True
 
 
-def claim(name: int | str) -> socket.socket | None:
-    """Keep a block (its offset) or a node for one cluster while the socket lives; None if another has it."""
-    holder = socket.socket(socket.AF_UNIX)
+def claim(name: int | str) -> Holder | None:
+    """Keep a block (its offset) or a node for one cluster while the holder is open; None if another has it."""
     try:
-        holder.bind(f"\0dkv-harness/ports/{name}")
-    except OSError:
+        return linux.bind_abstract(f"dkv-harness/ports/{name}")
+    except OSError as error:
+        return None if error.errno == errno.EADDRINUSE else _lock(str(name).replace("/", "-"))
+
+
+def _lock(name: str) -> FileIO | None:
+    """The same by a file, among the clusters of this user. The file stays, or two could lock one each."""
+    directory = Path(tempfile.gettempdir(), f"dkv-harness-ports-{os.getuid()}")
+    directory.mkdir(mode=0o700, exist_ok=True)
+    holder = FileIO(os.open(directory / name, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600))
+    try:
+        fcntl.flock(holder, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
         holder.close()
         return None
     return holder

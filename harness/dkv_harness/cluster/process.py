@@ -6,7 +6,6 @@ Signals go only to a child that was not yet reaped, so its process id cannot hav
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import os
 import signal
 import subprocess
@@ -15,27 +14,37 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from dkv import linux
+
 LOOK_S = 0.05
 """Between two looks at a process whose end nobody tells."""
-_PR_SET_PDEATHSIG = 1
+_orphans: subprocess.Popen[bytes] | None = None
 
 
 def die_with_parent(parent_pid: int) -> Callable[[], None]:
-    """A ``preexec_fn``: the kernel kills the child with SIGKILL when its parent ends, in whatever way.
+    """A ``preexec_fn``: the child gets SIGKILL when its parent ends, in whatever way.
 
-    The kernel ties this to the parent's *thread* that forked: fork from a thread that lives as long as the process (the
-    main one). Nothing here imports or allocates between fork and exec but the two calls.
+    Linux ties this to the parent's *thread* that forked: fork from a thread that lives as long as the process (the
+    main one). Elsewhere ``orphans.py`` does the killing. Nothing here imports between fork and exec.
     """
-    prctl = ctypes.CDLL(None, use_errno=True).prctl
-    kill = int(signal.SIGKILL)
+    arrange = linux.parent_death_signal() or _telling_orphans()
 
     def in_the_child() -> None:
-        if prctl(_PR_SET_PDEATHSIG, kill, 0, 0, 0) != 0:
-            os._exit(1)
-        if os.getppid() != parent_pid:  # the parent died before the line above: nobody would tell us any more
+        if not arrange() or os.getppid() != parent_pid:  # If the parent died first, nobody would tell us any more.
             os._exit(1)
 
     return in_the_child
+
+
+def _telling_orphans() -> Callable[[], bool]:
+    """Start ``orphans.py`` unless it runs. Returns the call by which a child makes itself known there."""
+    global _orphans
+    if _orphans is None or _orphans.poll() is not None:
+        program = [sys.executable, "-P", str(Path(__file__).with_name("orphans.py"))]
+        _orphans = subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, start_new_session=True)
+    assert _orphans.stdin is not None, "the pipe was asked for"
+    pipe = _orphans.stdin.fileno()
+    return lambda: os.write(pipe, b"%d\n" % os.getpid()) > 0
 
 
 def module_command(name: str) -> tuple[str, ...]:
@@ -59,10 +68,10 @@ def watch(pid: int, on_end: Callable[[], None]) -> Callable[[], object] | None:
     """
     loop = asyncio.get_running_loop()
     try:
-        descriptor = os.pidfd_open(pid)
+        descriptor = linux.open_process(pid)
     except ProcessLookupError:
         return None
-    except (AttributeError, OSError):  # a kernel before 5.3, a Python that was built for one, a sandbox
+    if descriptor is None:
         looking = loop.create_task(_until_gone(pid, on_end))
         return looking.cancel
     loop.add_reader(descriptor, on_end)
@@ -75,9 +84,10 @@ def watch(pid: int, on_end: Callable[[], None]) -> Callable[[], object] | None:
 
 
 async def _until_gone(pid: int, on_end: Callable[[], None]) -> None:
-    directory = Path(f"/proc/{pid}")
-    while await asyncio.to_thread(directory.exists):  # noqa: ASYNC110 - nobody tells
-        await asyncio.sleep(LOOK_S)
+    with suppress(ProcessLookupError, PermissionError):  # the second: another user's process has got its id
+        while True:
+            os.kill(pid, 0)
+            await asyncio.sleep(LOOK_S)
     on_end()
 
 
@@ -149,8 +159,8 @@ class Child:
     def _reap_together(self) -> int | None:
         """The exit code of the process that ended the node. After SIGTERM the first one is given its time."""
         for process in self._together[:1] if self.asked == "stop" else self._together:
-            # WNOWAIT leaves it unreaped, so that the number of its group is still its own when the group is killed.
-            if os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None:
+            # It stays unreaped, so that the number of its group is still its own when the group is killed.
+            if linux.has_ended(process.pid):
                 self.signal(signal.SIGKILL)
                 while self._together:
                     self._together.pop().wait()
@@ -172,7 +182,7 @@ class Child:
     def signal(self, number: int) -> None:
         """Send a signal to the living process; nothing if it has ended."""
         for process in self._together:
-            with suppress(ProcessLookupError):
+            with suppress(ProcessLookupError, PermissionError):  # the second on macOS, for a group of zombies
                 os.killpg(process.pid, number)
         if self._process is not None and self.running and not self._together:
             self._process.send_signal(number)

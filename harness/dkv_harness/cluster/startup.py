@@ -11,8 +11,8 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
-from pathlib import Path
 
+from dkv import linux
 from dkv_harness.cluster import damage_log, moves, observe, ports, roster, security
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
@@ -34,7 +34,6 @@ NODES_PER_PROCESSOR = 10
 wants to see a quorum at work has enough of nine."""
 NODE_BYTES = 100 << 20
 """62 MiB at rest, and room for some data."""
-CONTAINER = Path("/sys/fs/cgroup")
 SERVE_S = 60.0
 """For the first write: generous, because a node that fails ends its process, and that is noticed at once."""
 VOTERS_S = 30.0
@@ -141,7 +140,7 @@ def _check_same(run_dir: RunDir, known: Roster, count: int | None, encrypted: bo
 def check_room(count: int) -> None:
     """Raises Refused for more new nodes than this machine can be expected to hold."""
     roster.check_count(count)
-    processors, free_bytes = len(os.sched_getaffinity(0)), _free_bytes()
+    processors, free_bytes = linux.processors(), linux.free_memory_bytes()
     if count > (most := room(processors, free_bytes)):
         raise Refused(
             f"{count} nodes are more than this machine can be expected to hold, which is {most}: {NODES_PER_PROCESSOR} "
@@ -153,17 +152,6 @@ def check_room(count: int) -> None:
 def room(processors: int, free_bytes: int) -> int:
     """How many nodes a machine holds; one can always be tried."""
     return max(1, min(processors * NODES_PER_PROCESSOR, free_bytes // NODE_BYTES))
-
-
-def _free_bytes() -> int:
-    """Memory that can be had without swapping: the machine's, or what a container may still take of it."""
-    told = dict(line.split(":") for line in Path("/proc/meminfo").read_text("ascii").splitlines())
-    free = int(told["MemAvailable"].split()[0]) << 10
-    try:
-        limit, used = ((CONTAINER / f"memory.{name}").read_text("ascii").strip() for name in ("max", "current"))
-        return free if limit == "max" else min(free, max(0, int(limit) - int(used)))
-    except (OSError, ValueError):  # no container, or one of another kind
-        return free
 
 
 def words_of(node_command: str) -> tuple[str, ...]:
@@ -389,10 +377,3 @@ def end(run_dir: RunDir, grace_s: float) -> list[str]:
             deadline += STOP_SLACK_S
         time.sleep(ATTEMPT_PAUSE_S)
     return killed
-
-
-def process_began() -> float:
-    """When this process was started (seconds since the epoch): the user's own stopwatch, interpreter included."""
-    ticks = int(Path("/proc/self/stat").read_text().rpartition(")")[2].split()[19])  # proc(5): starttime
-    age_s = time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK")
-    return time.time() - age_s

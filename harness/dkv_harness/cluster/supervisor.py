@@ -19,9 +19,10 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
+from dkv import linux
 from dkv_harness.cluster import ports, roster
 from dkv_harness.cluster.control import LINE_BYTES_MAX
-from dkv_harness.cluster.process import Child, die_with_parent
+from dkv_harness.cluster.process import Child
 from dkv_harness.cluster.roster import Node, Roster
 from dkv_harness.cluster.rundir import RunDir, find
 from dkv_harness.errors import HarnessError, Refused, describe_exit, explained
@@ -128,7 +129,7 @@ class Supervisor:
         """Start every node, then serve verbs until ``down`` or SIGTERM, or until it is abandoned."""
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, self._done.set)
-        # By SIGCHLD, not by pidfd_open, which older kernels, some builds of Python and some sandboxes do not have.
+        # By SIGCHLD, which every system has.
         loop.add_signal_handler(signal.SIGCHLD, self._reap)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])  # whoever started us may have blocked it
         self._run_dir.control.unlink(missing_ok=True)  # of a supervisor that was killed; ours is the lock
@@ -336,14 +337,14 @@ def main() -> None:
     parser.add_argument("--parent", type=int, help="die with this process")
     parser.add_argument("--allowed-hosts", default="", help="the names that nodes take in Host")
     arguments = parser.parse_args()
-    if arguments.parent is not None:
-        die_with_parent(arguments.parent)()
+    if arguments.parent is not None and (die_with_parent := linux.parent_death_signal()):
+        die_with_parent()
     run_dir = find(arguments.dir)
     cluster = run_dir.load()
     if cluster is None or (lock := run_dir.take_lock()) is None:
         sys.exit(f"{run_dir.path}: no cluster.json, or another supervisor is at work")
     origin = os.getcwd()
-    os.chdir(run_dir.path)  # the socket is bound by a relative name: its address has room for 107 bytes
+    os.chdir(run_dir.path)  # the socket is bound by a relative name: its address has room for about 100 bytes
     try:
         asyncio.run(Supervisor(run_dir, cluster, origin, lock, arguments.parent, arguments.allowed_hosts).run())
     except OSError as error:  # a folder of a node that cannot be written, say: `up` shows this line

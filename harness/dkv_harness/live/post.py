@@ -163,5 +163,5 @@ class Post:
                 self._process.cpu_percent()
                 return
             self.memory_bytes, self.cpu_percent = self._process.memory_info().rss, self._process.cpu_percent()
-        except psutil.NoSuchProcess:
+        except psutil.Error:
             self.memory_bytes = self.cpu_percent = None

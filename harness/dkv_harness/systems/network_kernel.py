@@ -18,18 +18,17 @@ way. Clients and the harness speak from the hub, which is never cut.
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import functools
 import os
 import shutil
 import socket
 import subprocess
-import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NoReturn, TypeVar
 
+from dkv import linux
 from dkv_harness.cluster.roster import Place
 from dkv_harness.errors import Refused
 from dkv_harness.system import Link, Shape
@@ -77,7 +76,7 @@ def loss_script(losses: Mapping[Pair, float]) -> str:
     return "\n".join(lines) + "\n"
 
 
-# Network namespaces of this process's making, by the two system calls that Python has no function for (3.12 has).
+# Network namespaces of this process's making.
 #
 # A namespace lives as long as somebody is in it or holds its descriptor. Law: a thread that entered another namespace
 # ends there; it is never lent to anybody else.
@@ -85,20 +84,13 @@ def loss_script(losses: Mapping[Pair, float]) -> str:
 
 T = TypeVar("T")
 
-_CLONE_NEWNET = 0x40000000
-
-
-def unshare_network() -> None:
-    """Move this thread, and all that it starts from now on, into a fresh network namespace. Raises OSError."""
-    _call("unshare", _CLONE_NEWNET)
-
 
 def new_network() -> int:
     """A descriptor of a fresh, empty network namespace. OSError where the kernel does not allow it."""
 
     def leave_for_a_new_one() -> int:
-        unshare_network()
-        return os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
+        linux.unshare_network()
+        return linux.open_network()
 
     return _in_a_thread(leave_for_a_new_one)
 
@@ -107,26 +99,10 @@ def inside(network: int, function: Callable[[], T]) -> T:
     """What ``function`` returns or raises, called in that namespace: the sockets that it makes belong there."""
 
     def enter_and_call() -> T:
-        _call("setns", network, _CLONE_NEWNET)
+        linux.enter_network(network)
         return function()
 
     return _in_a_thread(enter_and_call)
-
-
-def path_of(network: int) -> str:
-    """Where other processes find it, while this one lives and keeps the descriptor open."""
-    return f"/proc/{os.getpid()}/fd/{network}"
-
-
-def own_number() -> int:
-    """Which network namespace this process is in."""
-    return os.stat("/proc/self/ns/net").st_ino
-
-
-def _call(name: str, *arguments: int) -> None:
-    if getattr(ctypes.CDLL(None, use_errno=True), name)(*arguments) != 0:
-        error = ctypes.get_errno()
-        raise OSError(error, f"{name}: {os.strerror(error)}")
 
 
 def _in_a_thread(function: Callable[[], T]) -> T:
@@ -143,7 +119,6 @@ def _in_a_thread(function: Callable[[], T]) -> T:
 
 TOOL_S = 10.0
 """For one ``ip`` or ``nft``, which takes 10 ms."""
-FORWARD = "/proc/sys/net/ipv4/ip_forward"
 _OUTSIDE = "DKV_HARNESS_OUTSIDE"
 """In the environment inside: the number of the namespace that we came from."""
 _TOOLS = {"unshare": "util-linux", "nsenter": "util-linux", "ip": "iproute2", "nft": "nftables"}
@@ -154,7 +129,7 @@ _TRIAL = f"""
 set -e
 ip link set lo up
 ip link add trial0 type veth peer name trial1
-echo 1 > {FORWARD}
+echo 1 > {linux.IP_FORWARD}
 nft -f - <<END
 {SETUP}
 {loss_script({("10.0.0.1", "10.0.0.2"): 0.5})}
@@ -166,7 +141,7 @@ unshare -n true
 
 def available() -> str | None:
     """None if it works on this machine, else why not and what would help. Tried, not guessed: takes 0.1 s."""
-    if sys.platform != "linux":
+    if not linux.has_networks():
         return "the kernel's network needs Linux"
     for tool, package in _TOOLS.items():
         if shutil.which(tool, path=_PATH) is None:
@@ -185,13 +160,13 @@ def enter_namespace(command: Sequence[str]) -> NoReturn:
     if (reason := available()) is not None:
         raise Refused(reason)
     flags = next(flags for flags in _ways_in() if _try(flags) is None)
-    environ = {**os.environ, _OUTSIDE: str(own_number())}
+    environ = {**os.environ, _OUTSIDE: str(linux.network_number())}
     os.execve(tool("unshare"), ["unshare", *flags, "--", *command], environ)
 
 
 def is_inside() -> bool:
     """Whether this process came through ``enter_namespace``: only then may it change what its network does."""
-    return os.environ.get(_OUTSIDE, "") not in ("", str(own_number()))
+    return linux.has_networks() and os.environ.get(_OUTSIDE, "") not in ("", str(linux.network_number()))
 
 
 def tool(name: str) -> str:
@@ -226,7 +201,7 @@ def _try(flags: Sequence[str]) -> str | None:
     return None if done.returncode == 0 else (done.stderr.strip().splitlines() or ["no reason given"])[-1]
 
 
-__all__ = ["KernelNetwork", "available", "enter_namespace", "is_inside", "unshare_network"]
+__all__ = ["KernelNetwork", "available", "enter_namespace", "is_inside"]
 
 HUB = "10.0.0.254"
 LOOKS, LOOK_S = 30, 0.01
@@ -246,7 +221,7 @@ class KernelNetwork:
         self._networks: dict[str, int] = {}
         self._teller = ThreadPoolExecutor(1, "nft")  # one: a later word must not overtake an earlier one
         run("ip", "-batch", "-", script=f"link set lo up\naddr add {HUB}/32 dev lo\n")
-        Path(FORWARD).write_text("1")
+        Path(linux.IP_FORWARD).write_text("1")
         run("nft", "-f", "-", script=SETUP)
 
     @property
@@ -267,7 +242,7 @@ class KernelNetwork:
         return self._networks[name]
 
     def _wire(self, name: str) -> None:
-        address, hub_side, path = self.addresses[name], f"hub-{name}", path_of(self._networks[name])
+        address, hub_side, path = self.addresses[name], f"hub-{name}", linux.path_of_network(self._networks[name])
         outside = (
             f"link add {hub_side} type veth peer name eth0 netns {path}",
             f"link set {hub_side} up",
@@ -284,7 +259,7 @@ class KernelNetwork:
         run(*self._entry(name), tool("ip"), "-batch", "-", script="\n".join(inside) + "\n")
 
     def _entry(self, name: str) -> list[str]:
-        return [tool("nsenter"), f"--net={path_of(self._networks[name])}", "--"]
+        return [tool("nsenter"), f"--net={linux.path_of_network(self._networks[name])}", "--"]
 
     async def cut(self, links: Sequence[Link]) -> None:
         """See ``base.Network``; one ``nft`` whatever the number of links (about 10 ms)."""

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from dkv.node.large_pages import PAGE_BYTES, STATE_BYTES_MIN, LargePages, heap_ranges, move_heap
+from dkv.linux import LARGE_PAGE_BYTES, heap_ranges, move_heap
+from dkv.node.large_pages import STATE_BYTES_MIN, LargePages
 
 MAPS = """\
 5590c0000000-5590c0601000 r-xp 00000000 08:01 131 /usr/bin/python3.11
@@ -65,7 +66,7 @@ def test_linux_does_it() -> None:
     rows = [bytes(100) + number.to_bytes(4) for number in range(100_000)]
     before = large_bytes()
     move_heap()
-    assert large_bytes() >= before + 2 * PAGE_BYTES
+    assert large_bytes() >= before + 2 * LARGE_PAGE_BYTES
     assert [row[100:] for row in rows] == [number.to_bytes(4) for number in range(100_000)]
 
 

@@ -62,7 +62,7 @@ def test_what_the_kernel_gives_away(port_range: str, reserved: str, given: set[i
 def test_default_ports_are_none_that_linux_gives_away() -> None:
     blocks = range(0, ports.LOW_OFFSET_MAX + 1, ports.OFFSET_STEP)
     low = {port for offset in blocks for number in (1, roster.NODES_MAX) for port in ports.ports_of(number, offset)}
-    assert max(low) < ports.LINUX_EPHEMERAL.start
+    assert max(low) < ports.USUAL_EPHEMERAL.start
 
 
 def test_no_port_is_anybody_elses() -> None:

@@ -15,6 +15,7 @@ from dkv_harness.systems.dkv import HookNetwork
 from dkv_harness.systems.fault_port import FaultPorts
 from dkv_harness.systems.network_kernel import KernelNetwork
 
+from dkv import linux
 from tests.harness.fake_fault_port import FakeFaultPort
 
 TRIAL_S = 90.0
@@ -26,7 +27,7 @@ def run_trial(*entry: str) -> dict[str, object]:
     trial = Path(__file__).with_name("kernel_trial.py")
     environ = {**os.environ, "PYTHONPATH": str(ROOT)}
     if entry:
-        environ["DKV_HARNESS_OUTSIDE"] = str(network_kernel.own_number())
+        environ["DKV_HARNESS_OUTSIDE"] = str(linux.network_number())
     command = [*entry, sys.executable, str(trial)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=TRIAL_S, env=environ, check=False)
     assert done.returncode == 0, done.stderr

@@ -1,0 +1,308 @@
+"""What is Linux's own, with what other systems get instead. The rest of dkv and its testbed needs only POSIX.
+
+Each function looks for the call or file that it needs and not at the system's name, because sandboxes and some builds
+of Python lack them on Linux too. ``ctypes`` and ``psutil`` are imported where they are used: a node starts without.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import functools
+import os
+import signal
+import socket
+import struct
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+from typing import Any, Final
+
+
+@functools.cache
+def _libc(name: str) -> Any:
+    """A function of the C library, None if there is none of that name."""
+    import ctypes
+
+    return getattr(ctypes.CDLL(None, use_errno=True), name, None)
+
+
+def _call(name: str, *arguments: object) -> int:
+    """Call a function of the C library. Raises OSError if it fails or is not there."""
+    import ctypes
+
+    if _libc(name) is None:
+        raise OSError(errno.ENOSYS, f"{name} needs Linux")
+    if (result := int(_libc(name)(*arguments))) < 0:
+        raise OSError(ctypes.get_errno(), f"{name}: {os.strerror(ctypes.get_errno())}")
+    return result
+
+
+def _read(path: Path) -> str:
+    try:
+        return os.fsdecode(path.read_bytes()).strip()
+    except OSError:
+        return ""
+
+
+# ---- Files
+
+_F_FULLFSYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
+_UNSUPPORTED: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY)
+
+
+def sync(descriptor: int) -> None:
+    """Make a file or a directory durable. On macOS ``fsync`` leaves it in the drive's cache, and F_FULLFSYNC does not.
+
+    Only a file system without F_FULLFSYNC gets ``fsync``: after an I/O error a second flush could report a success.
+    """
+    if _F_FULLFSYNC is not None:
+        try:
+            fcntl.fcntl(descriptor, _F_FULLFSYNC)
+            return
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:
+                raise
+    os.fsync(descriptor)
+
+
+sync_data: Callable[[int], None] = getattr(os, "fdatasync", sync) if _F_FULLFSYNC is None else sync
+"""The same without the file's times, which would take a second write to the disk."""
+
+
+def release_pages(descriptor: int, offset: int = 0, size_bytes: int = 0) -> None:
+    """Begin to write these pages of a file out, without waiting, and drop the clean ones. Elsewhere nothing happens."""
+    if hasattr(os, "posix_fadvise"):
+        os.posix_fadvise(descriptor, offset, size_bytes, os.POSIX_FADV_DONTNEED)
+
+
+def path_of_descriptor(descriptor: int) -> Path | None:
+    """A short path of what this process has open; None without ``/proc``."""
+    path = Path(f"/proc/self/fd/{descriptor}")
+    return path if path.exists() else None
+
+
+# ---- Sockets
+
+
+def keep_alive(sock: Any, idle_s: int, interval_s: int, probes: int) -> None:
+    """Have the kernel probe a silent connection. What the system cannot be told stays at its default."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # the name on macOS
+    for name, value in ((idle, idle_s), ("TCP_KEEPINTVL", interval_s), ("TCP_KEEPCNT", probes)):
+        if hasattr(socket, name):
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def give_up_after(sock: Any, unacknowledged_ms: int) -> None:
+    """End a connection whose data is not acknowledged for so long. Elsewhere the kernel's own limit ends it, later."""
+    if hasattr(socket, "TCP_USER_TIMEOUT"):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unacknowledged_ms)
+
+
+def bind_abstract(name: str) -> socket.socket:
+    """A unix socket that holds ``name`` and has no file. Raises OSError: EADDRINUSE if the name is taken, and another
+    number where there are no such sockets."""
+    holder = socket.socket(socket.AF_UNIX)
+    try:
+        holder.bind(f"\0{name}")
+    except OSError:
+        holder.close()
+        raise
+    return holder
+
+
+@functools.cache
+def shares_bound_ports() -> bool:
+    """Whether a server can bind a port to which another socket is bound without listening. The BSDs refuse that."""
+    with socket.socket() as first, socket.socket() as second:
+        for each in (first, second):
+            each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            first.bind(("127.0.0.1", 0))
+            second.bind(first.getsockname())
+        except OSError:
+            return False
+    return True
+
+
+def source_port_settings() -> tuple[str, str]:
+    """The range from which connections get their ports, and its exceptions; empty where the kernel does not tell."""
+    settings = Path("/proc/sys/net/ipv4")
+    return _read(settings / "ip_local_port_range"), _read(settings / "ip_local_reserved_ports")
+
+
+# ---- Clocks
+
+_BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+
+
+def boot_time() -> float:
+    """Seconds that run on while the machine sleeps. On macOS CLOCK_MONOTONIC does, and ``time.monotonic`` does not."""
+    return time.clock_gettime(_BOOT_CLOCK)
+
+
+def has_timers() -> bool:
+    """Whether ``open_timer`` works here."""
+    return _libc("timerfd_create") is not None
+
+
+def open_timer(period_ns: int) -> int:
+    """A descriptor that becomes readable at once and then every ``period_ns`` (timerfd). Raises OSError."""
+    descriptor = _call("timerfd_create", time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
+    # struct itimerspec: the interval, then the first expiration, each as seconds and nanoseconds
+    _call("timerfd_settime", descriptor, 0, struct.pack("qqqq", *divmod(period_ns, 10**9), 0, 1), None)
+    return descriptor
+
+
+# ---- Processes
+
+_PR_SET_PDEATHSIG: Final = 1
+
+
+def parent_death_signal() -> Callable[[], bool] | None:
+    """A call after which the kernel kills the caller when the thread that forked it ends; None where there is none.
+
+    The call says whether it worked. It imports nothing, so it may be made between fork and exec.
+    """
+    prctl, kill = _libc("prctl"), int(signal.SIGKILL)
+    return None if prctl is None else lambda: bool(prctl(_PR_SET_PDEATHSIG, kill, 0, 0, 0) == 0)
+
+
+def open_process(pid: int) -> int | None:
+    """A descriptor that becomes readable when the process ends; None where there are none. Raises
+    ProcessLookupError."""
+    try:
+        return os.pidfd_open(pid)
+    except ProcessLookupError:
+        raise
+    except (AttributeError, OSError):
+        return None
+
+
+def has_ended(child_pid: int) -> bool:
+    """Whether this child has ended. It is not reaped, so its id stays its own."""
+    if hasattr(os, "waitid"):  # on macOS from Python 3.13 on
+        return os.waitid(os.P_PID, child_pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
+    import psutil
+
+    try:
+        return bool(psutil.Process(child_pid).status() == psutil.STATUS_ZOMBIE)
+    except psutil.NoSuchProcess:
+        return True
+
+
+def process_began() -> float:
+    """When this process was started, in seconds since the epoch. On Linux psutil's answer may be a second off."""
+    if stat := _read(Path("/proc/self/stat")):
+        ticks = int(stat.rpartition(")")[2].split()[19])  # proc(5): starttime
+        return time.time() - (boot_time() - ticks / os.sysconf("SC_CLK_TCK"))
+    import psutil
+
+    return float(psutil.Process().create_time())
+
+
+def processors() -> int:
+    """How many processors this process may use; elsewhere, how many the machine has."""
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+# ---- Memory
+
+LARGE_PAGE_BYTES: Final = 2 * 1024 * 1024
+_MADV_COLLAPSE: Final = 25
+
+
+def memory_limits(root: Path = Path("/")) -> list[int]:
+    """The limits in bytes that a container or a systemd unit sets for this process. Elsewhere there are none."""
+    return [int(text) for text in map(_read, _limit_files(root)) if text.isdecimal() and int(text)]
+
+
+def _limit_files(root: Path) -> Iterator[Path]:
+    """Those of this process's cgroup and of all above it, because each of them binds. A container may see its own
+    cgroup at the top, whatever the path says. Without a limit, version 2 has "max" there, and version 1 a huge number.
+    """
+    top = root / "sys/fs/cgroup"
+    for line in _read(root / "proc/self/cgroup").splitlines() or ("0::/", "1:memory:/"):
+        controllers, _, path = line.partition(":")[2].partition(":")
+        own = PurePosixPath(path.lstrip("/"))
+        for group in (own, *own.parents):
+            if not controllers:
+                # Beyond memory.high the kernel slows a process down so much that the others take it for dead.
+                yield from (top / group / "memory.max", top / group / "memory.high")
+            elif "memory" in controllers.split(","):
+                yield top / "memory" / group / "memory.limit_in_bytes"
+
+
+def free_memory_bytes() -> int:
+    """Memory that can be had without swapping: the machine's, or what a container may still take of it."""
+    if available := _read(Path("/proc/meminfo")).partition("MemAvailable:")[2].split():
+        free = int(available[0]) << 10
+    else:
+        import psutil
+
+        free = int(psutil.virtual_memory().available)
+    limit, used = (_read(Path(f"/sys/fs/cgroup/memory.{name}")) for name in ("max", "current"))
+    return min(free, max(0, int(limit) - int(used))) if limit.isdecimal() and used.isdecimal() else free
+
+
+def move_heap() -> None:
+    """Move the process's data into large pages. It blocks, about a second for 200 MB. Raises ``OSError`` where there
+    are none."""
+    import ctypes
+
+    path = Path("/sys/kernel/mm/transparent_hugepage/enabled")
+    if not (setting := _read(path)) or "[never]" in setting:
+        raise OSError(f"{path} says never" if setting else "this system has no transparent huge pages")
+    for first, last in heap_ranges(Path("/proc/self/maps").read_text()):
+        with suppress(OSError):  # An error of one range (freed meanwhile, no large page left) is none of the others'.
+            _call("madvise", ctypes.c_void_p(first), ctypes.c_size_t(last - first), _MADV_COLLAPSE)
+
+
+def heap_ranges(maps: str) -> Iterator[tuple[int, int]]:
+    """What ``/proc/self/maps`` says → from where to where there are whole large pages of the process's own data."""
+    for line in maps.splitlines():
+        addresses, rights, _, _, inode, *name = line.split(maxsplit=5)
+        if rights != "rw-p" or inode != "0" or name not in ([], ["[heap]"]):
+            continue
+        first, last = (int(address, 16) for address in addresses.split("-"))
+        first, last = -(-first // LARGE_PAGE_BYTES) * LARGE_PAGE_BYTES, last // LARGE_PAGE_BYTES * LARGE_PAGE_BYTES
+        if first < last:
+            yield first, last
+
+
+# ---- Network namespaces, for which there is no substitute
+
+_CLONE_NEWNET: Final = 0x40000000
+IP_FORWARD: Final = "/proc/sys/net/ipv4/ip_forward"
+
+
+def has_networks() -> bool:
+    """Whether the system has network namespaces. The functions below raise OSError where it has none."""
+    return Path("/proc/self/ns/net").exists()
+
+
+def unshare_network() -> None:
+    """Move this thread, and all that it starts from now on, into a fresh network namespace."""
+    _call("unshare", _CLONE_NEWNET)
+
+
+def open_network() -> int:
+    """A descriptor of this thread's network namespace."""
+    return os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
+
+
+def enter_network(network: int) -> None:
+    """Move this thread into the namespace of that descriptor."""
+    _call("setns", network, _CLONE_NEWNET)
+
+
+def path_of_network(network: int) -> str:
+    """Where other processes find the namespace, while this one lives and keeps the descriptor open."""
+    return f"/proc/{os.getpid()}/fd/{network}"
+
+
+def network_number() -> int:
+    """Which network namespace this process is in."""
+    return os.stat("/proc/self/ns/net").st_ino

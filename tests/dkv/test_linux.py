@@ -1,0 +1,35 @@
+"""What other systems get in place of Linux's calls."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+from contextlib import nullcontext
+from unittest import mock
+
+import pytest
+
+from dkv import linux
+
+
+@pytest.mark.parametrize(("error", "plain_syncs"), [(None, 0), (errno.ENOTSUP, 1), (errno.EIO, 0)])
+def test_a_full_sync_gives_way_only_where_it_is_not_supported(
+    monkeypatch: pytest.MonkeyPatch, error: int | None, plain_syncs: int
+) -> None:
+    monkeypatch.setattr(linux, "_F_FULLFSYNC", 51)
+    with (
+        mock.patch("fcntl.fcntl", side_effect=error and OSError(error, os.strerror(error))) as full,
+        mock.patch("os.fsync") as plain,
+        pytest.raises(OSError) if error == errno.EIO else nullcontext(),
+    ):
+        linux.sync(7)
+    full.assert_called_once_with(7, 51)
+    assert plain.call_count == plain_syncs
+
+
+def test_keep_alive_goes_by_the_name_that_the_system_has(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(socket, "TCP_KEEPIDLE", raising=False)
+    monkeypatch.setattr(socket, "TCP_KEEPALIVE", 16, raising=False)
+    linux.keep_alive(sock := mock.Mock(), idle_s=5, interval_s=1, probes=3)
+    sock.setsockopt.assert_any_call(socket.IPPROTO_TCP, 16, 5)
