@@ -47,7 +47,7 @@ _OUTLASTED: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUI
 
 def now() -> float:
     """The clock of ``dkv.client.locks``, which all processes of a machine share."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
 def schedule(held_until: float, ttl_s: float) -> tuple[float, float]:

@@ -13,7 +13,6 @@ from __future__ import annotations
 import os
 import socket
 import threading
-import time
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from types import TracebackType
@@ -22,6 +21,7 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
+from dkv import linux
 from dkv.client import arguments
 from dkv.client.calls import Call
 from dkv.client.protocol import Garbage, Reply, Request
@@ -52,11 +52,7 @@ PATIENCE_S: Final = 5.0
 """For an answer, beside the time that is waited for the lock."""
 
 
-def _boot_time() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
-
-
-now: Callable[[], float] = _boot_time if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
+now: Callable[[], float] = linux.boot_time
 """Seconds that run on in suspend, where the system can tell them."""
 
 
