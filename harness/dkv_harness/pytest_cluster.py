@@ -316,7 +316,7 @@ class ClusterUnderTest(ABC):
         if check.validity is not Validity.INVALID:
             return check
         suspicion = unrecorded_writer(self._witness.events, check.key, addresses_known=self._addresses_known)
-        return replace(check, sentence=f"{check.sentence}. {suspicion}") if suspicion else check
+        return replace(check, sentence=f"{check.sentence.rstrip('.')}. {suspicion}") if suspicion else check
 
     def _decided(self, found: list[Check]) -> Verdict:
         events = list(self._witness.events)

@@ -80,6 +80,8 @@ if sys.platform == "linux":
             vars(module).pop(name, None)
             if name in getattr(module, "__all__", ()):
                 module.__all__.remove(name)
+    if hasattr(os, "process_cpu_count"):  # as `os` defines it without sched_getaffinity
+        os.process_cpu_count = os.cpu_count
     fcntl.F_FULLFSYNC, fcntl.fcntl = F_FULLFSYNC, with_full_sync
     os.stat, os.lstat, os.listdir = map(hiding, (os.stat, os.lstat, os.listdir))
     sys.addaudithook(audit)
