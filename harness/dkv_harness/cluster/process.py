@@ -6,7 +6,6 @@ Signals go only to a child that was not yet reaped, so its process id cannot hav
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import os
 import signal
 import subprocess
@@ -15,30 +14,37 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from dkv import linux
+
 LOOK_S = 0.05
 """Between two looks at a process whose end nobody tells."""
-_PR_SET_PDEATHSIG = 1
-_NOT_FOR_NODES = frozenset(
-    {"DKV_JOIN", "DKV_FAULT_PORT", "DKV_GOSSIP_KEY", "DKV_GOSSIP_LABEL", "DKV_TLS_CA", "DKV_TOKEN_FILE"}
-)
+_orphans: subprocess.Popen[bytes] | None = None
 
 
 def die_with_parent(parent_pid: int) -> Callable[[], None]:
-    """A ``preexec_fn``: the kernel kills the child with SIGKILL when its parent ends, in whatever way.
+    """A ``preexec_fn``: the child gets SIGKILL when its parent ends, in whatever way.
 
-    The kernel ties this to the parent's *thread* that forked: fork from a thread that lives as long as the process (the
-    main one). Nothing here imports or allocates between fork and exec but the two calls.
+    Linux ties this to the parent's *thread* that forked: fork from a thread that lives as long as the process (the
+    main one). Elsewhere ``orphans.py`` does the killing. Nothing here imports between fork and exec.
     """
-    prctl = ctypes.CDLL(None, use_errno=True).prctl
-    kill = int(signal.SIGKILL)
+    arrange = linux.parent_death_signal() or _telling_orphans()
 
     def in_the_child() -> None:
-        if prctl(_PR_SET_PDEATHSIG, kill, 0, 0, 0) != 0:
-            os._exit(1)
-        if os.getppid() != parent_pid:  # the parent died before the line above: nobody would tell us any more
+        if not arrange() or os.getppid() != parent_pid:  # If the parent died first, nobody would tell us any more.
             os._exit(1)
 
     return in_the_child
+
+
+def _telling_orphans() -> Callable[[], bool]:
+    """Start ``orphans.py`` unless it runs. Returns the call by which a child makes itself known there."""
+    global _orphans
+    if _orphans is None or _orphans.poll() is not None:
+        program = [sys.executable, "-P", str(Path(__file__).with_name("orphans.py"))]
+        _orphans = subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, start_new_session=True)
+    assert _orphans.stdin is not None, "the pipe was asked for"
+    pipe = _orphans.stdin.fileno()
+    return lambda: os.write(pipe, b"%d\n" % os.getpid()) > 0
 
 
 def module_command(name: str) -> tuple[str, ...]:
@@ -50,6 +56,11 @@ def module_command(name: str) -> tuple[str, ...]:
     return (sys.executable, *(() if in_checkout else ("-P",)), "-m", name)
 
 
+def without_settings(environ: Mapping[str, str]) -> dict[str, str]:
+    """The environment without ``DKV_*``: a user's variables are meant for a client or a node of another cluster."""
+    return {name: value for name, value in environ.items() if not name.startswith("DKV_")}
+
+
 def watch(pid: int, on_end: Callable[[], None]) -> Callable[[], object] | None:
     """Have ``on_end`` called on the running loop when this process, which need be no child, has ended.
 
@@ -57,10 +68,10 @@ def watch(pid: int, on_end: Callable[[], None]) -> Callable[[], object] | None:
     """
     loop = asyncio.get_running_loop()
     try:
-        descriptor = os.pidfd_open(pid)
+        descriptor = linux.open_process(pid)
     except ProcessLookupError:
         return None
-    except (AttributeError, OSError):  # a kernel before 5.3, a Python that was built for one, a sandbox
+    if descriptor is None:
         looking = loop.create_task(_until_gone(pid, on_end))
         return looking.cancel
     loop.add_reader(descriptor, on_end)
@@ -73,9 +84,10 @@ def watch(pid: int, on_end: Callable[[], None]) -> Callable[[], object] | None:
 
 
 async def _until_gone(pid: int, on_end: Callable[[], None]) -> None:
-    directory = Path(f"/proc/{pid}")
-    while await asyncio.to_thread(directory.exists):  # noqa: ASYNC110 - nobody tells
-        await asyncio.sleep(LOOK_S)
+    with suppress(ProcessLookupError, PermissionError):  # the second: another user's process has got its id
+        while True:
+            os.kill(pid, 0)
+            await asyncio.sleep(LOOK_S)
     on_end()
 
 
@@ -93,8 +105,7 @@ class Child:
         self.log_start = self.log_end = 0
         """Bytes of the log between which the last life wrote; the end is known when it is over."""
         self._log, self._out, self._cwd = log, out, cwd
-        self._environment = {name: value for name, value in os.environ.items() if name not in _NOT_FOR_NODES}
-        self._environment.update(environment)
+        self._environment = {**without_settings(os.environ), **environment}
         self._process: subprocess.Popen[bytes] | None = None
         self._together: list[subprocess.Popen[bytes]] = []
         self._on_end: Callable[[Child], None] = lambda _: None
@@ -110,10 +121,7 @@ class Child:
         return self._process.pid if self._process is not None and self.running else None
 
     def start(self, command: Sequence[str], on_end: Callable[[Child], None]) -> None:
-        """Start the process; ``on_end`` is called by ``reap`` when it has ended. Must not be running.
-
-        What decides who may found a cluster, join it or be broken is kept from its environment: only the roster does.
-        """
+        """Start the process; ``on_end`` is called by ``reap`` when it has ended. Must not be running."""
         self._begin(command, self._out, on_end)
 
     def start_together(self, commands: Sequence[Sequence[str]], on_end: Callable[[Child], None]) -> None:
@@ -151,8 +159,8 @@ class Child:
     def _reap_together(self) -> int | None:
         """The exit code of the process that ended the node. After SIGTERM the first one is given its time."""
         for process in self._together[:1] if self.asked == "stop" else self._together:
-            # WNOWAIT leaves it unreaped, so that the number of its group is still its own when the group is killed.
-            if os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None:
+            # It stays unreaped, so that the number of its group is still its own when the group is killed.
+            if linux.has_ended(process.pid):
                 self.signal(signal.SIGKILL)
                 while self._together:
                     self._together.pop().wait()
@@ -174,7 +182,7 @@ class Child:
     def signal(self, number: int) -> None:
         """Send a signal to the living process; nothing if it has ended."""
         for process in self._together:
-            with suppress(ProcessLookupError):
+            with suppress(ProcessLookupError, PermissionError):  # the second on macOS, for a group of zombies
                 os.killpg(process.pid, number)
         if self._process is not None and self.running and not self._together:
             self._process.send_signal(number)
