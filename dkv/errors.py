@@ -108,6 +108,13 @@ class WrongCluster(DkvError):
     code, status, retryable = "WRONG_CLUSTER", 421, True
 
 
+class ClusterReplaced(WrongCluster, BadRequest):
+    """Raised by watches only: another cluster answers where the watched one did. Nodes refuse such a watch with the
+    error of either base class, so whoever catches one of them catches this too."""
+
+    retryable = False
+
+
 class RouteNotFound(DkvError):
     """No resource has this path."""
 

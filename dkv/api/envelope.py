@@ -1,8 +1,9 @@
 """Replies in their envelope: the headers that all of them carry, and the one border where errors become HTTP.
 
 Law: every status but 2xx and 304 has a JSON body with ``error``, ``code``, ``outcome``, ``retryable``, ``request_id``,
-and ``leader`` where it is known; no 2xx has an error in it. What did not mutate anything is never ``unknown``. No reply
-may be kept by a cache, which would answer linearizable reads with what once was so.
+and ``leader`` where it is known; no 2xx has an error in it, but for the last event of a watch. What did not mutate
+anything is never ``unknown``. No reply may be kept by a cache, which would answer linearizable reads with what once was
+so.
 """
 
 from __future__ import annotations
@@ -16,9 +17,10 @@ from typing import Any, Final
 import msgspec
 
 from dkv import slots
+from dkv.api.events import is_event_source, put_off
 from dkv.api.exchange import Exchange
-from dkv.api.response import JSON, Response
-from dkv.errors import DkvError, LeaderHint, NoLeader, NotLeader, Outcome, Unauthorized
+from dkv.api.response import EVENTS, JSON, Response
+from dkv.errors import DkvError, LeaderHint, NoLeader, NotLeader, Outcome, Unauthorized, WrongCluster
 from dkv.levels import Level
 from dkv.store.contract import View
 
@@ -86,6 +88,8 @@ class Envelope:
         """An error's status, headers and body. ``extra``: header lines."""
         if isinstance(error, NotLeader) and not self._leads_elsewhere(error.leader):
             error = NoLeader("This node is not the leader, and does not know yet which one is. Nothing was done.")
+        if error.retryable and is_event_source(exchange) and not isinstance(error, WrongCluster):
+            return self.reply(exchange, put_off(error), content_type=EVENTS, close=True)
         document: dict[str, Any] = {
             "error": error.message,
             "code": error.code,

@@ -16,6 +16,7 @@ from dkv.errors import BadRequest, SlowRequest, TooLarge
 from dkv.meters import RouteMeter
 
 # istr: header lookups that need not fold their case again.
+ACCEPT: Final = istr("Accept")
 TIMEOUT: Final = istr("X-DKV-Timeout")
 MIN_INDEX: Final = istr("X-DKV-Min-Index")
 IDEMPOTENCY_KEY: Final = istr("Idempotency-Key")

@@ -15,6 +15,7 @@ from typing import Final
 import httptools
 
 from dkv.api.exchange import (
+    ACCEPT,
     AUTHORIZATION,
     CLUSTER,
     CONTENT_TYPE,
@@ -44,6 +45,7 @@ ROUTED: Final = {("POST", b"/v1/txn"): True, ("GET", b"/v1/kv"): False}
 _VALUED: Final = {
     bytes(name.lower(), "ascii"): name
     for name in (
+        ACCEPT,
         AUTHORIZATION,
         CLUSTER,
         CONTENT_TYPE,

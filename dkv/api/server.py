@@ -172,7 +172,10 @@ class ApiServer:
         self._forwarder = Forwarder(self._clock, egress or Egress())
         self._kv = KeyValueRoutes(store, guard, self._envelope, self._limits)
         self._locks = LockRoutes(store, guard, self._envelope, self._limits, self._admission, self._clock)
-        self._watches = WatchRoutes(store, guard, operations, self._envelope, self._limits)
+        forwards = on_follower is OnFollower.FORWARD
+        self._watches = WatchRoutes(
+            store, guard, operations, self._envelope, self._limits, self._clock, egress or Egress(), forwards=forwards
+        )
         self._routes = Routes(self._resources(metrics), metrics)
         self._hot = (
             HotRoutes(self._kv, self._watches, self._handling, guard, store, metrics, self._clock, self._serve)

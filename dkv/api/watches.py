@@ -2,38 +2,41 @@
 
 Whoever begins to watch leaves the lane, or aiohttp, for good: what remains of its connection is a ``Stream``, without a
 task, a queue or a place among the requests. Who is told what, and when, is decided in ``dkv.store.watchers``.
+
+Invariant: a node that ends a stream says why, and it ends all of them when it may be missing changes.
 """
 
 from __future__ import annotations
 
 import asyncio
 import socket
-from base64 import b64encode
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
 from functools import partial
 from typing import Final
 from urllib.parse import urlencode
 
-import msgspec
-
 from dkv.api.connection import Places
 from dkv.api.envelope import Envelope
-from dkv.api.exchange import AUTHORIZATION, Exchange
+from dkv.api.events import EventStream, end_event, is_event_source
+from dkv.api.exchange import AUTHORIZATION, FORWARDED_BY, ORIGIN, Exchange
 from dkv.api.guard import Guard
 from dkv.api.limits import Limits
+from dkv.api.peer_calls import Egress
 from dkv.api.plans import WATCH, WATCH_TARGET, WatchPlan, plan_watch
-from dkv.api.replies import BASE64
+from dkv.api.relays import RELAYS_MAX, Relay, last_id
 from dkv.api.response import EVENTS, Response, StreamedResponse
 from dkv.api.routes import Need, Resource
+from dkv.clock import Clock
 from dkv.errors import Busy, Compacted, DkvError, HistoryElsewhere, ShuttingDown
-from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, row_of, whole
+from dkv.kv.history import whole
 from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import FutureTicket
 from dkv.slots import HOME
 from dkv.store.contract import Operations, Store
 from dkv.store.feed import Feed
-from dkv.store.merge import Cursor, Told
-from dkv.store.watchers import BEAT_S, Cohort, Watchers
+from dkv.store.merge import Cursor
+from dkv.store.watchers import BEAT_S, HEARTBEAT_S, STUCK_S, Cohort, Watchers
 
 SEND_BUFFER_BYTES: Final = 64 * 1024
 """In the kernel, for each watcher; by itself it would take 4 MB for one that stopped reading."""
@@ -41,86 +44,8 @@ SEND_BUFFER_BYTES: Final = 64 * 1024
 DEAD_MS: Final = 30_000
 """After so long without a word from the other machine the kernel gives the connection up."""
 
-CHUNK_BYTES: Final = 64 * 1024
-"""Of events in one write; one event may be larger."""
-
-RETRY_MS: Final = 500
-"""When a browser is to come back after its connection ended; by itself it would wait for seconds."""
-
-
-# Words
-
-
-class Event(msgspec.Struct, gc=False, omit_defaults=True):
-    """``kind``: set, delete, expire, or delete_prefix, whose ``key`` is the prefix. ``val`` is there for a set;
-    ``encoding`` and ``type`` mark a value that is bytes, as in ``replies``. ``revision``: of the entry that did it."""
-
-    kind: str
-    key: str
-    revision: int
-    val: str | msgspec.UnsetType = msgspec.UNSET
-    encoding: str | msgspec.UnsetType = msgspec.UNSET
-    type: str | msgspec.UnsetType = msgspec.UNSET
-
-
-class End(msgspec.Struct, gc=False):
-    """Why the stream ends here, in the words of every refusal."""
-
-    error: str
-    code: str
-    retryable: bool = True
-
-
-_encode: Final = msgspec.json.Encoder().encode
-_ENDS: Final = {DELETED: "delete", EXPIRED: "expire", CLEARED: "delete_prefix"}
-
-
-class EventStream:
-    """``dkv.store.watchers.Wording`` in the format of HTML's ``EventSource``. An id without data is a place to go on
-    from, and no event."""
-
-    def __init__(self, token: Callable[[Cursor], str]) -> None:
-        self._token = token
-
-    def beginning(self, place: Cursor) -> bytes:
-        return b"retry: %d\n%s" % (RETRY_MS, self.progress(place))
-
-    def changes(self, changes: Sequence[Told]) -> tuple[bytes, int]:
-        parts: list[bytes] = []
-        size_bytes = 0
-        for change, cursor in changes:
-            parts.append(b"id: %s\ndata: %s\n\n" % (self._token(cursor).encode(), _encode(_event(change))))
-            size_bytes += len(parts[-1])
-            if size_bytes >= CHUNK_BYTES:
-                break
-        return b"".join(parts), len(parts)
-
-    def progress(self, place: Cursor) -> bytes:
-        return b": alive\nid: %s\n\n" % self._token(place).encode()
-
-    def behind(self, place: Cursor) -> bytes:
-        text = (
-            "This node does not keep any more what came next: you read too slowly, or it was given a newer state. Come "
-            "back with the last id; a node that has it will go on, or else you are told that changes were missed."
-        )
-        return self.progress(place) + self.end(Compacted(text))
-
-    def farewell(self, place: Cursor | None) -> bytes:
-        end = self.end(ShuttingDown("This node is shutting down. Come back with the last id, at any other."))
-        return end if place is None else self.progress(place) + end
-
-    def end(self, error: DkvError, *, retryable: bool = True) -> bytes:
-        return b"event: end\ndata: %s\n\n" % _encode(End(error.message, error.code, retryable))
-
-
-def _event(change: Change) -> Event:
-    ended = _ENDS.get(change.record)
-    if ended is not None:
-        return Event(ended, change.key, change.place.index)
-    row = row_of(change)
-    if isinstance(row.value, bytes):
-        return Event("set", change.key, row.revision, b64encode(row.value).decode(), BASE64, "bytes")
-    return Event("set", change.key, row.revision, row.value)
+HEARTBEAT_HEADER: Final = "X-DKV-Heartbeat"
+"""The seconds between two signs of life, from which a client knows when a connection is dead."""
 
 
 # Connections
@@ -166,13 +91,16 @@ class Stream(asyncio.Protocol):
 class Streams:
     """All watchers of one node, and what drives them between the turns."""
 
-    def __init__(self, guard: Guard) -> None:
-        self._guard, self._grants = guard, guard.grants()
+    def __init__(self, guard: Guard, clock: Clock) -> None:
+        self._guard, self._grants, self._clock = guard, guard.grants(), clock
         self.places = Places(0)
         """The server's, once it listens."""
         self._watchers: Watchers | None = None
         self._words: EventStream
+        self._feed: Feed
         self._open: set[Stream] = set()
+        self._relayed: dict[Stream, tuple[asyncio.Task[None], asyncio.Event]] = {}
+        """Streams that are filled from another node: the task that does it, and what is set when the client reads."""
         self._is_closing = False
         self._soon: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -180,10 +108,12 @@ class Streams:
     def __len__(self) -> int:
         return len(self._open)
 
-    def check_room(self) -> None:
+    def check_room(self, *, for_relay: bool = False) -> None:
         """Raises ``Busy`` or ``ShuttingDown``."""
         if self._is_closing:
             raise ShuttingDown("This node is shutting down; watch at another one.", retry_after_s=1.0)
+        if for_relay and len(self._relayed) >= RELAYS_MAX:
+            raise Busy(f"{RELAYS_MAX} watchers fetch old changes by way of this node. Ask again.", retry_after_s=1.0)
         if len(self._open) >= self.places.watchers_limit:
             raise Busy(
                 f"{len(self._open)} clients watch at this node already, which is its limit. Watch at another node.",
@@ -192,31 +122,80 @@ class Streams:
 
     def begin(self, feed: Feed, prefix: str, place: Cursor, authorization: str, transport: asyncio.Transport) -> None:
         """The head was sent; what follows is a stream."""
+        if (stream := self._take(prefix, authorization, transport)) is not None:
+            self._serve(stream, feed, place)
+
+    def relay(
+        self,
+        feed: Feed,
+        prefix: str,
+        relay: Relay,
+        locate: Callable[[str], Awaitable[Cursor]],
+        authorization: str,
+        transport: asyncio.Transport,
+    ) -> None:
+        """As ``begin``, with the first changes from another node. ``locate`` turns a token into a place here."""
+        if (stream := self._take(prefix, authorization, transport)) is not None:
+            self._relayed[stream] = asyncio.create_task(self._relay(stream, feed, relay, locate)), asyncio.Event()
+
+    async def _relay(
+        self, stream: Stream, feed: Feed, relay: Relay, locate: Callable[[str], Awaitable[Cursor]]
+    ) -> None:
+        try:
+            async with aclosing(relay.blocks()) as pieces:
+                async for blocks in pieces:
+                    if not stream.write(blocks):
+                        await self._wait_read(stream)
+                    if (token := last_id(blocks)) and feed.keeps(token):
+                        break
+            place = await locate(token)
+            self._guard.grant_of(stream.authorization).check_read((stream.prefix,))
+        except DkvError as error:
+            stream.end(end_event(error, retryable=error.retryable or isinstance(error, Compacted)))
+        except TimeoutError:
+            stream.abort()
+        else:
+            del self._relayed[stream]
+            self._serve(stream, feed, place)
+
+    async def _wait_read(self, stream: Stream) -> None:
+        _, reads = self._relayed[stream]
+        reads.clear()
+        async with asyncio.timeout(STUCK_S):
+            await reads.wait()
+
+    def _take(self, prefix: str, authorization: str, transport: asyncio.Transport) -> Stream | None:
+        """The connection as a stream; None if it has ended already, or the node stops."""
         stream = Stream(self, transport, prefix, authorization)
         transport.set_protocol(stream)
         self._open.add(stream)
         self.places.watching += 1
         if self._is_closing or transport.is_closing():
-            transport.close()
-            return
+            stream.end(end_event(_stopping()))
+            return None
         sock = transport.get_extra_info("socket")
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, DEAD_MS)
         transport.set_write_buffer_limits(high=0)
+        return stream
+
+    def _serve(self, stream: Stream, feed: Feed, place: Cursor) -> None:
         if self._watchers is None:
-            self._words = EventStream(feed.token)
+            self._feed, self._words = feed, EventStream(feed.token)
             self._watchers = Watchers(feed.merge, self._words)
             feed.follow(self._follow, self.__len__)
         feed.catch_up()
         stream.write(self._words.beginning(place))
-        self._watchers.add(stream, prefix, place)
+        self._watchers.add(stream, stream.prefix, place)
         self._wake()
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(BEAT_S, self._beat)
 
     def resume(self, stream: Stream) -> None:
         """It reads again."""
-        if self._watchers is not None:
+        if stream in self._relayed:
+            self._relayed[stream][1].set()
+        elif self._watchers is not None:
             self._watchers.resume(stream)
             self._wake()
 
@@ -224,7 +203,9 @@ class Streams:
         """Its connection has ended."""
         self._open.discard(stream)
         self.places.watching -= 1
-        if self._watchers is not None:
+        if stream in self._relayed:
+            self._relayed.pop(stream)[0].cancel()
+        elif self._watchers is not None:
             self._watchers.remove(stream)
 
     def _follow(self) -> None:
@@ -243,7 +224,7 @@ class Streams:
                 self._guard.grant_of(stream.authorization).check_read((stream.prefix,))
             except DkvError as error:
                 if stream.cohort is not None:
-                    watchers.end(stream, self._words.end(error, retryable=False))
+                    watchers.end(stream, end_event(error, retryable=False))
 
     def _wake(self) -> None:
         if self._soon is None:
@@ -259,6 +240,9 @@ class Streams:
     def _beat(self) -> None:
         self._timer = None
         assert self._watchers is not None, "a heartbeat without watchers"
+        if not self._is_closing and (deafness := self._feed.beat(self._clock.now())) is not None:
+            self._watchers.send_away(deafness)
+            self._wake()
         if self._watchers.beat():
             self._wake()
         if self._open:
@@ -268,13 +252,18 @@ class Streams:
         """The node stops: all are sent away with their place, in slices."""
         if not self._is_closing:
             self._is_closing = True
+            for stream, (task, _) in self._relayed.items():
+                task.cancel()
+                stream.end(end_event(_stopping()))
             if self._watchers is not None:
-                self._watchers.close()
+                self._watchers.send_away(_stopping())
                 self._wake()
 
     def close(self) -> None:
-        """Nobody is waited for any more."""
-        self._is_closing = True
+        """Nobody is waited for any more. Those whom ``drain`` has not come to yet are told now."""
+        self.drain()
+        while self._watchers is not None and self._watchers.is_sending_away:
+            self._step()
         for handle in (self._soon, self._timer):
             if handle is not None:
                 handle.cancel()
@@ -282,16 +271,32 @@ class Streams:
             stream.end(b"")
 
 
+def _stopping() -> ShuttingDown:
+    return ShuttingDown("This node is shutting down. Come back with the last id, at any other.")
+
+
 # Requests
 
 
 class WatchRoutes:
-    """The handler, on both ways through HTTP."""
+    """The handler, on both ways through HTTP. ``forwards``: this node sends no client on to another node."""
 
-    def __init__(self, store: Store, guard: Guard, operations: Operations, envelope: Envelope, limits: Limits) -> None:
+    def __init__(
+        self,
+        store: Store,
+        guard: Guard,
+        operations: Operations,
+        envelope: Envelope,
+        limits: Limits,
+        clock: Clock,
+        egress: Egress,
+        *,
+        forwards: bool,
+    ) -> None:
         self._store, self._operations, self._envelope = store, operations, envelope
         self._guard, self._timeout_s = guard, limits.request_timeout_s
-        self.streams = Streams(guard)
+        self._clock, self._egress, self._forwards = clock, egress, forwards
+        self.streams = Streams(guard, clock)
 
     def resource(self) -> Resource:
         return Resource(WATCH_TARGET, {"GET": self._get}, need=Need.TOKEN)
@@ -305,11 +310,13 @@ class WatchRoutes:
         """Raises ``Busy``, ``Unauthorized`` or ``Forbidden``."""
         self._guard.check_read(exchange, (plan.prefix,))
         self.streams.check_room()
-        feed = self._store.feed()
-        reply = self._envelope.reply(exchange, b"", content_type=EVENTS, extra="X-Accel-Buffering: no\r\n")
+        return self._stream(exchange, partial(self.streams.begin, self._store.feed(), plan.prefix, place))
+
+    def _stream(self, exchange: Exchange, begin: Callable[[str, asyncio.Transport], None]) -> Response:
+        extra = f"X-Accel-Buffering: no\r\n{HEARTBEAT_HEADER}: {HEARTBEAT_S:g}\r\n"
+        reply = self._envelope.reply(exchange, b"", content_type=EVENTS, extra=extra)
         head = reply.head.replace("Content-Length: 0\r\n", "")
-        authorization = exchange.headers.get(AUTHORIZATION, "")
-        return StreamedResponse(head, partial(self.streams.begin, feed, plan.prefix, place, authorization))
+        return StreamedResponse(head, partial(begin, exchange.headers.get(AUTHORIZATION, "")))
 
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(WATCH.parameters)
@@ -327,15 +334,33 @@ class WatchRoutes:
     async def _elsewhere(self, exchange: Exchange, plan: WatchPlan, error: Compacted) -> Response:
         """To a node whose history of home goes back further, if there is one. Other groups' are fetched instead."""
         feed = self._store.feed()
-        place = feed.places(plan.token).get(HOME)
-        if place is None or feed.home.history.reaches(place):
+        if feed.keeps(plan.token):
             raise error
+        place = feed.places(plan.token)[HOME]
         node = await self._operations.find_history(whole(place), exchange.deadline(self._timeout_s))
         if node is None:
             raise error
+        query = urlencode({"prefix": plan.prefix, "from": plan.token})  # some clients lose headers on the way
+        if self._relays(exchange):
+            self._guard.check_read(exchange, (plan.prefix,))
+            self.streams.check_room(for_relay=True)
+            relay = Relay(self._egress, node, f"{WATCH_TARGET}?{query}", exchange, self._store.view().node)
+            locate = partial(self._locate, plan.prefix)
+            return self._stream(exchange, partial(self.streams.relay, feed, plan.prefix, relay, locate))
         moved = HistoryElsewhere(f"This node's history begins later than your place; that of {node.id} does not.")
         moved.details["node"] = {"id": node.id, "rest": node.rest}
-        query = urlencode({"prefix": plan.prefix, "from": plan.token})  # some clients lose headers on the way
         return self._envelope.error(
             exchange, moved, extra=f"Location: {exchange.scheme}://{node.rest}{WATCH_TARGET}?{query}\r\n"
         )
+
+    def _relays(self, exchange: Exchange) -> bool:
+        """Whether a redirect would be of no use to this client. What another node relays goes no further."""
+        if exchange.method != "GET" or FORWARDED_BY in exchange.headers:
+            return False
+        return self._forwards or ORIGIN in exchange.headers or is_event_source(exchange) or exchange.loses_token
+
+    async def _locate(self, prefix: str, token: str) -> Cursor:
+        ticket = FutureTicket(asyncio.get_running_loop())
+        self._store.feed().begin(token, prefix, ticket, deadline=self._clock.now() + self._timeout_s)
+        place: Cursor = await ticket.future
+        return place

@@ -14,8 +14,8 @@ import aiohttp
 from dkv.client.dialling import url_of
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply
 from dkv.client.steps import CONNECT_TIMEOUT_S, Raise, Wait
-from dkv.client.watching import SILENCE_S, BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
-from dkv.errors import WrongCluster
+from dkv.client.watching import BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
+from dkv.errors import DkvError, WrongCluster
 
 
 class AsyncWatch:
@@ -40,6 +40,12 @@ class AsyncWatch:
     def token(self) -> str:
         """Where this watch stands: behind the last event that was taken."""
         return self._watching.token
+
+    @property
+    def trouble(self) -> DkvError | None:
+        """Why this watch may be behind, while its reader has been trying for seconds to find a node that serves it."""
+        with self._lock:
+            return self._watching.trouble(self._clock())
 
     def __aiter__(self) -> AsyncWatch:
         return self
@@ -94,7 +100,7 @@ class AsyncWatch:
                 response = await http.get(
                     url_of(connect.node, connect.path, self._tls),
                     headers=connect.headers,
-                    timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_S, sock_read=SILENCE_S),
+                    timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_S),
                     allow_redirects=False,
                 )
                 headers = {name.lower(): value for name, value in response.headers.items()}
@@ -117,7 +123,8 @@ class AsyncWatch:
 
     async def _read(self, response: aiohttp.ClientResponse) -> None:
         try:
-            data = await response.content.readany()
+            async with asyncio.timeout(self._watching.silence_s):
+                data = await response.content.readany()
             if data:
                 self._told += self._reader.feed(data)
             else:
@@ -127,7 +134,7 @@ class AsyncWatch:
 
     def _break(self, error: Exception | None) -> None:
         self._drop()
-        reason = "it ended the stream" if error is None else str(error) or type(error).__name__
+        reason = self._reader.end if error is None else str(error) or type(error).__name__
         with self._lock:
             self._watching.broke(reason, self._clock())
 

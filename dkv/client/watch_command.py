@@ -5,7 +5,8 @@ from __future__ import annotations
 import select
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 import click
 
@@ -19,8 +20,12 @@ from dkv.client.commands import (
     print_line,
     write_bytes,
 )
+from dkv.client.watch_sync import Watch
 from dkv.client.watching import WatchEvent
 from dkv.errors import ClientExit, Compacted
+
+LOOK_S = 0.5
+"""Between two looks at whether the watch is in trouble."""
 
 
 @client_command("watch")
@@ -29,8 +34,9 @@ from dkv.errors import ClientExit, Compacted
 def watch_command(options: Options, prefix: str, token: str | None) -> None:
     """Print every change of the keys that begin with PREFIX, or of all keys, a line each, from now on.
 
-    It goes on by itself when a node is lost, and ends with Ctrl-C. With -o json each line has the token behind its
-    event, from which another watch can go on.
+    It goes on by itself when a node is lost, and says on standard error when it finds no other for some seconds. It
+    ends with Ctrl-C, or with an error if changes were missed or the cluster was replaced. With -o json each line has
+    the token behind its event, from which another watch can go on.
 
     \b
     Examples:
@@ -41,7 +47,7 @@ def watch_command(options: Options, prefix: str, token: str | None) -> None:
     has_left = threading.Event()
     show = _show_json if options.json else _show
     try:
-        with options.client() as client, client.watch(prefix, token=token) as events:
+        with options.client() as client, client.watch(prefix, token=token) as events, _telling_trouble(events):
 
             def end() -> None:
                 has_left.set()
@@ -72,6 +78,30 @@ def _show_json(event: WatchEvent) -> None:
     value = {} if event.val is None else json_value(event.val)
     document = {"kind": event.kind, "key": event.key, **value, "revision": event.revision, "token": event.token}
     write_bytes(json_line(document))
+
+
+@contextmanager
+def _telling_trouble(events: Watch) -> Iterator[None]:
+    """Says when trouble begins and when it ends, since a watch that nobody serves prints as little as a quiet one."""
+    ended = threading.Event()
+
+    def look() -> None:
+        was_troubled = False
+        while not ended.wait(LOOK_S):
+            trouble = events.trouble
+            if trouble is not None and not was_troubled:
+                complain(f"the watch may be behind, and keeps trying: {trouble.message}")
+            elif trouble is None and was_troubled:
+                complain("the watch is served again, and has missed nothing")
+            was_troubled = trouble is not None
+
+    thread = threading.Thread(target=look, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
 
 
 def _when_reader_leaves(tell: Callable[[], None]) -> None:

@@ -16,8 +16,8 @@ from dkv.certificates import explain
 from dkv.client.dialling import dial
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply
 from dkv.client.steps import CONNECT_TIMEOUT_S, Raise, Wait
-from dkv.client.watching import SILENCE_S, BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
-from dkv.errors import WrongCluster
+from dkv.client.watching import BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
+from dkv.errors import DkvError, WrongCluster
 
 READ_BYTES = 64 * 1024
 
@@ -26,7 +26,8 @@ class Watch:
     """Changes, one after the other, until ``close``, which any thread may call. For one reader at a time.
 
     Whatever breaks, it goes on by itself, at another node if need be. It raises ``Compacted`` if changes were missed,
-    and another ``DkvError`` if nobody has served it for minutes; a new watch may then begin with ``token``.
+    ``ClusterReplaced`` if another cluster has taken the place of its own, and another ``DkvError`` if nobody has served
+    it for minutes; after that a new watch may begin with ``token``.
     """
 
     def __init__(
@@ -47,6 +48,12 @@ class Watch:
     def token(self) -> str:
         """Where this watch stands: behind the last event that was taken."""
         return self._watching.token
+
+    @property
+    def trouble(self) -> DkvError | None:
+        """Why this watch may be behind, while its reader has been trying for seconds to find a node that serves it."""
+        with self._lock:
+            return self._watching.trouble(self._clock())
 
     def __iter__(self) -> Watch:
         return self
@@ -135,10 +142,10 @@ class Watch:
             kind = response.headers.get_content_type()
             headers = {name.lower(): value for name, value in response.getheaders()}
             if response.status == 200 and kind == "text/event-stream":
-                sock.settimeout(SILENCE_S)
                 self._response, self._reader = response, StreamReader()
                 with self._lock:
                     self._watching.opened(self._clock(), headers)
+                sock.settimeout(self._watching.silence_s)
                 return
             reply = Reply(response.status, headers, response.read(REPLY_BYTES_MAX))
         except (OSError, HTTPException, ValueError, WrongCluster) as error:
@@ -164,7 +171,7 @@ class Watch:
 
     def _break(self, error: Exception | None) -> None:
         self._drop()
-        reason = "it ended the stream" if error is None else explain(error)
+        reason = self._reader.end if error is None else explain(error)
         with self._lock:
             self._watching.broke(reason, self._clock())
 

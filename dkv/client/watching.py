@@ -1,33 +1,50 @@
 """A watch on its way from node to node: what a stream says, where to ask next, and when to give up. Pure.
 
 Laws: a watch goes on from the token behind the last event that its reader took, so nothing is missed and nothing comes
-twice, whatever broke in between. What was missed all the same (``Compacted``) is said, never passed over.
+twice, whatever broke in between. What was missed all the same (``Compacted``) is said, never passed over, and
+so is a cluster that has taken the place of the watched one (``ClusterReplaced``).
 """
 
 from __future__ import annotations
 
 from base64 import b64decode
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode, urlsplit
 
 import msgspec
 
+from dkv import lineage
 from dkv.client import arguments
 from dkv.client.nodes import Nodes, parse_address
 from dkv.client.protocol import Reply, parse_refusal
 from dkv.client.retry import Retry
 from dkv.client.steps import Raise, Wait
-from dkv.errors import BadArgument, DkvError, InternalError, Unreachable
+from dkv.errors import BadArgument, ClusterReplaced, DkvError, InternalError, Unreachable, WrongCluster
 
 if TYPE_CHECKING:
     import random
 
 PATH = "/v1/watch"
+_CLUSTER = lineage.HEADER.lower()
 
 SILENCE_S = 45.0
-"""Nodes send a sign of life every 15 s: a connection without one for so long is dead."""
+"""A connection without a sign of life for so long is dead. It is for nodes of earlier versions, which send one every
+15 s and do not say so."""
+
+HEARTBEATS_MISSED = 3
+"""The same for a node that says how often it sends one."""
+
+REPLACED_S = 10.0
+"""Once another cluster has answered, a watch waits so long for its own at the addresses that are silent."""
+
+TROUBLE_S = 2.0
+"""Failures that go on for so long are more than an election or the loss of one node, and worth telling."""
+
+WELL_S = 6.0
+"""A stream that lives so long ends the trouble. A node that misses changes ends its streams within 4 s."""
 
 AWAY_S = 300.0
 """How long a watch that was cut off looks for a node that takes it, before it says that there is none."""
@@ -81,6 +98,10 @@ class _Body(msgspec.Struct):
     encoding: str = ""
 
 
+class _End(msgspec.Struct):
+    error: str
+
+
 class _Oldest(msgspec.Struct):
     oldest: str
 
@@ -93,10 +114,11 @@ class BrokenStream(Exception):
 
 
 class StreamReader:
-    """Bytes of an ``EventSource`` stream → tokens and events."""
+    """Bytes of an ``EventSource`` stream → tokens and events. ``end`` says why the stream ends, once it does."""
 
     def __init__(self) -> None:
         self._rest = b""
+        self.end = "it ended the stream"
 
     def feed(self, data: bytes) -> list[tuple[str, WatchEvent | None]]:
         """What is complete by now: a token, and the event before it; None: it only says how far all is told. Raises
@@ -104,16 +126,23 @@ class StreamReader:
         *blocks, self._rest = (self._rest + data).split(b"\n\n")
         if len(self._rest) > BLOCK_BYTES_MAX:
             raise BrokenStream(f"an event of more than {BLOCK_BYTES_MAX} bytes")
-        return [told for block in blocks if (told := _read_block(block)) is not None]
+        return [told for block in blocks if (told := self._read(block)) is not None]
+
+    def _read(self, block: bytes) -> tuple[str, WatchEvent | None] | None:
+        fields: dict[bytes, bytes] = {}
+        for line in block.split(b"\n"):
+            name, _, value = line.partition(b":")
+            fields[name] = value.removeprefix(b" ")
+        if b"event" not in fields:
+            return _told(fields)
+        with suppress(ValueError):  # The reason is for people. The next request decides how the watch goes on.
+            self.end = msgspec.json.decode(fields.get(b"data", b""), type=_End).error.rstrip(".")
+        return None
 
 
-def _read_block(block: bytes) -> tuple[str, WatchEvent | None] | None:
-    fields: dict[bytes, bytes] = {}
-    for line in block.split(b"\n"):
-        name, _, value = line.partition(b":")
-        fields[name] = value.removeprefix(b" ")
+def _told(fields: Mapping[bytes, bytes]) -> tuple[str, WatchEvent | None] | None:
     token = fields.get(b"id", b"").decode("ascii", "replace")
-    if b"event" in fields or not token:  # why the stream ends, or nothing at all: nobody has to act on it
+    if not token:
         return None
     if b"data" not in fields:
         return token, None
@@ -123,6 +152,34 @@ def _read_block(block: bytes) -> tuple[str, WatchEvent | None] | None:
     except ValueError as error:
         raise BrokenStream(f"an event that is none ({error})") from error
     return token, WatchEvent(body.kind, body.key, val, body.revision, token)
+
+
+class Whereabouts:
+    """Which cluster has answered at each address since a watch was last served.
+
+    One stranger proves nothing, since an address may have gone to another cluster while the watched one lives on.
+    """
+
+    def __init__(self) -> None:
+        self._is_ours: dict[str, bool | None] = {}
+        """By each address's last answer. None stands for silence, or for a node that belongs to no cluster yet."""
+        self._stranger_at: float | None = None
+
+    def note(self, node: str, is_ours: bool | None, now: float) -> None:
+        self._is_ours[node] = is_ours
+        if is_ours:
+            self._stranger_at = None
+        elif is_ours is not None and self._stranger_at is None:
+            self._stranger_at = now
+
+    def strangers(self, known: Collection[str], now: float) -> list[str]:
+        """The addresses of another cluster, once it is clear that the watched one is at none of ``known``."""
+        found = self._is_ours
+        if self._stranger_at is None or any(found.values()) or not found.keys() >= set(known):
+            return []
+        if None in found.values() and now - self._stranger_at < REPLACED_S:
+            return []
+        return [node for node, is_ours in found.items() if is_ours is not None]
 
 
 class Watching:
@@ -154,8 +211,22 @@ class Watching:
         self._must_wait = False
         self._retry_after_s = 0.0
         self._error: DkvError | None = None
+        self._cluster, self._whereabouts = "", Whereabouts()
+        self._trouble: DkvError | None = None
+        self._failing_since: float | None = None
+        self.silence_s = SILENCE_S
+        """After so long without a byte the open stream is dead."""
+
+    def trouble(self, now: float) -> DkvError | None:
+        """Why this watch may be behind, if it has been failing for a while and no stream has lasted since."""
+        return None if self._is_well(now) else self._trouble
+
+    def _is_well(self, now: float) -> bool:
+        return self._opened_at is not None and now - self._opened_at >= WELL_S
 
     def next_step(self, now: float) -> Connect | Wait | Raise:
+        if strangers := self._whereabouts.strangers(self._nodes.known, now):
+            return Raise(_replaced(strangers[0]))
         if self._error is not None and now >= self._deadline:
             return Raise(self._error)
         if self._must_wait:
@@ -174,14 +245,18 @@ class Watching:
 
     def opened(self, now: float, headers: Mapping[str, str] | None = None) -> None:
         """The node streams; ``headers`` are its reply's, in lower case. Raises ``WrongCluster``."""
-        self._nodes.hold_on(headers or {})
+        headers = headers or {}
+        self._nodes.hold_on(headers)
+        self._cluster, self._whereabouts = headers.get(_CLUSTER, ""), Whereabouts()
+        self.silence_s = _silence_s(headers.get("x-dkv-heartbeat", ""))
         self._nodes.answered(self._asked, at_leader=False)
         self._error, self._opened_at, self._hops = None, now, 0
 
     def broke(self, reason: str, now: float) -> None:
         """No answer came, or the stream ended."""
         self._nodes.shun(self._asked, now)
-        self._fail(Unreachable(f"{self._asked} does not serve this watch ({reason})."))
+        self._whereabouts.note(self._asked, None, now)
+        self._fail(Unreachable(f"{self._asked} does not serve this watch ({reason})."), now)
         opened_at, self._opened_at, self._must_wait = self._opened_at, None, True
         if opened_at is not None:
             self._deadline = now + AWAY_S
@@ -193,26 +268,59 @@ class Watching:
         refusal = parse_refusal(reply)
         error = refusal.error
         error.node = self._asked
+        is_ours = self._is_ours(reply, error)
+        self._whereabouts.note(self._asked, is_ours, now)
         if reply.status == 307 and self._hops < HOPS_MAX:
             self._hops += 1
             self._sent_to = _address_in(reply.headers.get("location", ""))
-            self._fail(error)
+            self._fail(error, now)
             self._must_wait = self._sent_to is None
             return None
         is_old = error.code == "ROUTE_NOT_FOUND" and len(self._nodes) > 1  # of a version without watches
-        if not refusal.retryable and not is_old:
+        if not refusal.retryable and not is_old and is_ours is not False:
             if error.code == "COMPACTED":
                 error.details["oldest"] = _oldest_in(reply)
             return error
         self._nodes.shun(self._asked, now)
         self._retry_after_s = min(error.retry_after_s or 0.0, 1.0) if len(self._nodes) == 1 else 0.0
-        self._fail(error)
+        self._fail(error, now)
         self._must_wait = True
         return None
 
-    def _fail(self, error: DkvError) -> None:
+    def _is_ours(self, reply: Reply, error: DkvError) -> bool | None:
+        """Whether the refusal comes from the watched cluster; None if that cannot be told."""
+        if isinstance(error, WrongCluster):
+            return False
+        met = reply.headers.get(_CLUSTER, "")
+        if self._cluster:
+            return met == self._cluster if met else None
+        return True if met else None
+
+    def _fail(self, error: DkvError, now: float) -> None:
         error.node = self._asked
         self._error = error
+        if self._failing_since is None or self._is_well(now):
+            self._failing_since, self._trouble = now, None
+        elif now - self._failing_since >= TROUBLE_S:
+            self._trouble = error
+
+
+def _replaced(node: str) -> ClusterReplaced:
+    error = ClusterReplaced(
+        f"The cluster of this watch was replaced: {node} belongs to another one, which was restored, recovered or "
+        "founded anew, and no node of the old one answers. What the watch has told may not hold any more. Make a new "
+        "client, read the keys again, and watch from there."
+    )
+    error.node = node
+    return error
+
+
+def _silence_s(heartbeat: str) -> float:
+    """``heartbeat`` is the header in which a node tells its interval in seconds."""
+    with suppress(ValueError):
+        if 0 < (silence_s := HEARTBEATS_MISSED * float(heartbeat)) < SILENCE_S:
+            return silence_s
+    return SILENCE_S
 
 
 def _address_in(location: str) -> str | None:

@@ -109,12 +109,13 @@ def _portion(excerpt: Excerpt, skip: int) -> Excerpt:
 
 class Mirror:
     """A ``dkv.store.merge.Track``. One that ``is_placed`` from the outset copies its group from the start; any other
-    begins where the first replica that answers stands. ``on_news`` is called when it has gone on."""
+    begins where the first replica that answers stands. ``on_news`` is called when it has gone on. Its owner counts
+    ``silent_beats`` up, and each answer of a replica that hears a leader sets them back."""
 
     def __init__(self, atlas: Atlas, group: GroupId, on_news: Callable[[], None], *, is_placed: bool) -> None:
         self._atlas, self.group, self._on_news, self.is_placed = atlas, group, on_news, is_placed
         self.history = History()
-        self.revision = self.cleared = 0
+        self.revision = self.cleared = self.silent_beats = 0
         self._reaching = asyncio.Lock()
         self._exhausted_until = float("-inf")
 
@@ -131,7 +132,8 @@ class Mirror:
                 leader = None
                 await asyncio.sleep(RETRY_S)
             else:
-                leader = pulled.leader
+                if (leader := pulled.leader) is not None:
+                    self.silent_beats = 0
                 self._take(pulled)
                 await asyncio.sleep(PACE_S if self.revision >= pulled.revision else 0)
 

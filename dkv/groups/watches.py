@@ -18,6 +18,7 @@ from dkv.kv.footprints import NO_DELETION
 from dkv.kv.history import Place, whole
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.slots import HOME, SLOTS
+from dkv.store.contact import DEAF_BEATS
 from dkv.store.feed import Feed, ReplicaTrack, not_there_yet
 from dkv.store.merge import START, Cursor
 from dkv.store.outlines import Outline, completed, outline_of
@@ -91,6 +92,18 @@ class ShardedFeed:
     def follow(self) -> None:
         if self._holds_back:
             self.publish()
+
+    def beat(self) -> GroupId | None:
+        """A silent group is named once in ``DEAF_BEATS``. It may be down for all nodes, so watches are still taken in
+        between, and tell the other groups' changes."""
+        for mirror in self._mirrors:
+            mirror.silent_beats += 1
+        silent = [mirror for mirror in self._mirrors if mirror.silent_beats >= DEAF_BEATS]
+        if not silent:
+            return None
+        for mirror in self._mirrors:
+            mirror.silent_beats = 0
+        return silent[0].group
 
     def publish(self) -> None:
         """A node that is cut off from home would not learn of a revoked token, so it tells nothing new meanwhile."""

@@ -1,20 +1,23 @@
 """A node's changes for those who watch them: from where they may begin, and how far they may hear.
 
 Laws: nothing is told that a turn has not made durable. A cursor is good on every node of the cluster, and a token is a
-cursor with the cluster's fingerprint, so a watcher may go on anywhere.
+cursor with the cluster's fingerprint, so a watcher may go on anywhere. A node that may be missing changes takes no
+new watch, and has the open ones ended.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol
 
-from dkv.errors import BadRequest, Compacted, DkvError, Outcome, Timeout
+from dkv.errors import BadRequest, Busy, Compacted, DkvError, NoLeader, Outcome, Timeout
 from dkv.kv.history import History, Place
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.host import Host
 from dkv.slots import HOME
+from dkv.store.contact import DEAF_S, Contact, Probe
 from dkv.store.merge import Cursor, Merge
 from dkv.store.router import Router
 from dkv.store.tokens import NO_CUT, Position, Token, fingerprint, read_token, write_token
@@ -36,6 +39,10 @@ class Groups(Protocol):
 
     def publish(self) -> None:
         """A track has gone on."""
+        ...
+
+    def beat(self) -> GroupId | None:
+        """As ``Feed.beat``: a group of whose leader this node has had no word for too long, if there is one."""
         ...
 
 
@@ -68,16 +75,27 @@ def not_there_yet() -> Timeout:
     )
 
 
+def _deaf(whose: str) -> NoLeader:
+    return NoLeader(
+        f"This node has had no word from {whose} for {DEAF_S:g} s, so it may be missing changes. Nothing is lost; come "
+        "back with the last id, best at another node."
+    )
+
+
 class Beginning:
     """A watch that is being begun. It may wait for an index of home, and its ticket gets the cursor to go on from."""
 
-    __slots__ = ("deadline", "feed", "places", "prefix", "ticket")
+    __slots__ = ("deadline", "feed", "places", "prefix", "probe", "ticket")
 
     def __init__(self, feed: Feed, places: dict[GroupId, Place], prefix: str, ticket: Ticket, deadline: float) -> None:
         self.feed, self.places, self.prefix, self.ticket, self.deadline = feed, places, prefix, ticket, deadline
+        self.probe: Probe | None = None
+        """Set if the watch waits for a read, which is a proof of contact too."""
 
     def complete(self, value: int | None) -> None:
         """``value``: the index of a read, for who begins now."""
+        if self.probe is not None:
+            self.probe.complete(value)
         try:
             self.feed.admit(self, value or 0)
         except DkvError as error:
@@ -102,6 +120,7 @@ class Feed:
         self._followers: list[Callable[[], None]] = []
         self._groups: Groups | None = None
         self._deferred: list[Beginning] = []
+        self._contact = Contact()
         host.after_turn.append(self._follow)
 
     def shard(self, groups: Groups) -> None:
@@ -134,6 +153,16 @@ class Feed:
             for follow in self._followers:
                 follow()
 
+    def beat(self, now: float) -> NoLeader | None:
+        """Called every ``BEAT_S`` while somebody watches. Returns why all watches must end, if they must."""
+        if (probe := self._contact.beat()) is not None:
+            with suppress(Busy):
+                self._router.begin_index(probe, deadline=now + DEAF_S)
+        if self._contact.is_deaf:
+            return _deaf("a leader")
+        group = None if self._groups is None else self._groups.beat()
+        return None if group is None else _deaf(f"a leader of group {group}")
+
     def token(self, cursor: Cursor) -> str:
         """What a client gives back to go on from there."""
         positions = [Position(group, index, count) for group, (index, count) in enumerate(cursor, HOME)]
@@ -146,20 +175,26 @@ class Feed:
             raise _no_place()
         return places
 
+    def keeps(self, token: str) -> bool:
+        """Whether home's history here goes back to the token. Raises ``BadRequest``."""
+        place = self.places(token).get(HOME)
+        return place is None or self.home.history.reaches(place)
+
     def begin(self, token: str, prefix: str, ticket: Ticket, *, deadline: float) -> None:
         """The ticket gets the cursor behind which a watch goes on; "" is for "from now on". It fails with
         ``Compacted`` where what came behind the token is not known any more. Raises ``BadRequest``."""
         places = self.places(token) if token else {}
         beginning = Beginning(self, places, prefix, ticket, deadline)
-        if self._groups is None and places.keys() != {HOME}:  # Other nodes may know already that it is sharded.
+        needs_index = self._groups is None and places.keys() != {HOME}  # Other nodes may know that it is sharded.
+        is_doubtful = self._replica.leader is None or self._contact.is_doubtful
+        if needs_index or (is_doubtful and (not token or self.keeps(token))):
+            beginning.probe = self._contact.probe()
             self._router.begin_index(beginning, deadline=deadline)
-        elif self._groups is None and places[HOME].index > self._replica.applied_index:
-            self._host.begin_wait_applied(HOME, places[HOME].index, deadline, beginning)
         else:
             self.admit(beginning, 0)
 
     def admit(self, beginning: Beginning, index: int) -> None:
-        """Home has come far enough here. ``index`` is that of a read, for who begins now."""
+        """This node is in contact with the cluster. ``index`` is that of a read, for who begins now."""
         places = beginning.places
         if self._groups is not None:
             self._groups.begin(places, beginning.prefix, beginning.ticket, beginning.deadline)
@@ -167,6 +202,8 @@ class Feed:
             self._deferred.append(beginning)
         elif places.keys() - {HOME}:
             raise _no_place()
+        elif places and places[HOME].index > self._replica.applied_index:
+            self._host.begin_wait_applied(HOME, places[HOME].index, beginning.deadline, beginning)
         else:
             self.has_admitted = True
             beginning.ticket.complete(self.checked((places.get(HOME) or self._now(index),)))

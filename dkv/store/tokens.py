@@ -75,5 +75,8 @@ def read_token(text: str, cluster: str) -> Token:
     except (ValueError, *UNREADABLE):  # binascii.Error and UnicodeEncodeError are ValueErrors
         raise BadRequest(f"{text[:40]!r} is no token; send one as it came from this cluster, or none.") from None
     if token.cluster != fingerprint(cluster):
-        raise BadRequest("The token is of another cluster, where it meant another place; begin again without one.")
+        raise BadRequest(
+            "The token is of another cluster: that one was replaced (restored, recovered or founded anew), or this "
+            "address is not its own. What was read there may not hold here; read the keys again, without a token."
+        )
     return token

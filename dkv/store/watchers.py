@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final, Protocol
 
+from dkv.errors import DkvError
 from dkv.kv.history import CHANGES_MAX
 from dkv.store.merge import Cursor, Merge, Told
 
@@ -28,14 +29,15 @@ CHUNK_CHANGES = 64
 """Made into one write at most; what they come to in bytes is for ``Wording`` to bound."""
 
 BEAT_S: Final = 0.1
-HEARTBEAT_S = 15.0
-"""Each idle watcher hears this often that it is connected, and where it stands. Proxies cut what is silent for longer,
-mostly after a minute."""
+HEARTBEAT_S = 3.0
+"""Each idle watcher hears this often that it is connected, and where it stands. A client leaves a node that has missed
+three heartbeats. For 10,000 watchers they take a twentieth of a processor."""
 
 TURNOVER: Final = 4
 """And before this part of the history has gone: its place is then still known when it comes back."""
 
-STUCK_BEATS = round(30.0 / BEAT_S)
+STUCK_S: Final = 30.0
+STUCK_BEATS = round(STUCK_S / BEAT_S)
 """Who has read nothing for so long is cut off."""
 
 LOOK_BEATS = 10
@@ -75,8 +77,8 @@ class Wording(Protocol):
         """What comes behind ``place``, to which all was told, is not known here any more."""
         ...
 
-    def farewell(self, place: Cursor | None) -> bytes:
-        """This node stops. None: the last change that was told says where to go on."""
+    def farewell(self, place: Cursor | None, why: DkvError) -> bytes:
+        """This node serves the watch no longer. None: the last change that was told says where to go on."""
         ...
 
 
@@ -121,9 +123,9 @@ class Watchers:
         self._round: list[Watcher] = []
         self._due: deque[Watcher] = deque()
         """Who is to hear a heartbeat next; and who is left of the round that it is taken from."""
-        self._leaving: list[Watcher] = []
         self._owed = 0.0
         """How many of them should have heard by now."""
+        self._leaving: list[tuple[Watcher, DkvError]] = []
         self._heard = source.published
         self._progress: tuple[Cursor, bytes] = ((), b"")
         self._beats = self._budget = 0
@@ -165,9 +167,14 @@ class Watchers:
     def _is_early(self, cohort: Cohort) -> bool:
         return self._early.get((cohort.prefix, cohort.place)) is cohort
 
-    def close(self) -> None:
-        """The node stops: all are sent away, in slices."""
-        self._leaving = list(self._all)
+    def send_away(self, why: DkvError) -> None:
+        """All who watch now are told ``why`` and their place, in slices."""
+        self._leaving = [(watcher, why) for watcher in self._all if watcher.cohort is not None]
+
+    @property
+    def is_sending_away(self) -> bool:
+        """Whether some of them have not been told yet."""
+        return bool(self._leaving)
 
     # What has happened
 
@@ -223,7 +230,8 @@ class Watchers:
         """One slice. Whether there is more to do at once."""
         self._budget = SLICE_WRITES
         while self._leaving and self._budget > 0:
-            self._send_away(self._leaving.pop())
+            watcher, why = self._leaving.pop()
+            self._send_away(watcher, why)
         while self._due and self._budget > SLICE_WRITES // 2:  # or else who is far behind would silence the others
             self._remind(self._due.popleft())
         while self._ready and self._budget > 0:
@@ -296,10 +304,10 @@ class Watchers:
         self._halted[watcher] = self._beats  # until it has read them
         watcher.end(words)
 
-    def _send_away(self, watcher: Watcher) -> None:
+    def _send_away(self, watcher: Watcher, why: DkvError) -> None:
         cohort = watcher.cohort
         if cohort is not None:
-            self.end(watcher, self._wording.farewell(self._heard if cohort.is_idle else None))
+            self.end(watcher, self._wording.farewell(self._heard if cohort.is_idle else None, why))
 
     def _progress_at(self, place: Cursor) -> bytes:
         if self._progress[0] != place:
@@ -317,9 +325,12 @@ class Watchers:
             return True
         self._owed = min(self._owed + len(self._all) * self._share(), len(self._all))
         while self._owed >= 1:
-            self._owed -= 1
             self._round = self._round or list(self._all)
-            self._due.append(self._round.pop())
+            if (
+                watcher := self._round.pop()
+            ) in self._all:  # Thousands who have left must not use up the others' turns.
+                self._owed -= 1
+                self._due.append(watcher)
         return bool(self._due)
 
     def _share(self) -> float:

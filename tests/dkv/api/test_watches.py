@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import re
 import socket
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 import pytest
 import pytest_asyncio
 
+from dkv.api.handling import OnFollower
 from dkv.api.limits import Limits
+from dkv.api.response import EVENTS
 from dkv.client.watching import StreamReader, WatchEvent
 from dkv.errors import LeaderHint
 from dkv.kv import history as history_module
 from dkv.kv.commands import Command, Op
 from dkv.kv.history import Place
+from dkv.store import contact as contact_module
 from dkv.store import watchers as watchers_module
 from dkv.store.feed import Feed
 from dkv.store.gate import Gate
@@ -228,3 +233,138 @@ async def test_a_node_that_stops_sends_all_away_at_once(start_edge: StartEdge, w
             assert b"SHUTTING_DOWN" in listener.all
             assert listener.token
         assert (await edge.ask("GET", "/v1/watch")).status == 503
+
+
+@pytest.mark.asyncio
+async def test_a_node_that_stops_without_a_pause_says_so_too(start_edge: StartEdge, watched: Watched) -> None:
+    async with start_edge(watched.gate, watched.operations) as edge, AsyncExitStack() as stack:
+        listeners = [await stack.enter_async_context(listening(edge)) for _ in range(watchers_module.SLICE_WRITES + 1)]
+        await edge.server.stop()
+        for listener in listeners:
+            await listener.hear(1)
+            assert listener.all.endswith(b'"code":"SHUTTING_DOWN","retryable":true}\n\n')
+
+
+@pytest.mark.asyncio
+async def test_a_node_whose_reads_do_not_end_sends_its_watchers_away_and_takes_none(
+    start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its replica names a leader all the while, as one does that hears heartbeats and cannot answer them."""
+    monkeypatch.setattr(contact_module, "PROBE_BEATS", 1)
+    monkeypatch.setattr(contact_module, "DEAF_BEATS", 3)
+    replica = watched.inside.replica
+    async with start_edge(watched.gate, watched.operations) as edge, listening(edge) as listener:
+        await eventually(lambda: replica.rounds > 2 * contact_module.DEAF_BEATS)
+        await watched.set("a")
+        assert await listener.hear(1) == ["a"], "a quiet cluster ends no watch"
+        replica.hold = True
+        await listener.hear(2)
+        assert listener.all.endswith(b'"code":"NO_LEADER","retryable":true}\n\n')
+        again = f"?from={listener.token}"
+        assert (await edge.ask("GET", f"/v1/watch{again}", X_DKV_Timeout="50ms")).status == 504
+        replica.hold = False
+        await watched.set("b")
+        async with listening(edge, again) as back:
+            assert await back.hear(1) == ["b"]
+            assert b"X-DKV-Heartbeat: 3\r\n" in back.head
+
+
+@pytest.mark.asyncio
+async def test_an_event_source_is_put_off_by_a_stream_and_refused_by_a_status(
+    start_edge: StartEdge, watched: Watched
+) -> None:
+    async def put_off(query: str = "", **headers: str) -> str:
+        answer = await edge.ask("GET", f"/v1/watch{query}", Accept=EVENTS, **headers)
+        assert (answer.status, answer.headers["Content-Type"]) == (200, EVENTS)
+        found = re.fullmatch(rb"retry: \d+\nevent: end\ndata: (.*)\n\n", answer.body)
+        assert found, "it has no id, so the browser keeps its own"
+        return str(json.loads(found[1])["code"])
+
+    async with start_edge(watched.gate, watched.operations) as edge:
+        assert await put_off(f"?from={watched.feed.token((Place(10_000),))}", X_DKV_Timeout="50ms") == "TIMEOUT"
+        other = Feed(watched.inside.host, watched.inside.replica, watched.inside.router, "c2")  # type: ignore[arg-type]
+        answer = await edge.ask("GET", "/v1/watch", Accept=EVENTS, Last_Event_ID=other.token((Place(1),)))
+        assert (answer.status, "was replaced" in answer.body["error"]) == (400, True)
+        watched.gate.close("This node is damaged.")
+        assert await put_off() == "NOT_READY"
+        assert (await edge.ask("GET", "/v1/watch")).status == 503
+        assert (await edge.ask("GET", "/v1/kv/a", Accept=EVENTS)).status == 503
+        edge.server.drain()
+        assert await put_off() == "SHUTTING_DOWN"
+
+
+PAGE = "https://app.example"
+
+
+@asynccontextmanager
+async def elder(watched: Watched, said: bytes) -> AsyncIterator[list[bytes]]:
+    """Another node, which answers with ``said`` and hangs up. It yields the heads of the requests that it gets."""
+    heads: list[bytes] = []
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        heads.append(await reader.readuntil(b"\r\n\r\n"))
+        writer.write(said)
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        watched.operations.history_at = LeaderHint("n2", f"127.0.0.1:{server.sockets[0].getsockname()[1]}")
+        yield heads
+
+
+async def forget(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
+    """Ten changes, of which the node keeps the last five. Returns each as another node would tell it."""
+    monkeypatch.setattr(history_module, "SEGMENT_CHANGES", 1)
+    monkeypatch.setattr(history_module, "CHANGES_MAX", 5)
+    blocks = []
+    for number in range(10):
+        await watched.set(f"k{number}")
+        revision = watched.inside.replica.applied_index
+        data = json.dumps({"kind": "set", "key": f"k{number}", "revision": revision, "val": "v"})
+        blocks.append(f"id: {watched.feed.token((Place(revision),))}\ndata: {data}\n\n".encode())
+    return blocks
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("headers", "on_follower"),
+    [({"Origin": PAGE}, OnFollower.REDIRECT), ({"Accept": EVENTS}, OnFollower.REDIRECT), ({}, OnFollower.FORWARD)],
+    ids=["page", "event source", "forward"],
+)
+async def test_who_cannot_follow_a_redirect_gets_old_changes_by_way_of_this_node(
+    start_edge: StartEdge,
+    watched: Watched,
+    monkeypatch: pytest.MonkeyPatch,
+    headers: dict[str, str],
+    on_follower: OnFollower,
+) -> None:
+    blocks, first = await forget(watched, monkeypatch), watched.feed.token((Place(1),))
+    async with (
+        elder(watched, b"HTTP/1.1 200 OK\r\n\r\n" + b"".join(blocks[:7]) + blocks[7][:20]) as heads,
+        start_edge(watched.gate, watched.operations, on_follower=on_follower, cors_origins=[PAGE]) as edge,
+        listening(edge, "?prefix=k", Last_Event_ID=first, Authorization="Bearer t", **headers) as listener,
+    ):
+        assert b"200 OK" in listener.head
+        assert (f"Access-Control-Allow-Origin: {PAGE}".encode() in listener.head) == ("Origin" in headers)
+        await listener.hear(10)
+        await watched.set("k10")
+        assert await listener.hear(11) == [f"k{number}" for number in range(11)]
+        assert heads[0].startswith(f"GET /v1/watch?prefix=k&from={first} ".encode())
+        assert b"Authorization: Bearer t\r\n" in heads[0]
+        onward = await edge.ask("GET", f"/v1/watch?from={first}", X_DKV_Forwarded_By="n3")
+        assert onward.status == 307, "a relay is not relayed"
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("status", [200, 503])
+async def test_a_relay_that_breaks_ends_behind_a_whole_event(
+    start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch, status: int
+) -> None:
+    blocks = await forget(watched, monkeypatch)
+    async with (
+        elder(watched, b"HTTP/1.1 %d X\r\n\r\n%sevent: end\ndata: {}\n\n" % (status, blocks[0])),
+        start_edge(watched.gate, watched.operations) as edge,
+        listening(edge, f"?from={watched.feed.token((Place(1),))}", Accept=EVENTS) as listener,
+    ):
+        assert await listener.hear(2) == (["k0"] if status == 200 else [])
+        assert listener.all.count(b"event: end") == 1
+        assert listener.all.endswith(b'"code":"NOT_READY","retryable":true}\n\n')

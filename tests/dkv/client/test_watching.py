@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import random
 
 import pytest
 
-from dkv.client import Client, Compacted, Retry, Unreachable
+from dkv.client import AsyncClient, Client, ClusterReplaced, Compacted, Retry, Unreachable
 from dkv.client.nodes import Nodes
 from dkv.client.protocol import Reply
 from dkv.client.steps import Raise, Wait
 from dkv.client.watching import (
     AWAY_S,
     BLOCK_BYTES_MAX,
+    REPLACED_S,
+    SILENCE_S,
+    WELL_S,
     BrokenStream,
     Connect,
     StreamReader,
     WatchEvent,
     Watching,
 )
-from dkv.errors import BadArgument
+from dkv.errors import BadArgument, BadRequest, WrongCluster
 from tests.dkv.client.conftest import Answer, ScriptedNode
 
 STREAM = (
@@ -45,6 +49,7 @@ def test_a_stream_means_the_same_however_it_is_cut(size: int) -> None:
     reader = StreamReader()
     told = [each for start in range(0, len(STREAM), size) for each in reader.feed(STREAM[start : start + size])]
     assert told == TOLD
+    assert reader.end == "bye"
 
 
 @pytest.mark.parametrize("data", [b"id: t\ndata: no JSON\n\n", b'id: t\ndata: {"key":"a"}\n\n', b"x" * 9])
@@ -135,3 +140,94 @@ def test_another_kind_of_server_is_told_from_a_node(node: ScriptedNode) -> None:
     node.script = [Answer(body={"hello": "world"})]
     with Client(node.address) as client, pytest.raises(Exception, match="no stream of events"):
         client.watch()
+
+
+OURS = refusal(503, "NO_LEADER", retryable=True, **{"x-dkv-cluster": "old"})
+STARTING = refusal(503, "NOT_READY", retryable=True)
+RESTORED = refusal(421, "WRONG_CLUSTER", retryable=True, **{"x-dkv-cluster": "new; origin=old"})
+FOUNDED = refusal(400, "BAD_REQUEST", **{"x-dkv-cluster": "new"})
+OTHER_TOKENS = refusal(401, "UNAUTHORIZED", **{"x-dkv-cluster": "new"})
+
+
+@pytest.mark.parametrize(
+    ("answers", "within_s"),
+    [
+        ([RESTORED], (0, 1)),
+        ([FOUNDED], (0, 1)),
+        ([OTHER_TOKENS], (0, 1)),
+        ([RESTORED, FOUNDED, RESTORED], (0, 3)),
+        ([RESTORED, None, STARTING], (REPLACED_S, REPLACED_S + 3)),
+        ([RESTORED, OURS], None),
+        ([FOUNDED, OURS, None], None),
+        ([STARTING, None], None),
+    ],
+)
+def test_a_cluster_is_replaced_when_another_answers_and_its_own_does_not(
+    answers: list[Reply | None], within_s: tuple[float, float] | None
+) -> None:
+    """``answers``: of each address, None for silence."""
+    by_node = {f"n:{port}": answer for port, answer in enumerate(answers, 1)}
+    watch, now = watching(*by_node), 0.0
+    watch.next_step(now)
+    watch.opened(now, {"x-dkv-cluster": "old"})
+    watch.broke("cut", now)
+    while not isinstance(step := watch.next_step(now), Raise):
+        now += step.seconds if isinstance(step, Wait) else 0.01
+        if isinstance(step, Connect) and (answer := by_node[step.node]) is not None:
+            assert watch.refused(answer, now) is None
+        elif isinstance(step, Connect):
+            watch.broke("refused", now)
+    if within_s is None:
+        assert now >= AWAY_S
+    else:
+        assert isinstance(step.error, ClusterReplaced)
+        assert isinstance(step.error, WrongCluster)
+        assert isinstance(step.error, BadRequest)
+        assert within_s[0] <= now < within_s[1]
+
+
+def test_trouble_is_failures_that_go_on_and_ends_with_a_stream_that_lasts() -> None:
+    watch = watching()
+    watch.next_step(0.0)
+    watch.opened(0.0)
+    watch.broke("cut", 60.0)
+    watch.refused(OURS, 61.0)
+    assert watch.trouble(61.0) is None, "an election"
+    watch.refused(OURS, 62.5)
+    watch.opened(63.0)
+    watch.broke("no word from group 2", 67.0)
+    watch.opened(67.0)
+    assert "group 2" in str(watch.trouble(68.0))
+    assert watch.trouble(67.0 + WELL_S) is None
+    watch.broke("cut", 100.0)
+    assert watch.trouble(100.0) is None
+
+
+@pytest.mark.parametrize(("header", "silence_s"), [("3", 9.0), *((odd, SILENCE_S) for odd in ("", "0", "nan", "1e9"))])
+def test_a_node_says_how_long_its_silence_may_be(header: str, silence_s: float) -> None:
+    watch = watching()
+    watch.next_step(0.0)
+    watch.opened(0.0, {"x-dkv-heartbeat": header})
+    assert watch.silence_s == silence_s
+
+
+@pytest.mark.timeout(SILENCE_S - 5)
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_silent_connection_is_left(node: ScriptedNode, is_async: bool) -> None:
+    headers = {"Content-Type": "text/event-stream", "X-DKV-Heartbeat": "0.05"}
+    event = b'id: t1\ndata: {"kind":"delete","key":"a","revision":6}\n\n'
+    silent = Answer(body=b"id: t0\n\n", headers=headers)
+    whole = silent.encode().replace(b"Content-Length: 8", b"Content-Length: 99")  # The rest never comes.
+    silent.encode = lambda: whole  # type: ignore[method-assign]
+    node.script = [silent, Answer(body=event, headers=headers)]
+
+    async def first() -> WatchEvent:
+        async with AsyncClient(node.address) as client, client.watch() as events:
+            return await anext(events)
+
+    if is_async:
+        assert asyncio.run(first()).key == "a"
+    else:
+        with Client(node.address) as client, client.watch() as events:
+            assert next(events).key == "a"
+    assert node.seen[1].path == "/v1/watch?from=t0"

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from dkv.api.watches import EventStream
+from dkv.api.events import EventStream
 from dkv.kv import history as history_module
 from dkv.kv import steps, votes
 from dkv.kv.commands import Batch, Code, Command, Op, encode_batch

@@ -7,8 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
-from dkv.api.watches import EventStream
+from dkv.api.events import EventStream
 from dkv.client.watching import StreamReader, WatchEvent
+from dkv.errors import ShuttingDown
 from dkv.kv import features
 from dkv.kv import history as history_module
 from dkv.kv.commands import Batch, Command, Op, encode_batch
@@ -237,6 +238,22 @@ def test_everybody_hears_within_a_heartbeat_that_it_is_connected() -> None:
     assert all(each.last for each in connections)
 
 
+def test_those_who_have_left_do_not_hold_up_the_heartbeats_of_the_rest() -> None:
+    world, connections = crowd(300, "none")
+    world.watchers.beat()
+    world.settle()
+    stays = world.watchers._round[0] if world.watchers._round else None
+    assert isinstance(stays, Connection), "a round has begun, and this one comes last"
+    for each in connections:
+        each.last = ""
+        if each is not stays:
+            world.watchers.remove(each)
+    for _ in range(round(watchers_module.HEARTBEAT_S / watchers_module.BEAT_S) + 1):
+        world.watchers.beat()
+        world.watchers.step()
+    assert stays.last
+
+
 def test_places_are_renewed_before_the_history_has_gone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history_module, "SEGMENT_CHANGES", 10)
     monkeypatch.setattr(history_module, "CHANGES_MAX", 400)
@@ -254,6 +271,6 @@ def test_all_are_sent_away_with_their_place_when_the_node_stops() -> None:
     world, connections = crowd(100, "none")
     world.write()
     world.publish()
-    world.watchers.close()
+    world.watchers.send_away(ShuttingDown("This node stops."))
     world.settle()
     assert all(each.has_ended and place_of(each.last) == Place(world.index) for each in connections)

@@ -14,6 +14,7 @@ from dkv.kv.commands import Command, Op
 from dkv.slots import HOME
 from dkv.store.feed import Feed
 from dkv.store.merge import Cursor
+from dkv.store.watchers import BEAT_S
 from tests.sim.node import CLUSTER
 from tests.sim.shards.process import Process
 from tests.sim.shards.test_stories import FIRST, SECOND, story
@@ -92,6 +93,32 @@ async def test_a_watch_goes_on_at_a_node_that_has_never_reached_one_group(world:
     assert not reader.feed.merge.reaches(reader.cursor), "it is sent away, and comes back with its token"
     await reader.begin(reader.feed.token(reader.cursor))
     await reader.hear(FIRST, SECOND)
+
+
+@story
+async def test_a_silent_group_ends_the_watches_again_and_again_until_it_is_heard(world: World, node: str) -> None:
+    reader = Reader(world, node)
+    await reader.begin()
+
+    async def ends(beats: int) -> list[str]:
+        async def beat(at: Process, deadline: float) -> NoLeader | None:
+            return reader.feed.beat(deadline)
+
+        told = []
+        for _ in range(beats):
+            await asyncio.sleep(BEAT_S)
+            told.append(await world.call(node, beat, 1.0))
+        return [why.message for why in told if why is not None]
+
+    with patch.object(watches, "DEAF_BEATS", 12):
+        assert await ends(24) == []
+        links = cut(world, node, [world.leader(3).me])
+        first, second = await ends(25)
+        assert first == second
+        assert "a leader of group 3" in first
+        world.links.heal(links)
+        await ends(12)
+        assert await ends(24) == []
 
 
 @story

@@ -1,0 +1,107 @@
+"""Server-Sent Events: how changes, places and the end of a watch are written, and who reads them as a browser does."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgspec
+
+from dkv.api.exchange import ACCEPT, Exchange
+from dkv.api.plans import WATCH_TARGET
+from dkv.api.replies import BASE64
+from dkv.api.response import EVENTS
+from dkv.errors import Compacted, DkvError
+from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, row_of
+from dkv.store.merge import Cursor, Told
+
+CHUNK_BYTES: Final = 64 * 1024
+"""Of events in one write; one event may be larger."""
+
+RETRY_MS: Final = 500
+"""When a browser is to come back after its connection ended; by itself it would wait for seconds."""
+
+
+class Event(msgspec.Struct, gc=False, omit_defaults=True):
+    """``kind``: set, delete, expire, or delete_prefix, whose ``key`` is the prefix. ``val`` is there for a set;
+    ``encoding`` and ``type`` mark a value that is bytes, as in ``replies``. ``revision``: of the entry that did it."""
+
+    kind: str
+    key: str
+    revision: int
+    val: str | msgspec.UnsetType = msgspec.UNSET
+    encoding: str | msgspec.UnsetType = msgspec.UNSET
+    type: str | msgspec.UnsetType = msgspec.UNSET
+
+
+class End(msgspec.Struct, gc=False):
+    """Why the stream ends here, in the words of every refusal."""
+
+    error: str
+    code: str
+    retryable: bool = True
+
+
+_encode: Final = msgspec.json.Encoder().encode
+_ENDS: Final = {DELETED: "delete", EXPIRED: "expire", CLEARED: "delete_prefix"}
+
+
+class EventStream:
+    """``dkv.store.watchers.Wording`` in the format of HTML's ``EventSource``. An id without data is a place to go on
+    from, and no event."""
+
+    def __init__(self, token: Callable[[Cursor], str]) -> None:
+        self._token = token
+
+    def beginning(self, place: Cursor) -> bytes:
+        return b"retry: %d\n%s" % (RETRY_MS, self.progress(place))
+
+    def changes(self, changes: Sequence[Told]) -> tuple[bytes, int]:
+        parts: list[bytes] = []
+        size_bytes = 0
+        for change, cursor in changes:
+            parts.append(b"id: %s\ndata: %s\n\n" % (self._token(cursor).encode(), _encode(_event(change))))
+            size_bytes += len(parts[-1])
+            if size_bytes >= CHUNK_BYTES:
+                break
+        return b"".join(parts), len(parts)
+
+    def progress(self, place: Cursor) -> bytes:
+        return b": alive\nid: %s\n\n" % self._token(place).encode()
+
+    def behind(self, place: Cursor) -> bytes:
+        text = (
+            "This node does not keep any more what came next: you read too slowly, or it was given a newer state. Come "
+            "back with the last id; a node that has it will go on, or else you are told that changes were missed."
+        )
+        return self.farewell(place, Compacted(text))
+
+    def farewell(self, place: Cursor | None, why: DkvError) -> bytes:
+        return end_event(why) if place is None else self.progress(place) + end_event(why)
+
+
+def end_event(why: DkvError, *, retryable: bool = True) -> bytes:
+    """The last event of a stream."""
+    return b"event: end\ndata: %s\n\n" % _encode(End(why.message, why.code, retryable))
+
+
+def is_event_source(exchange: Exchange) -> bool:
+    """Whether this is a watch of a browser's ``EventSource``, or of a library that behaves like one."""
+    is_watch = exchange.method == "GET" and exchange.meter.template == WATCH_TARGET
+    return is_watch and EVENTS in exchange.headers.get(ACCEPT, "").lower()
+
+
+def put_off(why: DkvError) -> bytes:
+    """A whole stream that only says to come back. An ``EventSource`` gives up for good at any status but 200."""
+    return b"retry: %d\n%s" % (max(RETRY_MS, round((why.retry_after_s or 0.0) * 1000)), end_event(why))
+
+
+def _event(change: Change) -> Event:
+    ended = _ENDS.get(change.record)
+    if ended is not None:
+        return Event(ended, change.key, change.place.index)
+    row = row_of(change)
+    if isinstance(row.value, bytes):
+        return Event("set", change.key, row.revision, b64encode(row.value).decode(), BASE64, "bytes")
+    return Event("set", change.key, row.revision, row.value)

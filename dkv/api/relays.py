@@ -1,0 +1,65 @@
+"""A watch that this node reads at another node, for a client that cannot follow a redirect there.
+
+A browser follows a redirect with ``Origin: null``, which no node admits, and most other clients drop their token on
+the way. A relay lasts only until the client has come to where this node's own history begins.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from typing import Final
+
+import aiohttp
+
+from dkv.api.exchange import AUTHORIZATION, CLUSTER, FORWARDED_BY, Exchange
+from dkv.api.peer_calls import Egress
+from dkv.errors import LeaderHint, NotReady
+
+RELAYS_MAX: Final = 128
+"""At one node and one time. Each takes a task and a second connection, mostly for a few seconds."""
+
+SILENCE_S: Final = 20.0
+"""For the other node's next word. Nodes of earlier versions send a heartbeat only every 15 s."""
+
+_BLOCK_END: Final = b"\n\n"
+_LAST_EVENT: Final = b"event: end\n"
+"""The other node's is not passed on, since it would speak of the wrong node."""
+_ID: Final = b"id: "
+
+
+class Relay:
+    """One request to ``source``, made by the node named ``me`` with the rights of ``exchange``."""
+
+    def __init__(self, egress: Egress, source: LeaderHint, target: str, exchange: Exchange, me: str) -> None:
+        self._egress, self._source, self._target = egress, source, target
+        self._headers = {name: text for name in (AUTHORIZATION, CLUSTER) if (text := exchange.header(name))}
+        self._headers[FORWARDED_BY] = me
+
+    async def blocks(self) -> AsyncGenerator[bytes]:
+        """The other node's stream in pieces of whole events. It never just ends: it raises ``NotReady``."""
+        timeout = aiohttp.ClientTimeout(total=None, sock_read=SILENCE_S)
+        try:
+            async with aiohttp.ClientSession(connector=self._egress.connector(), timeout=timeout) as session:
+                async with asyncio.timeout(SILENCE_S):
+                    rest = self._source.rest
+                    answer = await self._egress.request(session, "GET", rest, self._target, b"", self._headers)
+                async with answer:
+                    why, partial = f"it answered with status {answer.status}", b""
+                    while answer.status == 200 and (data := await answer.content.readany()):
+                        whole, end, partial = (partial + data).rpartition(_BLOCK_END)
+                        why = "it ended the stream"
+                        if blocks := (whole + end).partition(_LAST_EVENT)[0]:
+                            yield blocks
+        except (aiohttp.ClientError, TimeoutError) as error:
+            why = type(error).__name__
+        raise NotReady(
+            f"Only {self._source.id} keeps the changes behind your last id, and it does not send them now ({why}). "
+            "Nothing is lost yet; come back with the last id."
+        )
+
+
+def last_id(blocks: bytes) -> str:
+    """The newest token in whole events; "" if they have none. No line of data holds a line break."""
+    ids = [line for line in blocks.split(b"\n") if line.startswith(_ID)]
+    return ids[-1].removeprefix(_ID).decode("ascii", "replace") if ids else ""
