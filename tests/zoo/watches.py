@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from dkv.api.watches import EventStream
+from math import inf
+
+from dkv.api.events import EventStream
+from dkv.store import contact
 from dkv.store.feed import Feed
-from tests.zoo.mutant import Mutant, edit
+from tests.zoo.mutant import Mutant, edit, put
 
 FAULTS = "kill"
 """What makes watchers come back."""
@@ -24,6 +27,13 @@ WATCHES = (
         "An event's token stands before it: a watcher that comes back hears of its last change again.",
         (edit(EventStream, "changes", ("self._token(cursor)", f"self._token({BEFORE})")),),
         faults=FAULTS,
+        workload="watch",
+    ),
+    Mutant(
+        "deaf-watch",
+        "A node that is cut off keeps its streams open: its watchers hear of nothing until the network heals.",
+        (put(contact, "DEAF_BEATS", inf),),
+        faults="isolate-follower",
         workload="watch",
     ),
 )

@@ -171,8 +171,8 @@ def figures(statistics: dict[str, Any]) -> str:
     )
     faults = ", ".join(f"{count} {kind}" for kind, count in statistics["faults"].items())
     return (
-        f"{statistics['operations']} operations in {statistics['elapsed_s']:g} s"
-        f" ({statistics['operations_per_s']:g}/s): {statistics['ok']} ok, {statistics['fail']} fail,"
+        f"{statistics['operations']} operations in {statistics['elapsed_s']:g} s:"
+        f" {statistics['ok']} ok, {statistics['fail']} fail,"
         f" {statistics['info']} unknown; {latency}\n"
         f"{counted(statistics['leaders'], 'leader')} seen, last term {statistics['last_term']}; "
         f"faults: {faults or 'none'}"

@@ -11,7 +11,7 @@ from typing import Any
 from dkv_harness.faults.fault import Fault
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Assumption, Check, FaultRecord, NodeSample, Phase, Validity, Verdict
-from dkv_harness.report.statistics import percentile
+from dkv_harness.report.statistics import Band, bands, percentile
 from dkv_harness.systems.adapter import Role
 from dkv_harness.terminal import counted
 
@@ -151,7 +151,7 @@ def figures(
         "operations": counts.get(EventType.INVOKE, 0),
         "ok": counts.get(EventType.OK, 0),
         "fail": counts.get(EventType.FAIL, 0),
-        "info": counts.get(EventType.INFO, 0),
+        "info": counts.get(EventType.INVOKE, 0) - done,  # with those that a stopped run left open
         "operations_per_s": round(done / elapsed_s, 1) if elapsed_s > 0 else 0.0,
         "latency_ms": {f: _percentiles(values) for f, values in sorted(latencies_s.items())},
         "faults": dict(Counter(record.kind for record in records if record.phase is Phase.INJECT)),
@@ -279,6 +279,7 @@ def _counter(final: Event, key: _Key) -> str:
 RATE_SHARE_MIN = 0.2
 """Of the planned rate: below it the cluster was down most of the time, or too slow."""
 FAULTS_SHOWN_MAX = 5
+NOT_BEGUN = "it was not begun"
 
 
 Due = list[tuple[Fault, str]]
@@ -286,16 +287,34 @@ Due = list[tuple[Fault, str]]
 
 
 def due(faults: Sequence[Fault], records: Iterable[FaultRecord], until_s: float) -> Due:
-    """Those that were to be over by ``until_s``. One whose effect cannot be seen has done what it was told."""
-    words: dict[int, str] = {}
-    for record in records:
-        if record.phase is Phase.INJECT and record.fired is False:
-            words[record.fault] = record.detail or "it was not done"
-        elif record.phase is Phase.INJECT:
-            words.setdefault(record.fault, "")
-        elif record.phase is Phase.PROBE and record.fired is False:
-            words[record.fault] = "it was done and had no effect that could be seen"
-    return [(fault, words.get(fault.number, "it was not begun")) for fault in faults if fault.end_s <= until_s]
+    """Those that were begun, or were to be over by ``until_s``. They are judged by the bands that a report shows, and
+    one whose effect cannot be seen has done what it was told."""
+    words = {band.fault: _idleness(band) for band in bands(records)}
+    counted_faults = [fault for fault in faults if fault.number in words or fault.end_s <= until_s]
+    return [(fault, words.get(fault.number, NOT_BEGUN)) for fault in counted_faults]
+
+
+def _idleness(band: Band) -> str:
+    if band.fired is not False:
+        return ""
+    return band.refusal or "it was done and had no effect that could be seen"
+
+
+def not_begun(due: Due) -> list[FaultRecord]:
+    """A record for each of them that has none, so that the report lists all that are counted."""
+    return [
+        FaultRecord(
+            fault=fault.number,
+            kind=fault.kind,
+            phase=Phase.INJECT,
+            began_s=fault.start_s,
+            ended_s=fault.start_s,
+            fired=False,
+            detail=word,
+        )
+        for fault, word in due
+        if word == NOT_BEGUN
+    ]
 
 
 def fired(due: Due) -> Assumption:
@@ -313,9 +332,13 @@ def pace(planned: int, begun: int) -> Assumption:
     return Assumption(name="pace kept", held=begun == planned, sentence=sentence)
 
 
+def per_s(done: int, elapsed_s: float) -> float:
+    return done / elapsed_s if elapsed_s > 0 else 0.0
+
+
 def rate(planned: float, done: int, elapsed_s: float) -> Assumption:
     """``done``: operations of the plan that succeeded."""
-    reached = done / elapsed_s if elapsed_s > 0 else 0.0
+    reached = per_s(done, elapsed_s)
     sentence = f"{reached:.0f} operations a second succeeded, of {planned:.0f} planned"
     return Assumption(name="minimum rate", held=reached >= planned * RATE_SHARE_MIN, sentence=sentence)
 

@@ -25,7 +25,7 @@ from dkv_harness.systems.dkv_client import DkvClient, MakeClient
 from dkv_harness.systems.dkv_lock import LockClient, Shelf
 from dkv_harness.systems.dkv_txn import TxnClient
 from dkv_harness.systems.network_kernel import KernelNetwork
-from dkv_harness.workloads.listeners import Watch
+from dkv_harness.workloads.listeners import Watches
 
 BY_CAS = ("append", "set", "counter")
 DKV_ONLY = ("txn", "store", "bank", "lock", "watch")
@@ -49,7 +49,7 @@ class Rig:
     members: Members | None = None
     gossip: Gossip | None = None
     exact_terms: bool = True
-    watch: Watch | None = None
+    watch: Watches | None = None
     backups: Backups | None = None
     certificates: Certificates | None = None
     shards: DkvSystem | None = None
@@ -168,7 +168,7 @@ def dkv_rig(system: DkvSystem) -> Rig:
         system.ports,
         system,
         system,
-        watch=system.watch,
+        watch=system.watches,
         backups=DkvBackups(system),
         certificates=system if system.tls else None,
         shards=system,

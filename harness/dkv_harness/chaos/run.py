@@ -150,7 +150,7 @@ class Run:
         self._listeners: Listeners | None = None
         if plan.workload == "watch":
             assert rig.watch is not None, "only a system that tells of changes is built for this workload"
-            self._listeners = Listeners(rig.watch, self.clock)
+            self._listeners = Listeners(rig.watch, lambda: rig.system.nodes, self.clock)
         self._renewals = Renewals(rig.certificates, plan, self.clock) if rig.certificates else None
         self._audit = self._sharded()
         self._backups: BackupTaker | None = None
@@ -332,7 +332,7 @@ class Run:
     async def _hear_all(self, listeners: Listeners) -> Check:
         client = self._rig.system.client(READ_S)
         try:
-            return await listeners.finish(client, pair(self._events))
+            return await listeners.finish(client, pair(self._events), is_sharded=self._audit is not None)
         finally:
             await client.close()
 
@@ -360,6 +360,8 @@ class Run:
         if self._plan.is_steady:
             planned, due = len(due), [each for each in due if each[0].number not in self._nemesis.skipped]
             self._held.append(judge.pace(planned, len(due)))
+        for record in judge.not_begun(due):
+            self._note_fault(record)
         checks = [
             *checks,
             *safety.checks(),
@@ -390,6 +392,7 @@ class Run:
             "latest_s": round(punctuality.latest_s, 3),
             "undone": punctuality.undone,
         }
+        found["succeeded_per_s"] = judge.per_s(punctuality.succeeded, elapsed_s)
         found["network"] = self._rig.network.name if self._rig.network else ""
         if self._stopped_at_s is not None:
             found["violation_seen_s"] = round(self._stopped_at_s, 3)

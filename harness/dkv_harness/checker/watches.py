@@ -3,20 +3,26 @@
 Laws: for each key revisions rise, with no watcher twice the same; who listened from the beginning to the end heard what
 any other did; a write that was acknowledged was heard, one that certainly did not happen was not; and what was
 acknowledged before something else began was heard before it. Written values are unique, so that each tells its write.
+And no watcher stays behind for long while a majority that it can reach goes on.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from bisect import bisect_left
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
+from math import inf
 
 from dkv_harness.history.events import EventType
-from dkv_harness.history.operations import Operation
+from dkv_harness.history.operations import MISMATCH, Operation
 from dkv_harness.history.records import Check, Validity
 
 NAME = "watches"
 WRITES = ("write", "cas")
+BEHIND_S = 15
+"""Seconds of progress for which a watcher may lack a change. dkv needs 4 s to find that a node is deaf, or 9 s that a
+connection is silent, and may spend 5 s on a next node that is no better."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +76,47 @@ def judge(listeners: Sequence[Listener], operations: Iterable[Operation]) -> Che
         troubles = "; ".join(f"{each.name}: {each.trouble}" for each in listeners if each.trouble)
         return Check(name=NAME, validity=Validity.UNKNOWN, sentence=troubles, detail=detail)
     return Check(name=NAME, validity=Validity.VALID, detail=detail)
+
+
+def progress(operations: Iterable[Operation], reached: Collection[str], *, is_sharded: bool) -> list[int]:
+    """The whole seconds in which a majority went on that a client of the nodes ``reached`` could use, in order.
+
+    In such a second a write was acknowledged and one of these nodes answered, so an outage or an overloaded machine
+    counts against no watcher. Of several groups one may be down while others go on: there a second in which any write
+    began that got no answer does not count either.
+    """
+    written, served, stalled = set[int](), set[int](), set[int]()
+    for operation in operations:
+        if operation.known and operation.return_s is not None:
+            if operation.f in WRITES:
+                written.add(int(operation.return_s))
+            if operation.node in reached:
+                served.add(int(operation.return_s))
+        elif is_sharded and operation.f in WRITES and operation.error != MISMATCH:
+            stalled.update(range(int(operation.invoke_s), int(operation.return_s or operation.invoke_s) + 1))
+    return sorted((written & served) - stalled)
+
+
+def behind(listeners: Sequence[Listener], operations: Iterable[Operation], seconds: Sequence[int]) -> Check | None:
+    """The first write that a watcher lacked for ``BEHIND_S`` of ``seconds``, which are as ``progress`` gives them."""
+    writes = sorted(
+        (each.return_s, each.key, _written(each))
+        for each in operations
+        if each.known and each.f in WRITES and each.return_s is not None and each.key is not None
+    )
+    heard_at = [{(event.key, event.value): event.time_s for event in listener.heard} for listener in listeners]
+    for acknowledged_s, key, value in writes:
+        for listener, times in zip(listeners, heard_at, strict=True):
+            heard_s = times.get((key, value), acknowledged_s if listener.trouble else inf)
+            lacked_s = bisect_left(seconds, heard_s - 1) - bisect_left(seconds, acknowledged_s)
+            if lacked_s >= BEHIND_S:
+                when = "never heard" if heard_s == inf else f"heard only at {heard_s:.1f} s"
+                sentence = (
+                    f"{listener.name} stayed behind: it {when} that {key} was set to {value} at {acknowledged_s:.1f} "
+                    f"s, while a majority that it could reach went on for {lacked_s} s"
+                )
+                return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=key, time_s=acknowledged_s)
+    return None
 
 
 def _wrong(sentence: str, key: str, heard: Sequence[Heard]) -> Check:

@@ -11,6 +11,7 @@ import msgspec
 
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import Draft, Family, Fault, Terrain, milli
+from dkv_harness.faults.partitions import IsolateFollower
 from dkv_harness.faults.scenarios.damaged_election import DamagedElection
 from dkv_harness.faults.shards import AddGroup, Moves, MoveSlots
 from dkv_harness.plan import operations as workloads
@@ -58,6 +59,9 @@ AT_ONCE_MAX = 4
 """Faults at the same time: more explain nothing."""
 WAIT_S_MAX = 6.0
 """A fault that does not fit now waits so long for the others to end; else faults that always fit would crowd it out."""
+STRANDED_S, STRANDED_CHAOS_S_MIN = 24.0, 40.0
+"""A run with watchers begins with a follower cut off for so long, if it has that much time for faults. No other fault
+outlasts the 15 s for which a watcher may stay behind."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,9 +116,11 @@ def _weights(rng: random.Random, kinds: Sequence[str], families: Sequence[Family
     return weights
 
 
-def schedule(rng: random.Random, mix: Mix, terrain: Terrain, end_s: float) -> tuple[Fault, ...]:
-    """Faults between the warm-up and ``end_s``, in the order of their starts; all healed by ``end_s``."""
-    faults: list[Fault] = []
+def schedule(
+    rng: random.Random, mix: Mix, terrain: Terrain, end_s: float, fixed: Sequence[Fault] = ()
+) -> tuple[Fault, ...]:
+    """``fixed`` and drawn faults between the warm-up and ``end_s``, in the order of their starts; all end by then."""
+    faults = list(fixed)
     now = WARM_UP_S
     epoch, due = -1, [AddGroup.name] if mix.epochs and AddGroup.name in mix.epochs[0] else []
     while mix.epochs and now < end_s - SHORTEST_S:
@@ -251,7 +257,7 @@ def draw(
     chaos_s = milli(duration_s - quiet_s)
     if every_s is None:
         faults_mix = draw_mix(for_faults, kinds, chaos_s)
-        faults = schedule(for_faults, faults_mix, Terrain(nodes), chaos_s)
+        faults = schedule(for_faults, faults_mix, Terrain(nodes), chaos_s, _stranding(workload, kinds, chaos_s))
     else:
         faults_mix = Mix(every_s, chaos_s, (dict.fromkeys(kinds, 1.0),))
         faults = steady_schedule(for_faults, kinds, Terrain(nodes), chaos_s, every_s)
@@ -274,6 +280,12 @@ def draw(
         operations=described(drawn),
     )
     return plan, drawn
+
+
+def _stranding(workload: str, kinds: Sequence[str], chaos_s: float) -> list[Fault]:
+    if workload != "watch" or IsolateFollower.name not in kinds or chaos_s < STRANDED_CHAOS_S_MIN:
+        return []
+    return [_placed(Draft(STRANDED_S, (IsolateFollower.target,)), IsolateFollower.name, 1, WARM_UP_S, STRANDED_S)]
 
 
 def _settings(rng: random.Random, duration_s: float, rate: float) -> dict[str, int]:

@@ -284,7 +284,7 @@ def _answer(recording: Recording) -> dict[str, Any]:
         "command": summary.command(recording),
         "replay": summary.replay(recording),
         "manifest": recording.manifest,
-        "statistics": verdict.statistics,
+        "statistics": summary.particulars(recording),
         "assumptions": [
             {"name": assumption.name, "held": assumption.held, "sentence": assumption.sentence}
             for assumption in verdict.assumptions

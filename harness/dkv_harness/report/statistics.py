@@ -24,6 +24,7 @@ class Band:
     """``began_s`` to ``set_s``: it was being set; ``healed_s``: it was taken back, None if never.
 
     ``fired``: whether a probe saw it work, False also if it could not be set; None if that cannot be seen.
+    ``refusal``: why it could not be set, if that is so.
     """
 
     fault: int
@@ -35,6 +36,7 @@ class Band:
     links: tuple[tuple[str, str], ...] = ()
     fired: bool | None = None
     detail: str = ""
+    refusal: str = ""
 
 
 def bands(records: Iterable[FaultRecord]) -> tuple[Band, ...]:
@@ -60,6 +62,7 @@ def _band(records: Sequence[FaultRecord]) -> Band:
         links=first.links,
         fired=False if refused else any(told) if told else None,
         detail="; ".join(dict.fromkeys(record.detail for record in records if record.detail)),
+        refusal=(first.detail or "it was not done") if refused else "",
     )
 
 

@@ -16,6 +16,7 @@ from dkv_harness.report.operations import answered, mismatched
 from dkv_harness.report.recording import Recording
 
 WORDS = {Validity.VALID: "Valid", Validity.INVALID: "Violation", Validity.UNKNOWN: "Unknown"}
+TOLD_ABOVE = frozenset({"ok", "fail", "info", "operations_per_s", "succeeded_per_s", "latency_ms", "faults"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,10 +85,10 @@ def figures(recording: Recording) -> tuple[Figure, ...]:
         Figure(f"{count[EventType.OK]:,}", "ok"),
         Figure(f"{count[EventType.FAIL]:,}", "failed", f"{mismatches:,} cas mismatches" if mismatches else ""),
         Figure(f"{count[EventType.INFO]:,}", "unknown"),
-        Figure(f"{count[EventType.OK] / end_s:,.0f}/s" if end_s else "–", "throughput"),
+        _throughput(recording, count[EventType.OK]),
         Figure(milliseconds(latency.p50_s) if latency else "–", "p50"),
         Figure(milliseconds(latency.p99_s) if latency else "–", "p99"),
-        Figure(f"{len(recording.faults)}", "faults", _probed(recording)),
+        Figure(f"{len(recording.faults)}", "faults", _fired(recording)),
         Figure("–" if available is None else _percent(available), "answered", silence if operations else ""),
     ]
     if recording.samples:
@@ -98,11 +99,23 @@ def figures(recording: Recording) -> tuple[Figure, ...]:
     return tuple(found)
 
 
-def _probed(recording: Recording) -> str:
-    fired = Counter(band.fired for band in recording.faults)
-    words = [f"{fired[True]} seen to work"] if fired[True] else []
-    words += [f"{fired[False]} did not fire"] if fired[False] else []
-    return ", ".join(words)
+def _throughput(recording: Recording, ok: int) -> Figure:
+    """A run's own rate if it has judged one, so that its assumption and this figure are one number."""
+    told, end_s = recording.verdict.statistics.get("succeeded_per_s"), recording.duration_s
+    if isinstance(told, int | float):
+        return Figure(f"{told:,.0f}/s", "throughput", "planned operations only")
+    return Figure(f"{ok / end_s:,.0f}/s" if end_s else "–", "throughput")
+
+
+def _fired(recording: Recording) -> str:
+    idle = sum(band.fired is False for band in recording.faults)
+    fired = len(recording.faults) - idle
+    return f"{fired} fired, {idle} did not" if idle else "all fired" if fired else ""
+
+
+def particulars(recording: Recording) -> dict[str, Any]:
+    """The verdict's statistics without those that the figures and tables tell."""
+    return {name: told for name, told in recording.verdict.statistics.items() if name not in TOLD_ABOVE}
 
 
 def _percent(share: float) -> str:

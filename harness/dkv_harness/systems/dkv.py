@@ -7,7 +7,7 @@ import random
 import subprocess
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -254,8 +254,8 @@ class DkvSystem(Supervised):
         return [node.name for node in nodes if not await asyncio.to_thread(security.serves_newest, self.run_dir, node)]
 
     @asynccontextmanager
-    async def watch(self, prefix: str) -> AsyncIterator[AsyncIterator[Change]]:
-        """Changes of the keys that begin so, from now on, as any user hears of them."""
+    async def watches(self) -> AsyncIterator[Callable[[str], AbstractAsyncContextManager[AsyncIterator[Change]]]]:
+        """A user's client, as prefix → changes from now on. It takes the nodes in turn for its watches."""
 
         async def told(events: AsyncWatch) -> AsyncIterator[Change]:
             try:
@@ -264,11 +264,16 @@ class DkvSystem(Supervised):
             except DkvError as error:
                 raise Unknown(error.code) from error
 
-        try:
-            async with self.session(self.nodes) as client, client.watch(prefix) as events:
-                yield told(events)
-        except DkvError as error:
-            raise NotApplied(error.code) from error
+        @asynccontextmanager
+        async def watch(prefix: str) -> AsyncIterator[AsyncIterator[Change]]:
+            try:
+                async with client.watch(prefix) as events:
+                    yield told(events)
+            except DkvError as error:
+                raise NotApplied(error.code) from error
+
+        async with self.session(self.nodes) as client:
+            yield watch
 
     async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
         """Every node now, by ``/status``; ``digests``: by ``/hashkv`` as well."""

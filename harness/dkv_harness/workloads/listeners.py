@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 
-from dkv_harness.checker.watches import NAME, Heard, Listener, judge
+from dkv_harness.checker.watches import NAME, Heard, Listener, behind, judge, progress
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.system import Change, Client, NotApplied, Unknown
@@ -15,34 +15,45 @@ PREFIX = "k"
 """Of the plan's keys."""
 LAST_KEY = "k-last"
 """Set when nothing else is written any more: who has heard of it has heard of everything."""
-COUNT = 3
+COUNT_MIN = 3
+"""There is one watcher for each node, so that a node that is cut off has one."""
 BOUND_S = 20.0
 """For all of them to hear of the last key, on nodes that are well again."""
 POLL_S = 0.1
 
 Watch = Callable[[str], AbstractAsyncContextManager[AsyncIterator[Change]]]
 """prefix → its changes, wherever the system's own client finds them."""
+Watches = Callable[[], AbstractAsyncContextManager[Watch]]
+"""One client of all present nodes, whose watches begin at these nodes in turn."""
 
 
 class Listeners:
-    """``clock``: the history's."""
+    """``nodes``: the names of the system's nodes at this moment. ``clock``: the history's."""
 
-    def __init__(self, watch: Watch, clock: Callable[[], float]) -> None:
-        self._watch, self._clock = watch, clock
-        self._listeners = [Listener(f"watcher {number}") for number in range(1, COUNT + 1)]
+    def __init__(self, watches: Watches, nodes: Callable[[], Sequence[str]], clock: Callable[[], float]) -> None:
+        self._watches, self._nodes, self._clock = watches, nodes, clock
+        self._reached: Sequence[str] = ()
+        self._listeners: list[Listener] = []
         self._tasks: list[asyncio.Task[None]] = []
 
     async def begin(self, group: asyncio.TaskGroup) -> None:
         """Returns when all of them are connected."""
+        self._reached = tuple(self._nodes())
+        count = max(COUNT_MIN, len(self._reached))
+        self._listeners = [Listener(f"watcher {number}") for number in range(1, count + 1)]
         began = [asyncio.Event() for _ in self._listeners]
-        for listener, event in zip(self._listeners, began, strict=True):
-            self._tasks.append(group.create_task(self._listen(listener, event)))
+        group.create_task(self._listen_all(began))
         for event in began:
             await event.wait()
 
-    async def _listen(self, listener: Listener, began: asyncio.Event) -> None:
+    async def _listen_all(self, began: Sequence[asyncio.Event]) -> None:
+        async with self._watches() as watch, asyncio.TaskGroup() as group:
+            for listener, event in zip(self._listeners, began, strict=True):
+                self._tasks.append(group.create_task(self._listen(watch, listener, event)))
+
+    async def _listen(self, watch: Watch, listener: Listener, began: asyncio.Event) -> None:
         try:
-            async with self._watch(PREFIX) as changes:
+            async with watch(PREFIX) as changes:
                 began.set()
                 async for change in changes:
                     if change.key == LAST_KEY:
@@ -53,7 +64,7 @@ class Listeners:
         finally:
             began.set()
 
-    async def finish(self, client: Client, operations: Iterable[Operation]) -> Check:
+    async def finish(self, client: Client, operations: Sequence[Operation], *, is_sharded: bool) -> Check:
         """Nothing is written any more; what they heard, judged."""
         give_up = self._clock() + BOUND_S
         while self._clock() < give_up:
@@ -67,10 +78,12 @@ class Listeners:
         self.stop()
         watched = [each for each in operations if each.key is not None and each.key.startswith(PREFIX)]
         check = judge(self._listeners, watched)
-        if late and check.validity is not Validity.INVALID:
+        if check.validity is Validity.INVALID:
+            return check
+        if late:
             sentence = f"{late[0]} did not hear of the last change within {BOUND_S:g} s, on nodes that were well"
             return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self._clock())
-        return check
+        return behind(self._listeners, watched, progress(watched, self._reached, is_sharded=is_sharded)) or check
 
     def stop(self) -> None:
         """Nobody listens any more."""

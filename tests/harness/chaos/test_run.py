@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from unittest.mock import patch
 
+import msgspec
 import pytest
 from dkv_harness.chaos import judge
 from dkv_harness.chaos.files import RunFiles, load_plan, load_verdict
+from dkv_harness.chaos.nemesis import Nemesis
 from dkv_harness.chaos.run import Glance, Run
 from dkv_harness.errors import HarnessError
+from dkv_harness.faults.fault import Fault
 from dkv_harness.history import files as histories
 from dkv_harness.history.records import Validity, Verdict
+from dkv_harness.report import recording, summary
 
 from tests.harness.chaos.runs import MANIFEST, executed, planned
 from tests.harness.fake_system import FakeSystem
@@ -45,6 +50,30 @@ def test_what_a_run_leaves_behind(tmp_path: Path) -> None:
     assert (tmp_path / "run" / "faults.jsonl").read_text().count('"inject"') == len(pair[0].faults)
     assert (tmp_path / "run" / "nodes.jsonl").stat().st_size > 0
     assert {glance.phase for glance in glances} >= {"starting", "chaos", "healing", "judging"}
+
+
+@pytest.mark.parametrize("bugs", [(), ("lost write",)], ids=["whole", "stopped"])
+def test_the_report_and_the_verdict_count_alike(tmp_path: Path, bugs: tuple[str, ...]) -> None:
+    """One fault is never begun, as when it waits for its turn until the run is over."""
+    plan, operations = planned(2, "all", "append")
+    never = Fault(number=99, kind="kill", start_s=0.0, duration_s=0.001, targets=("any",))
+    live = Nemesis._live
+
+    async def wait_or_live(nemesis: Nemesis, fault: Fault) -> None:
+        await (asyncio.Event().wait() if fault is never else live(nemesis, fault))
+
+    with patch.object(Nemesis, "_live", wait_or_live):
+        verdict = executed(tmp_path, (msgspec.structs.replace(plan, faults=(*plan.faults, never)), operations), bugs)
+    run = recording.parse("run", {name: (tmp_path / name).read_bytes() for name in recording.FILES})
+    figures = {figure.label: figure for figure in summary.figures(run)}
+    said = {assumption.name: assumption.sentence for assumption in verdict.assumptions}
+    fired, _, due, *_ = said["faults fired"].split()
+    assert (figures["faults"].value, figures["faults"].note) == (due, f"{fired} fired, {int(due) - int(fired)} did not")
+    assert int(due) == len(run.faults) == sum(verdict.statistics["faults"].values())
+    assert figures["throughput"].value == f"{said['minimum rate'].split()[0]}/s"
+    counts = [f"{verdict.statistics[name]:,}" for name in ("ok", "fail", "info")]
+    assert [figures[label].value for label in ("ok", "failed", "unknown")] == counts
+    assert not [name for name in summary.particulars(run) if name.endswith("_per_s")]
 
 
 BUGS = {

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from dkv_harness.checker.watches import Heard, Listener, judge
+from dkv_harness.checker.watches import Heard, Listener, behind, judge, progress
 from dkv_harness.history.events import EventType
-from dkv_harness.history.operations import NEVER, Operation
+from dkv_harness.history.operations import MISMATCH, NEVER, Operation
 from dkv_harness.history.records import Validity
 
 OK, FAIL, INFO = EventType.OK, EventType.FAIL, EventType.INFO
@@ -72,3 +72,40 @@ def test_who_was_sent_away_is_judged_by_what_it_heard() -> None:
     check = judge([listener("w1", HEARD), away], DONE)
     assert (check.validity, check.sentence) == (Validity.UNKNOWN, "w2: it was sent away (COMPACTED)")
     assert judge([listener("w2", [HEARD[0], HEARD[0]], "away")], DONE).validity is Validity.INVALID
+
+
+def write(second: int, type: EventType = OK, node: str = "n1", error: str | None = None) -> Operation:
+    return Operation(1, "write", "k", f"v{second}", 0, second + 0.1, type, None, 1, second + 0.5, node, error)
+
+
+STEADY = [write(second) for second in range(40)]
+REFUSED = [write(second, FAIL) for second in range(6, 35)]
+
+
+@pytest.mark.parametrize(
+    ("operations", "back_s", "is_sharded", "is_behind"),
+    [
+        pytest.param(STEADY, 35.0, False, True, id="deaf while the others go on"),
+        pytest.param(STEADY, 20.0, False, False, id="back in time"),
+        pytest.param([*STEADY[:6], *REFUSED, *STEADY[35:]], 35.0, False, False, id="an outage"),
+        pytest.param([*STEADY[:6], *STEADY[6::3]], 35.0, False, False, id="a machine that mostly stands still"),
+        pytest.param([write(at, node="n9") for at in range(40)], 35.0, False, False, id="nodes that it does not know"),
+        pytest.param([*STEADY, *REFUSED], 35.0, False, True, id="some clients fail"),
+        pytest.param([*STEADY, *REFUSED], 35.0, True, False, id="one group is down"),
+        pytest.param(
+            [*STEADY, *(write(at, FAIL, error=MISMATCH) for at in range(40))], 35.0, True, True, id="all groups answer"
+        ),
+    ],
+)
+def test_a_watcher_is_behind_only_by_the_seconds_in_which_others_went_on(
+    operations: list[Operation], back_s: float, is_sharded: bool, is_behind: bool
+) -> None:
+    """From 5 s until ``back_s`` it hears nothing, and then everything."""
+    done = [(each.value, each.return_s or 0.0) for each in operations if each.known]
+    prompt = Listener("w1", [Heard("k", value, 1, at_s) for value, at_s in done])
+    slow = Listener("w2", [Heard("k", value, 1, at_s if at_s < 5 else max(at_s, back_s)) for value, at_s in done])
+    check = behind([prompt, slow], operations, progress(operations, ["n1"], is_sharded=is_sharded))
+    assert (check is not None) == is_behind
+    if check is not None:
+        assert check.validity is Validity.INVALID
+        assert check.sentence.startswith("w2 stayed behind: it heard only at 35.0 s that k was set to v5 at 5.5 s")

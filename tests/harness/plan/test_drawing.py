@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 import msgspec
 import pytest
+from dkv_harness.checker.watches import BEHIND_S
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.catalog import KINDS, chosen, possible
 from dkv_harness.faults.fault import Family, Fault, Terrain
@@ -192,3 +193,21 @@ def test_a_higher_rate_has_no_more_checkpoints() -> None:
 
     assert entries(100.0) == entries(300.0)
     assert entries(1500.0) == pytest.approx(5 * entries(300.0), rel=0.05)
+
+
+@pytest.mark.parametrize(
+    ("workload", "duration_s", "words", "strands"),
+    [
+        ("watch", 60.0, "all", True),
+        ("watch", 30.0, "all", False),
+        ("watch", 60.0, "kill", False),
+        ("register", 60.0, "all", False),
+    ],
+)
+def test_watchers_meet_a_cut_that_outlasts_their_bound(
+    workload: str, duration_s: float, words: str, strands: bool
+) -> None:
+    kinds = possible(chosen([words]), ALL, 3)
+    plan, _ = draw(seed=1, duration_s=duration_s, nodes=3, kinds=kinds, workload=workload, clients=4, rate=5.0)
+    assert any(fault.kind == "isolate-follower" and fault.duration_s > BEHIND_S for fault in plan.faults) == strands
+    assert len(lost_at(plan.faults, Terrain(3), 10.0)) <= 1

@@ -1,7 +1,7 @@
 /* What things look like: words for times and values, colours of the theme, hatches, small pieces of document. */
 
 const READS = new Set(['read', 'get']);
-const TERM_COLOURS = 6;
+const TERM_COLOURS = 4;
 
 /** A text that would look like something else without its quotes. */
 const MISTAKABLE = /^(?:[+-]?[\d.]+(?:[eE][+-]?\d+)?|true|false|null|nil|nothing|\s.*|.*\s|.*".*|)$/su;
