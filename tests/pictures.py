@@ -51,7 +51,7 @@ CUT_OFF = """(() => {
   const next = document.querySelector('.card.leads bdi')?.textContent;
   const former = [...document.querySelectorAll('.card')].find(card => card.textContent.startsWith('LEADER'));
   return next && next !== 'LEADER' && former.textContent.includes('gossip: failed')
-    && /writes [1-9]/.test(document.querySelector('#answer').textContent);
+    && /commits [1-9]/.test(document.querySelector('#answer').textContent);
 })()"""
 """Another leads, gossip has given the former leader up, and clients write again."""
 BUTTON = "[...document.querySelectorAll('#buttons button')].find(button => button.textContent.startsWith('{}'))"

@@ -21,6 +21,7 @@ from tests.harness.command import VERB_S, Harness
 from tests.harness.live_looks import look
 
 OURS = {"Host": "127.0.0.1:8000", "Origin": "http://127.0.0.1:8000", "X-DKV-Token": "secret"}
+FORWARDED = "localhost:9"
 BY_NAME = {"Host": "localhost:8000", "Origin": "http://localhost:8000", "X-DKV-Token": "secret"}
 
 
@@ -31,7 +32,14 @@ BY_NAME = {"Host": "localhost:8000", "Origin": "http://localhost:8000", "X-DKV-T
         ("POST", BY_NAME, True),
         ("GET", {"Host": "127.0.0.1:8000"}, True),
         ("GET", {"Host": "evil.example:8000"}, False),
-        ("GET", {"Host": "127.0.0.1:9000"}, False),
+        ("GET", {"Host": "127.0.0.1:9000"}, True),
+        ("GET", {"Host": "localhost"}, True),
+        ("GET", {"Host": "localhost.evil.example:8000"}, False),
+        ("GET", {"Host": "127.0.0.1.evil.example"}, False),
+        ("GET", {"Host": "192.168.0.7:8000"}, False),
+        ("POST", {**OURS, "Host": "[::1]:9000", "Origin": "http://[::1]:9000"}, True),
+        ("POST", {**OURS, "Host": "localhost:9000", "Origin": "http://localhost:9000"}, True),
+        ("POST", {**OURS, "Origin": "http://127.0.0.1:9000"}, False),
         ("GET", {}, False),
         ("POST", {**OURS, "Host": "evil.example:8000", "Origin": "http://evil.example:8000"}, False),
         ("POST", {**OURS, "Origin": "http://evil.example"}, False),
@@ -42,7 +50,7 @@ BY_NAME = {"Host": "localhost:8000", "Origin": "http://localhost:8000", "X-DKV-T
     ],
 )
 def test_whom_the_gate_admits(method: str, headers: dict[str, str], admitted: bool) -> None:
-    assert (refusal(method, headers, 8000, "secret") is None) == admitted
+    assert (refusal(method, headers, "secret") is None) == admitted
 
 
 @pytest.mark.parametrize(
@@ -79,7 +87,7 @@ def test_the_page_asks_nothing_of_any_network_and_takes_no_word_for_markup() -> 
 
 @dataclass
 class Browser:
-    """What one does with the page at ``host:port``."""
+    """What one does with the page at ``host:port``, through a forwarded port."""
 
     host: str
 
@@ -87,7 +95,7 @@ class Browser:
         return self._exchange("GET", "/", {})[1]
 
     def act(self, deed: dict[str, Any], token: str) -> tuple[int, dict[str, Any]]:
-        headers = {"Origin": f"http://{self.host}", "X-DKV-Token": token}
+        headers = {"Origin": f"http://{FORWARDED}", "X-DKV-Token": token}
         status, text = self._exchange("POST", "/deeds", headers, json.dumps(deed))
         return status, json.loads(text)
 
@@ -101,14 +109,14 @@ class Browser:
 
     def _exchange(self, method: str, path: str, headers: dict[str, str], body: str | None = None) -> tuple[int, str]:
         with closing(http.client.HTTPConnection(self.host, timeout=VERB_S)) as connection:
-            connection.request(method, path, body, headers)
+            connection.request(method, path, body, {"Host": FORWARDED, **headers})
             response = connection.getresponse()
             return response.status, response.read().decode()
 
 
 @contextmanager
 def served(harness: Harness) -> Iterator[Browser]:
-    process = subprocess.Popen(harness.command("-o", "json", "ui"), stdout=subprocess.PIPE)
+    process = subprocess.Popen(harness.command("-o", "json", "ui", "--bind", "127.0.0.1"), stdout=subprocess.PIPE)
     try:
         assert process.stdout is not None
         yield Browser(json.loads(process.stdout.readline())["url"].split("/")[2])

@@ -289,12 +289,20 @@ def top(view: View, run_dir: RunDir, once: bool) -> None:
 
 
 @verb("ui")
-@click.option("--port", type=click.IntRange(0, 65535), default=0, help="On 127.0.0.1. [default: a free one]")
-def ui(view: View, run_dir: RunDir, port: int) -> None:
+@click.option("--port", type=click.IntRange(0, 65535), default=0, help="[default: a free one]")
+@click.option(
+    "--bind",
+    default="127.0.0.1",
+    show_default=True,
+    metavar="ADDRESS",
+    help="Where it listens: 0.0.0.0 in a container. Whoever can reach the port can control the cluster.",
+)
+def ui(view: View, run_dir: RunDir, port: int, bind: str) -> None:
     """The same as a page for browsers on this machine, with controls; Ctrl-C ends it."""
     from dkv_harness.live import server
 
-    server.ui(run_dir, view, port, [] if run_dir.path == rundir.find(None).path else ["--dir", str(run_dir.path)])
+    options = [] if run_dir.path == rundir.find(None).path else ["--dir", str(run_dir.path)]
+    server.ui(run_dir, view, port, options, bind)
 
 
 @verb("logs")

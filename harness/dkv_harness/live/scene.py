@@ -5,20 +5,31 @@ Pure.
 
 from __future__ import annotations
 
+from enum import StrEnum
+
 import msgspec
 
 from dkv_harness.cluster.placement import Placement
-from dkv_harness.cluster.survey import Member, State, described, headline, health
+from dkv_harness.cluster.survey import NO_VOTE, Member, State, Survey, described, headline, health
 from dkv_harness.live.looks import Gap, Happening, Look, Reign
 from dkv_harness.live.meters import Pace, Traffic
 
 NOTHING = "NO CLUSTER · nothing runs here: `dkv-harness up` starts one"
 
 
+class Standing(StrEnum):
+    """How a node is, which decides its colour. An impaired one was set aside on purpose, or serves with a trouble."""
+
+    WELL = "well"
+    IMPAIRED = "impaired"
+    FAILING = "failing"
+
+
 class Card(msgspec.Struct, frozen=True):
     """A node. ``state``: of its process; ``role``: in words, also if it has none; ``gossip``: how the others see it.
 
     The indexes, of its log: where it begins, what the last checkpoint holds, what is applied, committed, appended.
+    ``leads``: the cluster, or one of its groups; a leader of an older term does not. ``trouble``: its worst, in a word.
     """
 
     name: str
@@ -36,6 +47,9 @@ class Card(msgspec.Struct, frozen=True):
     pid: int | None = None
     memory_bytes: int | None = None
     cpu_percent: float | None = None
+    leads: bool = False
+    standing: Standing = Standing.WELL
+    trouble: str = ""
 
 
 class Wire(msgspec.Struct, frozen=True):
@@ -73,13 +87,16 @@ class Scene(msgspec.Struct, frozen=True):
 
 
 def answer(look: Look, writes: Pace) -> str:
-    """Such as ``HEALTHY · leader n3 · term 7 · can lose 2 more of 5 · writes 1.2 k/s p99 4.1 ms``."""
+    """Such as ``HEALTHY · leader n3 · term 7 · can lose 2 more of 5 · commits 1.2 k/s p99 4.1 ms``.
+
+    A commit is one entry of the log, which may hold the writes of many clients.
+    """
     if not look.survey.members:
         return NOTHING
     if look.survey.leader is None:
         return headline(look.survey)
     p99 = "" if writes.p99_s is None else f" p99 {duration(writes.p99_s)}"
-    return headline(look.survey, f"writes {rate(writes.per_s)}{p99}")
+    return headline(look.survey, f"commits {rate(writes.per_s)}{p99}")
 
 
 def state(look: Look) -> str:
@@ -94,6 +111,7 @@ def cards(look: Look) -> tuple[Card, ...]:
 
 def _card(look: Look, member: Member) -> Card:
     report = look.reports.get(member.name)
+    standing, trouble = _standing(look.survey, member)
     about = Card(
         name=member.name,
         rest=member.rest,
@@ -103,6 +121,9 @@ def _card(look: Look, member: Member) -> Card:
         pid=member.pid,
         memory_bytes=member.memory_bytes,
         cpu_percent=member.cpu_percent,
+        leads=member.name in look.survey.group_leaders.values(),
+        standing=standing,
+        trouble=trouble,
     )
     if report is None or member.word is None:
         return about
@@ -116,6 +137,19 @@ def _card(look: Look, member: Member) -> Card:
         commit=report.commit_index,
         last=max(report.last_index, report.applied_index),
     )
+
+
+def _standing(survey: Survey, member: Member) -> tuple[Standing, str]:
+    """And the trouble that is the reason, unless the node's state or role says it."""
+    if member.state in (State.PAUSED, State.STOPPED):
+        return Standing.IMPAIRED, ""
+    if member.word is None:
+        return Standing.FAILING, ""
+    troubles = [trouble for name, trouble in survey.troubles if name == member.name]
+    if not troubles:
+        return Standing.WELL, ""
+    failing = [trouble for trouble in troubles if not trouble.serves and trouble.code != NO_VOTE]
+    return Standing.FAILING if failing else Standing.IMPAIRED, (failing or troubles)[0].code.replace("_", " ")
 
 
 def _silence(member: Member) -> str:
@@ -149,8 +183,8 @@ def wires(look: Look) -> tuple[Wire, ...]:
 
 
 def rate(per_s: float) -> str:
-    """``1.2 k/s``."""
-    return f"{per_s / 1000:.1f} k/s" if per_s >= 1000 else f"{per_s:.0f}/s"
+    """``1.2 k/s``, ``12/s``, ``0.4/s``. The page's script rounds alike."""
+    return f"{per_s / 1000:.1f} k/s" if per_s >= 1000 else f"{per_s:.{1 if 0 < per_s < 10 else 0}f}/s"
 
 
 def duration(seconds: float) -> str:

@@ -25,7 +25,7 @@ from dkv_harness.cluster.view import View
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.live.looks import KEPT_S, Gap
 from dkv_harness.live.meters import Route
-from dkv_harness.live.scene import Card, Scene, duration, rate
+from dkv_harness.live.scene import Card, Scene, Standing, duration, rate
 from dkv_harness.live.watcher import scenes
 from dkv_harness.terminal import counted
 
@@ -34,9 +34,9 @@ from dkv_harness.terminal import counted
 # Pure. Colours are those of terms, so a node that lags behind keeps its old one.
 
 
-TERM_STYLES = ("cyan", "blue", "magenta", "green", "bright_cyan", "bright_magenta")
-"""Not red nor yellow: those say how a node stands."""
-STATE_STYLE = {"paused": "yellow", "stopped": "dim", "killed": "red", "dead": "bold red"}
+TERM_STYLES = ("cyan", "blue", "green", "bright_blue")
+"""Nothing like red or yellow: those say how a node stands."""
+STANDING_STYLE = {Standing.IMPAIRED: "yellow", Standing.FAILING: "red"}
 MARKS = {"killed": "×", "dead": "×", "stopped": "■", "paused": "‖", "running": "▲", "members": "+"}
 """What happened to a process, in its lane."""
 WIDE = 96
@@ -73,7 +73,9 @@ def table(scene: Scene, width: int, rows_max: int) -> list[Text]:
     lines = [Text("  ".join([head[0], *([f"{'log':<{log}}"] if log else []), head[1]]), "dim")]
     for row, card in enumerate(shown):
         line = Text("  ".join(_set(title, column[row], sizes) for title, column in cells.items()))
-        line.stylize(term_style(card.term) if card.term is not None else STATE_STYLE.get(card.state, ""))
+        line.stylize(STANDING_STYLE.get(card.standing) or term_style(card.term or 0))
+        if card.leads:
+            line.stylize("bold reverse")
         drawn = [_log(scene, card, log)] if log else []
         lines.append(Text("  ").join([line, *drawn, _lane(scene, card, lane)]))
     if len(scene.cards) > rows_max:

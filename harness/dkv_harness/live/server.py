@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hmac
 import json
+import re
 import secrets
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import aclosing, suppress
@@ -31,14 +32,15 @@ from dkv_harness.report.page import embedded
 
 
 TOKEN_HEADER = "X-DKV-Token"
-LOCAL = ("127.0.0.1", "localhost")
+LOCAL = re.compile(r"(127(\.\d{1,3}){3}|localhost|\[::1\])(:\d{1,5})?", re.ASCII | re.IGNORECASE)
+"""A loopback name with any port: the browser names its own end of a forwarded one, which this server cannot know."""
 
 
-def refusal(method: str, headers: Mapping[str, str], port: int, token: str) -> str | None:
+def refusal(method: str, headers: Mapping[str, str], token: str) -> str | None:
     """Why this request is not answered; None if it is."""
     host = headers.get("Host", "")
-    if host not in [f"{name}:{port}" for name in LOCAL]:
-        return f"this is spoken to as 127.0.0.1:{port} only"
+    if not LOCAL.fullmatch(host):
+        return "this page is served as 127.0.0.1 or localhost only: from another machine, forward a port (ssh -L)"
     if method in ("GET", "HEAD"):
         return None
     if headers.get("Origin") != f"http://{host}":
@@ -198,17 +200,17 @@ class Server:
         app = web.Application(middlewares=[self._admit])
         app.add_routes([web.get("/", self._page), web.get("/scenes", self._scenes), web.post("/deeds", self._deed)])
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=FAREWELL_S)
-        self._port = 0
 
-    async def start(self, port: int) -> str:
+    async def start(self, host: str, port: int) -> str:
         """Listen; the page's address. Refused if the port is taken."""
         await self._runner.setup()
         try:
-            await web.TCPSite(self._runner, HOST, port).start()
+            await web.TCPSite(self._runner, host, port).start()
         except OSError as error:
-            raise Refused(f"cannot listen on {HOST}:{port}: {error.strerror}; `--port 0` takes a free one") from error
-        self._port = self._runner.addresses[0][1]
-        return f"http://{HOST}:{self._port}/"
+            raise Refused(f"cannot listen on {host}:{port}: {error.strerror}; `--port 0` takes a free one") from error
+        bound, port, *_ = self._runner.addresses[0]
+        name = "[::1]" if ":" in bound else bound if LOCAL.fullmatch(bound) else HOST
+        return f"http://{name}:{port}/"
 
     async def stop(self) -> None:
         """End the streams first, or the server would wait for them."""
@@ -217,7 +219,7 @@ class Server:
 
     @web.middleware
     async def _admit(self, request: web.Request, handler: web.Handler) -> web.StreamResponse:  # type: ignore[name-defined]
-        if why := refusal(request.method, request.headers, self._port, self._token):
+        if why := refusal(request.method, request.headers, self._token):
             return _answer(Told(False, (why,)), 403)
         response: web.StreamResponse = await handler(request)
         return response
@@ -250,18 +252,18 @@ class Server:
         return _answer(told, 200 if told.done else 409)
 
 
-def ui(run_dir: RunDir, view: View, port: int, options: list[str]) -> None:
+def ui(run_dir: RunDir, view: View, port: int, options: list[str], host: str = HOST) -> None:
     """Serve the page until Ctrl-C."""
     foreground.interrupt_on_signals()
     with suppress(KeyboardInterrupt):
-        asyncio.run(_serve(run_dir, view, port, options))
+        asyncio.run(_serve(run_dir, view, host, port, options))
 
 
-async def _serve(run_dir: RunDir, view: View, port: int, options: list[str]) -> None:
+async def _serve(run_dir: RunDir, view: View, host: str, port: int, options: list[str]) -> None:
     async with aclosing(scenes(run_dir)) as played:
         stage = Stage(await anext(played))
         server = Server(run_dir, stage, options)
-        url = await server.start(port)
+        url = await server.start(host, port)
         try:
             if view.as_json:
                 view.line({"event": "ready", "url": url})

@@ -1,7 +1,7 @@
 /* Pieces of document that stay the same while their contents change, so that a click hits what was aimed at. */
 
 const byId = (id) => document.getElementById(id);
-const TERM_COLOURS = 6;
+const TERM_COLOURS = 4;
 
 /** Names and reasons come from whoever gossips: what turns or hides the text around it is shown as a mark. */
 const visible = (text) => String(text).replace(/[\p{Cc}\p{Zl}\p{Zp}\p{Bidi_Control}]/gu, '\ufffd');
@@ -39,7 +39,7 @@ const grouped = (number) => Math.round(number).toLocaleString('en-US');
 const clock = (atS) => new Date(atS * 1000).toLocaleTimeString('en-GB');
 
 function rate(perS) {
-  return perS >= 1000 ? `${(perS / 1000).toFixed(1)} k/s` : `${perS.toFixed(perS < 10 ? 1 : 0)}/s`;
+  return perS >= 1000 ? `${(perS / 1000).toFixed(1)} k/s` : `${perS.toFixed(perS > 0 && perS < 10 ? 1 : 0)}/s`;
 }
 
 function duration(seconds) {

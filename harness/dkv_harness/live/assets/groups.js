@@ -8,8 +8,8 @@ const GROUP_FIGURES = {
   lag: (row) => grouped(row.lag),
   'can lose': (row) => (row.can_lose < 0 ? 'no quorum' : row.can_lose),
 };
-/** Steps of the golden angle keep neighbours apart, however many groups there are. */
-const groupColour = (id) => `hsl(${(45 + id * 137.5) % 360} 38% 40%)`;
+/** Steps of the golden ratio keep neighbours apart. The hues go from green to violet, since red and amber are trouble. */
+const groupColour = (id) => `hsl(${100 + ((id * 0.618) % 1) * 170} 42% ${id % 2 ? 34 : 42}%)`;
 
 function showGroups(scene) {
   const { placement } = scene;

@@ -31,14 +31,13 @@ function createCard(card) {
 
 function updateCard(element, card) {
   const [top, role, gossip, lag, usage, rest] = element.children;
-  element.className = `card ${card.state}${card.role.startsWith('lead') ? ' leads' : ''}`;
+  element.className = `card ${card.standing}${card.leads ? ' leads' : ''}`;
   element.setAttribute('aria-pressed', card.name === selected);
-  top.classList.toggle('silent', card.term === null);
-  top.style.backgroundColor = card.term === null ? '' : termColour(card.term);
+  element.style.setProperty('--term', termColour(card.term));
   write(top.lastChild, card.term === null ? '' : `term ${card.term}`);
-  write(role, card.state === 'running' ? card.role : [card.state, card.role].filter(Boolean).join(', '));
+  write(role, [card.state === 'running' ? '' : card.state, card.role, card.trouble].filter(Boolean).join(', '));
   write(gossip, card.gossip ? `gossip: ${card.gossip}` : 'gossip: –');
-  write(lag, card.lag === null ? (card.state === 'running' ? 'does not answer' : '–') : card.lag ? `${grouped(card.lag)} ${card.lag === 1 ? 'entry' : 'entries'} behind` : 'up to date');
+  write(lag, card.lag === null ? '–' : card.lag ? `${grouped(card.lag)} ${card.lag === 1 ? 'entry' : 'entries'} behind` : 'up to date');
   const known = card.pid && card.memory_bytes !== null;
   write(usage, known ? `${card.cpu_percent.toFixed(0)} % cpu, ${(card.memory_bytes / 2 ** 20).toFixed(0)} MiB` : '–');
   write(rest, card.rest);

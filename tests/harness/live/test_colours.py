@@ -1,0 +1,64 @@
+"""Red is for trouble, and the leader is seen at a glance."""
+
+from __future__ import annotations
+
+import colorsys
+import re
+from dataclasses import replace
+from importlib import resources
+
+import pytest
+from dkv_harness.cluster.survey import State, Trouble
+from dkv_harness.live.looks import Look
+from dkv_harness.live.scene import Standing, cards
+from dkv_harness.live.screen import table
+from dkv_harness.live.story import Story
+
+from tests.harness.live_looks import look, report
+
+
+def with_n3(**fields: object) -> Look:
+    seen = look(10)
+    *others, last = seen.survey.members
+    return replace(seen, survey=replace(seen.survey, members=(*others, replace(last, **fields))))
+
+
+def troubled(code: str, *, serves: bool) -> Look:
+    return with_n3(word=replace(report("n3", "n1").word, troubles=(Trouble(code, "n3 has it", serves),)))
+
+
+@pytest.mark.parametrize(
+    ("seen", "standing", "trouble"),
+    [
+        (look(10), Standing.WELL, ""),
+        (look(10, ended={"n3": State.DEAD}), Standing.FAILING, ""),
+        (look(10, ended={"n3": State.KILLED}), Standing.FAILING, ""),
+        (look(10, ended={"n3": State.STOPPED}), Standing.IMPAIRED, ""),
+        (look(10, ended={"n3": State.PAUSED}), Standing.IMPAIRED, ""),
+        (with_n3(word=None, damage="a block is wrong"), Standing.FAILING, ""),
+        (troubled("disk_full", serves=False), Standing.FAILING, "disk full"),
+        (troubled("slow_disk", serves=True), Standing.IMPAIRED, "slow disk"),
+        (troubled("no_vote", serves=False), Standing.IMPAIRED, "no vote"),
+    ],
+)
+def test_only_the_node_in_trouble_has_its_colour(seen: Look, standing: Standing, trouble: str) -> None:
+    well = (Standing.WELL, "")
+    assert [(card.standing, card.trouble) for card in cards(seen)] == [well, well, (standing, trouble)]
+    rows = table(Story().see(seen), 100, 5)[1:4]
+    is_red = [any(span.style == "red" for span in row.spans) for row in rows]
+    assert is_red == [False, False, standing is Standing.FAILING]
+
+
+def test_a_leader_of_an_older_term_is_not_shown_as_the_leader() -> None:
+    seen = look(10, "n2", 8, reports={"n1": report("n1", "n1", 7)})
+    assert [card.name for card in cards(seen) if card.leads] == ["n2"]
+
+
+@pytest.mark.parametrize(("package", "name"), [("live", "page"), ("report", "report")])
+def test_no_term_has_the_colour_of_trouble(package: str, name: str) -> None:
+    assets = resources.files(f"dkv_harness.{package}") / "assets"
+    colours = re.findall(r"--term-\d: #(\w{6});", (assets / f"{name}.css").read_text())
+    assert any(f"TERM_COLOURS = {len(colours)};" in each.read_text() for each in assets.iterdir())
+    for colour in colours:
+        hue, _, _ = colorsys.rgb_to_hls(*(part / 255 for part in bytes.fromhex(colour)))
+        assert 90 < hue * 360 < 270, f"#{colour} is red, amber or near them"
