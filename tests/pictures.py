@@ -62,6 +62,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.pictures", description=__doc__)
     parser.add_argument("--out", type=Path, default=PICTURES, metavar="DIRECTORY")
     parser.add_argument("--only", choices=MAKERS)
+    parser.add_argument("--port-offset", type=int, default=0, help="as of `dkv-harness up`")
     arguments = parser.parse_args()
     out: Path = arguments.out
     command = program()
@@ -74,7 +75,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="dkv-pictures-") as folder:
         try:
             for name in [arguments.only] if arguments.only else MAKERS:
-                save(out / f"{name}.png", asyncio.run(MAKERS[name](command, Path(folder))))
+                save(out / f"{name}.png", asyncio.run(MAKERS[name](command, Path(folder), arguments.port_offset)))
         except RuntimeError as error:
             print(f"The pictures are not complete: {error}", file=sys.stderr)
             return 2
@@ -100,9 +101,9 @@ def harness(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=VERB_S)
 
 
-async def live(command: str, folder: Path) -> bytes:
+async def live(command: str, folder: Path, port_offset: int) -> bytes:
     """Five nodes under load, whose leader was cut off from the others."""
-    up = harness(folder, "up", "5", "-d")
+    up = harness(folder, "up", "5", "-d", "--port-offset", str(port_offset))
     if up.returncode:
         raise RuntimeError(up.stdout + up.stderr)
     roster = json.loads((folder / ".dkv" / "cluster.json").read_bytes())
@@ -163,13 +164,14 @@ def traffic(nodes: list[str]) -> Iterator[None]:
             thread.join()
 
 
-async def report(command: str, folder: Path) -> bytes:
+async def report(command: str, folder: Path, port_offset: int) -> bytes:
     """The first run that found the bug with every assumption kept."""
     mutant = MUTANTS[MUTANT]
     for seed in range(1, SEEDS_MAX + 1):
         run = Path("runs") / f"{MUTANT}-{seed}"
         options = {"nodes": mutant.nodes, "time": CHAOS_S, "rate": RATE, "seed": seed, "faults": mutant.faults}
         words = [word for name, value in options.items() for word in (f"--{name}", str(value))]
+        words += ["--port-offset", str(port_offset)]
         node = f"{sys.executable} -m tests.zoo.node --mutant {MUTANT} serve"
         done = harness(folder, "chaos", "--node-command", node, "--out", str(run), *words)
         broken = [line for line in done.stdout.splitlines() if "did not hold" in line]

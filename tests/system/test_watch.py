@@ -11,6 +11,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -90,6 +91,13 @@ def test_a_node_whose_history_begins_later_sends_the_watcher_to_one_that_has_it(
     eventually(lambda: late.ask("GET", path).headers["Location"], f"http://{first.ready['rest']}{path}")
     with Client(rest(late), timeout=PATIENCE_S) as client, client.watch("k", token=token) as events:
         assert [next(events).revision for _ in revisions[1:]] == revisions[1:]
+
+    page = Request(f"http://{late.ready['rest']}{path}", headers={"Origin": "https://app.example"})
+    with urlopen(page, timeout=PATIENCE_S) as stream:
+        assert stream.url == page.full_url, "a page is not redirected"
+        relayed = (json.loads(line[5:])["revision"] for line in stream if line.startswith(b"data:"))
+        assert [next(relayed) for _ in revisions[1:]] == revisions[1:]
+        assert first.put("k", "last").json["revision"] == next(relayed)
 
     first.end(signal.SIGKILL)
     with Client(rest(late), timeout=PATIENCE_S) as client, pytest.raises(Compacted):

@@ -97,18 +97,20 @@ def progress(operations: Iterable[Operation], reached: Collection[str], *, is_sh
     return sorted((written & served) - stalled)
 
 
-def behind(listeners: Sequence[Listener], operations: Iterable[Operation], seconds: Sequence[int]) -> Check | None:
-    """The first write that a watcher lacked for ``BEHIND_S`` of ``seconds``, which are as ``progress`` gives them."""
+def behind(listeners: Sequence[Listener], operations: Iterable[Operation], seconds: Sequence[int]) -> Check:
+    """Invalid at the first write that a watcher lacked for ``BEHIND_S`` of ``seconds``, as ``progress`` gives them."""
     writes = sorted(
         (each.return_s, each.key, _written(each))
         for each in operations
         if each.known and each.f in WRITES and each.return_s is not None and each.key is not None
     )
     heard_at = [{(event.key, event.value): event.time_s for event in listener.heard} for listener in listeners]
+    longest_s = 0
     for acknowledged_s, key, value in writes:
         for listener, times in zip(listeners, heard_at, strict=True):
             heard_s = times.get((key, value), acknowledged_s if listener.trouble else inf)
             lacked_s = bisect_left(seconds, heard_s - 1) - bisect_left(seconds, acknowledged_s)
+            longest_s = max(longest_s, lacked_s)
             if lacked_s >= BEHIND_S:
                 when = "never heard" if heard_s == inf else f"heard only at {heard_s:.1f} s"
                 sentence = (
@@ -116,7 +118,7 @@ def behind(listeners: Sequence[Listener], operations: Iterable[Operation], secon
                     f"s, while a majority that it could reach went on for {lacked_s} s"
                 )
                 return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=key, time_s=acknowledged_s)
-    return None
+    return Check(name=NAME, validity=Validity.VALID, detail={"behind_s": longest_s})
 
 
 def _wrong(sentence: str, key: str, heard: Sequence[Heard]) -> Check:

@@ -10,7 +10,7 @@ from enum import StrEnum
 import msgspec
 
 from dkv_harness.cluster.placement import Placement
-from dkv_harness.cluster.survey import NO_VOTE, Member, State, Survey, described, headline, health
+from dkv_harness.cluster.survey import NO_LEADER, NO_VOTE, Member, State, Survey, described, headline, health
 from dkv_harness.live.looks import Gap, Happening, Look, Reign
 from dkv_harness.live.meters import Pace, Traffic
 
@@ -148,7 +148,9 @@ def _standing(survey: Survey, member: Member) -> tuple[Standing, str]:
     troubles = [trouble for name, trouble in survey.troubles if name == member.name]
     if not troubles:
         return Standing.WELL, ""
-    failing = [trouble for trouble in troubles if not trouble.serves and trouble.code != NO_VOTE]
+    # Where nobody leads, the nodes that wait for a leader must not look like those that are the cause.
+    waiting = (NO_VOTE,) if survey.leader else (NO_VOTE, NO_LEADER)
+    failing = [trouble for trouble in troubles if not trouble.serves and trouble.code not in waiting]
     return Standing.FAILING if failing else Standing.IMPAIRED, (failing or troubles)[0].code.replace("_", " ")
 
 

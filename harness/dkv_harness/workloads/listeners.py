@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 
+from msgspec.structs import replace
+
 from dkv_harness.checker.watches import NAME, Heard, Listener, behind, judge, progress
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Check, Validity
@@ -83,7 +85,8 @@ class Listeners:
         if late:
             sentence = f"{late[0]} did not hear of the last change within {BOUND_S:g} s, on nodes that were well"
             return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self._clock())
-        return behind(self._listeners, watched, progress(watched, self._reached, is_sharded=is_sharded)) or check
+        lag = behind(self._listeners, watched, progress(watched, self._reached, is_sharded=is_sharded))
+        return lag if lag.validity is Validity.INVALID else replace(check, detail=check.detail | lag.detail)
 
     def stop(self) -> None:
         """Nobody listens any more."""

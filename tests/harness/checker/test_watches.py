@@ -105,7 +105,6 @@ def test_a_watcher_is_behind_only_by_the_seconds_in_which_others_went_on(
     prompt = Listener("w1", [Heard("k", value, 1, at_s) for value, at_s in done])
     slow = Listener("w2", [Heard("k", value, 1, at_s if at_s < 5 else max(at_s, back_s)) for value, at_s in done])
     check = behind([prompt, slow], operations, progress(operations, ["n1"], is_sharded=is_sharded))
-    assert (check is not None) == is_behind
-    if check is not None:
-        assert check.validity is Validity.INVALID
+    assert (check.validity is Validity.INVALID) == is_behind
+    if is_behind:
         assert check.sentence.startswith("w2 stayed behind: it heard only at 35.0 s that k was set to v5 at 5.5 s")

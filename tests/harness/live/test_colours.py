@@ -49,6 +49,14 @@ def test_only_the_node_in_trouble_has_its_colour(seen: Look, standing: Standing,
     assert is_red == [False, False, standing is Standing.FAILING]
 
 
+@pytest.mark.parametrize(("role", "standing"), [("leader", Standing.FAILING), ("follower", Standing.IMPAIRED)])
+def test_a_node_without_a_leader_is_red_only_if_there_is_one(role: str, standing: Standing) -> None:
+    seen = troubled("no_leader", serves=False)
+    first, *others = seen.survey.members
+    members = (replace(first, word=replace(report("n1", None).word, role=role)), *others)
+    assert cards(replace(seen, survey=replace(seen.survey, members=members)))[2].standing is standing
+
+
 def test_a_leader_of_an_older_term_is_not_shown_as_the_leader() -> None:
     seen = look(10, "n2", 8, reports={"n1": report("n1", "n1", 7)})
     assert [card.name for card in cards(seen) if card.leads] == ["n2"]

@@ -42,11 +42,12 @@ function linkMarks(shown, share) {
   });
 }
 
-/** The newest are labelled first; one that would stand on another's label goes without. */
+/** The newest are labelled first; one that would stand on another's label goes without. A gap that no look fell into
+    may have been an orderly handover, so it is not red. */
 function gapMarks(scene, share) {
   let free = 1 + LABEL_SHARE;
   return scene.gaps.toReversed().flatMap((gap) => {
-    const mark = make('div', { className: 'gap' });
+    const mark = make('div', { className: gap.seen ? 'gap' : 'gap unseen' });
     mark.style.left = percent(share(gap.since_s));
     mark.style.width = percent(share(gap.until_s) - Math.max(0, share(gap.since_s)));
     const at = share(gap.until_s);
@@ -54,6 +55,7 @@ function gapMarks(scene, share) {
     free = at;
     const length = `${gap.seen ? '' : '< '}${duration(gap.until_s - gap.since_s)}`;
     const label = make('span', { textContent: length, className: at > 1 - LABEL_SHARE / 2 ? 'last' : '' });
+    label.classList.toggle('unseen', !gap.seen);
     label.style.left = percent(at);
     return [mark, label];
   });
