@@ -326,9 +326,8 @@ class Watchers:
         self._owed = min(self._owed + len(self._all) * self._share(), len(self._all))
         while self._owed >= 1:
             self._round = self._round or list(self._all)
-            if (
-                watcher := self._round.pop()
-            ) in self._all:  # Thousands who have left must not use up the others' turns.
+            watcher = self._round.pop()
+            if watcher in self._all:  # Thousands who have left must not use up the turns of the rest.
                 self._owed -= 1
                 self._due.append(watcher)
         return bool(self._due)

@@ -97,7 +97,7 @@ def test_anything_else(raw: bytes) -> None:
 
 
 def test_the_headers_that_handlers_ask_for() -> None:
-    found = Heads().read(head("GET /v1/kv/a HTTP/1.1", "x-dkv-timeout: 2s", "IDEMPOTENCY-KEY: k 1", "Accept: x"))
+    found = Heads().read(head("GET /v1/kv/a HTTP/1.1", "x-dkv-timeout: 2s", "IDEMPOTENCY-KEY: k 1", "User-Agent: x"))
     assert found is not None
     assert found.headers == {"X-DKV-Timeout": "2s", "Idempotency-Key": "k 1"}
 
