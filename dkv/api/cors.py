@@ -54,8 +54,8 @@ _SENT: Final = ", ".join(
     )
 )
 _READ: Final = (
-    "Allow, ETag, Location, Retry-After, WWW-Authenticate, X-DKV-Cluster, X-DKV-Effective-Level, X-DKV-Index, "
-    "X-DKV-Leader, X-DKV-Node, X-DKV-Revision, X-DKV-Shards, X-DKV-Term, X-Request-Id"
+    "Allow, ETag, Location, Retry-After, WWW-Authenticate, X-DKV-Cluster, X-DKV-Effective-Level, X-DKV-Heartbeat, "
+    "X-DKV-Index, X-DKV-Leader, X-DKV-Node, X-DKV-Revision, X-DKV-Shards, X-DKV-Term, X-Request-Id"
 )
 """What a script may look at, beside what it always may."""
 

@@ -14,7 +14,8 @@ from types import TracebackType
 
 from dkv.certificates import explain
 from dkv.client.dialling import dial
-from dkv.client.protocol import REPLY_BYTES_MAX, Reply
+from dkv.client.http1 import Target, encoded
+from dkv.client.protocol import REPLY_BYTES_MAX, Reply, Request
 from dkv.client.steps import CONNECT_TIMEOUT_S, Raise, Wait
 from dkv.client.watching import BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
 from dkv.errors import DkvError, WrongCluster
@@ -128,15 +129,11 @@ class Watch:
             self._watching.token = self._told.popleft()[0]
 
     def _ask(self, connect: Connect) -> None:
-        host, _, port = connect.node.rpartition(":")
         try:
             sock = dial(connect.node, min(connect.timeout_s, CONNECT_TIMEOUT_S), self._tls)
             self._sock = sock
             sock.settimeout(connect.timeout_s)
-            name = connect.node if connect.node.isascii() else f"{host.encode('idna').decode()}:{port}"
-            asked = [f"{header}: {text}" for header, text in connect.headers.items()]
-            lines = (f"GET {connect.path} HTTP/1.1", f"Host: {name}", *asked, "", "")
-            sock.sendall("\r\n".join(lines).encode("ascii"))
+            sock.sendall(encoded(Target(connect.node), Request("GET", connect.path, headers=connect.headers)))
             response = HTTPResponse(sock)
             response.begin()
             kind = response.headers.get_content_type()
