@@ -14,9 +14,9 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any
 
-from dkv_harness.chaos.rig import Rig
-from dkv_harness.cluster.waking import WakingClock
+from dkv_harness.cluster.awake_clock import WakingClock
 from dkv_harness.errors import HarnessError
+from dkv_harness.experiment.target import Rig
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import Family, Fault, Terrain
 from dkv_harness.faults.shaping import Shaping

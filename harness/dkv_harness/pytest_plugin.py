@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, overload
 import pytest
 
 if TYPE_CHECKING:
-    from dkv_harness.pytest_cluster import ForeignCluster, PytestCluster
+    from dkv_harness.fixtures.cluster import ForeignCluster, PytestCluster
     from dkv_harness.systems import Adapter
 
 
@@ -76,7 +76,10 @@ def dkv_cluster_factory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ma
 
 
 def _clusters(directory: Path, again: str) -> Iterator[MakeCluster]:
-    from dkv_harness.pytest_cluster import ForeignCluster, PytestCluster  # most tests of most projects never ask for it
+    from dkv_harness.fixtures.cluster import (  # most tests of most projects never ask for it
+        ForeignCluster,
+        PytestCluster,
+    )
 
     numbers = itertools.count(1)
 

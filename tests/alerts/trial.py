@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 import msgspec
 from dkv_harness.chaos.commands import Setting, execute
-from dkv_harness.chaos.rig import Rig
-from dkv_harness.cluster.waking import Patience
+from dkv_harness.cluster.awake_clock import Patience
+from dkv_harness.experiment.target import Rig
 from dkv_harness.faults.fault import Fault, Kind
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw

@@ -14,10 +14,10 @@ import time
 from pathlib import Path
 
 import uvloop
-from dkv_harness.chaos.files import Manifest, RunFiles
-from dkv_harness.chaos.live import ChildJudge
-from dkv_harness.chaos.rig import build
 from dkv_harness.chaos.run import Run
+from dkv_harness.experiment.files import Manifest, RunFiles
+from dkv_harness.experiment.online_checker import ChildJudge
+from dkv_harness.experiment.target import build
 from dkv_harness.history.records import Validity
 from dkv_harness.plan.drawing import draw
 from dkv_harness.plan.plan import Pair

@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from dkv_harness.chaos.rig import Rig
+from dkv_harness.experiment.target import Rig
 from dkv_harness.history.records import NodeSample
 from dkv_harness.system import Ability, Link, Mismatch, NotApplied, Shape, Unknown, Version
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from dkv_harness.chaos.judge_process import LOOK_S, JudgeProcess
-from dkv_harness.chaos.live import Word
+from dkv_harness.experiment.checker_process import LOOK_S, JudgeProcess
+from dkv_harness.experiment.online_checker import Word
 from dkv_harness.history.events import Event, Header
 from dkv_harness.history.records import Check, Validity
 
 
 class LocalJudge:
-    """See ``dkv_harness.chaos.live.Judge``."""
+    """See ``dkv_harness.experiment.online_checker.Judge``."""
 
     def __init__(self, workload: str) -> None:
         self.violated = asyncio.Event()

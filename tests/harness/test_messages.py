@@ -29,7 +29,7 @@ VERBS = {
     "cli/bench.py": ("bench", "compare", "loadtests"),
     "chaos": ("chaos",),
     "cli/chaos.py": ("chaos", "doctor"),
-    "chaos/scenarios/commands.py": ("scenario",),
+    "scenarios/commands.py": ("scenario",),
     "cli/scenario.py": ("scenario",),
     "checker": ("check",),
     "cli/check.py": ("check",),

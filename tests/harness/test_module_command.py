@@ -9,7 +9,9 @@ import pytest
 from dkv_harness.cluster.process import module_command
 
 
-@pytest.mark.parametrize(("module", "arguments"), [("dkv_harness.chaos.judge_process", ()), ("dkv", ("--help",))])
+@pytest.mark.parametrize(
+    ("module", "arguments"), [("dkv_harness.experiment.checker_process", ()), ("dkv", ("--help",))]
+)
 def test_beside_somebody_elses_packages(
     module: str, arguments: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

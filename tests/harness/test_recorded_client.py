@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from dkv_harness.errors import UsageError
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.recorded_client import RecordedClient, unrecorded_writer
+from dkv_harness.workloads.recorded_client import RecordedClient, unrecorded_writer
 
 from dkv.client import Event as Told
 from dkv.client import EventType as Type

@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 import pytest
 from click.testing import CliRunner
-from dkv_harness.chaos.files import RunFiles
 from dkv_harness.cli.main import verbs
 from dkv_harness.errors import Refused, in_words
+from dkv_harness.experiment.files import RunFiles
 
 import dkv
 from tests.harness.chaos.runs import MANIFEST, planned

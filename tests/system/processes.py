@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from dkv_harness.cluster.waking import Patience
+from dkv_harness.cluster.awake_clock import Patience
 
 PATIENCE_S = 60.0
 

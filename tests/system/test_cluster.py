@@ -11,7 +11,7 @@ import time
 from contextlib import suppress
 
 import pytest
-from dkv_harness.cluster import growth
+from dkv_harness.cluster import membership
 from dkv_harness.cluster.survey import Member
 
 from dkv.client import DkvError
@@ -112,11 +112,11 @@ def test_two_nodes_come_and_two_go_while_clients_write(testbed: Testbed) -> None
             assert all(reader.answered() for reader in readers)
             leader = testbed.healthy()
             if gone == "leave":
-                growth.leave(testbed.cluster, leader.name)
+                membership.leave(testbed.cluster, leader.name)
                 left = leader.name
             else:
                 left = next(name for name in known if name != leader.name)
-                growth.remove(testbed.cluster, left)
+                membership.remove(testbed.cluster, left)
             testbed.healthy()
             assert left not in testbed.survey().voters
             load.wait_progress(time.monotonic(), PATIENCE_S, by_all=True)

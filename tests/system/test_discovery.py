@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import psutil
 import pytest
-from dkv_harness.cluster import growth
+from dkv_harness.cluster import membership
 from dkv_harness.cluster.survey import Survey, described
 
 from tests.system.testbed import PATIENCE_S, Testbed
@@ -60,7 +60,7 @@ def test_a_wiped_node_a_new_one_and_one_that_leaves(testbed: Testbed) -> None:
     assert is_told_to_join(testbed, "n1")
     testbed.verb("add")
     all_alive(testbed, "n1", "n2", "n3", "n4")
-    (told,) = growth.leave(testbed.cluster, "n2")
+    (told,) = membership.leave(testbed.cluster, "n2")
     assert "gossip has it as left)" in told
     all_alive(testbed, "n1", "n3", "n4")
     assert not testbed.cluster.survey(detailed=True).strangers
@@ -99,6 +99,6 @@ def test_serf_looks_at_it_and_lets_a_node_leave(testbed: Testbed) -> None:
     address = testbed.survey().member("n3").gossip_rpc
     subprocess.run(["serf", "leave", f"-rpc-addr={address}"], capture_output=True, check=True)
     until(testbed, lambda survey: survey.voters == ("n1", "n2") and survey.member("n3").pid is None, "n3 to be gone")
-    (done, *_) = growth.remove(testbed.cluster, "n3")
+    (done, *_) = membership.remove(testbed.cluster, "n3")
     assert done == "n3 was no member any more"
     all_alive(testbed, "n1", "n2")

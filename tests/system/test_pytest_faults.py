@@ -12,7 +12,7 @@ from dkv_harness.cluster import partitions
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.survey import State
 from dkv_harness.errors import Refused, UsageError
-from dkv_harness.pytest_cluster import PytestCluster
+from dkv_harness.fixtures.cluster import PytestCluster
 from dkv_harness.pytest_plugin import MakeCluster
 
 from dkv.client import DkvError

@@ -15,11 +15,11 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
+from dkv_harness.cluster.awake_clock import Patience
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import Health, Member, Survey, health
-from dkv_harness.cluster.waking import Patience
 
 from dkv.client import Client, Event
 from tests.system.load import Load

@@ -14,7 +14,7 @@ from dkv_harness.history.records import Validity
 from dkv_harness.plan.operations import draw_mix, operations
 from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.systems.dkv_txn import TxnClient
-from dkv_harness.workloads.deeds import Known, perform
+from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
 
 from tests.zoo.trials import ROOT

@@ -26,9 +26,9 @@ from dkv_harness.bench.generator_process import Counted
 from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.traffic import Traffic, Values
 from dkv_harness.cluster import startup
+from dkv_harness.cluster.awake_clock import Patience
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.waking import Patience
 from dkv_harness.errors import NodeDied, Refused, Undecided
 from dkv_harness.systems.crashes import Sign
 from dkv_harness.systems.supervised import Supervised

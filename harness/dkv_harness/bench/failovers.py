@@ -24,7 +24,7 @@ from dkv_harness.bench.run import measure as load
 from dkv_harness.bench.statistics import p99_ms
 from dkv_harness.bench.wording import OURS
 from dkv_harness.bench.workbench import Workbench, in_turn
-from dkv_harness.cluster import growth
+from dkv_harness.cluster import membership
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.errors import Undecided
 
@@ -190,14 +190,14 @@ async def _install(contender: Contender, rng: random.Random) -> tuple[float, flo
     joining = asyncio.create_task(asyncio.to_thread(_join, cluster))
     during = await _loaded(contender, leader, rng, joining)
     newcomer, ended = await joining
-    await asyncio.to_thread(growth.leave, cluster, newcomer)
+    await asyncio.to_thread(membership.leave, cluster, newcomer)
     await contender.refresh()
     return p99_ms(usual.counted.latencies), p99_ms(during), ended - began
 
 
 def _join(cluster: Cluster) -> tuple[str, float]:
     """Its name, and when it voted."""
-    growth.add(cluster, timeout_s=JOIN_S_MAX)
+    membership.add(cluster, timeout_s=JOIN_S_MAX)
     ended = time.monotonic()
     return cluster.survey().names[-1], ended
 

@@ -9,14 +9,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from dkv_harness.chaos import copies
 from dkv_harness.errors import HarnessError
+from dkv_harness.experiment import copies
 from dkv_harness.faults.world import World
 from dkv_harness.history.events import Event
 from dkv_harness.history.records import Assumption, Check, Validity
 from dkv_harness.plan.plan import Operation, Plan
 from dkv_harness.system import Backups, NotApplied, Unrestorable
-from dkv_harness.workloads.deeds import Known, perform
+from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
 
 NAME = FOLDER = "backups"

@@ -28,9 +28,6 @@ from dkv.errors import NodeExit
 from dkv_harness import signals
 from dkv_harness.chaos import seeds
 from dkv_harness.chaos.backups import backups_for
-from dkv_harness.chaos.files import CLUSTER, Manifest, RunFiles, load_manifest, load_plan, load_verdict
-from dkv_harness.chaos.live import ChildJudge
-from dkv_harness.chaos.rig import Rig, abilities, adapter_for, build
 from dkv_harness.chaos.run import Director, Glance, Run
 from dkv_harness.chaos.shrink import Outcome, Shrinker
 from dkv_harness.cluster.layout import Layout
@@ -38,6 +35,9 @@ from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.view import WIDE
 from dkv_harness.errors import NodeDied, Refused, Undecided, UsageError
 from dkv_harness.exits import VERDICTS, Results
+from dkv_harness.experiment.files import CLUSTER, Manifest, RunFiles, load_manifest, load_plan, load_verdict
+from dkv_harness.experiment.online_checker import ChildJudge
+from dkv_harness.experiment.target import Rig, abilities, adapter_for, build
 from dkv_harness.faults.catalog import KINDS, asked
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw

@@ -14,20 +14,20 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
-from dkv_harness.chaos import judge
 from dkv_harness.chaos.backups import BackupTaker
-from dkv_harness.chaos.files import RunFiles
-from dkv_harness.chaos.finale import Finale
-from dkv_harness.chaos.judge import presence
-from dkv_harness.chaos.live import Judge
-from dkv_harness.chaos.nemesis import Nemesis
-from dkv_harness.chaos.observer import Observer
 from dkv_harness.chaos.renewals import Renewals
-from dkv_harness.chaos.rig import Rig
-from dkv_harness.chaos.safety import DURABLE, Safety
 from dkv_harness.chaos.shard_audit import ShardAudit
-from dkv_harness.cluster.waking import WakingClock
+from dkv_harness.cluster.awake_clock import WakingClock
 from dkv_harness.errors import HarnessError
+from dkv_harness.experiment import checks as judge
+from dkv_harness.experiment.checks import presence
+from dkv_harness.experiment.files import RunFiles
+from dkv_harness.experiment.final_phase import Finale
+from dkv_harness.experiment.invariants import DURABLE, Safety
+from dkv_harness.experiment.nemesis import Nemesis
+from dkv_harness.experiment.observer import Observer
+from dkv_harness.experiment.online_checker import Judge
+from dkv_harness.experiment.target import Rig
 from dkv_harness.faults.fault import Fault, Kind
 from dkv_harness.faults.shards import AddGroup
 from dkv_harness.history.events import Event, EventType
@@ -37,9 +37,9 @@ from dkv_harness.plan.operations import keys_of
 from dkv_harness.plan.plan import Operation, Plan
 from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.workloads.clients import Clients, News, NodeReads, press
-from dkv_harness.workloads.deeds import Known, stored_keys
-from dkv_harness.workloads.listeners import Listeners
+from dkv_harness.workloads.operations import Known, stored_keys
 from dkv_harness.workloads.recorder import Order, Recorder
+from dkv_harness.workloads.watchers import Listeners
 
 READY_S = 30.0
 """For all nodes to vote and follow one leader before it begins."""

@@ -18,7 +18,7 @@ import msgspec
 
 from dkv.client import Answer, AsyncClient, DkvError, Get, Set
 from dkv.slots import slot_of
-from dkv_harness.chaos.shard_checks import Epochs
+from dkv_harness.experiment.shard_checks import Epochs
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.systems.dkv import DkvSystem
 

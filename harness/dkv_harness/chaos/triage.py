@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 import msgspec
 
 from dkv.errors import VerdictExit
-from dkv_harness.chaos.judge import HARM
+from dkv_harness.experiment.checks import HARM
 from dkv_harness.history.records import Check, Validity, Verdict
 from dkv_harness.terminal import clean, counted
 

@@ -13,10 +13,10 @@ import uvloop
 
 from dkv.errors import DoctorExit
 from dkv_harness import signals
-from dkv_harness.chaos.rig import build
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.view import WIDE, View, print_fitting, table_of
 from dkv_harness.doctor import NODES, Doctor, Finding, State, counted
+from dkv_harness.experiment.target import build
 from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_namespace, is_inside
 from dkv_harness.terminal import clean
 

@@ -27,8 +27,8 @@ from dkv_harness.cli.sweep import sweep
 from dkv_harness.cluster import (
     corruption,
     foreground,
-    growth,
     layout,
+    membership,
     moves,
     partitions,
     ports,
@@ -377,21 +377,21 @@ _process_verb("resume", "Let paused nodes go on (SIGCONT).", Cluster.resume)
 _process_verb(
     "leave",
     "Have one node leave the cluster and end by itself.",
-    lambda cluster, selector: growth.leave(cluster, selector) + moves.after_change(cluster),
+    lambda cluster, selector: membership.leave(cluster, selector) + moves.after_change(cluster),
 )
 
 
 @verb("add")
 def add(view: View, run_dir: RunDir) -> None:
     """Start one node more and wait until it votes and has its share of the groups."""
-    _act(view, run_dir, lambda cluster: growth.add(cluster) + moves.after_change(cluster))
+    _act(view, run_dir, lambda cluster: membership.add(cluster) + moves.after_change(cluster))
 
 
 @verb("remove")
 @click.argument("name")
 def remove(view: View, run_dir: RunDir, name: str) -> None:
     """Take the node NAME out of the cluster, dead or alive, and stop its process."""
-    _act(view, run_dir, lambda cluster: growth.remove(cluster, name) + moves.after_change(cluster))
+    _act(view, run_dir, lambda cluster: membership.remove(cluster, name) + moves.after_change(cluster))
 
 
 @verb("transfer")
@@ -400,7 +400,7 @@ def remove(view: View, run_dir: RunDir, name: str) -> None:
 def transfer(view: View, run_dir: RunDir, name: str | None, group: int | None) -> None:
     """Hand the leadership to the node NAME, or to the follower that is most up to date."""
     if group is None:
-        _act(view, run_dir, lambda cluster: growth.transfer(cluster, name))
+        _act(view, run_dir, lambda cluster: membership.transfer(cluster, name))
     else:
         _act(view, run_dir, lambda cluster: moves.move_leader(cluster, group, name))
 

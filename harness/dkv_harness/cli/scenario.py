@@ -53,7 +53,7 @@ def scenario(context: click.Context, /, output: str | None, **options: Any) -> N
         raise click.UsageError("--replicas is for a cluster with several --groups.")
 
     def work(as_json: bool) -> int:
-        from dkv_harness.chaos.scenarios import commands  # Other verbs start faster without these imports.
+        from dkv_harness.scenarios import commands
 
         return commands.scenario(as_json=as_json, **options)
 

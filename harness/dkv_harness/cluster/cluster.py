@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterable, Sequence
 
 from dkv.slots import HOME
 from dkv_harness.cluster import observe, security
+from dkv_harness.cluster.awake_clock import Patience
 from dkv_harness.cluster.control import ANSWER_S, ask
 from dkv_harness.cluster.exchange import Credentials, get_all
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.selectors import asks_who_leads, groups_named, select
 from dkv_harness.cluster.survey import Member, State, Survey, electing, quorum_runs
-from dkv_harness.cluster.waking import Patience
 from dkv_harness.errors import NodeDied, Refused, Undecided
 
 LOG_LINES = 50

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from dkv import linux
+from dkv_harness.cluster.awake_clock import is_heard
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.waking import is_heard
 from dkv_harness.errors import Refused, Undecided, explained
 
 LINE_BYTES_MAX = 1 << 20

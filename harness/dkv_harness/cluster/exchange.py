@@ -13,7 +13,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from dkv_harness.cluster.waking import is_heard
+from dkv_harness.cluster.awake_clock import is_heard
 
 BODY_BYTES_MAX = 8 << 20
 """More than any operations reply; protects the harness from a stranger on the node's port."""

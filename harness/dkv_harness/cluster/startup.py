@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 
 from dkv import linux
 from dkv_harness.cluster import damage_log, moves, observe, ports, roster, security
+from dkv_harness.cluster.awake_clock import Patience
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.exchange import Credentials, Reply, Unanswered, exchange
@@ -23,7 +24,6 @@ from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.roster import Places, Roster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import Survey, causes, quorum
-from dkv_harness.cluster.waking import Patience
 from dkv_harness.errors import Refused, Undecided, UsageError
 from dkv_harness.terminal import counted
 

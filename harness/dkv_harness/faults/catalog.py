@@ -8,7 +8,7 @@ from dkv_harness.cluster.layout import ONE_GROUP, REPLICAS, Layout
 from dkv_harness.errors import UsageError
 from dkv_harness.faults import clocks, corruption, disks, membership, partitions, power, process, shaping, shards
 from dkv_harness.faults.fault import Family, Kind
-from dkv_harness.faults.scenarios import (
+from dkv_harness.faults.schedules import (
     damaged_election,
     figure_eight,
     late_answers,

@@ -23,7 +23,7 @@ from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import Member, State, Survey, damage_of, decisions, sightings
 from dkv_harness.errors import HarnessError
 from dkv_harness.live.looks import Look
-from dkv_harness.live.post import Post
+from dkv_harness.live.poller import Post
 from dkv_harness.live.scene import Scene
 from dkv_harness.live.story import Story
 

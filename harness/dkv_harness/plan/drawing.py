@@ -12,7 +12,7 @@ import msgspec
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import Draft, Family, Fault, Terrain, milli
 from dkv_harness.faults.partitions import IsolateFollower
-from dkv_harness.faults.scenarios.damaged_election import DamagedElection
+from dkv_harness.faults.schedules.damaged_election import DamagedElection
 from dkv_harness.faults.shards import AddGroup, Moves, MoveSlots
 from dkv_harness.plan import operations as workloads
 from dkv_harness.plan.plan import Operation, Plan, described

@@ -19,23 +19,23 @@ import msgspec
 import dkv
 from dkv_harness.bench.recording import part
 from dkv_harness.chaos.commands import run_to_end
-from dkv_harness.chaos.files import Manifest, RunFiles
-from dkv_harness.chaos.live import ChildJudge
-from dkv_harness.chaos.rig import Rig, build
 from dkv_harness.cluster.exchange import Unanswered, exchange
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.view import WIDE
 from dkv_harness.errors import UsageError
 from dkv_harness.exits import VERDICTS, Results
+from dkv_harness.experiment.files import Manifest, RunFiles
+from dkv_harness.experiment.online_checker import ChildJudge
+from dkv_harness.experiment.target import Rig, build
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
 from dkv_harness.report import files as reports
 from dkv_harness.sweep import findings
+from dkv_harness.sweep.crash import SETTINGS
 from dkv_harness.sweep.findings import Crash, Finding
 from dkv_harness.sweep.run import Sweep
-from dkv_harness.sweep.scene import SETTINGS
-from dkv_harness.sweep.traffic import CLIENTS, WORKLOAD
 from dkv_harness.terminal import clean, counted
+from dkv_harness.workloads.random_clients import CLIENTS, WORKLOAD
 
 ROLES = {"leader": (findings.LEADER,), "follower": (findings.FOLLOWER,), "both": (findings.LEADER, findings.FOLLOWER)}
 HOWS = {True: (findings.POWER,), False: (findings.KILL,), None: (findings.KILL, findings.POWER)}

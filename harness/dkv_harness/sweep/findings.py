@@ -12,7 +12,7 @@ import msgspec
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.power import INSTALL, POINTS
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.sweep.traffic import crash_of
+from dkv_harness.workloads.random_clients import crash_of
 
 # Which crashes a sweep has: each point in each role, as a process dies and as its power fails; then fsync by fsync.
 #

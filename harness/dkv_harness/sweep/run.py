@@ -13,24 +13,24 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from dkv_harness.chaos import judge
-from dkv_harness.chaos.files import RunFiles
-from dkv_harness.chaos.finale import Finale
-from dkv_harness.chaos.live import Judge
-from dkv_harness.chaos.observer import Observer
-from dkv_harness.chaos.rig import Rig
-from dkv_harness.chaos.safety import Safety
-from dkv_harness.cluster.waking import WakingClock
+from dkv_harness.cluster.awake_clock import WakingClock
 from dkv_harness.errors import HarnessError, Refused
+from dkv_harness.experiment import checks as judge
+from dkv_harness.experiment.files import RunFiles
+from dkv_harness.experiment.final_phase import Finale
+from dkv_harness.experiment.invariants import Safety
+from dkv_harness.experiment.observer import Observer
+from dkv_harness.experiment.online_checker import Judge
+from dkv_harness.experiment.target import Rig
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Assumption, Check, FaultRecord, Phase, Validity, Verdict
 from dkv_harness.plan.plan import Plan
 from dkv_harness.sweep import findings as found
+from dkv_harness.sweep.crash import Stage
 from dkv_harness.sweep.findings import Crash, Finding
-from dkv_harness.sweep.scene import Stage
-from dkv_harness.sweep.traffic import WORKLOAD, Traffic, keys_of
 from dkv_harness.workloads.clients import NodeReads
-from dkv_harness.workloads.deeds import Known
+from dkv_harness.workloads.operations import Known
+from dkv_harness.workloads.random_clients import WORKLOAD, Traffic, keys_of
 from dkv_harness.workloads.recorder import Order, Recorder
 
 READ_S = 0.5

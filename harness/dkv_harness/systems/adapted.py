@@ -10,10 +10,10 @@ from dataclasses import replace
 from pathlib import Path
 
 from dkv_harness.cluster import data_files, ports, roster, startup
+from dkv_harness.cluster.awake_clock import Patience
 from dkv_harness.cluster.damage import Aim
 from dkv_harness.cluster.roster import HERE, Places, Roster
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.waking import Patience
 from dkv_harness.errors import NodeDied, Undecided, in_words
 from dkv_harness.history.records import NodeSample
 from dkv_harness.system import Ability, NotApplied, Unknown

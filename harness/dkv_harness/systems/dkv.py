@@ -13,7 +13,7 @@ from typing import Any
 
 from dkv.client import AsyncClient, DkvError
 from dkv.client.watch_aio import AsyncWatch
-from dkv_harness.cluster import corruption, damage_log, growth, moves, observe, security, shards, startup
+from dkv_harness.cluster import corruption, damage_log, membership, moves, observe, security, shards, startup
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.damage import Aim
 from dkv_harness.cluster.exchange import (
@@ -361,16 +361,16 @@ class DkvSystem(Supervised):
         async with self._adding:
             roster = self.roster
             place = await asyncio.to_thread(self._place, roster.next_number)
-            await self._change(growth.add, place)
+            await self._change(membership.add, place)
             return f"n{roster.next_number}"
 
     async def leave(self, name: str) -> None:
         """It goes by itself, and its process ends."""
-        await self._change(growth.leave, name)
+        await self._change(membership.leave, name)
 
     async def remove(self, name: str) -> None:
         """Dead or alive; its process is stopped."""
-        await self._change(growth.remove, name)
+        await self._change(membership.remove, name)
 
     async def ask_removal(self, at: str, name: str, within_s: float | None = None) -> None:
         """By a request to the node that is asked, who may be cut off from all others."""
@@ -381,7 +381,7 @@ class DkvSystem(Supervised):
 
     async def transfer(self, name: str | None) -> None:
         """The leadership, to this node or to the follower that is furthest."""
-        await self._change(growth.transfer, name)
+        await self._change(membership.transfer, name)
 
     async def _change(self, verb: Callable[..., list[str]], whom: Any) -> None:
         try:

@@ -14,12 +14,12 @@ from contextlib import closing
 from typing import Any
 
 from dkv_harness.cluster import startup
+from dkv_harness.cluster.awake_clock import Patience
 from dkv_harness.cluster.control import ANSWER_S, ask
 from dkv_harness.cluster.observe import is_paused
 from dkv_harness.cluster.ports import Held
 from dkv_harness.cluster.roster import Roster
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.waking import Patience
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.systems import crashes
 from dkv_harness.systems.crashes import Armed, Sign

@@ -9,7 +9,7 @@ from typing import Any, Self, TypeVar
 
 from dkv_harness.history.events import EventType
 from dkv_harness.system import Client, Mismatch, NotApplied, Unknown
-from dkv_harness.workloads.deeds import ATTEMPTS_MAX, CONTENTION
+from dkv_harness.workloads.operations import ATTEMPTS_MAX, CONTENTION
 from dkv_harness.workloads.recorder import Actor, Recorder
 
 T = TypeVar("T")

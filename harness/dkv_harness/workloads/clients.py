@@ -15,7 +15,7 @@ from math import inf
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.plan.plan import Operation
 from dkv_harness.system import Client, NotApplied, Unknown
-from dkv_harness.workloads.deeds import Known, perform
+from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Actor, Recorder
 
 LATE_S = 0.1

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Callable, Collection
 from pathlib import Path
 
-from dkv_harness.chaos.files import Manifest, RunFiles
-from dkv_harness.chaos.rig import Rig
 from dkv_harness.chaos.run import Glance, Run
+from dkv_harness.experiment.files import Manifest, RunFiles
+from dkv_harness.experiment.target import Rig
 from dkv_harness.faults.catalog import chosen, possible
 from dkv_harness.history.records import Verdict
 from dkv_harness.plan.drawing import draw

@@ -6,7 +6,7 @@ import random
 from math import inf
 
 import pytest
-from dkv_harness.chaos.copies import Copy, Write, check, writes_of
+from dkv_harness.experiment.copies import Copy, Write, check, writes_of
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Validity
 

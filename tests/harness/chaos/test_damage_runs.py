@@ -6,8 +6,8 @@ import json
 from pathlib import Path
 
 import pytest
-from dkv_harness.chaos import judge
-from dkv_harness.chaos.safety import DURABLE, Safety
+from dkv_harness.experiment import checks as judge
+from dkv_harness.experiment.invariants import DURABLE, Safety
 from dkv_harness.history.records import NodeSample, Validity, Verdict
 from dkv_harness.systems import crashes
 from dkv_harness.systems.crashes import Armed, Life

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 import pytest
-from dkv_harness.chaos.finale import NAME, convergence, differences, not_applicable
 from dkv_harness.cluster.survey import statuses
+from dkv_harness.experiment.final_phase import NAME, convergence, differences, not_applicable
 from dkv_harness.history.records import NodeSample, Validity
 
 A, F, LEFT = "alive", "failed", "left"

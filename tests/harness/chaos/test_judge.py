@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from dkv_harness.chaos import judge
-from dkv_harness.chaos.judge import presence
+from dkv_harness.experiment import checks as judge
+from dkv_harness.experiment.checks import presence
 from dkv_harness.faults.fault import Fault
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Assumption, Check, FaultRecord, NodeSample, Phase, Validity

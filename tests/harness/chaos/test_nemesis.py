@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any
 
-from dkv_harness.chaos.nemesis import Nemesis
+from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.faults.fault import Fault
 from dkv_harness.faults.world import View
 from dkv_harness.history.records import FaultRecord, Phase

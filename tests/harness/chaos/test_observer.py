@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from dkv_harness.chaos.observer import Observer
+from dkv_harness.experiment.observer import Observer
 from dkv_harness.faults.links import Links
 from dkv_harness.faults.world import World
 from dkv_harness.history.records import NodeSample

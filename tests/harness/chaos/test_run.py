@@ -8,11 +8,11 @@ from unittest.mock import patch
 
 import msgspec
 import pytest
-from dkv_harness.chaos import judge
-from dkv_harness.chaos.files import RunFiles, load_plan, load_verdict
-from dkv_harness.chaos.nemesis import Nemesis
 from dkv_harness.chaos.run import Glance, Run
 from dkv_harness.errors import HarnessError
+from dkv_harness.experiment import checks
+from dkv_harness.experiment.files import RunFiles, load_plan, load_verdict
+from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.faults.fault import Fault
 from dkv_harness.history import files as histories
 from dkv_harness.history.records import Validity, Verdict
@@ -134,7 +134,7 @@ def test_a_violation_ends_the_run_and_freezes_everything(tmp_path: Path) -> None
     going_on = executed(tmp_path / "on", planned(2, ""), ["lost write"], keep_going=True)
     assert going_on.statistics["elapsed_s"] > 11.0
     assert going_on.validity is Validity.INVALID
-    told = [judge.HARM in {check.name for check in each.checks} for each in (verdict, going_on)]
+    told = [checks.HARM in {check.name for check in each.checks} for each in (verdict, going_on)]
     assert told == [False, True], "faults that were cut short are no second complaint"
 
 
@@ -179,4 +179,4 @@ def test_a_run_that_serves_only_its_final_reads_is_unknown(tmp_path: Path, monke
     monkeypatch.setattr(FakeClient, "_reach", refusing)
     verdict = executed(tmp_path / "run", planned(1, "", duration_s=6.0), glances=glances)
     assert verdict.statistics["ok"] > 0
-    assert (verdict.validity, failed(verdict)) == (Validity.UNKNOWN, [judge.WORK])
+    assert (verdict.validity, failed(verdict)) == (Validity.UNKNOWN, [checks.WORK])

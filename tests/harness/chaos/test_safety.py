@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from dkv_harness.chaos.safety import COMMIT, COMPLETE, DURABLE, ELECTION, PREFIX, PRESERVED, Safety
+from dkv_harness.experiment.invariants import COMMIT, COMPLETE, DURABLE, ELECTION, PREFIX, PRESERVED, Safety
 from dkv_harness.history.records import NodeSample, Validity
 
 

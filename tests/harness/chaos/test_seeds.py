@@ -7,19 +7,20 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
-from dkv_harness.chaos import judge, seeds
+from dkv_harness.chaos import seeds
 from dkv_harness.errors import Refused, UsageError
+from dkv_harness.experiment import checks
 from dkv_harness.history.records import Check, Validity, Verdict
 
 KNOWN = '[[known]]\nname = "bug 7"\nchecks = ["crashes"]\nsentence = "signal 11"\n'
-OLD = judge.crashes(["n1 ended by signal 11"])
+OLD = checks.crashes(["n1 ended by signal 11"])
 RUNS = {
-    "valid": [judge.crashes([])],
+    "valid": [checks.crashes([])],
     "known": [OLD],
-    "unknown": [judge.acknowledged(0)],
-    "other-sentence": [judge.crashes(["n1 logged: <a|b>\x00"])],
+    "unknown": [checks.acknowledged(0)],
+    "other-sentence": [checks.crashes(["n1 logged: <a|b>\x00"])],
     "other-check": [OLD, Check(name="progress", validity=Validity.INVALID, sentence="signal 11")],
-    "second-crash": [judge.crashes(["n1 ended by signal 11", "n2 logged: panic"])],
+    "second-crash": [checks.crashes(["n1 ended by signal 11", "n2 logged: panic"])],
 }
 
 
@@ -40,7 +41,7 @@ def test_results(runs: str, results: str, code: int, tmp_path: Path) -> None:
     def verdict_of(seed: int, _: Path) -> Verdict:
         if names[seed] == "trouble":
             raise Refused("no ports")
-        return judge.verdict(RUNS[names[seed]], [], judge.figures({}, {}, 5.0, [], []))
+        return checks.verdict(RUNS[names[seed]], [], checks.figures({}, {}, 5.0, [], []))
 
     (known := tmp_path / "known.toml").write_text(KNOWN)
     assert seeds.run_all(range(len(names)), known, tmp_path, verdict_of, as_json=False) == code

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from dkv_harness.chaos.safety import Safety
 from dkv_harness.chaos.shard_audit import Marker
-from dkv_harness.chaos.shard_checks import Epochs, at_rest
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.errors import UsageError
+from dkv_harness.experiment.invariants import Safety
+from dkv_harness.experiment.shard_checks import Epochs, at_rest
 from dkv_harness.faults.catalog import asked
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.system import Ability

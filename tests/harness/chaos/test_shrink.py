@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
-from dkv_harness.chaos.files import RunFiles
 from dkv_harness.chaos.run import Run
 from dkv_harness.chaos.shrink import WHOLE, Outcome, Shrinker, ddmin
+from dkv_harness.experiment.files import RunFiles
 from dkv_harness.history.records import Validity
 from dkv_harness.plan.plan import Pair
 from hypothesis import given, settings

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from dkv_harness.cluster import cluster as verbs
-from dkv_harness.cluster import growth
+from dkv_harness.cluster import membership
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import State, Survey
@@ -66,7 +66,7 @@ def test_refused_where_there_is_no_leader(asked: list[Any], survey: Survey) -> N
     with pytest.raises(Refused, match="nobody leads"):
         cluster.kill("leader", 9)
     with pytest.raises(Refused, match="nobody leads"):
-        growth.transfer(cluster, None)
+        membership.transfer(cluster, None)
     assert asked == []
     assert survey is ELECTING or cluster.told == [], "it waited, though nobody can lead"
 

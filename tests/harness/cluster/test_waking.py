@@ -7,8 +7,8 @@ import select
 import socket
 
 import pytest
-from dkv_harness.chaos import judge
-from dkv_harness.cluster.waking import BEAT_S, GAP_S, WakingClock, is_heard
+from dkv_harness.cluster.awake_clock import BEAT_S, GAP_S, WakingClock, is_heard
+from dkv_harness.experiment import checks
 
 from tests.harness.virtual_time import run
 
@@ -71,6 +71,6 @@ def test_words_and_an_end_are_heard() -> None:
 
 
 def test_it_is_told() -> None:
-    assert judge.awake(0.0).held
-    assert not judge.awake(23.0).held
-    assert "23.0 s" in judge.awake(23.0).sentence
+    assert checks.awake(0.0).held
+    assert not checks.awake(23.0).held
+    assert "23.0 s" in checks.awake(23.0).sentence

@@ -13,8 +13,8 @@ from dkv_harness.cluster.layout import Layout
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.faults.catalog import KINDS, asked, chosen, possible
 from dkv_harness.faults.fault import Draft, Fault, Injection, Terrain
-from dkv_harness.faults.scenarios import lone_witness, overtaken, thin_majority
-from dkv_harness.faults.scenarios.figure_eight import WRITES
+from dkv_harness.faults.schedules import lone_witness, overtaken, thin_majority
+from dkv_harness.faults.schedules.figure_eight import WRITES
 from dkv_harness.faults.world import View, World, resolve
 from dkv_harness.system import Ability, Link, Shape
 from hypothesis import given, settings

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 import pytest
-from dkv_harness.faults.scenarios import late_answers
+from dkv_harness.faults.schedules import late_answers
 from dkv_harness.system import Link, Say, Shape
 
 from tests.harness.fake_system import FakeSystem

@@ -6,8 +6,8 @@ import socket
 import threading
 
 import pytest
-from dkv_harness.live import post as module
-from dkv_harness.live.post import Line
+from dkv_harness.live import poller as module
+from dkv_harness.live.poller import Line
 
 from tests.harness.fake_fault_port import FakeFaultPort
 

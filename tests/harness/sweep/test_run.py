@@ -7,14 +7,14 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 
 import pytest
-from dkv_harness.chaos.files import RunFiles
 from dkv_harness.errors import Refused
+from dkv_harness.experiment.files import RunFiles
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
 from dkv_harness.sweep import findings
 from dkv_harness.sweep.findings import Crash, End, Finding, agenda, named
 from dkv_harness.sweep.run import Sweep
-from dkv_harness.sweep.traffic import WORKLOAD
+from dkv_harness.workloads.random_clients import WORKLOAD
 
 from tests.harness.chaos.runs import MANIFEST
 from tests.harness.fake_system import FakeSystem

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from dkv_harness.sweep.crash import casting
 from dkv_harness.sweep.findings import Crash
-from dkv_harness.sweep.scene import casting
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])

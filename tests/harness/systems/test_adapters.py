@@ -11,9 +11,9 @@ from typing import Any
 
 import psutil
 import pytest
-from dkv_harness.chaos.rig import adapter_for, build
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Refused, UsageError
+from dkv_harness.experiment.target import adapter_for, build
 from dkv_harness.systems import Ability, Adapter, Connection, Mismatch, Node, Version, registry
 from dkv_harness.systems.adapted import AdaptedSystem
 from dkv_harness.systems.etcd import Etcd

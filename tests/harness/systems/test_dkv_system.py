@@ -9,11 +9,11 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from dkv_harness.cluster import growth, links
+from dkv_harness.cluster import links, membership
+from dkv_harness.cluster.awake_clock import Patience
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.roster import Place, new_roster, with_new_node
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.waking import Patience
 from dkv_harness.errors import Refused
 from dkv_harness.faults.links import Links
 from dkv_harness.faults.membership import insist
@@ -163,6 +163,6 @@ async def test_two_nodes_that_are_added_at_once_get_a_place_each(
 
     monkeypatch.setattr(system, "_place", place)
     monkeypatch.setattr(system, "_refresh", refresh)
-    monkeypatch.setattr(growth, "add", add)
+    monkeypatch.setattr(membership, "add", add)
     assert await asyncio.gather(system.add(), system.add()) == ["n4", "n5"]
     assert (prepared, used) == ([4, 5], ["n4 at 10.0.0.4", "n5 at 10.0.0.5"])

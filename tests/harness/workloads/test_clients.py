@@ -10,7 +10,7 @@ from dkv_harness.history.events import Event, EventType
 from dkv_harness.plan.plan import Operation
 from dkv_harness.system import Client, NotApplied, Unknown, Version
 from dkv_harness.workloads.clients import APART_S, IMPATIENT_S, KEY, PATIENCE_S, Clients, News, NodeReads, press
-from dkv_harness.workloads.deeds import Known
+from dkv_harness.workloads.operations import Known
 from dkv_harness.workloads.recorder import Recorder
 
 from tests.harness.virtual_time import run

@@ -9,7 +9,7 @@ import pytest
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.plan.plan import Operation
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
-from dkv_harness.workloads.deeds import ATTEMPTS_MAX, CONTENTION, Known, perform
+from dkv_harness.workloads.operations import ATTEMPTS_MAX, CONTENTION, Known, perform
 from dkv_harness.workloads.recorder import Recorder
 
 from tests.harness.virtual_time import run

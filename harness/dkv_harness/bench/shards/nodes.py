@@ -16,7 +16,7 @@ from dkv.slots import SLOTS
 from dkv_harness.bench.shards.generator import Generator, Tally, Work
 from dkv_harness.bench.shards.placement import Table
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
-from dkv_harness.cluster import growth
+from dkv_harness.cluster import membership
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.errors import HarnessError, Undecided
 
@@ -67,7 +67,7 @@ class ShardedNodes(DkvNodes):
         await self.ask(lambda client: client.set_shards(balance=is_on))
 
     async def grow(self) -> Table:
-        await asyncio.to_thread(growth.add, Cluster(self.run_dir, random.Random(), lambda _: None))
+        await asyncio.to_thread(membership.add, Cluster(self.run_dir, random.Random(), lambda _: None))
         await self.refresh()
         return await self.wait_placed()
 

@@ -16,14 +16,14 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from dkv_harness.chaos import judge
 from dkv_harness.cluster.links import around
+from dkv_harness.experiment import checks
 from dkv_harness.faults.power import INSTALL
 from dkv_harness.faults.world import World
 from dkv_harness.history.records import NodeSample
 from dkv_harness.sweep.findings import KILL, LEADER, TORN, Crash, End, Finding
-from dkv_harness.sweep.traffic import Traffic, keys_of
 from dkv_harness.workloads.clients import NodeReads
+from dkv_harness.workloads.random_clients import Traffic, keys_of
 
 SETTINGS = {"checkpoint_entries": 60, "keep_entries": 60}
 """Of the nodes: a checkpoint every second or so, and a log that mends whoever was away for no longer."""
@@ -94,7 +94,7 @@ class Stage:
         """Everybody votes and follows one leader, now or within WHOLE_S: before that no crash can begin."""
 
         async def healthy() -> bool:
-            return judge.healthy("", await self.look()).held
+            return checks.healthy("", await self.look()).held
 
         return await self._until(healthy, WHOLE_S)
 

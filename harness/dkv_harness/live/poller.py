@@ -15,9 +15,9 @@ import msgspec
 import psutil
 
 from dkv_harness.cluster import shards
+from dkv_harness.cluster.awake_clock import is_heard
 from dkv_harness.cluster.exchange import ANONYMOUS, BODY_BYTES_MAX, Credentials
 from dkv_harness.cluster.process import watch
-from dkv_harness.cluster.waking import is_heard
 from dkv_harness.live import meters
 from dkv_harness.live.looks import Digest, Report
 from dkv_harness.live.meters import Meters

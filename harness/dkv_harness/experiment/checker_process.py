@@ -1,6 +1,6 @@
 """The judge's process: history lines in on stdin, words out on stdout, until the input ends and the last word is said.
 
-Run by ``dkv_harness.chaos.live`` as ``python -m dkv_harness.chaos.judge_process``.
+Run by ``dkv_harness.experiment.online_checker`` as ``python -m dkv_harness.experiment.checker_process``.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ import time
 
 import msgspec
 
-from dkv_harness.chaos.live import Word
 from dkv_harness.checker.checker import EXPLAINED_MAX, Checker
 from dkv_harness.checker.explanation import explain
 from dkv_harness.checker.models import MODELS
 from dkv_harness.checker.verdicts import Judgement
+from dkv_harness.experiment.online_checker import Word
 from dkv_harness.history.events import Event, Header
 from dkv_harness.history.operations import HistoryError
 from dkv_harness.history.records import Check, Validity

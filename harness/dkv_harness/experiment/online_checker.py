@@ -55,7 +55,7 @@ class Judge(Protocol):
 
 @dataclass
 class ChildJudge:
-    """The judge of real runs: ``python -m dkv_harness.chaos.judge_process``."""
+    """The judge of real runs: ``python -m dkv_harness.experiment.checker_process``."""
 
     violated: asyncio.Event = field(default_factory=asyncio.Event)
     word: Word = field(default_factory=lambda: Word(judged=0, validity=Validity.VALID))
@@ -69,7 +69,7 @@ class ChildJudge:
 
     async def run(self, header: Header) -> None:
         self._child = await asyncio.create_subprocess_exec(
-            *module_command("dkv_harness.chaos.judge_process"),
+            *module_command("dkv_harness.experiment.checker_process"),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             limit=LINE_BYTES_MAX,

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from dkv_harness.chaos.safety import Safety
 from dkv_harness.errors import HarnessError
+from dkv_harness.experiment.invariants import Safety
 from dkv_harness.faults.world import View, World
 from dkv_harness.history.records import NodeSample
 

@@ -13,23 +13,23 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
-from dkv_harness.chaos import judge
-from dkv_harness.chaos.files import RunFiles
-from dkv_harness.chaos.finale import Finale
-from dkv_harness.chaos.live import ChildJudge
-from dkv_harness.chaos.observer import Observer
-from dkv_harness.chaos.rig import dkv_rig
-from dkv_harness.chaos.safety import Safety
+from dkv_harness.cluster.awake_clock import WakingClock
 from dkv_harness.cluster.shards import Table
-from dkv_harness.cluster.waking import WakingClock
 from dkv_harness.errors import HarnessError
+from dkv_harness.experiment import checks as judge
+from dkv_harness.experiment.files import RunFiles
+from dkv_harness.experiment.final_phase import Finale
+from dkv_harness.experiment.invariants import Safety
+from dkv_harness.experiment.observer import Observer
+from dkv_harness.experiment.online_checker import ChildJudge
+from dkv_harness.experiment.target import dkv_rig
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Check, FaultRecord, Phase, Validity, Verdict
 from dkv_harness.plan.plan import Operation, Plan
 from dkv_harness.system import Unrestorable
 from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.workloads.clients import NodeReads
-from dkv_harness.workloads.deeds import Known, perform
+from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Order, Recorder
 
 WORKLOAD = "register"

@@ -368,7 +368,7 @@ def rate(planned: float, done: int, elapsed_s: float) -> Assumption:
 
 
 def awake(lost_s: float) -> Assumption:
-    """``lost_s``: of the testbed itself (dkv_harness.cluster.waking)."""
+    """``lost_s``: of the testbed itself (dkv_harness.cluster.awake_clock)."""
     sentence = f"it stood still for {lost_s:.1f} s, and its nodes with it" if lost_s else "it never stood still"
     return Assumption(name="testbed awake", held=not lost_s, sentence=sentence)
 

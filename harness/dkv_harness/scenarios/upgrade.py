@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from dkv.client import DkvError, Set
-from dkv_harness.chaos.scenarios.stage import Stage
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
@@ -14,6 +13,7 @@ from dkv_harness.cluster.survey import FIRST_LEVEL
 from dkv_harness.errors import Undecided
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import MISMATCH, pair
+from dkv_harness.scenarios.steps import Stage
 from dkv_harness.systems.dkv import DkvSystem
 
 CLIENT_S = 5.0

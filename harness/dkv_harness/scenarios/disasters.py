@@ -15,14 +15,14 @@ from functools import partial
 from typing import Any
 
 from dkv.slots import HOME, SLOTS, slot_of
-from dkv_harness.chaos import copies
-from dkv_harness.chaos.scenarios.stage import WAIT_S, Stage, StepFailed
-from dkv_harness.cluster import growth, security
+from dkv_harness.cluster import membership, security
 from dkv_harness.cluster.dkv_command import run_dkv
 from dkv_harness.cluster.layout import ONE_GROUP
 from dkv_harness.cluster.shards import Table
+from dkv_harness.experiment import copies
 from dkv_harness.history.events import EventType
 from dkv_harness.history.records import Check, Validity
+from dkv_harness.scenarios.steps import WAIT_S, Stage, StepFailed
 from dkv_harness.system import Client, NotApplied, Unknown
 from dkv_harness.systems import dkv_backups
 
@@ -164,7 +164,7 @@ async def _go_on(stage: Stage, copy: copies.Copy, lost: Sequence[str], veteran: 
         for _ in lost:
             name = f"n{system.roster.next_number}"
             with stage.step("join", [name], f"let {name} join with an empty disk"):
-                await asyncio.to_thread(growth.add, system.cluster)
+                await asyncio.to_thread(membership.add, system.cluster)
         if system.layout != ONE_GROUP:
             await stage.settled()
         await stage.served()

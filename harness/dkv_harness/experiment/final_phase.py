@@ -11,10 +11,11 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from dkv_harness.chaos import judge, shard_checks
-from dkv_harness.chaos.observer import Observer
-from dkv_harness.chaos.rig import Rig
 from dkv_harness.errors import HarnessError
+from dkv_harness.experiment import checks as judge
+from dkv_harness.experiment import shard_checks
+from dkv_harness.experiment.observer import Observer
+from dkv_harness.experiment.target import Rig
 from dkv_harness.faults.catalog import chosen
 from dkv_harness.faults.fault import Family
 from dkv_harness.faults.membership import agreed_voters
@@ -22,9 +23,9 @@ from dkv_harness.faults.world import World
 from dkv_harness.history.events import EventType
 from dkv_harness.history.records import Check, NodeSample, Validity
 from dkv_harness.plan.plan import Operation, Plan
-from dkv_harness.recorded_client import RecordedClient
 from dkv_harness.workloads.clients import NodeReads
-from dkv_harness.workloads.deeds import Known, perform
+from dkv_harness.workloads.operations import Known, perform
+from dkv_harness.workloads.recorded_client import RecordedClient
 from dkv_harness.workloads.recorder import Recorder
 
 # Gossip comes to one view once everything is healed: who is there is alive to all, and who is gone to nobody. Pure.

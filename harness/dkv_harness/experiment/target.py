@@ -25,7 +25,7 @@ from dkv_harness.systems.dkv_client import DkvClient, MakeClient
 from dkv_harness.systems.dkv_lock import LockClient, Shelf
 from dkv_harness.systems.dkv_txn import TxnClient
 from dkv_harness.systems.network_kernel import KernelNetwork
-from dkv_harness.workloads.listeners import Watches
+from dkv_harness.workloads.watchers import Watches
 
 BY_CAS = ("append", "set", "counter")
 DKV_ONLY = ("txn", "store", "bank", "lock", "watch")

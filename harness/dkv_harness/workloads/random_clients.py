@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from dkv_harness.plan.plan import Operation
 from dkv_harness.system import Client
-from dkv_harness.workloads.deeds import Known, perform
+from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
 
 WORKLOAD = "register"

@@ -16,14 +16,14 @@ import dkv
 from dkv_harness.bench.recording import part
 from dkv_harness.bench.systems.dkv_nodes import Build, builds
 from dkv_harness.chaos.commands import present, run_to_end
-from dkv_harness.chaos.files import Manifest, RunFiles
-from dkv_harness.chaos.scenarios import disasters
-from dkv_harness.chaos.scenarios.stage import CLIENTS, WORKLOAD, Script, Stage
-from dkv_harness.chaos.scenarios.upgrade import upgrade
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import UsageError
+from dkv_harness.experiment.files import Manifest, RunFiles
 from dkv_harness.plan.drawing import draw
+from dkv_harness.scenarios import disasters
+from dkv_harness.scenarios.steps import CLIENTS, WORKLOAD, Script, Stage
+from dkv_harness.scenarios.upgrade import upgrade
 from dkv_harness.systems.dkv import DkvSystem
 
 
