@@ -1,6 +1,6 @@
 """``python -m dkv`` and the command ``dkv``."""
 
-from dkv.cli import main
+from dkv.cli.main import main
 
 if __name__ == "__main__":
     main()

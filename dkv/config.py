@@ -19,15 +19,24 @@ from itertools import combinations
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
-from dkv.addresses import Address, host_in, is_loopback, is_name, is_wildcard, parse_address, parse_host, parse_origin
 from dkv.config_files import decode_text, read_bytes, read_keyring, read_secret, read_token, typography_hint
 from dkv.errors import StartupError
 from dkv.gossip.memberlist.profiles import PROFILES
 from dkv.gossip.wire.encryption import Keyring
 from dkv.kv.commands import VALUE_BYTES_MAX, VALUE_BYTES_MOST
-from dkv.memory import format_size, parse_size, share_of_memory
+from dkv.placement.table import AUTO, GROUPS_MAX, REPLICAS_MAX
+from dkv.protocol.addresses import (
+    Address,
+    host_in,
+    is_loopback,
+    is_name,
+    is_wildcard,
+    parse_address,
+    parse_host,
+    parse_origin,
+)
 from dkv.raft.options import PROPOSAL_BYTES_MAX, Options
-from dkv.shard.table import AUTO, GROUPS_MAX, REPLICAS_MAX
+from dkv.runtime.memory import format_size, parse_size, share_of_memory
 
 T = TypeVar("T")
 

@@ -15,11 +15,11 @@ from pathlib import Path
 
 import msgspec
 
-from dkv.addresses import parse_address
 from dkv.errors import BadRequest, LeaderHint, StartupError
-from dkv.files import OS_FILES, Files, replace_file
 from dkv.kv.commands import SYSTEM_PREFIX, Row
+from dkv.protocol.addresses import parse_address
 from dkv.raft.configuration import NODE_ID
+from dkv.runtime.files import OS_FILES, Files, replace_file
 
 # What a node that joins says, and what it is told: the bodies of ``POST /join``; and that it was told to join at all.
 #

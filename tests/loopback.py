@@ -6,7 +6,7 @@ import subprocess
 import sys
 from functools import cache
 
-from dkv.linux import unshare_network
+from dkv.runtime.linux import unshare_network
 
 
 def enter() -> None:

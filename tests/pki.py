@@ -12,9 +12,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
 
-from dkv.certificates import Certificates
-from dkv.client.authority import Authority, new_authority
-from dkv.client.certs_command import write_pair
+from dkv.cli.authority import Authority, new_authority
+from dkv.cli.certs import write_pair
+from dkv.runtime.certificates import Certificates
 
 
 class Pki:

@@ -97,7 +97,7 @@ def test_each_trap_is_found(source: str) -> None:
 
 def test_what_nodes_ask_each_other_can_be_decoded() -> None:
     """A field that has lost its type shows as a custom one, and fails only when such a request crosses a link."""
-    modules = [importlib.import_module(f"dkv.groups.{path.stem}") for path in (ROOT / "dkv/groups").glob("[a-z]*.py")]
+    modules = [importlib.import_module(f"dkv.sharding.{path.stem}") for path in (ROOT / "dkv/groups").glob("[a-z]*.py")]
     kinds = {each for module in modules for each in vars(module).values() if isinstance(each, msgspec.StructMeta)}
     assert len(kinds) > 30
     assert [each for each in kinds if "CustomType" in repr(msgspec.inspect.type_info(each))] == []

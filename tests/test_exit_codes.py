@@ -8,7 +8,7 @@ import click
 import pytest
 from dkv_harness.cli.main import verbs
 
-from dkv.cli import program
+from dkv.cli.main import program
 from dkv.errors import EXIT_CODES, exit_codes
 
 ROOT = Path(__file__).parent.parent

@@ -102,7 +102,7 @@ LINUX_ONLY = re.compile(
 )
 """Names and texts that macOS lacks, or where they mean less, as ``fsync``."""
 BESIDE_THE_DOOR = {
-    "dkv/client/lock_watchdog.py": {"CLOCK_BOOTTIME", "ctypes", "prctl"},  # It runs by its path, without dkv.
+    "dkv/cli/lock_watchdog.py": {"CLOCK_BOOTTIME", "ctypes", "prctl"},  # It runs by its path, without dkv.
     "harness/dkv_harness/bench/machine.py": {"io_counters"},  # `bench` refuses to run on other systems.
 }
 
@@ -119,7 +119,7 @@ def linux_only(source: str) -> set[str]:
 
 def test_what_is_linuxs_own_is_behind_one_door() -> None:
     found = {str(path.relative_to(ROOT)): linux_only(path.read_text()) for path in sources(*PACKAGES)}
-    assert {"/proc/self/stat", "TCP_USER_TIMEOUT", "ctypes", "fsync", "prctl"} <= found.pop("dkv/linux.py")
+    assert {"/proc/self/stat", "TCP_USER_TIMEOUT", "ctypes", "fsync", "prctl"} <= found.pop("dkv/runtime/linux.py")
     beside = {name: words - BESIDE_THE_DOOR.get(name, set()) for name, words in found.items()}
     assert {name: words for name, words in beside.items() if words} == {}
 

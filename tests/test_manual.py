@@ -8,8 +8,8 @@ from pathlib import Path
 import click
 import pytest
 
-from dkv.cli import program
-from dkv.health import CODES
+from dkv.cli.main import program
+from dkv.node.health import CODES
 from tests.alerts.prometheus import ALERTS, RULES
 
 ROOT = Path(__file__).parent.parent

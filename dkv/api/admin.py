@@ -20,7 +20,7 @@ from dkv.api.response import Response
 from dkv.api.routes import Need, Resource
 from dkv.directory import JoinRequest
 from dkv.errors import BadRequest, LeaderHint, NoLeader, NotLeader, NotReady
-from dkv.metrics import Metrics
+from dkv.runtime.metrics import Metrics
 from dkv.store.contract import Operations
 
 ENDPOINTS: Final = {

@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from dkv.addresses import host_in, is_name
 from dkv.api.exchange import (
     AUTHORIZATION,
     CLUSTER,
@@ -32,6 +31,7 @@ from dkv.api.exchange import (
 )
 from dkv.api.response import Response
 from dkv.errors import Forbidden
+from dkv.protocol.addresses import host_in, is_name
 
 ANY: Final = "*"
 KEPT_S: Final = 600
@@ -68,8 +68,8 @@ class Cors:
     """The pages that one node lets in."""
 
     def __init__(self, origins: Collection[str], hosts: Collection[str] = ()) -> None:
-        """``origins``: as of ``dkv.addresses.parse_origin``. ``hosts``: the names under which the node may be asked, as
-        of ``dkv.addresses.host_in``; none: any name."""
+        """``origins``: as of ``dkv.protocol.addresses.parse_origin``. ``hosts``: the names under which the node may be asked, as
+        of ``dkv.protocol.addresses.host_in``; none: any name."""
         self._hosts = frozenset(hosts)
         self._good_host = ""
         """The last ``Host`` that passed. Nearly all requests have the same."""

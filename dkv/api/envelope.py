@@ -21,7 +21,7 @@ from dkv.api.events import is_event_source, put_off
 from dkv.api.exchange import Exchange
 from dkv.api.response import EVENTS, JSON, Response
 from dkv.errors import DkvError, LeaderHint, NoLeader, NotLeader, Outcome, Unauthorized, WrongCluster
-from dkv.levels import Level
+from dkv.protocol.levels import Level
 from dkv.store.contract import View
 
 RETRY_AFTER_S: Final = 1.0
@@ -40,7 +40,7 @@ class Envelope:
     """Makes every reply of one node."""
 
     def __init__(self, view: Callable[[], View], cluster: Callable[[], str] = str) -> None:
-        """``cluster``: the label that each reply carries; see ``dkv.lineage``."""
+        """``cluster``: the label that each reply carries; see ``dkv.protocol.cluster_header``."""
         self._view, self._cluster = view, cluster
         self._leader: LeaderHint | None = None
         self._term = -1

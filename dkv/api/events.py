@@ -14,7 +14,7 @@ from dkv.api.replies import BASE64
 from dkv.api.response import EVENTS
 from dkv.errors import Compacted, DkvError
 from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, row_of
-from dkv.store.merge import Cursor, Told
+from dkv.watch.merge import Cursor, Told
 
 CHUNK_BYTES: Final = 64 * 1024
 """Of events in one write; one event may be larger."""
@@ -48,7 +48,7 @@ _ENDS: Final = {DELETED: "delete", EXPIRED: "expire", CLEARED: "delete_prefix"}
 
 
 class EventStream:
-    """``dkv.store.watchers.Wording`` in the format of HTML's ``EventSource``. An id without data is a place to go on
+    """``dkv.watch.watchers.Wording`` in the format of HTML's ``EventSource``. An id without data is a place to go on
     from, and no event."""
 
     def __init__(self, token: Callable[[Cursor], str]) -> None:

@@ -9,11 +9,11 @@ from typing import Final
 from aiohttp import HttpVersion11, web
 from multidict import CIMultiDict, CIMultiDictProxy, istr
 
-from dkv import access, lineage
 from dkv.api.limits import Admission, Limits
 from dkv.api.parameters import Parameters, parse_flag, parse_integer, parse_query, parse_timeout
 from dkv.errors import BadRequest, SlowRequest, TooLarge
-from dkv.meters import RouteMeter
+from dkv.protocol import auth, cluster_header
+from dkv.runtime.counters import RouteMeter
 
 # istr: header lookups that need not fold their case again.
 ACCEPT: Final = istr("Accept")
@@ -24,8 +24,8 @@ REQUEST_ID: Final = istr("X-Request-Id")
 FORWARDED_BY: Final = istr("X-DKV-Forwarded-By")
 CONTENT_TYPE: Final = istr("Content-Type")
 AUTHORIZATION: Final = istr("Authorization")
-KEEPS_TOKEN: Final = istr(access.KEEPS_TOKEN)
-CLUSTER: Final = istr(lineage.HEADER)
+KEEPS_TOKEN: Final = istr(auth.KEEPS_TOKEN)
+CLUSTER: Final = istr(cluster_header.HEADER)
 HOST: Final = istr("Host")
 LAST_EVENT_ID: Final = istr("Last-Event-ID")
 ORIGIN: Final = istr("Origin")
@@ -96,7 +96,7 @@ class Exchange:
         self.waited_s = 0.0
         self.may_wait_s = 0.0
         self.scheme = "http"
-        self.grant = access.NOBODY
+        self.grant = auth.NOBODY
 
     def header(self, name: str) -> str | None:
         """As it came."""
@@ -150,7 +150,7 @@ class Exchange:
     @property
     def loses_token(self) -> bool:
         """Whether a redirect would end in a 401: curl, requests and most others drop their token on the way."""
-        return self.grant is not access.ANYBODY and KEEPS_TOKEN not in self.headers
+        return self.grant is not auth.ANYBODY and KEEPS_TOKEN not in self.headers
 
     @property
     def is_read(self) -> bool:

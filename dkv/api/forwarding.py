@@ -31,8 +31,8 @@ from dkv.api.exchange import (
 from dkv.api.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN, URL_BYTES_MAX
 from dkv.api.peer_calls import Egress, why_unreachable
 from dkv.api.response import JSON, Response
-from dkv.clock import Clock
 from dkv.errors import Busy, LeaderHint, LeadershipLost, NoLeader, Outcome, Timeout
+from dkv.runtime.clock import Clock
 
 CONNECTIONS_MAX: Final = 256
 """To the leader; requests beyond wait for one, within their deadline."""

@@ -16,15 +16,15 @@ from typing import Final
 
 import msgspec
 
-from dkv import lineage
-from dkv.access import ANYBODY, ROOT, ROW_PREFIX, Grant, TokenRow, bearer, hash_of
 from dkv.api.exchange import AUTHORIZATION, CLUSTER, Exchange
 from dkv.api.routes import Need
 from dkv.errors import Forbidden, TlsRequired, Unauthorized
 from dkv.kv import features
 from dkv.kv.commands import Command, Op, Row, text_of
-from dkv.levels import Level
-from dkv.metrics import Metrics
+from dkv.protocol import cluster_header
+from dkv.protocol.auth import ANYBODY, ROOT, ROW_PREFIX, Grant, TokenRow, bearer, hash_of
+from dkv.protocol.levels import Level
+from dkv.runtime.metrics import Metrics
 from dkv.store.contract import Store
 
 HEADERS_KEPT_MAX: Final = 16_384
@@ -123,7 +123,7 @@ class Guard:
             self._metrics.plain_requests += 1
         headers = exchange.headers
         if CLUSTER in headers:
-            lineage.check(headers[CLUSTER], self._store.cluster)
+            cluster_header.check(headers[CLUSTER], self._store.cluster)
         exchange.grant = grant = self.grant_of(headers.get(AUTHORIZATION, ""))
         if grant is ANYBODY and self._by_hash:
             self._metrics.anonymous_requests += 1

@@ -18,7 +18,6 @@ from dkv.api.envelope import Envelope
 from dkv.api.exchange import FORWARDED_BY, Exchange
 from dkv.api.limits import REQUEST_ID_CHARS_MAX, Admission, Limits
 from dkv.api.response import Response
-from dkv.clock import Clock
 from dkv.errors import (
     BadRequest,
     DkvError,
@@ -31,6 +30,7 @@ from dkv.errors import (
     Unauthorized,
     WrongCluster,
 )
+from dkv.runtime.clock import Clock
 
 # The request log: only what somebody should look at (slow requests, 5xx, denials), and only so much of it a second.
 #

@@ -18,10 +18,10 @@ from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, WATCH, WATCH_TARGET, Plan,
 from dkv.api.response import Response
 from dkv.api.routes import Handler
 from dkv.api.watches import WatchRoutes
-from dkv.clock import Clock
 from dkv.errors import Compacted, DkvError
-from dkv.meters import RouteMeter
-from dkv.metrics import Metrics
+from dkv.runtime.clock import Clock
+from dkv.runtime.counters import RouteMeter
+from dkv.runtime.metrics import Metrics
 from dkv.store.contract import Store
 
 

@@ -6,10 +6,10 @@ import asyncio
 import logging
 
 from dkv.api.handling import Complaints
-from dkv.certificates import Certificates
-from dkv.clock import Clock
-from dkv.logs import Reminders
-from dkv.tls import Pacer, TlsLayer
+from dkv.runtime.certificates import Certificates
+from dkv.runtime.clock import Clock
+from dkv.runtime.logs import Reminders
+from dkv.runtime.tls import Pacer, TlsLayer
 
 
 class Https:

@@ -19,7 +19,7 @@ from dkv.api.heads import HEAD_BYTES_MAX, Head, Heads
 from dkv.api.hot import HotRoutes
 from dkv.api.limits import Limits
 from dkv.api.response import Response, StreamedResponse
-from dkv.tls import HELLO
+from dkv.runtime.tls import HELLO
 
 BODY_BYTES_MAX: Final = 128 * 1024
 """A larger one is not hot: it must be counted, and timed while it arrives."""

@@ -23,12 +23,12 @@ from dkv.api.parameters import LIFETIME, parse_duration, parse_key, parse_level,
 from dkv.api.replies import encode, id_reused, shown
 from dkv.api.response import Response
 from dkv.api.routes import Need, Resource
-from dkv.clock import Clock
 from dkv.errors import BadRequest, Busy, CasMismatch, DkvError, Locked, LockLost, ShuttingDown
 from dkv.kv import locks
 from dkv.kv.commands import Code, Command, Result
 from dkv.kv.locks import Lock
-from dkv.levels import Level
+from dkv.protocol.levels import Level
+from dkv.runtime.clock import Clock
 from dkv.store.contract import Store
 from dkv.store.locks import PLACE_S
 

@@ -20,7 +20,7 @@ from dkv.api.routes import Need, Resource
 from dkv.errors import DkvError, Forbidden, LeaderHint, Outcome, TlsRequired, Unauthorized, WrongCluster
 from dkv.kv.commands import ID_LENGTH_MAX, REVISION_MAX
 from dkv.kv.pages import PAGE_KEYS_MAX
-from dkv.levels import Level
+from dkv.protocol.levels import Level
 
 VERSION: Final = "3.1.1"
 _SCHEMAS: Final = "#/components/schemas/"

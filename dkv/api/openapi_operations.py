@@ -7,7 +7,6 @@ from typing import Final
 
 import msgspec
 
-from dkv.access import Rights
 from dkv.api import locks, scans, shards, tokens, txn
 from dkv.api.admin import TransferRequest
 from dkv.api.bodies import CommandBody, DeleteBody, DetailedReply, PutBody
@@ -42,7 +41,8 @@ from dkv.errors import (
     TxnFailed,
     UpgradePending,
 )
-from dkv.shard.orders import MoveOrder, SettingsOrder
+from dkv.placement.orders import MoveOrder, SettingsOrder
+from dkv.protocol.auth import Rights
 from dkv.slots import SLOTS
 
 

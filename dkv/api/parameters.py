@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl, unquote_to_bytes
 from dkv.api.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
 from dkv.errors import BadRequest
 from dkv.kv.commands import REVISION_MAX, TTL_MS_MAX
-from dkv.levels import BY_STRENGTH, Level
+from dkv.protocol.levels import BY_STRENGTH, Level
 
 Parameters = dict[str, str]
 

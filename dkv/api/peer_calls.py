@@ -17,9 +17,9 @@ import msgspec
 from yarl import URL
 
 from dkv.api.exchange import AUTHORIZATION, KEEPS_TOKEN, TIMEOUT
-from dkv.certificates import Certificates, explain
-from dkv.clock import Clock
 from dkv.errors import BY_CODE, DkvError, InternalError, LeaderHint, Outcome, Timeout, UnknownOutcome, Unreachable
+from dkv.runtime.certificates import Certificates, explain
+from dkv.runtime.clock import Clock
 
 # How this node's own requests to other nodes leave it: from which address, and whether they get through.
 

@@ -36,7 +36,7 @@ from dkv.kv.commands import (
     Value,
     validate,
 )
-from dkv.levels import Level, strongest
+from dkv.protocol.levels import Level, strongest
 
 # Bodies → commands: the JSON that users send, checked to the last field. Pure.
 #

@@ -13,8 +13,8 @@ from typing import Final
 from dkv.api.exchange import Exchange
 from dkv.api.response import Response
 from dkv.errors import RouteNotFound
-from dkv.meters import RouteMeter
-from dkv.metrics import Metrics
+from dkv.runtime.counters import RouteMeter
+from dkv.runtime.metrics import Metrics
 
 Handler = Callable[[Exchange], Awaitable[Response]]
 

@@ -19,7 +19,7 @@ from dkv.errors import BadRequest, Busy
 from dkv.kv.commands import Code, Command, Op, Row, validate
 from dkv.kv.deletions import DELETIONS_MAX
 from dkv.kv.pages import PAGE_KEYS_MAX
-from dkv.levels import Level
+from dkv.protocol.levels import Level
 from dkv.store.contract import Scan, Store
 
 KEYS_TARGET: Final = "/v1/kv"

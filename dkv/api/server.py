@@ -54,8 +54,6 @@ from dkv.api.shards import ShardRoutes
 from dkv.api.tokens import TokenRoutes
 from dkv.api.txn import TxnRoutes
 from dkv.api.watches import WatchRoutes
-from dkv.certificates import Certificates
-from dkv.clock import Clock, MonotonicClock
 from dkv.errors import (
     BadRequest,
     Busy,
@@ -67,7 +65,9 @@ from dkv.errors import (
     Unimplemented,
 )
 from dkv.kv.commands import KEY_BYTES_MAX
-from dkv.metrics import Metrics
+from dkv.runtime.certificates import Certificates
+from dkv.runtime.clock import Clock, MonotonicClock
+from dkv.runtime.metrics import Metrics
 from dkv.store.contract import HeldElsewhere, Operations, Store
 
 # A reply on its way through aiohttp: the methods that its server calls on every response (``prepare``, ``write_eof``,

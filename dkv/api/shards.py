@@ -12,7 +12,7 @@ from dkv.api.exchange import Exchange
 from dkv.api.limits import Limits
 from dkv.api.response import Response
 from dkv.api.routes import Need, Resource
-from dkv.shard.orders import MoveOrder, SettingsOrder
+from dkv.placement.orders import MoveOrder, SettingsOrder
 from dkv.store.contract import Operations
 
 PATH: Final = "/v1/shards"

@@ -8,7 +8,6 @@ from typing import Annotated, Final, TypeVar
 
 import msgspec
 
-from dkv.access import ANYBODY, PREFIXES_MAX, ROW_PREFIX, Rights, TokenRow, hash_of, new_token, validate_name
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard, token_rows
@@ -20,7 +19,8 @@ from dkv.api.response import Response
 from dkv.api.routes import Resource
 from dkv.errors import BadRequest, CasMismatch, Forbidden, KeyNotFound, TooLarge
 from dkv.kv.commands import Code, Command, Op, Result, Row, validate, validate_key
-from dkv.levels import Level
+from dkv.protocol.auth import ANYBODY, PREFIXES_MAX, ROW_PREFIX, Rights, TokenRow, hash_of, new_token, validate_name
+from dkv.protocol.levels import Level
 from dkv.store.contract import Store
 
 PATH: Final = "/v1/tokens"

@@ -1,7 +1,7 @@
 """``GET /v1/watch``: changes as Server-Sent Events, on connections that have nothing else to do any more.
 
 Whoever begins to watch leaves the lane, or aiohttp, for good: what remains of its connection is a ``Stream``, without a
-task, a queue or a place among the requests. Who is told what, and when, is decided in ``dkv.store.watchers``.
+task, a queue or a place among the requests. Who is told what, and when, is decided in ``dkv.watch.watchers``.
 
 Invariant: a node that ends a stream says why, and it ends all of them when it may be missing changes.
 """
@@ -16,7 +16,6 @@ from functools import partial
 from typing import Final
 from urllib.parse import urlencode
 
-from dkv import linux
 from dkv.api.connection import Places
 from dkv.api.envelope import Envelope
 from dkv.api.events import EventStream, end_event, is_event_source
@@ -28,16 +27,17 @@ from dkv.api.plans import WATCH, WATCH_TARGET, WatchPlan, plan_watch
 from dkv.api.relays import RELAYS_MAX, Relay, last_id
 from dkv.api.response import EVENTS, Response, StreamedResponse
 from dkv.api.routes import Need, Resource
-from dkv.clock import Clock
 from dkv.errors import Busy, Compacted, DkvError, HistoryElsewhere, ShuttingDown
 from dkv.kv.history import whole
 from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import FutureTicket
+from dkv.runtime import linux
+from dkv.runtime.clock import Clock
 from dkv.slots import HOME
 from dkv.store.contract import Operations, Store
-from dkv.store.feed import Feed
-from dkv.store.merge import Cursor
-from dkv.store.watchers import BEAT_S, HEARTBEAT_S, STUCK_S, Cohort, Watchers
+from dkv.watch.feed import Feed
+from dkv.watch.merge import Cursor
+from dkv.watch.watchers import BEAT_S, HEARTBEAT_S, STUCK_S, Cohort, Watchers
 
 SEND_BUFFER_BYTES: Final = 64 * 1024
 """In the kernel, for each watcher; by itself it would take 4 MB for one that stopped reading."""
@@ -53,7 +53,7 @@ HEARTBEAT_HEADER: Final = "X-DKV-Heartbeat"
 
 
 class Stream(asyncio.Protocol):
-    """One watcher's connection: a ``dkv.store.watchers.Watcher``."""
+    """One watcher's connection: a ``dkv.watch.watchers.Watcher``."""
 
     __slots__ = ("_is_reading", "_streams", "_transport", "authorization", "cohort", "prefix")
 

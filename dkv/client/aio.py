@@ -19,7 +19,6 @@ from weakref import WeakSet
 
 import aiohttp
 
-from dkv.access import new_token
 from dkv.client import calls, tokens
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.dialling import Trust
@@ -37,6 +36,7 @@ from dkv.client.tokens import Prefixes, TokenInfo
 from dkv.client.txn import Txn, TxnResult
 from dkv.client.watch_aio import AsyncWatch
 from dkv.errors import DkvError
+from dkv.protocol.auth import new_token
 
 T = TypeVar("T")
 

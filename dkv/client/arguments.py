@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from operator import index
 from typing import Any, SupportsFloat
 
-from dkv.access import KEEPS_TOKEN
 from dkv.errors import BadArgument
+from dkv.protocol.auth import KEEPS_TOKEN
 
 PATIENCE_S_MAX = 10**9
 """Thirty years, which some write for "never give up"; not far beyond it the clocks' C types overflow."""

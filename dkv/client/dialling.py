@@ -7,9 +7,9 @@ import socket
 import ssl
 from collections.abc import Iterable
 
-from dkv.certificates import explain, trusting
 from dkv.client.http1 import Target
 from dkv.errors import BadArgument
+from dkv.runtime.certificates import explain, trusting
 
 Trust = str | os.PathLike[str] | ssl.SSLContext | None
 """A PEM file of authorities, or a context that is ready."""

@@ -14,6 +14,7 @@ import math
 import os
 import socket
 import threading
+import time
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -23,11 +24,11 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from dkv import linux
 from dkv.client import arguments
 from dkv.client.calls import Call
 from dkv.client.protocol import Garbage, Reply, Request
 from dkv.errors import BadArgument, DkvError, Locked, LockLost, UnknownOutcome, WrongCluster
+from dkv.runtime import linux
 
 if TYPE_CHECKING:
     import asyncio

@@ -12,10 +12,10 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from dkv import lineage
 from dkv.client import arguments
 from dkv.client.routes import Routes
 from dkv.errors import LeaderHint
+from dkv.protocol import cluster_header as lineage
 from dkv.slots import slot_of
 
 if TYPE_CHECKING:
@@ -97,7 +97,7 @@ class Nodes:
         self.routes = Routes()
         self.leader: str | None = None
         self.cluster = ""
-        """The label of the cluster that has served this client; see ``dkv.lineage``."""
+        """The label of the cluster that has served this client; see ``dkv.protocol.cluster_header``."""
 
     def __len__(self) -> int:
         return len(self._known)

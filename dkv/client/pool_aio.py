@@ -16,10 +16,10 @@ from typing import cast
 
 from aiohappyeyeballs import AddrInfoType, SocketFactoryType, start_connection
 
-from dkv.certificates import explain
 from dkv.client.http1 import ReplyReader, Target, encoded
 from dkv.client.protocol import Reply, Request
 from dkv.client.steps import Failed, Failure, Send
+from dkv.runtime.certificates import explain
 
 CONNECTIONS_MAX = 1024
 """In use, to all nodes together; a task that waits for one longer than it may connect counts as ``NOT_SENT``."""

@@ -12,11 +12,11 @@ import ssl
 import threading
 import time
 
-from dkv.certificates import explain
 from dkv.client.dialling import dial
 from dkv.client.http1 import ReplyReader, Target, encoded
 from dkv.client.protocol import Reply, Request
 from dkv.client.steps import Failed, Failure, Send
+from dkv.runtime.certificates import explain
 
 READ_BYTES = 64 * 1024
 

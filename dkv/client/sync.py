@@ -12,7 +12,6 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, TypeVar
 
-from dkv.access import new_token
 from dkv.client import calls, tokens
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.dialling import Trust
@@ -29,6 +28,7 @@ from dkv.client.tokens import Prefixes, TokenInfo
 from dkv.client.txn import Txn, TxnResult
 from dkv.client.watch_sync import Watch
 from dkv.errors import DkvError
+from dkv.protocol.auth import new_token
 
 T = TypeVar("T")
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import msgspec
 
-from dkv.access import hash_of, validate_name
 from dkv.client import arguments
 from dkv.client.calls import Call, json_body
 from dkv.client.protocol import Garbage, Reply, Request, parse_document
+from dkv.protocol.auth import hash_of, validate_name
 
 PATH = "/v1/tokens"
 

@@ -12,13 +12,13 @@ from contextlib import suppress
 from http.client import HTTPException, HTTPResponse
 from types import TracebackType
 
-from dkv.certificates import explain
 from dkv.client.dialling import dial
 from dkv.client.http1 import Target, encoded
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply, Request
 from dkv.client.steps import CONNECT_TIMEOUT_S, Raise, Wait
 from dkv.client.watching import BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
 from dkv.errors import DkvError, WrongCluster
+from dkv.runtime.certificates import explain
 
 READ_BYTES = 64 * 1024
 

@@ -16,19 +16,19 @@ from urllib.parse import urlencode, urlsplit
 
 import msgspec
 
-from dkv import lineage
 from dkv.client import arguments
 from dkv.client.nodes import Nodes, parse_address
 from dkv.client.protocol import Reply, parse_refusal
 from dkv.client.retry import Retry
 from dkv.client.steps import Raise, Wait
 from dkv.errors import BadArgument, ClusterReplaced, DkvError, InternalError, Unreachable, WrongCluster
+from dkv.protocol import cluster_header
 
 if TYPE_CHECKING:
     import random
 
 PATH = "/v1/watch"
-_CLUSTER = lineage.HEADER.lower()
+_CLUSTER = cluster_header.HEADER.lower()
 
 SILENCE_S = 45.0
 """A connection without a sign of life for so long is dead. It is for nodes of earlier versions, which send one every

@@ -15,8 +15,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 import dkv
-from dkv.addresses import Address, is_name, parse_address
-from dkv.clock import Clock
 from dkv.cluster.discovery import IDENTITY_TAG, sighting, tags_of
 from dkv.config import Config
 from dkv.directory import MemberInfo
@@ -29,6 +27,8 @@ from dkv.gossip.agent.sockets import Sockets, bind
 from dkv.gossip.agent.views import GossipFigures, MemberView
 from dkv.gossip.memberlist.profiles import PROFILES
 from dkv.gossip.wire.particulars import Address as GossipAddress
+from dkv.protocol.addresses import Address, is_name, parse_address
+from dkv.runtime.clock import Clock
 
 if TYPE_CHECKING:
     import random

@@ -16,7 +16,6 @@ from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from dkv.clock import Clock
 from dkv.cluster.autopilot import Autopilot, Decision, Kind, Picture, Tenure, refusal_to_remove
 from dkv.cluster.discovery import Gossip, Sighting, sightings
 from dkv.cluster.identity import replaces
@@ -27,11 +26,12 @@ from dkv.gossip.wire.internal_queries import Status
 from dkv.kv import features, settings
 from dkv.kv.commands import Command, Op, Row
 from dkv.kv.state_machine import KeyValue
-from dkv.logs import Reminders
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
 from dkv.raft.space import REFUSALS, Room
-from dkv.store.router import Router
+from dkv.runtime.clock import Clock
+from dkv.runtime.logs import Reminders
+from dkv.store.group import Router
 
 if TYPE_CHECKING:
     from dkv.raft.replica import Replica

@@ -14,8 +14,8 @@ from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
-from dkv.clock import Clock, MonotonicClock
 from dkv.faults.bodies import understood
+from dkv.runtime.clock import Clock, MonotonicClock
 
 JUMP_S_MAX = 86_400.0
 """A day: far beyond every time-out; a monotonic clock that is set back stands still for as long."""

@@ -29,8 +29,8 @@ from typing import Annotated, Any, Protocol
 import msgspec
 
 from dkv.faults.points import Points
-from dkv.files import OS_FILES, Overwritable, Readable, Writable, write_all_at
-from dkv.linux import sync_data
+from dkv.runtime.files import OS_FILES, Overwritable, Readable, Writable, write_all_at
+from dkv.runtime.linux import sync_data
 
 # Renames that no fsync of their directory has made durable: a program sees them, a power loss undoes them.
 #
@@ -256,7 +256,7 @@ class OsRawFile:
         sync_data(self.fd)
 
 
-# ``dkv.files.Files`` on a faulty disk: for the log's own files, checkpoints, snapshots and hints.
+# ``dkv.runtime.files.Files`` on a faulty disk: for the log's own files, checkpoints, snapshots and hints.
 #
 # A file whose last handle was closed before it was flushed stays unflushed, as in a page cache: it is kept here,
 # open, until somebody flushes or deletes it, or the process dies.
@@ -373,7 +373,7 @@ class FaultyFiles:
 
 
 class _WrittenFile:
-    """A ``dkv.files.Writable`` and ``Overwritable``."""
+    """A ``dkv.runtime.files.Writable`` and ``Overwritable``."""
 
     def __init__(self, files: FaultyFiles, inode: Inode, raw: OsRawFile, disk: DiskFaults) -> None:
         self.file = FaultyFile(raw, disk)
@@ -410,7 +410,7 @@ class _WrittenFile:
 
 
 class _OpenFile:
-    """A file to read; ``dkv.files.Readable``."""
+    """A file to read; ``dkv.runtime.files.Readable``."""
 
     def __init__(self, files: FaultyFiles, path: Path) -> None:
         self._files = files

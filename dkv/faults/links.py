@@ -21,10 +21,10 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import msgspec
 
-from dkv.clock import Clock, MonotonicClock
 from dkv.errors import BadRequest
 from dkv.faults.bodies import understood
 from dkv.faults.pipe import STRAIGHT, Kind, Pipe, Shape
+from dkv.runtime.clock import Clock, MonotonicClock
 
 if TYPE_CHECKING:
     import random

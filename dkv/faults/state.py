@@ -11,7 +11,7 @@ from dkv.faults.clock import ClockFaults
 from dkv.faults.disk import DiskFaults
 from dkv.faults.links import LinkFaults
 from dkv.faults.points import Points
-from dkv.files import OS_FILES, Files
+from dkv.runtime.files import OS_FILES, Files
 
 
 class Faults:

@@ -17,7 +17,7 @@ import msgspec
 from dkv.kv import features
 from dkv.kv.commands import UNREADABLE
 from dkv.kv.locks import Lock, Locks, parts
-from dkv.kv.steps import Holding, Record
+from dkv.kv.sharded.entries import Holding, Record
 
 FORMAT = 4
 """Rows may hold bytes and when their key was created, and changes follow: from feature level 2 on (``features``)."""

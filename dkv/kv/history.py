@@ -19,13 +19,13 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from dkv.kv import junctions
+from dkv.kv import barriers
+from dkv.kv.barriers import Cleared, Junction
 from dkv.kv.blocks import BLOCK_BYTES, BLOCK_ITEMS, BadBlocks, HistoryBlock
 from dkv.kv.commands import UNREADABLE, Row
+from dkv.kv.deferred_free import emptied
 from dkv.kv.digest import DIGEST_BYTES
-from dkv.kv.excerpts import Excerpt
-from dkv.kv.junctions import Cleared, Junction
-from dkv.kv.remains import emptied
+from dkv.kv.structs import Excerpt
 
 CHANGES_MAX = 100_000
 """Five seconds at the highest rate of writes, and hours of a quiet store; some 20 MB with small values."""
@@ -251,7 +251,7 @@ class History:
     def join(self, junction: Junction) -> None:
         """The last thing that the entry adds."""
         self.keys.append(JUNCTION)
-        self.records.append(junctions.encode(junction))
+        self.records.append(barriers.encode(junction))
         self.weigh(JUNCTION_BYTES + 2 * len(self.records[-1]))
 
     def close(self, index: int, size_bytes: int) -> None:
@@ -263,7 +263,7 @@ class History:
             return
         if segment.keys[-1] == JUNCTION:
             place = Place(index, count - before - 1) if count - before > 1 else Place(index - 1)
-            crossing = Crossing(index, place, junctions.decode(segment.records[-1]))
+            crossing = Crossing(index, place, barriers.decode(segment.records[-1]))
             (self._deletions if isinstance(crossing.junction, Cleared) else self._moves).append(crossing)
         segment.entries.append(index)
         segment.ends.append(count)
@@ -475,7 +475,7 @@ def _first_behind(crossings: list[Crossing], place: Place) -> Crossing | None:
 
 def _junction_in(record: bytes) -> Junction:
     try:
-        return junctions.decode(record)
+        return barriers.decode(record)
     except UNREADABLE as error:
         raise BadBlocks(f"A junction of the history cannot be read: {error}.") from None
 

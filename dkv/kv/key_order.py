@@ -18,7 +18,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from dkv.kv.remains import emptied
+from dkv.kv.deferred_free import emptied
 
 CHUNK_KEYS = 4096
 """A chunk is divided at twice as many. To sort one takes two milliseconds at most; a million keys have 150 to 200."""

@@ -16,10 +16,10 @@ import msgspec
 
 from dkv.kv.commands import Dates, Row
 from dkv.kv.digest import DIGEST_BYTES
-from dkv.kv.holds import Hold
 from dkv.kv.key_order import end_of
-from dkv.kv.queries import Page, Query
+from dkv.kv.read_views import Hold
 from dkv.kv.rows import Rows
+from dkv.kv.structs import Page, Query
 from dkv.slots import slot_of
 
 PAGE_KEYS_MAX: Final = 1000

@@ -25,13 +25,13 @@ import msgspec
 
 from dkv.kv import deletions
 from dkv.kv.commands import Dates, Row, Value, utf8_bytes
+from dkv.kv.deferred_free import Remains
 from dkv.kv.deletions import EXPIRED_KEYS_MAX, Deletion
 from dkv.kv.digest import DIGEST_BYTES, hash_row_bytes, number, sum_of
 from dkv.kv.expiries import Expiries
 from dkv.kv.history import DELETED, EXPIRED, History
-from dkv.kv.holds import Hold
 from dkv.kv.key_order import KeyOrder, end_of
-from dkv.kv.remains import Remains
+from dkv.kv.read_views import Hold
 
 TABLES = 127
 """With 1e6 rows 8,000 each: one that grows takes a quarter of a millisecond. With 4096 small ones a checkpoint of 1e6

@@ -20,8 +20,6 @@ from mypy_extensions import mypyc_attr
 
 from dkv.errors import FatalError
 from dkv.kv import blocks, deletions, features, settings, transactions
-from dkv.kv.answered import AnsweredIds
-from dkv.kv.answers import Answer
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.commands import (
     ANY_REVISION,
@@ -43,14 +41,15 @@ from dkv.kv.commands import (
 from dkv.kv.deletions import CLEARED_ROWS_MAX, DELETIONS_MAX, Deletion
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, hash_part, number
 from dkv.kv.history import History
-from dkv.kv.holds import Hold
+from dkv.kv.idempotency import AnsweredIds
 from dkv.kv.key_order import KeyOrder
 from dkv.kv.locks import Locks
 from dkv.kv.pages import read_page
-from dkv.kv.queries import Page, Query
+from dkv.kv.read_views import Hold
 from dkv.kv.rows import MERGE_STEP, Rows, hash_row, rehashed
-from dkv.kv.shard import REFUSED, Shard
-from dkv.kv.votes import slotted_fingerprint
+from dkv.kv.sharded.state import REFUSED, Shard
+from dkv.kv.sharded.votes import slotted_fingerprint
+from dkv.kv.structs import Answer, Page, Query
 
 SWEEP_ROWS_MAX = 1000
 """Two to three milliseconds."""

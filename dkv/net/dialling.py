@@ -9,7 +9,7 @@ from typing import Final
 
 import aiohappyeyeballs
 
-from dkv.addresses import is_name
+from dkv.protocol.addresses import is_name
 
 NEXT_ADDRESS_S: Final = 0.25
 """After so long the next address is dialled beside the first (RFC 8305). The event loop would try them in turn, and

@@ -13,16 +13,16 @@ import secrets
 import socket
 from collections.abc import Callable
 
-from dkv.certificates import Certificates
-from dkv.clock import Clock
 from dkv.errors import StartupError
 from dkv.faults.links import LinkFaults
-from dkv.logs import Reminders
 from dkv.net.handshake import NONCE_BYTES, Acceptor, Refusal
 from dkv.net.links import Inbound, OnFrame, close_all
 from dkv.net.options import Options
 from dkv.net.shaped import ShapedInbound
-from dkv.tls import between_nodes
+from dkv.runtime.certificates import Certificates
+from dkv.runtime.clock import Clock
+from dkv.runtime.logs import Reminders
+from dkv.runtime.tls import between_nodes
 
 LISTEN_BACKLOG = 128
 REFUSALS_LOGGED_INTERVAL_S = 1.0

@@ -22,8 +22,8 @@ from collections.abc import Callable, Mapping
 from enum import IntEnum
 from typing import Any
 
-from dkv.certificates import misnamed
-from dkv.tls import HELLO
+from dkv.runtime.certificates import misnamed
+from dkv.runtime.tls import HELLO
 
 PROTOCOL_VERSION = 1
 MAGIC = b"\xd6dkv"

@@ -16,11 +16,11 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Any, Protocol, TypeVar, cast
 
-from dkv import linux
-from dkv.clock import Clock
 from dkv.net.frames import LINK_GROUP, Frame, FrameDecoder, FrameError, encode
 from dkv.net.handshake import Acceptor, Dialler, HandshakeRefused, Refusal
 from dkv.net.options import Options
+from dkv.runtime import linux
+from dkv.runtime.clock import Clock
 
 OnFrame = Callable[[str, int, bytes], None]
 

@@ -17,9 +17,6 @@ from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
-from dkv.addresses import loopback_source
-from dkv.certificates import Certificates
-from dkv.clock import Clock
 from dkv.faults.links import LinkFaults, name_in
 from dkv.net.dialling import dial
 from dkv.net.door import Door, bind
@@ -28,7 +25,10 @@ from dkv.net.handshake import NONCE_BYTES, Acceptor, Dialler, Refusal
 from dkv.net.links import OnFrame, Outbound, close_all
 from dkv.net.options import Backoff, Options
 from dkv.net.shaped import ShapedOutbound
-from dkv.tls import NoTls, TlsRefused, between_nodes
+from dkv.protocol.addresses import loopback_source
+from dkv.runtime.certificates import Certificates
+from dkv.runtime.clock import Clock
+from dkv.runtime.tls import NoTls, TlsRefused, between_nodes
 
 if TYPE_CHECKING:
     import random

@@ -15,13 +15,13 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from dkv.clock import Clock
 from dkv.faults.links import Direction, LinkFaults, name_in
 from dkv.faults.pipe import Kind
 from dkv.net.frames import Frame, encode
 from dkv.net.handshake import Acceptor, Dialler
 from dkv.net.links import ACK, PING, Inbound, Link, OnFrame, Outbound, Owner
 from dkv.net.options import Options
+from dkv.runtime.clock import Clock
 
 READ_AHEAD_BYTES = 8 * 1024 * 1024
 """What a slow receiving lane may hold before reading pauses and TCP holds the rest: a full window of appends."""

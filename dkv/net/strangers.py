@@ -11,11 +11,11 @@ import secrets
 import socket
 from typing import Any, cast
 
-from dkv.certificates import Certificates
 from dkv.net.door import LISTEN_BACKLOG
 from dkv.net.handshake import MESSAGE_BYTES_MAX, NONCE_BYTES, Acceptor, Dialler, HandshakeRefused
 from dkv.net.peers import split_address
-from dkv.tls import NoTls, between_nodes
+from dkv.runtime.certificates import Certificates
+from dkv.runtime.tls import NoTls, between_nodes
 
 HELLO_S = 1.0
 """For a caller's first message. An honest one has sent it long before we look."""

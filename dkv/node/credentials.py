@@ -9,11 +9,11 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from dkv.access import root_tokens_in
 from dkv.api.guard import Policy
-from dkv.certificates import Certificates, explain
 from dkv.config import Config
 from dkv.errors import StartupError
+from dkv.protocol.auth import root_tokens_in
+from dkv.runtime.certificates import Certificates, explain
 
 LOOK_S: Final = 1.0
 """Between two looks. Contents are compared, because Kubernetes and others swap links and keep times."""

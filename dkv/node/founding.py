@@ -16,14 +16,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from dkv.addresses import Address
-from dkv.clock import Clock
 from dkv.cluster.discovery import Gossip, Sighting, sighting
 from dkv.cluster.membership import Call
 from dkv.cluster.precedence import Judgement, Nodes, Ours, Step, judge
 from dkv.errors import DkvError
-from dkv.logs import Reminders
 from dkv.net.handshake import HandshakeRefused
+from dkv.protocol.addresses import Address
+from dkv.runtime.clock import Clock
+from dkv.runtime.logs import Reminders
 
 CALL_S = 3.0
 """For one answer of the other cluster: a healthy one takes milliseconds."""

@@ -8,10 +8,10 @@ from typing import Final
 
 from dkv.config import Config
 from dkv.errors import DkvError
-from dkv.groups.sharding import Sharding
-from dkv.logs import Reminders
-from dkv.shard.orders import SettingsOrder
-from dkv.shard.table import Table
+from dkv.placement.orders import SettingsOrder
+from dkv.placement.table import Table
+from dkv.runtime.logs import Reminders
+from dkv.sharding.wiring import Sharding
 
 LOOK_S: Final = 0.1
 WRITE_S: Final = 5.0

@@ -14,8 +14,6 @@ from typing import NamedTuple
 import msgspec
 
 import dkv
-from dkv.addresses import Address
-from dkv.clock import Clock
 from dkv.cluster.discovery import Gossip, Sighting, sightings
 from dkv.cluster.identity import Identity
 from dkv.cluster.membership import Call
@@ -24,8 +22,10 @@ from dkv.errors import DkvError, MembershipRefused, Outcome, StartupError
 from dkv.gossip.agent.views import MemberView
 from dkv.gossip.wire.internal_queries import Status
 from dkv.kv import features
-from dkv.levels import Level
 from dkv.node.status import Components
+from dkv.protocol.addresses import Address
+from dkv.protocol.levels import Level
+from dkv.runtime.clock import Clock
 
 # Whom a newcomer may ask to be let in, by what gossip shows; and if nobody, what is missing, for people.
 

@@ -12,18 +12,20 @@ import socket
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Final, NamedTuple
+from pathlib import Path
+from typing import Annotated, Final, NamedTuple, TypeVar
 
-from dkv.addresses import Address, is_loopback, is_name
+import msgspec
+
 from dkv.config import Config, Endpoint
 from dkv.errors import StartupError
-from dkv.files import Files
 from dkv.gossip.agent.names import NotFound, choose_own, ips_of, is_local
 from dkv.gossip.agent.sockets import Sockets
 from dkv.gossip.agent.sockets import bind as bind_gossip
 from dkv.gossip.wire.particulars import Address as GossipAddress
 from dkv.net.door import bind
-from dkv.node.ports import Ports, listen_again, load_ports, save_ports
+from dkv.protocol.addresses import Address, is_loopback, is_name
+from dkv.runtime.files import OS_FILES, Files, replace_file
 
 NAME_PATIENCE_S: Final = 60.0
 """Twice as long as the name servers of Kubernetes remember an answer. After that the name is probably mistyped."""
@@ -117,3 +119,44 @@ async def _patiently(what: str, look_up: Callable[[], Awaitable[str]]) -> str:
                 log.warning("%s: %s; waiting for it, up to %g s", what, error, NAME_PATIENCE_S)
                 told = True
         await asyncio.sleep(NAME_RETRY_S)
+
+
+T = TypeVar("T")
+
+Port = Annotated[int, msgspec.Meta(ge=0, le=65535)]
+
+log = logging.getLogger(__name__)
+
+
+class Ports(msgspec.Struct, frozen=True):
+    """0: never listened."""
+
+    rest: Port = 0
+    raft: Port = 0
+    gossip: Port = 0
+
+
+def load_ports(path: Path) -> Ports:
+    """What ``save_ports`` wrote; none if there is no such file, or an unreadable one."""
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=Ports)
+    except (OSError, msgspec.DecodeError, UnicodeDecodeError):
+        return Ports()
+
+
+def save_ports(path: Path, ports: Ports, files: Files = OS_FILES) -> None:
+    """For the next start. A disk that will not take them costs a search, no more."""
+    if load_ports(path) == ports:
+        return
+    try:
+        replace_file(files, path, msgspec.json.encode(ports))
+    except OSError as error:
+        log.warning("%s could not be written, which matters little: %s", path, error)
+
+
+def listen_again(wanted: int, before: int, listen: Callable[[int], T]) -> T:
+    """``listen`` on port ``wanted``; 0 prefers ``before``, where that is still free. Raises ``StartupError``."""
+    if not wanted and before:
+        with suppress(StartupError):
+            return listen(before)
+    return listen(wanted)

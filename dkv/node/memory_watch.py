@@ -6,10 +6,10 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from dkv.clock import Clock
 from dkv.cluster.discovery import Gossip, sightings
 from dkv.directory import Directory
-from dkv.memory import format_size
+from dkv.runtime.clock import Clock
+from dkv.runtime.memory import format_size
 from dkv.store.quota import Limit, Quota
 
 log = logging.getLogger(__name__)

@@ -16,7 +16,6 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from dkv.clock import Clock
 from dkv.cluster import identity as identities
 from dkv.cluster import readmission
 from dkv.cluster.discovery import Gossip, sightings
@@ -25,9 +24,10 @@ from dkv.cluster.precedence import Nodes
 from dkv.cluster.readmission import Former, Group, Step
 from dkv.directory import MemberInfo
 from dkv.errors import DkvError, RouteNotFound
-from dkv.files import Files
-from dkv.logs import Reminders
 from dkv.raft.storage import marked_identity
+from dkv.runtime.clock import Clock
+from dkv.runtime.files import Files
+from dkv.runtime.logs import Reminders
 
 CALL_S: Final = 2.0
 """For one answer. A healthy node takes milliseconds, and the leader half a second if some node does not report."""

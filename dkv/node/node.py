@@ -29,48 +29,48 @@ from typing import Any
 import msgspec
 
 import dkv
-from dkv import lineage
-from dkv.addresses import Address, loopback_source, parse_address
 from dkv.api.fault_port import FaultPort
 from dkv.api.handling import OnFollower
 from dkv.api.peer_calls import Egress, PeerCalls
 from dkv.api.server import ApiServer
-from dkv.clock import Clock, MonotonicClock
+from dkv.backup.take import Backups
+from dkv.cluster import damage, set_aside
 from dkv.cluster import identity as identities
 from dkv.cluster.discovery import sightings
 from dkv.cluster.gossip_agent import GossipAgent
 from dkv.cluster.identity import Identity
 from dkv.cluster.precedence import Ours
+from dkv.cluster.set_aside import SetAside
 from dkv.config import Config
 from dkv.directory import Directory, MemberInfo, load_hints, name_in, recall_targets
 from dkv.errors import DkvError, FatalError, NodeExit, StartupError, die
 from dkv.faults.links import LinkFaults
 from dkv.faults.state import Faults, files_of
-from dkv.metrics import Metrics
 from dkv.net.door import LISTEN_BACKLOG
 from dkv.net.peers import Peers
 from dkv.net.strangers import callers, prove
-from dkv.node import damage, set_aside
-from dkv.node.backups import Backups
 from dkv.node.credentials import Credentials
 from dkv.node.founding import Reunion
 from dkv.node.group_flags import apply_flags
-from dkv.node.history_search import HistorySearch
 from dkv.node.join import REMOVED, RETRY_S, Joiner
 from dkv.node.listeners import Listeners, listen
 from dkv.node.mending import Mending, former_self
 from dkv.node.replacement import Herald, Lookout
-from dkv.node.set_aside import SetAside
 from dkv.node.status import DAMAGED, Components, NodeOperations
 from dkv.node.wiring import Wiring
+from dkv.protocol import cluster_header
+from dkv.protocol.addresses import Address, loopback_source, parse_address
 from dkv.raft import messages
 from dkv.raft.contracts import Damaged, DiskFull
 from dkv.raft.data_directory import open_directory
 from dkv.raft.status import Role
 from dkv.raft.storage import Storage
+from dkv.runtime.clock import Clock, MonotonicClock
+from dkv.runtime.metrics import Metrics
 from dkv.slots import HOME
-from dkv.store.feed import Feed
-from dkv.store.gate import Gate
+from dkv.store.store import Gate
+from dkv.watch.feed import Feed
+from dkv.watch.history_search import HistorySearch
 
 READY_PATIENCE_S = 2.0
 """A node that finds no leader says that it is ready without one, rather than not at all: its peers may come later."""
@@ -245,7 +245,7 @@ class Node:
         self._spawn(Herald(components, self._prove, self._clock).run())
         if stored and not await lookout.may_serve():
             return
-        self._open(components, lineage.label(identity.cluster, identity.origin))
+        self._open(components, cluster_header.label(identity.cluster, identity.origin))
         settled = asyncio.Event()
         self._spawn(joiner.reside(components, settled, self.stop_for_good))
         self._spawn(components.pilot.run())

@@ -13,12 +13,12 @@ from typing import Any
 
 import uvloop
 
-from dkv import logs
+from dkv.cluster import set_aside
 from dkv.config import Config
 from dkv.errors import FatalError, StartupError, die
 from dkv.net.door import LISTEN_BACKLOG, bind
-from dkv.node import set_aside
 from dkv.raft.data_directory import check_access
+from dkv.runtime import logs
 
 OPEN_FILES = (1 << 20, 10_240)
 """Where the hard limit is more than the system gives: what Linux (``fs.nr_open``) and macOS (``OPEN_MAX``) do give."""

@@ -20,7 +20,6 @@ from typing import Final
 
 import msgspec
 
-from dkv.clock import Clock
 from dkv.cluster.discovery import Gossip, sightings
 from dkv.cluster.identity import is_recovered, own_part, replaces
 from dkv.cluster.lost import Lost, lost_in
@@ -28,9 +27,10 @@ from dkv.cluster.membership import Call
 from dkv.cluster.precedence import Nodes
 from dkv.directory import MemberInfo
 from dkv.errors import DkvError
-from dkv.logs import Reminders
 from dkv.net.handshake import HandshakeRefused, Refusal
 from dkv.node.status import Components
+from dkv.runtime.clock import Clock
+from dkv.runtime.logs import Reminders
 
 DIAL_S: Final = 0.25
 """Between two dials of a herald, as between those to any member that is down."""

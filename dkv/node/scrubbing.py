@@ -14,16 +14,16 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
+from dkv.cluster.damage import read_replica
 from dkv.config import IntegrityOptions
 from dkv.errors import StartupError
-from dkv.files import drop_cache
-from dkv.groups.local import LocalGroup
-from dkv.node.damage import read_replica
 from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import CheckpointCorrupt, Damaged, DiskFull, GroupId
 from dkv.raft.host import Host
 from dkv.raft.recovery import read_through
 from dkv.raft.storage import Storage
+from dkv.runtime.files import drop_cache
+from dkv.sharding.local_group import LocalGroup
 
 PORTION_BYTES: Final = 1024 * 1024
 """Read by a thread at once, before the pause that keeps the pace."""

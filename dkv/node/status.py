@@ -18,44 +18,45 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import to_builtins
 
-from dkv import FORM, logs
-from dkv.addresses import Address
+from dkv import FORM
 from dkv.api.connection import descriptors_for_clients
-from dkv.clock import Clock
+from dkv.cluster import set_aside
 from dkv.cluster.discovery import sighting, sightings
 from dkv.cluster.membership import Membership
 from dkv.config import Config
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, name_in
 from dkv.errors import DkvError, LeaderHint, MembershipRefused, NoLeader, NotReady, Timeout
 from dkv.gossip.agent.views import MemberView
-from dkv.groups import overview
-from dkv.groups.digests import Comparer
-from dkv.groups.sharding import Sharding
-from dkv.health import CODES, Certificate, Condition, Memory, Trouble, damaged, troubles
 from dkv.kv.state_machine import KeyValue
-from dkv.levels import Level
-from dkv.metrics import Figures, GroupFigures
-from dkv.node import set_aside
-from dkv.node.group_figures import Totals, group_figures
+from dkv.node.health import CODES, Certificate, Condition, Memory, Trouble, damaged, troubles
 from dkv.node.mending import Mending
 from dkv.node.scrubbing import Scrubber
+from dkv.placement.orders import MoveOrder, SettingsOrder
+from dkv.protocol.addresses import Address
+from dkv.protocol.levels import Level
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
 from dkv.raft.status import ReplicaStatus
-from dkv.shard.orders import MoveOrder, SettingsOrder
+from dkv.runtime import logs
+from dkv.runtime.clock import Clock
+from dkv.runtime.metrics import Figures, GroupFigures
+from dkv.sharding import status as overview
+from dkv.sharding.digests import Comparer
+from dkv.sharding.status import Totals, group_figures
+from dkv.sharding.wiring import Sharding
+from dkv.store.group import Router
 from dkv.store.locks import LockDesk
-from dkv.store.router import Router
 from dkv.store.scans import Scans
 
 if TYPE_CHECKING:
-    from dkv.certificates import Certificates
+    from dkv.backup.take import Backups
     from dkv.cluster.gossip_agent import GossipAgent
     from dkv.cluster.membership import AutopilotRunner
     from dkv.net.peers import Peers
-    from dkv.node.backups import Backups
-    from dkv.node.history_search import HistorySearch
     from dkv.raft.replica import Replica
     from dkv.raft.space import Disk
+    from dkv.runtime.certificates import Certificates
+    from dkv.watch.history_search import HistorySearch
 
 
 log = logging.getLogger(__name__)

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import msgspec
 
-from dkv.certificates import Certificates
-from dkv.clock import Clock
+from dkv.backup import bootstrap
 from dkv.cluster import identity as identities
 from dkv.cluster.autopilot import Autopilot
+from dkv.cluster.damage import check_replicas
 from dkv.cluster.discovery import Gossip
 from dkv.cluster.identity import Identity
 from dkv.cluster.membership import AutopilotRunner, Call, Membership, Succession
@@ -25,30 +25,30 @@ from dkv.directory import Directory, HintsFile
 from dkv.errors import NoSpace, die
 from dkv.faults.points import with_apply_points
 from dkv.faults.state import Faults, files_of
-from dkv.groups.digests import Comparer
-from dkv.groups.sharding import Sharding, Surroundings
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.state_machine import KeyValue
-from dkv.linux import move_heap
-from dkv.metrics import Metrics
 from dkv.net.peers import Peers
-from dkv.node import seeds
-from dkv.node.damage import check_replicas
 from dkv.node.large_pages import LargePages
 from dkv.node.memory_watch import MemoryWatch
 from dkv.node.scrubbing import Scrubber
 from dkv.node.status import Components
+from dkv.placement.table import Table
 from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import CheckpointCorrupt, DiskFull, GroupId
 from dkv.raft.host import Host
 from dkv.raft.options import shared, staggered
 from dkv.raft.replica import Replica
 from dkv.raft.storage import Storage
-from dkv.shard.table import Table
+from dkv.runtime.certificates import Certificates
+from dkv.runtime.clock import Clock
+from dkv.runtime.linux import move_heap
+from dkv.runtime.metrics import Metrics
+from dkv.sharding.digests import Comparer
+from dkv.sharding.wiring import Sharding, Surroundings
 from dkv.slots import HOME
+from dkv.store.group import Router
 from dkv.store.locks import LockDesk
 from dkv.store.quota import estimate_bytes
-from dkv.store.router import Router
 from dkv.store.scans import Scans
 
 
@@ -233,7 +233,7 @@ class Wiring:
         def load(blocks: Iterator[bytes]) -> KeyValue:
             # kv and raft are strangers: each has its own word for a state that cannot be read.
             try:
-                return seeds.load(blocks, machine)
+                return bootstrap.load(blocks, machine)
             except BadBlocks as error:
                 raise CheckpointCorrupt(str(error)) from error
 

@@ -20,10 +20,10 @@ from xxhash import xxh3_128
 
 from dkv.faults.points import Hit, pass_by
 from dkv.faults.state import Faults, files_of
-from dkv.files import OS_FILES, Files
 from dkv.raft.configuration import decode_change, is_change
 from dkv.raft.contracts import CheckpointCorrupt, CheckpointFile, CheckpointHeader, GroupId
 from dkv.raft.data_directory import UNREADABLE, PartFile, passing
+from dkv.runtime.files import OS_FILES, Files
 
 # The bytes of a checkpoint: prologue, header, blocks, footer.
 #

@@ -17,10 +17,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from dkv import linux
 from dkv.errors import FatalError, StartupError
-from dkv.files import Files, make_directory, write_all
 from dkv.raft.contracts import DiskFull
+from dkv.runtime import linux
+from dkv.runtime.files import Files, make_directory, write_all
 
 RESERVE_BYTES_MAX = 64 * 1024 * 1024
 RESERVE_SHARE = 0.05

@@ -10,7 +10,6 @@ import random
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
-from dkv.clock import Clock
 from dkv.raft.contracts import NodeId
 from dkv.raft.guard import Guard
 from dkv.raft.library import Library
@@ -18,6 +17,7 @@ from dkv.raft.log import Log, LogPosition
 from dkv.raft.membership_change import Learners
 from dkv.raft.messages import HigherTerm, Message, PreVote, PreVoteReply, RequestVote, TimeoutNow, Vote
 from dkv.raft.options import Options
+from dkv.runtime.clock import Clock
 
 if TYPE_CHECKING:
     import random

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
-from dkv.clock import Clock
 from dkv.raft.contracts import NodeId, StateMachine
 from dkv.raft.election import Candidate
 from dkv.raft.guard import Guard, Judged
@@ -14,6 +13,7 @@ from dkv.raft.log import Log
 from dkv.raft.messages import AppendEntries, AppendReply, Message, SnapshotNotice
 from dkv.raft.snapshots import ReadySnapshot
 from dkv.raft.state import State
+from dkv.runtime.clock import Clock
 
 M = TypeVar("M", bound=StateMachine)
 

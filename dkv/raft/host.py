@@ -17,18 +17,18 @@ from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from dkv.clock import NEVER, Clock
 from dkv.errors import DkvError, ShuttingDown
 from dkv.faults.points import Hit, pass_by
 from dkv.raft.contracts import DiskFull, GroupId, NodeId, Ticket
 from dkv.raft.messages import BadMessage, Message, ReadProbe, ReadProbeReply, decode, encode
 from dkv.raft.space import Disk, Room, Space, no_space
 from dkv.raft.waiters import Waiter, Waiters
+from dkv.runtime.clock import NEVER, Clock
 
 if TYPE_CHECKING:
     from dkv.faults.state import Faults
-    from dkv.metrics import Metrics
     from dkv.raft.replica import Replica
+    from dkv.runtime.metrics import Metrics
 
 log = logging.getLogger(__name__)
 

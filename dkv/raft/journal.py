@@ -18,8 +18,8 @@ from typing import Final, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
-from dkv.files import Files, Overwritable
 from dkv.raft.data_directory import PartFile, disk_error, disk_errors
+from dkv.runtime.files import Files, Overwritable
 
 BLOCK_BYTES: Final = 4096
 """What a disk writes, and loses, as one."""

@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any, Final
 
-from dkv.clock import Clock
 from dkv.errors import DkvError, LeadershipLost, MembershipRefused, Outcome
 from dkv.errors import Timeout as DeadlinePassed
 from dkv.raft.contracts import NodeId, Ticket
@@ -19,7 +18,8 @@ from dkv.raft.options import Options
 from dkv.raft.outbox import Outbox
 from dkv.raft.pysyncobj_engine import FAIL_REASON
 from dkv.raft.status import PeerProgress
-from dkv.raft.thrift import Thrift
+from dkv.raft.thrifty_quorum import Thrift
+from dkv.runtime.clock import Clock
 
 EARLY_SHARE: Final = 0.3
 """A tick sends the heartbeat up to this much of its period early, so that the groups of one node beat together."""

@@ -10,13 +10,13 @@ from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
-from dkv.clock import Clock
 from dkv.errors import FatalError
 from dkv.raft.contracts import CheckpointHeader, NodeId
 from dkv.raft.log import Log
 from dkv.raft.messages import AppendEntries, AppendReply, RequestVote, SnapshotNotice, TimeoutNow, Vote
 from dkv.raft.options import Options
 from dkv.raft.pysyncobj_engine import FAIL_REASON, LEADER, Peer, assemble
+from dkv.runtime.clock import Clock
 
 REST_S: Final = 0.02
 """With nothing new, a leader's tick could only find that its quorum is gone. It is left out if the last one was this

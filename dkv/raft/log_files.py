@@ -20,12 +20,12 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from dkv.files import Files
 from dkv.raft import journal, segments
 from dkv.raft.contracts import Change, Damaged, DiskFull, Entry, GroupId, GroupState
 from dkv.raft.data_directory import UNREADABLE, PartFile, disk_errors, passing, unusable
 from dkv.raft.journal import JOURNAL_BYTES, Journal, Record
 from dkv.raft.segments import FIRST_FORMAT, Manifest, Run, Segment
+from dkv.runtime.files import Files
 
 JOURNAL: Final = "journal"
 SEGMENT: Final = "segment-"

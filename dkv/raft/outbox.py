@@ -7,10 +7,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dkv.clock import NEVER
 from dkv.raft.contracts import Entry, NodeId
 from dkv.raft.messages import EARLY, AppendEntries, Message, SnapshotNotice
 from dkv.raft.options import Options
+from dkv.runtime.clock import NEVER
 
 CONTACT_S: Final = 0.45
 """A leader hears a level peer at least so often, and twice within ``check_quorum_s``. The heartbeats between ask for no

@@ -25,11 +25,11 @@ from pysyncobj.poller import Poller
 from pysyncobj.transport import Transport
 from pysyncobj.version import VERSION
 
-from dkv.clock import Clock
 from dkv.errors import FatalError
 from dkv.raft.contracts import CheckpointHeader, Entry, NodeId
 from dkv.raft.log import Log
 from dkv.raft.options import Options
+from dkv.runtime.clock import Clock
 
 if TYPE_CHECKING:
     from dkv.raft.library import Library

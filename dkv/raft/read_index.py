@@ -11,13 +11,13 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from dkv.clock import NEVER
 from dkv.errors import NoLeader
 from dkv.raft.contracts import NodeId, Ticket
 from dkv.raft.election import is_majority
 from dkv.raft.messages import Message, ReadIndexReply, ReadIndexRequest, ReadProbe
 from dkv.raft.options import Options
-from dkv.raft.thrift import Thrift
+from dkv.raft.thrifty_quorum import Thrift
+from dkv.runtime.clock import NEVER
 
 # ReadIndex: who waits for which index, confirmed by whom (Raft §8, thesis §6.4).
 #

@@ -12,7 +12,6 @@ import random
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Generic, TypeVar
 
-from dkv.clock import Clock
 from dkv.errors import DkvError, NotLeader
 from dkv.raft import messages as m
 from dkv.raft.configuration import ChangeOp, decode_change
@@ -32,6 +31,7 @@ from dkv.raft.recovery import recovery_point
 from dkv.raft.snapshots import Background
 from dkv.raft.state import State
 from dkv.raft.status import ReplicaStatus, Role
+from dkv.runtime.clock import Clock
 
 # Who takes which message, and which ones need no turn of their own.
 

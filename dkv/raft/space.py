@@ -9,8 +9,8 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Final, Protocol
 
-from dkv.clock import Clock
 from dkv.errors import NoSpace
+from dkv.runtime.clock import Clock
 
 CHECK_S = 0.25
 CHECK_BYTES: Final = 512 * 1024

@@ -22,7 +22,6 @@ from typing import Final
 from dkv.errors import FatalError, StartupError
 from dkv.faults.points import Hit, pass_by
 from dkv.faults.state import Faults, files_of
-from dkv.files import Files, drop_cache, replace_file
 from dkv.raft import log_database
 from dkv.raft.contracts import (
     GENESIS,
@@ -41,6 +40,7 @@ from dkv.raft.log_buffer import Deed, LogBuffer, genesis_state
 from dkv.raft.log_database import DATABASE, WAL, LogDatabase
 from dkv.raft.log_files import JOURNAL, SEGMENT, LogFiles, Written, create_log, open_log
 from dkv.raft.segments import FIRST_FORMAT, FORMAT
+from dkv.runtime.files import Files, drop_cache, replace_file
 
 LOG_NAMES: Final = (DATABASE, JOURNAL, SEGMENT)
 """How the names of the log's files begin."""

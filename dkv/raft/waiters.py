@@ -11,9 +11,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from dkv.clock import Clock
 from dkv.errors import DkvError, Outcome, Timeout
 from dkv.raft.contracts import Ticket
+from dkv.runtime.clock import Clock
 
 SWEEP_S = 0.02
 """How late a time-out may be noticed: far below any deadline that a person sets; 50 sweeps a second are cheap."""

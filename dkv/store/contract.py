@@ -14,15 +14,15 @@ import msgspec
 from dkv.directory import JoinAnswer, JoinRequest
 from dkv.errors import Compacted, LeaderHint
 from dkv.kv.commands import Command, Result, Row
-from dkv.kv.queries import Page
 from dkv.kv.state_machine import KeyValue
-from dkv.levels import Level
+from dkv.kv.structs import Page
+from dkv.placement.orders import MoveOrder, SettingsOrder
+from dkv.protocol.levels import Level
 from dkv.raft.contracts import Ticket
-from dkv.shard.orders import MoveOrder, SettingsOrder
 from dkv.store.locks import LockDesk
 
 if TYPE_CHECKING:
-    from dkv.store.feed import Feed
+    from dkv.watch.feed import Feed
 
 # What the node's inside tells the HTTP edge: values that both sides name.
 
@@ -114,7 +114,7 @@ class Store(Protocol):
 
     @property
     def cluster(self) -> str:
-        """The cluster's label (``dkv.lineage``), empty as long as this node belongs to none."""
+        """The cluster's label (``dkv.protocol.cluster_header``), empty as long as this node belongs to none."""
         ...
 
     def system(self) -> Mapping[str, Row]:

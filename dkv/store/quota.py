@@ -13,7 +13,7 @@ from dkv.kv.commands import SYSTEM_PREFIX, Command, Op
 from dkv.kv.locks import claimant
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.transactions import commands_in
-from dkv.memory import format_size
+from dkv.runtime.memory import format_size
 
 KEY_OVERHEAD_BYTES: Final = 155
 """What Python takes for a key beside its encoded row. ``python -m tests.benchmarks.memory`` checks it."""

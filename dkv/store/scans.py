@@ -1,7 +1,7 @@
 """Scans of one group: pages with tokens between them, and the states that are held for those who want one throughout.
 
 A plain scan reads each page from the newest state: a page is one state, and the next one is never older than the first.
-A held scan reads all its pages from the state of its first one, which this node keeps for it (``dkv.kv.holds``) until
+A held scan reads all its pages from the state of its first one, which this node keeps for it (``dkv.kv.read_views``) until
 the last page was read, nobody has asked for a while, or it has grown too large.
 """
 
@@ -9,16 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dkv.clock import Clock
 from dkv.errors import BadRequest, Busy, Compacted
-from dkv.kv.holds import Hold
-from dkv.kv.queries import Page, Query
+from dkv.kv.read_views import Hold
 from dkv.kv.state_machine import KeyValue
-from dkv.levels import Level
+from dkv.kv.structs import Page, Query
+from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId
+from dkv.runtime.clock import Clock
 from dkv.store.contract import HeldElsewhere, Scan, ScanReply
-from dkv.store.router import Router, elsewhere
-from dkv.store.tokens import Held, Position, Token, fingerprint, read_token, write_token
+from dkv.store.cursors import Held, Position, Token, fingerprint, read_token, write_token
+from dkv.store.group import Router, elsewhere
 
 HOLDS_MAX = 8
 """States that a node keeps at once. Each may take ``holds.HELD_BYTES_MAX`` of memory."""

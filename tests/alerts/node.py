@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import dkv
-from dkv.groups.digests import Comparer
+from dkv.sharding.digests import Comparer
 
 FILES_MAX = 400
 STATE_BYTES_MAX = 8 * 2**20

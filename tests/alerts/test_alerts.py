@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dkv.health import CODES
+from dkv.node.health import CODES
 from tests.alerts.faults import TRIALS
 from tests.alerts.prometheus import ALERTS, MONITORING, RULES, dashboard_queries, scaled
 from tests.alerts.trial import conduct

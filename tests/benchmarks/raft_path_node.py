@@ -25,21 +25,21 @@ from typing import Any
 
 import uvloop
 
-from dkv.clock import MonotonicClock
 from dkv.cluster.identity import Identity
 from dkv.config import Config
 from dkv.directory import Directory, MemberInfo
 from dkv.errors import DkvError
 from dkv.kv.commands import Command, Op
-from dkv.levels import Level
-from dkv.metrics import Metrics
 from dkv.net.door import bind
 from dkv.node.node import GC_THRESHOLD
 from dkv.node.status import Components
 from dkv.node.wiring import Wiring
+from dkv.protocol.levels import Level
 from dkv.raft.storage import Storage
+from dkv.runtime.clock import MonotonicClock
+from dkv.runtime.metrics import Metrics
 from dkv.slots import HOME
-from dkv.store.router import Router
+from dkv.store.group import Router
 
 DEADLINE_S = 30.0
 PRELOAD_COMMANDS = 500

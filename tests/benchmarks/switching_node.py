@@ -19,7 +19,7 @@ from unittest import mock
 
 import uvloop
 
-from dkv.cli import program
+from dkv.cli.main import program
 from dkv.kv.rows import Rows
 
 SLOT_S = 0.1

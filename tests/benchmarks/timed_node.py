@@ -16,7 +16,7 @@ from unittest import mock
 
 import uvloop
 
-from dkv.cli import program
+from dkv.cli.main import program
 
 EVERY_S = 0.001
 

@@ -9,21 +9,21 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from dkv.clock import MonotonicClock
 from dkv.cluster import membership as membership_module
 from dkv.cluster import membership as pilot_module
 from dkv.directory import Directory
 from dkv.errors import DkvError, NotLeader
 from dkv.faults.clock import FaultyClock
 from dkv.kv.state_machine import KeyValue
-from dkv.meters import Distribution
-from dkv.metrics import Metrics
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
 from dkv.raft.messages import Message
 from dkv.raft.status import PeerProgress, ReplicaStatus, Role
+from dkv.runtime.clock import MonotonicClock
+from dkv.runtime.counters import Distribution
+from dkv.runtime.metrics import Metrics
+from dkv.store.group import Router
 from dkv.store.locks import LockDesk
-from dkv.store.router import Router
 from dkv.store.scans import Scans
 from tests.dkv.membership_stage import N2, N3, Cluster, member
 

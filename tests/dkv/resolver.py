@@ -6,7 +6,7 @@ import asyncio
 import socket
 from typing import Any
 
-from dkv.addresses import is_name
+from dkv.protocol.addresses import is_name
 
 
 def resolve_by(names: dict[str, list[str]]) -> None:

@@ -6,8 +6,8 @@ import zlib
 
 import pytest
 
-from dkv import backup_format
-from dkv.backup_format import BadBackup, Manifest
+from dkv.protocol import backup_format
+from dkv.protocol.backup_format import BadBackup, Manifest
 
 MANIFEST = Manifest(
     cluster="c1", node="n2", version="1", created_ms=0, revision=7, keys=2, feature_level=2, checkpoint_bytes=10

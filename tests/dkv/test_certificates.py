@@ -8,9 +8,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from dkv_harness.cluster.exchange import Credentials
 
-from dkv.certificates import Certificates
 from dkv.client.dialling import tls_for
 from dkv.errors import StartupError
+from dkv.runtime.certificates import Certificates
 from tests.pki import Foreign, bundle
 from tests.system.commands import dkv
 

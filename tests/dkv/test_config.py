@@ -6,10 +6,10 @@ import pytest
 from click.testing import CliRunner
 
 import dkv
-from dkv.addresses import Address, loopback_source, parse_address
-from dkv.cli import program
+from dkv.cli.main import program
 from dkv.config import SECONDS_MAX, Config, load
 from dkv.errors import StartupError
+from dkv.protocol.addresses import Address, loopback_source, parse_address
 
 LEAST = {"id": "n1", "data_dir": "/d"}
 

@@ -20,8 +20,8 @@ from dkv.directory import (
     save_hints,
 )
 from dkv.errors import BadRequest, StartupError
-from dkv.files import OS_FILES
 from dkv.kv.commands import Row
+from dkv.runtime.files import OS_FILES
 from tests.dkv.membership_stage import N1, N2, N3, N4
 
 

@@ -13,7 +13,7 @@ from unittest import mock
 
 import pytest
 
-from dkv.health import CODES, Certificate, Condition, Memory, troubles
+from dkv.node.health import CODES, Certificate, Condition, Memory, troubles
 from dkv.node.status import Components, NodeOperations, open_files
 from dkv.raft import space as disk_space
 from dkv.raft.space import Room

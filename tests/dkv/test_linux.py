@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 
-from dkv import linux
+from dkv.runtime import linux
 
 
 @pytest.mark.parametrize(("error", "plain_syncs"), [(None, 0), (errno.ENOTSUP, 1), (errno.EIO, 0)])

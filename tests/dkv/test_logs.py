@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from dkv import logs
+from dkv.runtime import logs
 
 
 @pytest.fixture(autouse=True)

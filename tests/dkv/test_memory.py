@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from dkv.memory import format_size, memory_bytes, parse_size
+from dkv.runtime.memory import format_size, memory_bytes, parse_size
 
 UNIT = "system.slice/dkv.service"
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dkv.gossip.agent.views import GossipFigures
-from dkv.meters import BUCKETS_S, Distribution
-from dkv.metrics import Figures, Metrics
+from dkv.runtime.counters import BUCKETS_S, Distribution
+from dkv.runtime.metrics import Figures, Metrics
 
 
 def lines_of(metrics: Metrics) -> list[str]:

@@ -19,8 +19,7 @@ from typing import Any, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
-from dkv.cluster import readmission
-from dkv.node import damage
+from dkv.cluster import damage, readmission
 from dkv.raft import journal, log_files, segments
 from dkv.raft.contracts import Damaged, NodeId
 from dkv.raft.guard import Guard

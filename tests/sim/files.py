@@ -1,4 +1,4 @@
-"""One directory in memory, as ``dkv.files.Files``: it knows what was flushed, and can lose power, fill up and go bad.
+"""One directory in memory, as ``dkv.runtime.files.Files``: it knows what was flushed, and can lose power, fill up and go bad.
 
 The product's ``Storage`` and ``FileCheckpoints`` run over it unchanged. A power loss keeps any subset of the sectors
 and of the names that were not flushed, and may leave a sector that was being written with other contents.
@@ -86,7 +86,7 @@ class MemoryFiles:
         self._operations_left: int | None = None
         self.is_full: Callable[[], bool] = lambda: False
 
-    # ---- dkv.files.Files
+    # ---- dkv.runtime.files.Files
 
     def create(self, path: Path) -> _File:
         self.begin_operation()

@@ -9,15 +9,15 @@ from typing import NamedTuple
 
 from dkv.cluster import identity as identities
 from dkv.directory import MemberInfo, recall_targets, save_hints
-from dkv.files import OS_FILES
 from dkv.gossip.agent.memory import KEYRING, SNAPSHOT
 from dkv.gossip.wire.encryption import Keyring, keyring_as_json
-from dkv.node.ports import Ports, save_ports
+from dkv.node.listeners import Ports, save_ports
 from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import GENESIS, CheckpointHeader, Entry, GroupId, NodeId
 from dkv.raft.journal import BLOCK_BYTES
 from dkv.raft.log_files import JOURNAL, create_log
 from dkv.raft.storage import Storage
+from dkv.runtime.files import OS_FILES
 from dkv.slots import HOME
 from tests.sim.crashes import GroupTwin, Twin
 

@@ -21,7 +21,7 @@ from dkv.client.locks import Tenure, Told
 from dkv.kv import deletions, transactions
 from dkv.kv.commands import Op
 from dkv.kv.history import History
-from dkv.kv.holds import Hold
+from dkv.kv.read_views import Hold
 from dkv.kv.state_machine import KeyValue
 from dkv.raft import outbox, pysyncobj_engine, recovery, replica
 from dkv.raft.configuration import decode_change, encode_change

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from dkv.errors import Busy, Compacted, DkvError
-from dkv.kv.queries import Page, Query
+from dkv.kv.structs import Page, Query
 from tests.sim.clients import KEYS, Reply
 from tests.sim.node import Node
 

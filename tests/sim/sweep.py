@@ -20,21 +20,21 @@ from pathlib import Path
 from typing import NamedTuple
 from unittest import mock
 
-from dkv import files
+from dkv.cluster import damage
 from dkv.cluster import identity as identities
 from dkv.directory import load_hints, recall_targets
 from dkv.errors import StartupError
-from dkv.files import OS_FILES
 from dkv.gossip.agent.memory import KEYRING, SNAPSHOT, Memory
 from dkv.gossip.serf.snapshot_file import Clocks
-from dkv.node import damage
-from dkv.node.ports import load_ports
+from dkv.node.listeners import load_ports
 from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import Damaged, GroupId
 from dkv.raft.journal import BLOCK_BYTES
 from dkv.raft.log_files import JOURNAL, SEGMENT
 from dkv.raft.recovery import recovery_point
 from dkv.raft.storage import LOG_NAMES, Storage, marked_identity
+from dkv.runtime import files
+from dkv.runtime.files import OS_FILES
 from dkv.slots import HOME
 from tests.sim.corruption import with_bit_flipped, with_block
 from tests.sim.crashes import outline, twin_of

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from dkv.kv.commands import Code, Command, Op, Result, Row, decode_batch
-from dkv.kv.queries import Page
+from dkv.kv.structs import Page
 from dkv.kv.transactions import transaction_of
 from dkv.raft.contracts import NodeId
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from click.testing import CliRunner, Result
 
-from dkv.cli import program
+from dkv.cli.main import program
 
 
 def dkv(*words: object, code: int = 0, stdin: bytes | None = None) -> Result:

@@ -11,9 +11,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from dkv import backup_format
 from dkv.client import Client
 from dkv.kv import blocks
+from dkv.protocol import backup_format
 from dkv.raft import checkpoint
 from tests.system.kept_data import KEPT, asks_for_groups, fill, fill_groups, found, node, take
 

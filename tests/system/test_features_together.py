@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from dkv.cli import program
+from dkv.cli.main import program
 from dkv.client import AsyncClient, CasMismatch, Client, Get, Retry, Set, Unauthorized
 from dkv.slots import slot_of
 from tests.pki import Pki

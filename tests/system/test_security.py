@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import pytest
 from click.testing import CliRunner
 
-from dkv.cli import program
+from dkv.cli.main import program
 from dkv.client import AsyncClient, Client, Forbidden, Retry, TlsRequired, Unauthorized
 from tests.pki import Pki
 from tests.system.processes import PATIENCE_S, cluster, eventually

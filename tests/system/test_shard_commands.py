@@ -8,7 +8,7 @@ from urllib.request import urlopen
 import pytest
 from click.testing import CliRunner
 
-from dkv.cli import program
+from dkv.cli.main import program
 from dkv.client import Client, Event, Retry
 from dkv.slots import slot_of
 from tests.system.processes import eventually

@@ -12,9 +12,9 @@ from urllib.error import HTTPError
 
 import pytest
 
-from dkv import backup_format
+from dkv.backup import bootstrap
 from dkv.client import Client, Set
-from dkv.node import seeds
+from dkv.protocol import backup_format
 from dkv.slots import SLOTS, slot_of
 from tests.system.commands import answer, dkv
 from tests.system.kept_data import fill, found, settle, take
@@ -40,7 +40,9 @@ def saved_at(node):
             urllib.request.urlopen(f"http://{node.ready['rest']}/v1/backup", timeout=PATIENCE_S) as reply,
         ):
             reader = backup_format.Reader(reply.read)
-            return seeds.load(seeds.blocks(seeds.Seed(10**9, reader.manifest.parts), reader.body(lambda *told: None)))
+            return bootstrap.load(
+                bootstrap.blocks(bootstrap.Seed(10**9, reader.manifest.parts), reader.body(lambda *told: None))
+            )
     raise AssertionError(f"{node.name} makes no backup")
 
 

@@ -15,7 +15,7 @@ from dkv.client import Client, WatchEvent
 from dkv.errors import BadRequest, Compacted
 from dkv.kv.history import HISTORY_BYTES_MAX
 from dkv.slots import slot_of
-from dkv.store.tokens import Position, Token, fingerprint, write_token
+from dkv.store.cursors import Position, Token, fingerprint, write_token
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
 from tests.system.test_watch import gathering, rest
 

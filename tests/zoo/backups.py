@@ -10,14 +10,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dkv import backup_format
-from dkv.backup_format import Manifest, Part
-from dkv.groups.excerpts import Excerpts
+from dkv.backup import bootstrap
+from dkv.backup.parts import Excerpts
+from dkv.backup.take import Backups
 from dkv.kv import blocks
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, number
 from dkv.kv.state_machine import KeyValue
-from dkv.node import seeds
-from dkv.node.backups import Backups
+from dkv.protocol import backup_format
+from dkv.protocol.backup_format import Manifest, Part
 from dkv.raft.checkpoint import encode_record_head
 from dkv.slots import HOME
 from dkv.store.contract import Backup
@@ -31,8 +31,8 @@ def _in_two_halves(begin: Any) -> Any:
     async def state(self: Backups, deadline: float) -> tuple[Manifest, KeyValue]:
         with closing(await begin(self, deadline)) as backup:
             reader = backup_format.Reader(io.BytesIO(b"".join([chunk async for chunk in backup.chunks])).read)
-        seed = seeds.Seed(reader.manifest.revision + 1, reader.manifest.parts)
-        return reader.manifest, seeds.load(seeds.blocks(seed, reader.body(lambda done, total: None)))
+        seed = bootstrap.Seed(reader.manifest.revision + 1, reader.manifest.parts)
+        return reader.manifest, bootstrap.load(bootstrap.blocks(seed, reader.body(lambda done, total: None)))
 
     async def torn(self: Backups, deadline: float) -> Backup:
         _, machine = await state(self, deadline)

@@ -27,7 +27,7 @@ def main() -> None:
         watching(MUTANTS.values()).apply()
         arguments = arguments[1:]
     from dkv import config
-    from dkv.cli import program
+    from dkv.cli.main import program
 
     # A real node raises ``append_bytes`` to what the largest entry needs. The zoo's entries are small, and some mutants
     # show only where a log takes several messages.

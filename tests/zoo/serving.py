@@ -8,15 +8,15 @@ from unittest import mock
 
 from dkv.errors import DkvError
 from dkv.kv import transactions
-from dkv.kv.answered import AnsweredIds
 from dkv.kv.commands import Command, Op, Result, Row
+from dkv.kv.idempotency import AnsweredIds
 from dkv.kv.locks import Locks
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import Ticket
 from dkv.raft.read_index import Readers
 from dkv.raft.waiters import Waiter
 from dkv.store.contract import Looked, ReadReply
-from dkv.store.router import Read, Router, Write
+from dkv.store.group import Read, Router, Write
 from tests.zoo.mutant import Mutant, edit, wrap
 
 GoOn = Callable[[Router, Read], None]

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from functools import partial
 
-from dkv.groups import steward
-from dkv.groups.commits import Commits
-from dkv.groups.cuts import Cuts
-from dkv.groups.steward import Steward
-from dkv.kv.handoff import Handoff
-from dkv.kv.steps import Part
-from dkv.shard import shares
+from dkv.kv.sharded.entries import Part
+from dkv.kv.sharded.migration import Handoff
+from dkv.placement import slots
+from dkv.sharding import reconciler
+from dkv.sharding.reconciler import Steward
+from dkv.sharding.snapshot_reads import Cuts
+from dkv.sharding.two_phase_commit import Commits
 from tests.zoo.mutant import Mutant, edit, put
 
 _sharded = partial(Mutant, groups=3, faults="move-slots")
@@ -49,7 +49,7 @@ SHARDS = (
     _sharded(
         "orphan-left",
         "Nobody finishes a transaction whose coordinator has died: its keys can never be read or written again.",
-        (put(steward, "ORPHANED_S", float("inf")),),
+        (put(reconciler, "ORPHANED_S", float("inf")),),
         faults="kill-group-leader",
         workload="bank",
         time_s_max=12.0,
@@ -81,7 +81,7 @@ SHARDS = (
     _sharded(
         "uneven-slots",
         "The balancer is content when every group has some slots: one group keeps more than its share of the load.",
-        (edit(shares, "even", ("if not surplus[source]:", "if set(groups) == set(table.slots):")),),
+        (edit(slots, "even", ("if not surplus[source]:", "if set(groups) == set(table.slots):")),),
         time_s_max=8.0,
     ),
 )

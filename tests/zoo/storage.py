@@ -7,7 +7,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from dkv.files import Files, replace_file
 from dkv.raft import journal, log_database, log_files
 from dkv.raft.checkpoint import PartialCheckpoint
 from dkv.raft.contracts import Damaged, LoggedState, LogStore
@@ -16,6 +15,7 @@ from dkv.raft.journal import Journal
 from dkv.raft.log_buffer import LogBuffer
 from dkv.raft.state import State
 from dkv.raft.storage import NEW_JOURNAL, Storage, marked_identity
+from dkv.runtime.files import Files, replace_file
 from tests.zoo.mutant import Mutant, Patch, edit, put, wrap
 
 TAIL_ENTRIES = 3

@@ -5,8 +5,8 @@ from __future__ import annotations
 from math import inf
 
 from dkv.api.events import EventStream
-from dkv.store import contact
-from dkv.store.feed import Feed
+from dkv.watch import contact
+from dkv.watch.feed import Feed
 from tests.zoo.mutant import Mutant, edit, put
 
 FAULTS = "kill"

@@ -13,10 +13,8 @@ import time
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any
 
-from dkv.clock import Clock
 from dkv.errors import StartupError
 from dkv.faults.links import LinkFaults
-from dkv.files import OS_FILES, Files
 from dkv.gossip.agent.contacts import Calls, Contacts
 from dkv.gossip.agent.driver import Driver
 from dkv.gossip.agent.faulty_links import FaultyLinks
@@ -45,6 +43,8 @@ from dkv.gossip.serf.snapshot_file import Clocks
 from dkv.gossip.wire.encryption import NONCE_BYTES, Keyring
 from dkv.gossip.wire.limits import TooLarge
 from dkv.gossip.wire.particulars import Address
+from dkv.runtime.clock import Clock
+from dkv.runtime.files import OS_FILES, Files
 
 if TYPE_CHECKING:
     import random

@@ -13,8 +13,6 @@ from collections.abc import Callable, Collection, Coroutine, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from dkv import addresses
-from dkv.clock import Clock
 from dkv.gossip.agent.driver import Driver
 from dkv.gossip.agent.journal import Journal
 from dkv.gossip.agent.names import NotFound, resolve
@@ -26,6 +24,8 @@ from dkv.gossip.serf.roster import Stage
 from dkv.gossip.serf.serf import Leaving
 from dkv.gossip.wire.internal_queries import Status
 from dkv.gossip.wire.particulars import Address
+from dkv.protocol import addresses
+from dkv.runtime.clock import Clock
 
 if TYPE_CHECKING:
     import random

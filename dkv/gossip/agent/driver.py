@@ -13,8 +13,6 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final
 
-from dkv.addresses import is_wildcard
-from dkv.clock import Clock
 from dkv.gossip.agent.faulty_links import FaultyLinks
 from dkv.gossip.agent.reception import CHUNK_BYTES, Reception
 from dkv.gossip.agent.sockets import Sockets
@@ -27,6 +25,8 @@ from dkv.gossip.wire.messages import ErrorReply
 from dkv.gossip.wire.packets import Envelope
 from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.streams import StreamMessage, encode_stream
+from dkv.protocol.addresses import is_wildcard
+from dkv.runtime.clock import Clock
 
 # The UDP socket on the event loop, read by hand: before a timer fires, all that waits has to come in.
 #

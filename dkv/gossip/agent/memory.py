@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from dkv.errors import StartupError
-from dkv.files import Files, Writable, replace_file
 from dkv.gossip.serf.events import MemberEvent
 from dkv.gossip.serf.snapshot_file import Clocks, SnapshotFile
 from dkv.gossip.wire.encryption import Keyring, KeyringError, keyring_as_json, keyring_from_json
+from dkv.runtime.files import Files, Writable, replace_file
 
 SNAPSHOT: Final = "serf.snapshot"
 KEYRING: Final = "keyring.json"

@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from ipaddress import ip_address
 from typing import Final
 
-from dkv.addresses import is_loopback, is_name
 from dkv.gossip.wire.particulars import U16_MAX, Address
+from dkv.protocol.addresses import is_loopback, is_name
 
 LOOK_UP_S: Final = 12.0
 """The C library gives each name server 5 s, so this is enough for the third one to answer."""

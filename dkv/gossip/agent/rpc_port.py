@@ -10,7 +10,6 @@ import os
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Final
 
-from dkv.clock import Clock
 from dkv.errors import StartupError
 from dkv.gossip.agent.names import NotFound, look_up
 from dkv.gossip.agent.views import Tally
@@ -18,6 +17,7 @@ from dkv.gossip.kernel import Kernel, KernelEvent
 from dkv.gossip.rpc.session import JoinWish, RpcSession
 from dkv.gossip.rpc.subscriptions import LogLine, LogTail
 from dkv.gossip.wire.particulars import Address
+from dkv.runtime.clock import Clock
 
 SESSIONS_MAX: Final = 64
 """Connections. A monitor keeps one for days, a command one for milliseconds."""

@@ -7,9 +7,9 @@ import socket
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from dkv import addresses
 from dkv.errors import StartupError
 from dkv.gossip.wire.particulars import Address
+from dkv.protocol import addresses
 
 ATTEMPTS_MAX: Final = 32
 """At finding a port that is free for both, when any will do: most are, so that the second one is rare."""

@@ -19,7 +19,7 @@ from types import TracebackType
 
 import psutil
 
-from dkv import linux
+from dkv.runtime import linux
 from dkv_harness.bench import traffic, wrk
 from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.matrix import BUSY

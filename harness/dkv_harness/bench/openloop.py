@@ -17,7 +17,7 @@ from typing import cast
 import httptools
 import msgspec
 
-from dkv import linux
+from dkv.runtime import linux
 from dkv_harness.bench import generator_process
 from dkv_harness.bench.generator_process import Counted, cpu_s
 from dkv_harness.bench.statistics import p99_ms

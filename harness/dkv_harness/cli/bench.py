@@ -10,8 +10,8 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from dkv import linux
 from dkv.errors import exit_codes
+from dkv.runtime import linux
 from dkv_harness.cluster.ports import OFFSET_MAX
 from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json

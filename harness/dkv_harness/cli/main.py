@@ -15,8 +15,8 @@ from typing import Any
 import click
 
 import dkv
-from dkv import linux
 from dkv.errors import VerbExit, exit_codes
+from dkv.runtime import linux
 from dkv_harness import terminal
 from dkv_harness.cli.bench import bench, compare, loadtests
 from dkv_harness.cli.chaos import chaos, doctor

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from dkv import linux
+from dkv.runtime import linux
 from dkv_harness.cluster.awake_clock import is_heard
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import Refused, Undecided, explained

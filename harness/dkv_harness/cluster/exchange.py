@@ -74,7 +74,7 @@ ANONYMOUS = Credentials()
 
 @lru_cache(maxsize=8)
 def _trusting(authority: str) -> ssl.SSLContext:
-    from dkv.certificates import trusting  # Only a cluster with TLS pays for this import.
+    from dkv.runtime.certificates import trusting  # Only a cluster with TLS pays for this import.
 
     return trusting(pem=authority)
 

@@ -25,7 +25,7 @@ from io import FileIO
 from pathlib import Path
 from typing import NamedTuple
 
-from dkv import linux
+from dkv.runtime import linux
 from dkv_harness.errors import Refused, UsageError
 
 HOST = "127.0.0.1"

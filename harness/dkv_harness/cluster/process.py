@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from dkv import linux
+from dkv.runtime import linux
 
 LOOK_S = 0.05
 """Between two looks at a process whose end nobody tells."""

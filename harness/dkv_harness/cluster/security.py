@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 
-from dkv.access import first_token_in
+from dkv.protocol.auth import first_token_in
 from dkv_harness.cluster.dkv_command import run_dkv
 from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.cluster.roster import Node, Roster

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 
-from dkv import linux
+from dkv.runtime import linux
 from dkv_harness.cluster import damage_log, moves, observe, ports, roster, security
 from dkv_harness.cluster.awake_clock import Patience
 from dkv_harness.cluster.cluster import Cluster

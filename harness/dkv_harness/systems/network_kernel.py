@@ -28,7 +28,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NoReturn, TypeVar
 
-from dkv import linux
+from dkv.runtime import linux
 from dkv_harness.cluster.roster import Place
 from dkv_harness.errors import Refused
 from dkv_harness.system import Link, Shape

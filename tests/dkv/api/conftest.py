@@ -17,15 +17,15 @@ import uvloop
 from dkv.api.handling import OnFollower
 from dkv.api.limits import Limits
 from dkv.api.server import ApiServer
-from dkv.clock import MonotonicClock
 from dkv.directory import JoinAnswer, JoinRequest
 from dkv.errors import LeaderHint, NotReady
 from dkv.kv.batches import check_values
 from dkv.kv.commands import Batch, Command, Result, encode_batch
 from dkv.kv.state_machine import KeyValue
-from dkv.levels import Level
-from dkv.metrics import Metrics
+from dkv.protocol.levels import Level
 from dkv.raft.waiters import Waiters
+from dkv.runtime.clock import MonotonicClock
+from dkv.runtime.metrics import Metrics
 from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View
 from dkv.store.locks import LockDesk
 from dkv.store.scans import Scans

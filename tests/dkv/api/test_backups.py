@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from dkv.api.backups import Download
-from dkv.backup_format import CHUNK_BYTES
+from dkv.protocol.backup_format import CHUNK_BYTES
 from dkv.store.contract import Backup
 from tests.dkv.test_backup_format import one_by_one
 

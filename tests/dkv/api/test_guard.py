@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from dkv.access import hash_of
 from dkv.api.guard import Policy
 from dkv.api.handling import OnFollower
 from dkv.api.openapi_operations import OPERATIONS
@@ -14,6 +13,7 @@ from dkv.errors import LeaderHint, NoLeader, NotLeader
 from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.kv.state_machine import KeyValue
+from dkv.protocol.auth import hash_of
 from tests.dkv.api.conftest import FakeStore
 from tests.dkv.api.test_watches import Watched, listening
 

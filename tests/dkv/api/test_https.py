@@ -6,14 +6,14 @@ import ssl
 
 import pytest
 
-from dkv import tls
 from dkv.api.guard import Policy
 from dkv.api.limits import Limits
 from dkv.api.peer_calls import Egress, PeerCalls
-from dkv.certificates import Certificates
 from dkv.client import AsyncClient, Client, Retry, TlsRequired, Unreachable
-from dkv.clock import MonotonicClock
 from dkv.errors import LeaderHint, NotLeader
+from dkv.runtime import tls
+from dkv.runtime.certificates import Certificates
+from dkv.runtime.clock import MonotonicClock
 from tests.dkv.api.conftest import FakeStore
 from tests.dkv.api.test_watches import Watched
 from tests.pki import Foreign, Pki, bundle

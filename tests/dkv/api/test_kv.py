@@ -9,7 +9,7 @@ from yarl import URL
 
 from dkv.errors import LeaderHint, NotLeader
 from dkv.kv.commands import Command, Op
-from dkv.levels import Level
+from dkv.protocol.levels import Level
 
 pytestmark = pytest.mark.asyncio
 

@@ -11,8 +11,8 @@ import pytest
 from aiohttp import web
 
 from dkv.api.peer_calls import Egress, PeerCalls
-from dkv.clock import MonotonicClock
 from dkv.errors import Timeout
+from dkv.runtime.clock import MonotonicClock
 
 
 @asynccontextmanager

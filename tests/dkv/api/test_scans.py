@@ -10,7 +10,7 @@ import pytest
 from dkv.client import AsyncClient, Client
 from dkv.errors import LeaderHint, NotLeader
 from dkv.kv.state_machine import KeyValue
-from dkv.levels import Level
+from dkv.protocol.levels import Level
 from dkv.store.scans import HOLDS_MAX
 from tests.dkv.api.conftest import FakeStore
 

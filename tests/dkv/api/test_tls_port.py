@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from dkv import tls
+from dkv.runtime import tls
 from tests.pki import Pki
 
 pytestmark = pytest.mark.asyncio

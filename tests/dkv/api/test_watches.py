@@ -21,10 +21,10 @@ from dkv.errors import LeaderHint
 from dkv.kv import history as history_module
 from dkv.kv.commands import Command, Op
 from dkv.kv.history import Place
-from dkv.store import contact as contact_module
-from dkv.store import watchers as watchers_module
-from dkv.store.feed import Feed
-from dkv.store.gate import Gate
+from dkv.store.store import Gate
+from dkv.watch import contact as contact_module
+from dkv.watch import watchers as watchers_module
+from dkv.watch.feed import Feed
 from tests.dkv.api.conftest import Edge, FakeOperations, StartEdge
 from tests.dkv.conftest import Inside
 

@@ -12,8 +12,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from dkv.client import backup_download
-from dkv.client.backup_download import candidates
+from dkv.cli import download
+from dkv.cli.download import candidates
 from tests.system.commands import dkv
 from tests.system.kept_backup import NEWEST
 
@@ -27,7 +27,7 @@ def refusal(status, code):
 @pytest.fixture
 def serve(monkeypatch):
     """``serve(status, body)`` is the address of a server that always answers so. With status 0 it never answers."""
-    monkeypatch.setattr(backup_download, "PAUSE_S", 0.001)
+    monkeypatch.setattr(download, "PAUSE_S", 0.001)
     ended = threading.Event()
 
     def begin(status, body=b""):
@@ -70,7 +70,7 @@ def test_a_failure_keeps_the_earlier_file_and_another_node_steps_in(serve, tmp_p
 def test_a_node_that_stands_still_is_given_up(serve, tmp_path, monkeypatch):
     file, still = tmp_path / "file", serve(0)
     assert "--timeout" in dkv("backup", file, "--direct", "-n", still, "--timeout", 0.1, code=4).stderr
-    monkeypatch.setattr(backup_download, "TIMEOUT_S", 0.1)
+    monkeypatch.setattr(download, "TIMEOUT_S", 0.1)
     dkv("backup", file, "--direct", "-n", f"{still},{serve(200, BACKUP)}")
     assert file.read_bytes() == BACKUP
 
@@ -83,7 +83,7 @@ def test_places_that_take_no_backup(serve, tmp_path, monkeypatch):
     os.mkfifo(tmp_path / "pipe")
     for place, code in ((tmp_path, 2), (tmp_path / "pipe", 2), (tmp_path / "absent" / "file", 5)):
         dkv("backup", place, *reach, code=code)
-    monkeypatch.setattr("dkv.files.write_all", full)
+    monkeypatch.setattr("dkv.runtime.files.write_all", full)
     assert "No space" in dkv("backup", tmp_path / "file", *reach, code=5).stderr
     assert os.listdir(tmp_path) == ["pipe"]
 
@@ -103,7 +103,7 @@ def test_a_backup_goes_through_a_pipe_alone_and_another_node_steps_in_before_its
 
 @pytest.mark.parametrize("bad", [BACKUP[:-1], BACKUP[:999] + b"rot" + BACKUP[1002:], BACKUP + b"x"], ids=len)
 def test_a_failure_within_a_pipe_leaves_what_the_check_refuses(serve, monkeypatch, bad):
-    monkeypatch.setattr(backup_download, "CHUNK_BYTES", 100)
+    monkeypatch.setattr(download, "CHUNK_BYTES", 100)
     failed = dkv("backup", "-", "--direct", "-n", f"{serve(200, bad)},{serve(200, BACKUP)}", code=4)
     assert (failed.stdout_bytes, "discard it" in failed.stderr) == (bad[:-100], True)
     assert "cut short" in dkv("backup", "--check", "-", stdin=failed.stdout_bytes, code=1).stderr

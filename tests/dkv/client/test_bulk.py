@@ -13,8 +13,8 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from dkv.client import bulk
-from dkv.client.bulk import bulk_commands
+from dkv.cli import bulk
+from dkv.cli.bulk import bulk_commands
 
 
 def run(*args: str, input: str | bytes | None = None) -> Result:

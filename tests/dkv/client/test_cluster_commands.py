@@ -1,6 +1,6 @@
 """What ``dkv status`` says below its table."""
 
-from dkv.client.cluster_commands import remarks
+from dkv.cli.cluster import remarks
 
 
 def test_a_cluster_that_is_well_needs_no_remark() -> None:

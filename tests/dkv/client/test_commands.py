@@ -16,8 +16,8 @@ import pytest
 from click.testing import CliRunner, Result
 from rich.cells import cell_len
 
-from dkv.client.cluster_commands import cluster_commands
-from dkv.client.commands import commands, fit, visible
+from dkv.cli.cluster import cluster_commands
+from dkv.cli.commands import commands, fit, visible
 
 
 def run(*args: str, input: str | bytes | None = None, env: dict[str, str] | None = None) -> Result:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from dkv.cli.tolerance import tolerance
 from dkv.client import calls
 from dkv.client.calls import Call
 from dkv.client.core import Operation
@@ -16,7 +17,6 @@ from dkv.client.protocol import Reply
 from dkv.client.retry import Retry
 from dkv.client.routes import PATH, RENEW_S
 from dkv.client.steps import Event, Failed, Failure, Send, Wait
-from dkv.client.tolerance import tolerance
 from dkv.slots import SLOTS, slot_of
 
 A, B, C = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"

@@ -9,10 +9,10 @@ from click.testing import CliRunner
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dkv.cli import program
+from dkv.cli.main import program
+from dkv.cli.txn import parse_action, parse_condition
 from dkv.client import Answer as Told
 from dkv.client import BadArgument, BadRequest, Delete, Get, Set, TxnFailed, UnknownOutcome
-from dkv.client.txn_command import parse_action, parse_condition
 
 from .conftest import Answer
 

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from dkv.addresses import Address
 from dkv.cluster.discovery import Sighting, sighting, sightings, tags_of
 from dkv.directory import MemberInfo
 from dkv.gossip.agent.views import MemberView
@@ -14,6 +13,7 @@ from dkv.gossip.wire.internal_queries import Status
 from dkv.gossip.wire.particulars import Address as GossipAddress
 from dkv.gossip.wire.particulars import encode_tags
 from dkv.node.join import search
+from dkv.protocol.addresses import Address
 
 N1 = MemberInfo("n1.0000000a", "n1", "127.0.0.1:30001", "127.0.0.1:50001")
 TARGET = Address("127.0.0.1", 40001)

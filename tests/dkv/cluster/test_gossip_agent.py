@@ -10,8 +10,6 @@ from typing import Any
 
 import pytest
 
-from dkv.addresses import Address
-from dkv.clock import MonotonicClock
 from dkv.cluster import gossip_agent as herald_module
 from dkv.cluster.gossip_agent import GossipAgent
 from dkv.config import Config
@@ -19,6 +17,8 @@ from dkv.directory import MemberInfo
 from dkv.errors import StartupError
 from dkv.gossip.memberlist.profiles import WAN
 from dkv.gossip.wire.particulars import Address as GossipAddress
+from dkv.protocol.addresses import Address
+from dkv.runtime.clock import MonotonicClock
 
 ME = MemberInfo("n1.0000000a", "n1", "127.0.0.1:30001", "127.0.0.1:50001")
 

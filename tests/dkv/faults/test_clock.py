@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dkv.clock import MonotonicClock
 from dkv.errors import BadRequest
 from dkv.faults.clock import ClockFaults, FaultyClock, FaultyWall
+from dkv.runtime.clock import MonotonicClock
 
 
 class Hand:

@@ -16,7 +16,6 @@ from typing import Any
 
 import pytest
 
-from dkv.clock import Clock, MonotonicClock
 from dkv.faults.links import LinkFaults
 from dkv.gossip.agent.agent import Agent
 from dkv.gossip.agent.options import Options
@@ -24,6 +23,7 @@ from dkv.gossip.memberlist.profiles import LOCAL, Profile
 from dkv.gossip.wire.encryption import Keyring, key_as_text, key_from_text
 from dkv.gossip.wire.internal_queries import Status
 from dkv.gossip.wire.particulars import Address
+from dkv.runtime.clock import Clock, MonotonicClock
 from tests.free_ports import free_pair
 
 SERF = shutil.which("serf")

@@ -10,7 +10,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from dkv.clock import MonotonicClock
 from dkv.errors import StartupError
 from dkv.faults.clock import FaultyClock
 from dkv.faults.links import LinkFaults
@@ -24,6 +23,7 @@ from dkv.gossip.wire.messages import MessageType
 from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.push_pull import NodeState, PushPull, State
 from dkv.gossip.wire.streams import encode_stream
+from dkv.runtime.clock import MonotonicClock
 from tests.dkv.gossip.agents import LOOPBACK, QUICK, Ours, until, world
 
 ALIVE, LEFT, FAILED = Status.ALIVE, Status.LEFT, Status.FAILED

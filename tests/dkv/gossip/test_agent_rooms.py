@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from dkv.errors import StartupError
-from dkv.files import OS_FILES, OsFiles, Writable
 from dkv.gossip.agent.contacts import (
     ALONE_PAUSE_S_MAX,
     CALLED_MAX,
@@ -29,6 +28,7 @@ from dkv.gossip.serf.snapshot_file import Clocks
 from dkv.gossip.wire.encryption import Keyring
 from dkv.gossip.wire.internal_queries import Member, Status
 from dkv.gossip.wire.particulars import Address
+from dkv.runtime.files import OS_FILES, OsFiles, Writable
 
 HERE, A, B, C = (Address("127.0.0.1", port) for port in (1, 2, 3, 4))
 

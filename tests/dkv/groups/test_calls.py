@@ -6,11 +6,11 @@ import asyncio
 
 import pytest
 
-from dkv.clock import MonotonicClock
 from dkv.errors import LeaderHint, LeadershipLost, NoLeader, NotLeader, Outcome, Timeout, TooLarge, Unimplemented
-from dkv.groups.calls import ANSWER_BYTES_MAX, Calls, Request
-from dkv.groups.tasks import Tasks
 from dkv.raft.waiters import Waiters
+from dkv.runtime.clock import MonotonicClock
+from dkv.sharding.rpc import ANSWER_BYTES_MAX, Calls, Request
+from dkv.sharding.tasks import Tasks
 
 pytestmark = pytest.mark.asyncio
 

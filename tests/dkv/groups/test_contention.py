@@ -2,8 +2,8 @@
 
 import pytest
 
-from dkv.groups.contention import NAMES_MAX, REMEMBERED_S, Contention
-from dkv.kv.footprints import Footprint
+from dkv.kv.sharded.key_sets import Footprint
+from dkv.sharding.two_phase_commit import NAMES_MAX, REMEMBERED_S, Contention
 
 NOW = 100.0
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from dkv.groups.digests import compare, marks_of
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.state_machine import MARK_ENTRIES, MARKS_KEPT, KeyValue
+from dkv.sharding.digests import compare, marks_of
 
 MINE = {256: "x", 300: "y"}
 

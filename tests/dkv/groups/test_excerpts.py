@@ -5,15 +5,15 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from dkv.backup_format import CHUNK_BYTES
+from dkv.backup import parts
+from dkv.backup.parts import Excerpts, FetchExcerpt, KeepExcerpts, PinExcerpt
 from dkv.errors import Busy, SlotMoved
-from dkv.groups import excerpts
-from dkv.groups.excerpts import Excerpts, FetchExcerpt, KeepExcerpts, PinExcerpt
-from dkv.groups.tasks import Tasks
-from dkv.kv import steps
+from dkv.kv.sharded import entries
 from dkv.kv.state_machine import KeyValue
+from dkv.protocol.backup_format import CHUNK_BYTES
 from dkv.raft.checkpoint import Records
 from dkv.raft.contracts import Entry
+from dkv.sharding.tasks import Tasks
 from tests.dkv.kv.test_merging import TXN, apply
 
 pytestmark = pytest.mark.asyncio
@@ -29,7 +29,7 @@ def machine():
 
 @pytest.fixture
 def ask(machine):
-    local, handlers = Mock(id=1, holding=steps.Holding(), router=AsyncMock()), {}
+    local, handlers = Mock(id=1, holding=entries.Holding(), router=AsyncMock()), {}
     local.replica = Mock(machine=machine, applied_index=2, applied_since=lambda index: [Entry(COMMAND, 2, 1)])
     local.replica.has_bad_checkpoint = False
     local.replica.status().checkpoint_index = 0
@@ -39,13 +39,13 @@ def ask(machine):
 
 
 async def test_a_sharded_group_is_pinned_only_while_the_hold_stands(ask, machine):
-    apply(machine, steps.command_of(steps.Begin()))
+    apply(machine, entries.command_of(entries.Begin()))
     for hold in (None, TXN):
         with pytest.raises(SlotMoved):
             await ask(PinExcerpt(1, BACKUP, hold))
-    apply(machine, steps.command_of(steps.Prepare(TXN, [1], steps.Part(held_prefix=""))))
+    apply(machine, entries.command_of(entries.Prepare(TXN, [1], entries.Part(held_prefix=""))))
     assert (await ask(PinExcerpt(1, BACKUP, TXN))).part.digest == machine.digest()
-    apply(machine, steps.command_of(steps.Finish(TXN, steps.Verdict(steps.Branch.NONE))))
+    apply(machine, entries.command_of(entries.Finish(TXN, entries.Verdict(entries.Branch.NONE))))
     with pytest.raises(SlotMoved):
         await ask(PinExcerpt(1, OTHER, TXN))
 
@@ -62,11 +62,11 @@ async def test_a_repeated_or_late_fetch_skips_nothing(ask):
 
 @pytest.mark.parametrize("is_needed", [False, True], ids=["released", "its lease ends"])
 async def test_a_pin_that_has_ended_makes_room(ask, is_needed, monkeypatch):
-    monkeypatch.setattr(excerpts, "PINS_MAX", 1)
+    monkeypatch.setattr(parts, "PINS_MAX", 1)
     await ask(PinExcerpt(1, BACKUP, None))
     with pytest.raises(Busy, match="already"):
         await ask(PinExcerpt(1, OTHER, None))
-    monkeypatch.setattr(excerpts, "LEASE_S", 0 if is_needed else 3600)
+    monkeypatch.setattr(parts, "LEASE_S", 0 if is_needed else 3600)
     await ask(KeepExcerpts(BACKUP, is_needed))
     await asyncio.sleep(0.002)  # Timers fire in their order.
     await ask(PinExcerpt(1, OTHER, None))

@@ -8,8 +8,8 @@ from types import SimpleNamespace as Double
 import pytest
 
 from dkv.errors import NoLeader
-from dkv.groups.rights import Rights
-from dkv.groups.tasks import Tasks
+from dkv.sharding.revocation import Rights
+from dkv.sharding.tasks import Tasks
 
 
 @pytest.mark.asyncio

@@ -9,8 +9,8 @@ import pytest
 from dkv.kv import blocks, state_machine
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.commands import Batch, Code, Command, Op, Result, Row, encode_batch
-from dkv.kv.queries import Query
 from dkv.kv.state_machine import KeyValue
+from dkv.kv.structs import Query
 
 CLOCK = Command(Op.CLOCK)
 

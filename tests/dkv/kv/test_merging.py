@@ -4,17 +4,19 @@ from itertools import product
 
 import pytest
 
-from dkv.kv import copies, locks, merging, steps, transactions, votes
+from dkv.backup import copies, unshard
+from dkv.backup.unshard import Endings, Merge, Replica
+from dkv.kv import locks, transactions
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.commands import Batch, Command, Op, encode_batch
-from dkv.kv.merging import Endings, Merge, Replica
+from dkv.kv.sharded import entries, votes
+from dkv.kv.sharded.entries import Branch, Verdict
 from dkv.kv.state_machine import KeyValue
-from dkv.kv.steps import Branch, Verdict
 from dkv.slots import slot_of
 
 REVISION = 10**9
 SLOT = slot_of("{m}")
-TXN = steps.TxnId("n1", 1, 1)
+TXN = entries.TxnId("n1", 1, 1)
 
 
 def apply(machine, *commands, time_ms=0):
@@ -28,7 +30,7 @@ class Group:
         self.id, self.time_ms, self.machine, self.past = id, time_ms, KeyValue(), []
 
     def do(self, *deeds):
-        commands = [deed if isinstance(deed, Command) else steps.command_of(deed) for deed in deeds]
+        commands = [deed if isinstance(deed, Command) else entries.command_of(deed) for deed in deeds]
         result = apply(self.machine, *commands, time_ms=self.time_ms)
         self.past.append(list(self.machine.freeze()))
         return result.value
@@ -46,14 +48,14 @@ def groups():
     """Home has moved one slot to a group with another clock. ``{m}a`` was written before, during and after that."""
     home, other = Group(1, 5000), Group(2, 900_000)
     home.do(put("stays", "x"), put("{m}a", "1", id="early"), put("{m}b", "x", ttl_ms=700), locks.lock("l", "me", 500))
-    home.do(steps.Begin())
-    home.do(steps.Leave(1, [SLOT], 2))
-    cursor = other.do(steps.Arrive(1, [SLOT], 1))
-    for deed in (put("{m}a", "2"), steps.Freeze(1, [SLOT]), steps.Drop(1, ["{m}b"], False)):
+    home.do(entries.Begin())
+    home.do(entries.Leave(1, [SLOT], 2))
+    cursor = other.do(entries.Arrive(1, [SLOT], 1))
+    for deed in (put("{m}a", "2"), entries.Freeze(1, [SLOT]), entries.Drop(1, ["{m}b"], False)):
         cursor = other.do(home.machine.shard.handoff.next_copy(cursor, home.machine.revision, 5000)[0])
         home.do(deed)
     assert cursor is None
-    home.do(steps.Drop(1, ["{m}a"], True))
+    home.do(entries.Drop(1, ["{m}a"], True))
     other.do(put("{m}a", "3", id="late"))
     return home, other
 
@@ -83,8 +85,8 @@ def test_each_pair_of_moments_gives_the_newest_copy_or_says_that_there_is_none(g
     ]
     for first, second in product(range(len(home.past)), range(len(other.past))):
         replicas = [home.at(first), other.at(second)]
-        mark = "" if merging.holder(replicas, SLOT) else "!"
-        is_cut = merging.has_each_slot_once({each.group: each.holding for each in replicas})
+        mark = "" if unshard.holder(replicas, SLOT) else "!"
+        is_cut = unshard.has_each_slot_once({each.group: each.holding for each in replicas})
         assert is_cut == (first <= 4 if second < 3 else first >= 4), (first, second)
         machine = merged(*replicas)
         assert values(machine, "{m}a", "{m}b") + mark == wanted[first].split()[second], (first, second)
@@ -100,9 +102,9 @@ def test_an_older_replica_stands_in_only_for_what_the_newer_one_lacks(groups):
 def test_times_to_live_revisions_ids_locks_and_deletions_carry_over(groups):
     home, other = groups
     other.do(*(put(f"{{m}}gone/{number}", "x") for number in range(2000)))
-    other.do(steps.Prepare(TXN, [2], steps.Part(then=[(0, Command(Op.DELETE_PREFIX, "{m}gone/"))])))
+    other.do(entries.Prepare(TXN, [2], entries.Part(then=[(0, Command(Op.DELETE_PREFIX, "{m}gone/"))])))
     other.time_ms += 200
-    other.do(steps.Finish(TXN, Verdict(Branch.THEN)))
+    other.do(entries.Finish(TXN, Verdict(Branch.THEN)))
     machine, row = merged(home.at(), other.at()), other.machine.get("{m}a")
     assert (machine.count, machine.get("{m}b").expires_ms - machine.clock_ms) == (3, 500)
     assert machine.locks.items() == home.machine.locks.items() != []
@@ -117,7 +119,7 @@ def test_of_too_many_ids_the_youngest_stay_by_each_group_s_own_clock(groups, mon
     home.do(put("stays", "y", id="youngest"))
     other.time_ms += 50
     other.do(Command(Op.CLOCK))
-    monkeypatch.setattr(merging, "IDS_MAX", 2)
+    monkeypatch.setattr(unshard, "IDS_MAX", 2)
     machine = merged(home.at(), other.at())
     assert [machine.has_answered(put("any", "", id=id)) for id in ("early", "late", "youngest")] == [False, True, True]
 
@@ -143,13 +145,13 @@ def test_a_prepared_transaction_ends_as_its_votes_say(groups, at_home, at_other,
     parts = votes.divide([command], lambda slot: 2 if slot == SLOT else 1, [1, 2])
     for group in groups:
         for step in (
-            steps.Prepare(TXN, [1, 2], parts[group.id]),
-            steps.Finish(TXN, Verdict(branch)),
-            steps.Forget([TXN]),
+            entries.Prepare(TXN, [1, 2], parts[group.id]),
+            entries.Finish(TXN, Verdict(branch)),
+            entries.Forget([TXN]),
         ):
             group.do(step)
     replicas = [group.at(moment) for group, moment in zip(groups, (at_home, at_other), strict=True) if moment]
-    assert merging.end_transactions(replicas) == endings
+    assert unshard.end_transactions(replicas) == endings
     machine = merged(*replicas)
     assert (values(machine, "stays", "{m}a"), machine.has_answered(command)) == (shown, shown == "TT")
     if (at_home, shown) == (PREPARED, "TT"):

@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dkv.kv import holds, key_order, pages, rows, state_machine
+from dkv.kv import key_order, pages, read_views, rows, state_machine
 from dkv.kv.commands import Batch, Command, Op, Row, encode_batch
-from dkv.kv.holds import Hold
-from dkv.kv.queries import Page, Query
+from dkv.kv.read_views import Hold
 from dkv.kv.state_machine import KeyValue
+from dkv.kv.structs import Page, Query
 
 KEYS = [f"{first}{second}" for first in ("a", "b/", "é", "\U0010ffff") for second in ("", "1", "2", "3")]
 PREFIXES = ["", "a", "b", "b/", "b/1", "c", "é", "\U0010ffff"]
@@ -78,7 +78,7 @@ LIMITS = [
     (pages, "PAGE_BYTES_MAX", 100),
     (pages, "SLICE_NAMES", 2),
     (key_order, "WAITING_MAX", 3),
-    (holds, "RELEASE_STEP", 2),
+    (read_views, "RELEASE_STEP", 2),
     (rows, "TABLES", 2),
     (KeyValue, "cleared_rows_max", 1),
     (state_machine, "SWEEP_ROWS_MAX", 2),
@@ -147,7 +147,7 @@ def test_a_page_of_expired_keys_ends_early_and_says_where_to_go_on(monkeypatch: 
 
 
 def test_a_hold_that_has_noted_too_much_is_lost_and_costs_writes_nothing_more(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(holds, "HELD_BYTES_MAX", 1000)
+    monkeypatch.setattr(read_views, "HELD_BYTES_MAX", 1000)
     machine = KeyValue()
     apply(machine, *(put(f"k{number}") for number in range(20)))
     hold, other = machine.hold(), machine.hold()

@@ -7,7 +7,7 @@ from weakref import WeakSet
 
 import pytest
 
-from dkv.kv.remains import DROPPED_MAX, HELD_MAX, SLOW_LISTS, Remains, emptied
+from dkv.kv.deferred_free import DROPPED_MAX, HELD_MAX, SLOW_LISTS, Remains, emptied
 from dkv.kv.state_machine import KeyValue
 from tests.dkv.kv.test_deletions import CLOCK, apply, delete_prefix, put
 

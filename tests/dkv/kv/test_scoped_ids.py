@@ -2,9 +2,9 @@
 
 import pytest
 
-from dkv.kv.answered import ID_AGE_MS_MAX
 from dkv.kv.batches import size_bytes
 from dkv.kv.commands import Batch, Code, Command, Op, encode_batch
+from dkv.kv.idempotency import ID_AGE_MS_MAX
 from dkv.kv.state_machine import KeyValue
 
 PLAIN, BOOKS, TOYS = "order-17", ("books", "order-17"), ("toys", "order-17")

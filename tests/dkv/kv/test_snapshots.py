@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dkv.kv import answered, blocks, features, key_order, rows, state_machine
+from dkv.kv import blocks, features, idempotency, key_order, rows, state_machine
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.commands import ANY_REVISION, Batch, Command, Op, Result, encode_batch
 from dkv.kv.digest import digest_hex, hash_bytes, number
@@ -82,11 +82,11 @@ DELETIONS = st.builds(Command, st.just(Op.DELETE_PREFIX), st.sampled_from(["a", 
 ALONE = st.builds(lambda time_ms, command: Batch(time_ms, [command]), TIMES, DELETIONS)
 STEPS = st.one_of(BATCHES, BATCHES, ALONE, st.sampled_from(["freeze", "close"]), st.integers(1, 6))
 LIMITS = [
-    (answered, "IDS_MAX", 8),
-    (answered, "ID_AGE_MS_MAX", 400),
-    (answered, "GROUP_IDS_MAX", 2),
-    (answered, "AGED_GROUPS_MAX", 2),
-    (answered, "SEGMENT_GROUPS", 2),
+    (idempotency, "IDS_MAX", 8),
+    (idempotency, "ID_AGE_MS_MAX", 400),
+    (idempotency, "GROUP_IDS_MAX", 2),
+    (idempotency, "AGED_GROUPS_MAX", 2),
+    (idempotency, "SEGMENT_GROUPS", 2),
     (blocks, "BLOCK_ITEMS", 2),
     (state_machine, "SWEEP_ROWS_MAX", 2),
     (rows, "TABLES", 2),

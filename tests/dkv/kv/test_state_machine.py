@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from dkv.errors import FatalError
-from dkv.kv import answered
+from dkv.kv import idempotency
 from dkv.kv.commands import Batch, Code, Command, Op, Result, Row, encode_batch
 from dkv.kv.state_machine import SWEEP_ROWS_MAX, KeyValue
 
@@ -198,7 +198,7 @@ def test_reads_need_no_id() -> None:
 
 
 def test_ids_are_forgotten_by_number_oldest_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(answered, "IDS_MAX", 3)
+    monkeypatch.setattr(idempotency, "IDS_MAX", 3)
     machine = KeyValue()
     for id in "abcd":
         apply(machine, set_(id, id=id))
@@ -208,13 +208,13 @@ def test_ids_are_forgotten_by_number_oldest_first(monkeypatch: pytest.MonkeyPatc
 
 
 def test_ids_are_forgotten_by_age_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(answered, "AGED_GROUPS_MAX", 2)
+    monkeypatch.setattr(idempotency, "AGED_GROUPS_MAX", 2)
     machine = KeyValue()
     for id in "abc":
         apply(machine, set_(id, id=id), time_ms=1000)
-    apply(machine, Command(Op.CLOCK), time_ms=1000 + answered.ID_AGE_MS_MAX - 1)
+    apply(machine, Command(Op.CLOCK), time_ms=1000 + idempotency.ID_AGE_MS_MAX - 1)
     assert machine.ids_count == 3
-    apply(machine, Command(Op.CLOCK), time_ms=1000 + answered.ID_AGE_MS_MAX)
+    apply(machine, Command(Op.CLOCK), time_ms=1000 + idempotency.ID_AGE_MS_MAX)
     assert machine.ids_count == 1
     apply(machine, Command(Op.CLOCK))
     assert machine.ids_count == 0

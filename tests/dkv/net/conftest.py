@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from dkv.clock import MonotonicClock
 from dkv.net.handshake import NONCE_BYTES, Dialler
 from dkv.net.peers import Peers
+from dkv.runtime.clock import MonotonicClock
 
 PATIENCE_S = 30.0
 """Only a hanging test meets it."""

@@ -8,12 +8,12 @@ import struct
 import pytest
 import uvloop
 
-from dkv.clock import MonotonicClock
 from dkv.errors import StartupError
 from dkv.net.door import bind
 from dkv.net.links import Outbound
 from dkv.net.options import Options
 from dkv.net.peers import Peers, split_address
+from dkv.runtime.clock import MonotonicClock
 
 N1, N2, N3 = "n1.00000001", "n2.00000002", "n3.00000003"
 

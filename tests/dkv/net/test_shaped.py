@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import pytest
 import uvloop
 
-from dkv.clock import MonotonicClock
 from dkv.faults.links import LinkFaults
 from dkv.net.options import Options
 from dkv.net.peers import Peers
 from dkv.net.shaped import ShapedOutbound
+from dkv.runtime.clock import MonotonicClock
 
 N1, N2 = "n1.00000001", "n2.00000002"
 

@@ -7,11 +7,11 @@ import time
 import pytest
 from click.testing import CliRunner
 
-from dkv.certificates import Certificates, misnamed
-from dkv.cli import program
+from dkv.cli.main import program
 from dkv.config import Config
 from dkv.errors import StartupError
 from dkv.node.credentials import Credentials
+from dkv.runtime.certificates import Certificates, misnamed
 from tests.pki import Pki
 
 OLD, NEW = "o" * 20, "n" * 20

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from dkv.clock import MonotonicClock
 from dkv.cluster.precedence import Ours
 from dkv.errors import Unreachable
 from dkv.net.handshake import HandshakeRefused, Refusal
 from dkv.node import founding as reunion_module
 from dkv.node.founding import Elder, Reunion
+from dkv.runtime.clock import MonotonicClock
 from tests.dkv.membership_stage import N1, N2, N3, N4, FakeGossip, member
 
 ME = member(1, "0000000b")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from dkv.health import Condition, troubles
-from dkv.metrics import GroupFigures
-from dkv.node.group_figures import Totals
+from dkv.node.health import Condition, troubles
+from dkv.runtime.metrics import GroupFigures
+from dkv.sharding.status import Totals
 
 
 def test_a_total_does_not_fall_when_a_replica_leaves_and_comes_back() -> None:

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from dkv.clock import MonotonicClock
 from dkv.directory import Directory
 from dkv.errors import Unreachable
 from dkv.faults.clock import FaultyClock
-from dkv.node.history_search import KNOWN_S, HistorySearch
+from dkv.runtime.clock import MonotonicClock
+from dkv.watch.history_search import KNOWN_S, HistorySearch
 from tests.dkv.membership_stage import member
 
 FOREVER = float("inf")

@@ -9,8 +9,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from dkv.addresses import Address
-from dkv.clock import MonotonicClock
 from dkv.cluster import identity as identities
 from dkv.cluster.discovery import tags_of
 from dkv.cluster.identity import Identity
@@ -28,10 +26,12 @@ from dkv.errors import (
 from dkv.gossip.agent.views import MemberView
 from dkv.gossip.wire.internal_queries import Status
 from dkv.gossip.wire.particulars import Address as GossipAddress
-from dkv.levels import Level
 from dkv.node import join as residence_module
 from dkv.node.join import Joiner, awaited
-from dkv.store.gate import Gate
+from dkv.protocol.addresses import Address
+from dkv.protocol.levels import Level
+from dkv.runtime.clock import MonotonicClock
+from dkv.store.store import Gate
 
 ME = MemberInfo("n2.0000000b", "n2", "127.0.0.1:30002", "127.0.0.1:50002")
 FOUNDER = MemberInfo("n1.0000000a", "n1", "127.0.0.1:30001", "127.0.0.1:50001")

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from dkv.linux import LARGE_PAGE_BYTES, heap_ranges, move_heap
 from dkv.node.large_pages import STATE_BYTES_MIN, LargePages
+from dkv.runtime.linux import LARGE_PAGE_BYTES, heap_ranges, move_heap
 
 MAPS = """\
 5590c0000000-5590c0601000 r-xp 00000000 08:01 131 /usr/bin/python3.11

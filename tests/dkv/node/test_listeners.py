@@ -7,8 +7,8 @@ import pytest
 
 from dkv.config import load
 from dkv.errors import StartupError
-from dkv.files import OS_FILES
 from dkv.node import listeners
+from dkv.runtime.files import OS_FILES
 from tests.dkv.resolver import resolve_by
 
 NOT_OURS = "192.0.2.1"

@@ -7,14 +7,15 @@ from contextlib import closing
 
 import pytest
 
+from dkv.backup import copies
+from dkv.backup.recover import Sign, objection
+from dkv.backup.restore import FIRST_REVISION_MAX, REVISION_GAP, first_revision
+from dkv.backup.survivors import survivors_in
 from dkv.cluster import identity as identities
 from dkv.errors import StartupError
-from dkv.kv import copies, features, locks
+from dkv.kv import features, locks
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.state_machine import KeyValue
-from dkv.node.recovering import Sign, objection
-from dkv.node.restoring import FIRST_REVISION_MAX, REVISION_GAP, first_revision
-from dkv.node.survivors import survivors_in
 from dkv.raft.contracts import Entry
 from dkv.raft.storage import Storage
 from tests.system.commands import answer, dkv
@@ -47,7 +48,9 @@ def after_kills(directory, *command):
     states = []
 
     def trace(frame, event, argument):
-        if not frame.f_code.co_filename.endswith(("recovering.py", "restoring.py", "storage.py", "dkv/files.py")):
+        if not frame.f_code.co_filename.endswith(
+            ("recovering.py", "restoring.py", "storage.py", "dkv/runtime/files.py")
+        ):
             return None
         if (state := contents(directory)) not in states:
             states.append(state)
@@ -130,7 +133,7 @@ def test_a_full_disk_leaves_nothing(survivor, tmp_path, monkeypatch):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     before = contents(tmp_path)
-    monkeypatch.setattr("dkv.files.write_all", full)
+    monkeypatch.setattr("dkv.runtime.files.write_all", full)
     assert "no room" in dkv("restore", NEWEST, "--data-dir", tmp_path / "a/b", code=1).stderr
     assert "No space" in dkv("recover", "--data-dir", survivor, "--yes", code=1).stderr
     assert (os.listdir(tmp_path), contents(tmp_path)) == (["n1"], before)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dkv.errors import StartupError
-from dkv.node.ports import Ports, listen_again, load_ports, save_ports
+from dkv.node.listeners import Ports, listen_again, load_ports, save_ports
 
 
 def test_ports_survive_a_restart(tmp_path: Path) -> None:

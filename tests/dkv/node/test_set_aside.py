@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from dkv.cluster import set_aside
+from dkv.cluster.set_aside import PLAN, RECORD, SetAside
 from dkv.errors import StartupError
-from dkv.files import OsFiles
-from dkv.node import set_aside
-from dkv.node.set_aside import PLAN, RECORD, SetAside
 from dkv.raft.data_directory import DirectoryLock
+from dkv.runtime.files import OsFiles
 
 PLANNED = SetAside(node="n1", cluster="c2", elder="c1", keys=3, at="2026-01-01T00:00:00+00:00")
 DATA = ("log.db", "log.db-wal", "members.json", "checkpoint-1-7")

@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dkv import files
 from dkv.errors import FatalError, StartupError
 from dkv.raft.checkpoint import FOOTER_BYTES, PROLOGUE, RECORD, RECORD_BYTES_MAX, FileCheckpoints, encode_start
 from dkv.raft.configuration import encode_change
 from dkv.raft.contracts import NO_OP, CheckpointCorrupt, CheckpointHeader, DiskFull, Entry
+from dkv.runtime import files
 
 A, B = "a.00000001", "b.00000002"
 BLOCKS = [b"one" * 1000, b"", b"three" * 300, bytes(range(256)) * 20]

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from dkv.errors import StartupError
-from dkv.files import OsFiles, make_directory
 from dkv.raft.data_directory import check_access
 from dkv.raft.storage import Storage
+from dkv.runtime.files import OsFiles, make_directory
 
 
 class Notes(OsFiles):

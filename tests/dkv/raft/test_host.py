@@ -11,9 +11,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from dkv.clock import MonotonicClock
 from dkv.errors import DkvError, FatalError, NoSpace, Outcome, ShuttingDown, Timeout
-from dkv.metrics import Metrics
 from dkv.raft import host as host_module
 from dkv.raft import space as disk_space
 from dkv.raft.contracts import DiskFull, NodeId
@@ -21,6 +19,8 @@ from dkv.raft.host import LINGER_PASSES_MAX, Host, Phase
 from dkv.raft.messages import HigherTerm, Message, ReadProbe, Vote, encode
 from dkv.raft.space import Room, room_on
 from dkv.raft.waiters import FutureTicket
+from dkv.runtime.clock import MonotonicClock
+from dkv.runtime.metrics import Metrics
 
 pytestmark = pytest.mark.plain
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from dkv.clock import MonotonicClock
 from dkv.faults.clock import ClockFaults
-from dkv.metrics import Metrics
 from dkv.raft.host import Host
+from dkv.runtime.clock import MonotonicClock
+from dkv.runtime.metrics import Metrics
 
 pytestmark = pytest.mark.plain
 

@@ -11,11 +11,11 @@ from msgspec.structs import replace
 
 from dkv.errors import BadRequest, MembershipRefused
 from dkv.node.group_flags import order_of
-from dkv.shard import orders, placement, shares
-from dkv.shard import table as tables
-from dkv.shard.orders import MoveOrder, SettingsOrder
-from dkv.shard.picture import DRAIN_S, GroupReport, NodeReport, Picture, Roll
-from dkv.shard.table import AUTO, Settings
+from dkv.placement import orders, planner, slots
+from dkv.placement import table as tables
+from dkv.placement.orders import MoveOrder, SettingsOrder
+from dkv.placement.reports import DRAIN_S, GroupReport, NodeReport, Picture, Roll
+from dkv.placement.table import AUTO, Settings
 from dkv.slots import HOME, SLOTS, slot_of
 
 
@@ -52,7 +52,7 @@ class Cluster:
         made = []
         for _ in range(1000):
             before = replace(self.table, decisions=())
-            table, handover = placement.plan(before, self.picture(), **flags)
+            table, handover = planner.plan(before, self.picture(), **flags)
             if table == before:
                 return made
             made += [each.decision for each in table.decisions]
@@ -156,7 +156,7 @@ def begin_a_move(cluster):
     old = cluster.table.groups[2].replicas
     new = next(node for node in cluster.members if node not in old)
     shift = orders.shift_of(cluster.table, cluster.picture(), MoveOrder(2, source=old[0], target=new))
-    table = placement.with_shift(cluster.table, shift, cluster.picture())
+    table = planner.with_shift(cluster.table, shift, cluster.picture())
     cluster.table = replace(table, version=table.version + 1)
     return old, new
 
@@ -165,7 +165,7 @@ def test_a_node_stays_in_the_table_until_it_has_surely_lost_its_vote():
     cluster = Cluster(5)
     old, new = begin_a_move(cluster)
     for doubt in ({"is_steady": False}, {"version": 1}, {"voters": (*old, new)}):
-        assert old[0] in placement.plan(cluster.table, cluster.picture(**doubt)).table.groups[2].hosts
+        assert old[0] in planner.plan(cluster.table, cluster.picture(**doubt)).table.groups[2].hosts
     cluster.settle()
     assert cluster.table.groups[2].hosts == (*old[1:], new), "others are moved to even it out"
     cluster.assert_even()
@@ -175,13 +175,13 @@ def test_a_move_to_a_node_that_dies_is_taken_back():
     cluster = Cluster(5)
     old, new = begin_a_move(cluster)
     cluster.failed = [new]
-    after = placement.plan(cluster.table, cluster.picture(voters=old)).table.groups[2]
+    after = planner.plan(cluster.table, cluster.picture(voters=old)).table.groups[2]
     assert (after.replicas, after.adding, after.removing) == (old, (), (new,))
 
 
 def test_a_slot_that_was_moved_by_hand_stays():
     cluster = Cluster(5)
-    cluster.table = replace(cluster.table, move=shares.move_of(cluster.table, cluster.picture(), [0], 2, ""))
+    cluster.table = replace(cluster.table, move=slots.move_of(cluster.table, cluster.picture(), [0], 2, ""))
     cluster.settle()
     assert cluster.table.slots[0] == 2
     cluster.assert_even()
@@ -189,8 +189,8 @@ def test_a_slot_that_was_moved_by_hand_stays():
 
 def test_large_slots_move_a_few_at_a_time():
     cluster = Cluster(5)
-    cluster.keys = 43 * shares.MOVE_KEYS_MAX // 4
-    assert len(shares.move_of(cluster.table, cluster.picture(), cluster.table.slots_of(1), 2, "").slots) == 4
+    cluster.keys = 43 * slots.MOVE_KEYS_MAX // 4
+    assert len(slots.move_of(cluster.table, cluster.picture(), cluster.table.slots_of(1), 2, "").slots) == 4
 
 
 @pytest.mark.parametrize("seed", range(20))

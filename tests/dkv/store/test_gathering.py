@@ -2,7 +2,7 @@
 
 import pytest
 
-from dkv.store.gathering import Gathering
+from dkv.store.batch_delay import Gathering
 
 
 @pytest.mark.parametrize(

@@ -11,17 +11,17 @@ import pytest
 
 from dkv.api.events import EventStream
 from dkv.kv import history as history_module
-from dkv.kv import steps, votes
 from dkv.kv.commands import Batch, Code, Command, Op, encode_batch
 from dkv.kv.history import History, Place
+from dkv.kv.sharded import entries, votes
 from dkv.kv.state_machine import KeyValue
 from dkv.slots import SLOTS, slot_of
-from dkv.store import merge as merge_module
-from dkv.store import watchers as watchers_module
-from dkv.store.merge import START, Cursor, Merge
-from dkv.store.outlines import completed, outline_of
-from dkv.store.tokens import Position, Token, read_token, write_token
-from dkv.store.watchers import Watchers
+from dkv.store.cursors import Position, Token, read_token, write_token
+from dkv.watch import merge as merge_module
+from dkv.watch import watchers as watchers_module
+from dkv.watch.merge import START, Cursor, Merge
+from dkv.watch.resume import completed, outline_of
+from dkv.watch.watchers import Watchers
 from tests.dkv.store.test_watchers import Connection
 
 KEYS = [f"{tag}{number}" for tag, number in product(("a", "ab", "b", "{t}"), range(3))]
@@ -47,7 +47,7 @@ class Group:
 
     history = property(lambda self: self.machine.history)
     revision = property(lambda self: self.machine.revision)
-    holding = property(lambda self: self.machine.shard.handoff.holding if self.machine.shard else steps.Holding())
+    holding = property(lambda self: self.machine.shard.handoff.holding if self.machine.shard else entries.Holding())
     cleared = property(lambda self: self.holding.cleared)
 
 
@@ -117,9 +117,9 @@ class World:
         self.work: Iterator[bool] = iter(())
         for prefix in PREFIXES:
             self.begin(Client(prefix, (START,), dict.fromkeys(KEYS, 0)))
-        self.entry(1, steps.Begin())
+        self.entry(1, entries.Begin())
 
-    def entry(self, group: int, step: steps.Step | None = None, deleted: str | None = None) -> Any:
+    def entry(self, group: int, step: entries.Step | None = None, deleted: str | None = None) -> Any:
         """Some writes, with the step anywhere among them → the step's answer."""
         rng, machine = self.rng, self.groups[group].machine
         commands = [
@@ -127,7 +127,7 @@ class World:
             for key in rng.sample(KEYS, rng.randint(0, 6) if machine.shard else 0)
         ]
         at = rng.randint(0, len(commands))
-        commands.insert(at, Command(Op.CLOCK, "") if step is None else steps.command_of(step))
+        commands.insert(at, Command(Op.CLOCK, "") if step is None else entries.command_of(step))
         batch = Batch(1, commands, lengths=[1] * len(commands))
         results = machine.apply(machine.applied_index + 1, encode_batch(batch))
         for command, result in zip(commands, results, strict=True):
@@ -158,28 +158,28 @@ class World:
         target = rng.choice([group for group in self.groups if group != source])
         slots = [slot for slot in range(SLOTS) if self.groups[source].holding.owned[slot]]
         slots = rng.sample(slots, rng.choice([len(slots), (len(slots) + 1) // 2]))
-        self.entry(source, steps.Leave(epoch, slots, target))
-        cursor = self.entry(target, steps.Arrive(epoch, slots, source))
+        self.entry(source, entries.Leave(epoch, slots, target))
+        cursor = self.entry(target, entries.Arrive(epoch, slots, source))
         while cursor is not None:
             machine = self.groups[source].machine
             copy, is_level = machine.shard.handoff.next_copy(cursor, machine.revision, 1)
             yield True
             cursor = self.entry(target, copy)
             if is_level:
-                self.entry(source, steps.Freeze(epoch, slots))
+                self.entry(source, entries.Freeze(epoch, slots))
         yield True
-        self.entry(source, steps.Drop(epoch, [key for key in KEYS if slot_of(key) in slots], True))
+        self.entry(source, entries.Drop(epoch, [key for key in KEYS if slot_of(key) in slots], True))
 
     def delete(self) -> Iterator[bool]:
-        prefix, txn = self.rng.choice(PREFIXES[1:]), steps.TxnId("n1", self.number, 0)
+        prefix, txn = self.rng.choice(PREFIXES[1:]), entries.TxnId("n1", self.number, 0)
         owners = [group for group, each in self.groups.items() if any(each.holding.owned)]
         parts = votes.divide([Command(Op.DELETE_PREFIX, prefix)], int, owners)
-        cast = [self.entry(group, steps.Prepare(txn, sorted(parts), part)) for group, part in parts.items()]
+        cast = [self.entry(group, entries.Prepare(txn, sorted(parts), part)) for group, part in parts.items()]
         has_keys = any(each.machine.get(key) for each in self.groups.values() for key in KEYS if key.startswith(prefix))
         self.is_deleting = True
         for group in self.rng.sample(sorted(parts), len(parts)):
             yield True
-            self.entry(group, steps.Finish(txn, votes.verdict_of(cast)), prefix if has_keys else None)
+            self.entry(group, entries.Finish(txn, votes.verdict_of(cast)), prefix if has_keys else None)
         self.is_deleting = False
 
     def restart(self) -> None:
@@ -320,8 +320,8 @@ def test_a_group_that_stands_still_does_not_hold_up_the_others() -> None:
 def test_what_transactions_write_counts_against_the_limit_of_a_history(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history_module, "HISTORY_BYTES_MAX", 3 * history_module.SEGMENT_BYTES)
     world = World(0)
-    part = steps.Part(then=[(0, Command(Op.SET, "large", "v" * history_module.SEGMENT_BYTES))])
+    part = entries.Part(then=[(0, Command(Op.SET, "large", "v" * history_module.SEGMENT_BYTES))])
     for number in range(5):
-        txn = steps.TxnId("n1", number, 0)
-        world.entry(1, steps.Finish(txn, votes.verdict_of([world.entry(1, steps.Prepare(txn, [1], part))])))
+        txn = entries.TxnId("n1", number, 0)
+        world.entry(1, entries.Finish(txn, votes.verdict_of([world.entry(1, entries.Prepare(txn, [1], part))])))
     assert world.groups[1].history.is_trimmed

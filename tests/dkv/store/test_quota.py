@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 from dkv.errors import Busy, NoSpace, Outcome
-from dkv.kv import features, locks, steps
+from dkv.kv import features, locks
 from dkv.kv.commands import Batch, Command, Op, encode_batch
+from dkv.kv.sharded import entries as steps
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.transactions import Transaction, command_of
 from dkv.store.quota import Limit, Quota, estimate_bytes, grows

@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from dkv.errors import BadRequest, Busy, Compacted, DkvError, NotLeader, Timeout, UpgradePending
-from dkv.kv import features, holds
+from dkv.kv import features, read_views
 from dkv.kv.commands import Command, Op
 from dkv.kv.state_machine import KeyValue
-from dkv.levels import Level
+from dkv.protocol.levels import Level
 from dkv.store import scans as module
 from dkv.store.contract import Scan, ScanReply
+from dkv.store.cursors import read_token
 from dkv.store.scans import Scans
-from dkv.store.tokens import read_token
 from tests.dkv.membership_stage import member
 
 pytestmark = pytest.mark.asyncio
@@ -107,7 +107,7 @@ async def test_a_state_that_nobody_asks_for_is_let_go(inside: Any) -> None:
 
 
 async def test_a_state_that_grows_too_large_is_let_go(inside: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(holds, "HELD_BYTES_MAX", 500)
+    monkeypatch.setattr(read_views, "HELD_BYTES_MAX", 500)
     await fill(inside, "a", "b", "c")
     first = await scan(inside, held=True)
     await fill(inside, *(f"x{number}" for number in range(9)))

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from dkv.errors import BadRequest
 from dkv.kv.commands import REVISION_MAX
-from dkv.store.tokens import TOKEN_CHARS_MAX, Position, Token, fingerprint, read_token, write_token
+from dkv.store.cursors import TOKEN_CHARS_MAX, Position, Token, fingerprint, read_token, write_token
 
 CLUSTER = "20261220-3f9a2c1b"
 NATURAL = st.integers(0, REVISION_MAX)

@@ -15,10 +15,10 @@ from dkv.kv import history as history_module
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, History, Place
 from dkv.kv.state_machine import KeyValue
-from dkv.store import watchers as watchers_module
-from dkv.store.merge import Merge
-from dkv.store.tokens import Position, Token, read_token, write_token
-from dkv.store.watchers import Cohort, Watchers
+from dkv.store.cursors import Position, Token, read_token, write_token
+from dkv.watch import watchers as watchers_module
+from dkv.watch.merge import Merge
+from dkv.watch.watchers import Cohort, Watchers
 from tests.dkv.kv.test_history import concerns
 
 KINDS = {DELETED: "delete", EXPIRED: "expire", CLEARED: "delete_prefix"}

@@ -40,7 +40,7 @@ async def test_each_measurement_is_kept_at_once(tmp_path: Path) -> None:
 def test_a_flush_that_takes_long_is_a_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     flushed = threading.Event()
     monkeypatch.setattr(machine, "EVERY_S", 0.001)
-    monkeypatch.setattr("dkv.linux.sync_data", lambda _: flushed.wait(10.0))
+    monkeypatch.setattr("dkv.runtime.linux.sync_data", lambda _: flushed.wait(10.0))
     with machine.Pauses(tmp_path) as found:
         while found.longest_s < 0.05:
             time.sleep(0.001)

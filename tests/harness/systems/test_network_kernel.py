@@ -15,7 +15,7 @@ from dkv_harness.systems.dkv import HookNetwork
 from dkv_harness.systems.fault_port import FaultPorts
 from dkv_harness.systems.network_kernel import KernelNetwork
 
-from dkv import linux
+from dkv.runtime import linux
 from tests.harness.fake_fault_port import FakeFaultPort
 
 TRIAL_S = 90.0

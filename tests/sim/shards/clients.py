@@ -16,7 +16,7 @@ from dkv.errors import Compacted, DkvError, NotLeader, Outcome
 from dkv.kv import transactions
 from dkv.kv.commands import Code, Command, Op, Result, Row
 from dkv.kv.transactions import Compare, Relation, Target, Transaction
-from dkv.levels import Level
+from dkv.protocol.levels import Level
 from dkv.store.contract import Scan, ScanReply
 from tests.sim.shards.model import Request
 from tests.sim.shards.rules import Broken, Rule

@@ -10,7 +10,7 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING
 
-from dkv.node.damage import read_replica
+from dkv.cluster.damage import read_replica
 from dkv.raft.contracts import Damaged, NodeId
 from tests.sim.file_disk import DataDirectory
 from tests.sim.shards.rules import Broken, Rule

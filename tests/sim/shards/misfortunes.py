@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from dkv.kv import steps
+from dkv.kv.sharded import entries
 from dkv.raft.contracts import GroupId, NodeId
 
 if TYPE_CHECKING:
@@ -32,11 +32,11 @@ class Misfortunes:
         for remedy in self._remedies:
             self._clock.after(0, partial(self._mend, remedy))
 
-    def at_step(self, group: GroupId, step: steps.Step) -> None:
+    def at_step(self, group: GroupId, step: entries.Step) -> None:
         """Aims at the group's leader, or at the transaction's coordinator."""
-        if self._rng.random() < (0.01 if isinstance(step, steps.TxnStep) else 0.02):
+        if self._rng.random() < (0.01 if isinstance(step, entries.TxnStep) else 0.02):
             victims = [self._world.leader(group)]
-            if isinstance(step, steps.Prepare | steps.Finish):
+            if isinstance(step, entries.Prepare | entries.Finish):
                 victims += [each for node, each in self._world.processes.items() if node.startswith(step.txn.node)]
             delay_s = self._rng.choice((0, self._world.links.delay_s()))
             self._clock.after(delay_s, partial(self._strike, self._rng.choice(victims)))

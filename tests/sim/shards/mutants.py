@@ -12,15 +12,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from dkv.groups.commits import Commits
-from dkv.groups.cuts import Cuts
-from dkv.groups.duties import Duties
-from dkv.groups.steward import Steward
-from dkv.kv import handoff, votes
-from dkv.kv.handoff import Handoff
-from dkv.kv.shard import Shard
-from dkv.shard import placement, replicas, shares
-from dkv.store.merge import Merge
+from dkv.kv.sharded import migration, votes
+from dkv.kv.sharded.migration import Handoff
+from dkv.kv.sharded.state import Shard
+from dkv.placement import planner, replicas, slots
+from dkv.sharding.reconciler import Duties, Steward
+from dkv.sharding.snapshot_reads import Cuts
+from dkv.sharding.two_phase_commit import Commits
+from dkv.watch.merge import Merge
 from tests.sim.shards.process import Process
 from tests.sim.shards.rules import Broken, Rule
 from tests.sim.shards.world import World
@@ -90,7 +89,7 @@ MUTANTS = (
            Merge._cross, "isinstance(junction, Arrived)", "False", "single",
            is_watched=True, harm=0.05, bursts_per_s=60.0),
     Mutant(Rule.CLOSING, "the table drops a node that still votes",
-           placement._observed, "report.is_steady and set(report.voters) == set(placement.replicas)", "True",
+           planner._observed, "report.is_steady and set(report.voters) == set(placement.replicas)", "True",
            nodes=3, replicas=2, delay_s=0.03, bursts_per_s=5.0),
     Mutant(Rule.ATOMIC, "one vote commits",
            votes.verdict_of, "any(vote.stand is not", "all(vote.stand is not", "batch"),
@@ -118,11 +117,11 @@ MUTANTS = (
     Mutant(Rule.ONCE, "a key that expired before the freeze lives again",
            Handoff._freeze, "row.expires_ms <= clock_ms", "False", "lease", bursts_per_s=40.0),
     Mutant(Rule.ONCE, "a key moves with the time of its old group's clock",
-           handoff.with_time_left, "row.expires_ms - clock_ms", "row.expires_ms", "lease", bursts_per_s=10.0),
+           migration.with_time_left, "row.expires_ms - clock_ms", "row.expires_ms", "lease", bursts_per_s=10.0),
     Mutant(Rule.EVEN, "the source keeps the rows that have left",
            Handoff._drop, "self._rows.disown(key)", "pass"),
     Mutant(Rule.EVEN, "slots are evened out only roughly",
-           shares.even, "not surplus[source]", "surplus[source] < 8", balance=True),
+           slots.even, "not surplus[source]", "surplus[source] < 8", balance=True),
     Mutant(Rule.EVEN, "a node may have two replicas more than another",
            replicas._evening, "most - 2", "most - 3", groups=3),
 )

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from dkv.directory import name_in
 from dkv.errors import DkvError
-from dkv.shard.orders import MoveOrder, SettingsOrder
+from dkv.placement.orders import MoveOrder, SettingsOrder
 from dkv.slots import HOME, slot_of
 from tests.sim.shards.process import NODES, Process
 

@@ -12,22 +12,22 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from dkv.directory import Directory, MemberInfo, name_in
-from dkv.groups.sharding import Sharding, Surroundings
 from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.kv.state_machine import KeyValue
+from dkv.placement.table import Table
 from dkv.raft.configuration import decode_change
 from dkv.raft.contracts import CheckpointCorrupt, GroupId, NodeId
 from dkv.raft.host import Host, Phase
 from dkv.raft.messages import CONFIGURATION
 from dkv.raft.options import staggered
 from dkv.raft.replica import Replica
-from dkv.shard.table import Table
+from dkv.sharding.wiring import Sharding, Surroundings
 from dkv.slots import HOME
-from dkv.store.feed import Feed
-from dkv.store.gate import Gate
-from dkv.store.router import Router
+from dkv.store.group import Router
 from dkv.store.scans import Scans
+from dkv.store.store import Gate
+from dkv.watch.feed import Feed
 from tests.sim.disk import Disk
 from tests.sim.file_disk import GroupDisk
 from tests.sim.files import Crash

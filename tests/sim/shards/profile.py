@@ -9,11 +9,13 @@ from dataclasses import dataclass
 
 import pysyncobj.syncobj
 
-from dkv.groups import atlas, balancer, duties, mirrors, scans, steward
-from dkv.kv import handoff, rows
+from dkv.kv import rows
+from dkv.kv.sharded import migration
 from dkv.kv.state_machine import KeyValue
 from dkv.raft import pysyncobj_engine, waiters
 from dkv.raft.options import Options
+from dkv.sharding import balancer, reconciler, routing, scans
+from dkv.watch import mirrors
 from tests.sim.shards.clients import KINDS
 
 
@@ -81,17 +83,17 @@ class Profile:
     def applied(self) -> Iterator[None]:
         """The product's constants while the world lasts."""
         constants = (
-            (handoff, "COPY_ROWS_MAX", self.copy_rows),
-            (handoff, "NAMES_MAX", 8 * self.copy_rows),
-            (duties, "CHASES_MAX", self.copy_rows),
-            (duties, "STEP_S", 2.0),
-            (steward, "ORPHANED_S", self.orphaned_s),
-            (steward, "ORPHANED_S_MAX", 2 * self.orphaned_s),
-            (steward, "STALE_S", 0.2 + self.orphaned_s),
+            (migration, "COPY_ROWS_MAX", self.copy_rows),
+            (migration, "NAMES_MAX", 8 * self.copy_rows),
+            (reconciler, "CHASES_MAX", self.copy_rows),
+            (reconciler, "STEP_S", 2.0),
+            (reconciler, "ORPHANED_S", self.orphaned_s),
+            (reconciler, "ORPHANED_S_MAX", 2 * self.orphaned_s),
+            (reconciler, "STALE_S", 0.2 + self.orphaned_s),
             (balancer, "BUSY_LOOK_S", 0.15),
             (balancer, "HANDOVER_PAUSE_S", 1.0),
-            (atlas, "PAUSE_S", 0.01),
-            (atlas, "PAUSE_S_MAX", 0.15),
+            (routing, "PAUSE_S", 0.01),
+            (routing, "PAUSE_S_MAX", 0.15),
             (mirrors, "PACE_S", 0.04),
             (scans, "SPARE_KEYS", 1),
             (waiters, "SWEEP_S", 0.05),

@@ -11,15 +11,15 @@ from typing import Any
 import pytest
 
 from dkv.errors import DkvError, SlotMoved
-from dkv.groups import steward
-from dkv.groups.cuts import Freshness, Mark, ReadKeys, Span
 from dkv.kv import transactions
 from dkv.kv.commands import Command, Op
 from dkv.kv.expiries import SLOT_MS
-from dkv.kv.steps import Part
+from dkv.kv.sharded.entries import Part
 from dkv.kv.transactions import Compare, Relation, Target, Transaction
-from dkv.levels import Level
-from dkv.shard.orders import MoveOrder
+from dkv.placement.orders import MoveOrder
+from dkv.protocol.levels import Level
+from dkv.sharding import reconciler
+from dkv.sharding.snapshot_reads import Freshness, Mark, ReadKeys, Span
 from dkv.slots import slot_of
 from dkv.store.contract import Scan
 from tests.sim.shards import peace
@@ -79,7 +79,7 @@ async def test_a_hold_ends_though_its_coordinator_and_another_group_are_away(wor
     away = (world.processes[node].loop, world.leader(3).loop)
     for loop in away:
         loop.is_paused = True
-    await asyncio.sleep(2.5 * steward.ORPHANED_S)
+    await asyncio.sleep(2.5 * reconciler.ORPHANED_S)
     assert not world.truth.groups[2].held
     for loop in away:
         loop.resume()
@@ -87,7 +87,7 @@ async def test_a_hold_ends_though_its_coordinator_and_another_group_are_away(wor
 
 @story
 async def test_a_slow_coordinator_keeps_its_hold_but_not_for_ever(world: World, node: str) -> None:
-    steward.ORPHANED_S_MAX = 4.0  # The world puts it back.
+    reconciler.ORPHANED_S_MAX = 4.0  # The world puts it back.
 
     async def hold(at: Process, deadline: float) -> None:
         async with at.sharding.commits.holding(HOLD, deadline) as txn:
@@ -111,12 +111,12 @@ async def test_a_hold_that_fails_half_way_frees_its_keys_at_once(world: World, n
         task.cancel()
 
     await world.call(node, hang_up, 1)
-    await asyncio.sleep(steward.ORPHANED_S / 3)
+    await asyncio.sleep(reconciler.ORPHANED_S / 3)
     assert not world.truth.unfinished()
     world.leader(3).loop.is_paused = True
     with suppress(DkvError):
         await world.call(node, hold, 0.2)
-    await asyncio.sleep(steward.ORPHANED_S / 5)
+    await asyncio.sleep(reconciler.ORPHANED_S / 5)
     assert not world.truth.unfinished()
     world.leader(3).loop.resume()
 
@@ -172,7 +172,7 @@ async def test_a_request_that_runs_out_of_time_leaves_no_keys_locked(world: Worl
             )
         except DkvError:
             late += 1
-        await asyncio.sleep(0.7 * steward.ORPHANED_S)
+        await asyncio.sleep(0.7 * reconciler.ORPHANED_S)
         assert not world.truth.unfinished()
     assert late
 

@@ -7,14 +7,14 @@ from unittest.mock import patch
 
 import pytest
 
-from dkv.access import ROW_PREFIX
 from dkv.errors import NoLeader, Timeout
-from dkv.groups import mirrors, watches
 from dkv.kv.commands import Command, Op
+from dkv.protocol.auth import ROW_PREFIX
 from dkv.slots import HOME
-from dkv.store.feed import Feed
-from dkv.store.merge import Cursor
-from dkv.store.watchers import BEAT_S
+from dkv.watch import mirrors, sharded_feed
+from dkv.watch.feed import Feed
+from dkv.watch.merge import Cursor
+from dkv.watch.watchers import BEAT_S
 from tests.sim.node import CLUSTER
 from tests.sim.shards.process import Process
 from tests.sim.shards.test_stories import FIRST, SECOND, story
@@ -65,7 +65,7 @@ def cut(world: World, node: str, others: list[str]) -> list[tuple[str, str]]:
 @story
 async def test_mirrors_go_when_nobody_watches_and_come_back_in_portions(world: World, node: str) -> None:
     reader = Reader(world, node)
-    with patch.object(watches, "LINGER_S", 0.5):
+    with patch.object(sharded_feed, "LINGER_S", 0.5):
         reader.feed.audience = lambda: 1
         token = await reader.begin()
         await asyncio.sleep(2.0)
@@ -110,7 +110,7 @@ async def test_a_silent_group_ends_the_watches_again_and_again_until_it_is_heard
             told.append(await world.call(node, beat, 1.0))
         return [why.message for why in told if why is not None]
 
-    with patch.object(watches, "DEAF_BEATS", 12):
+    with patch.object(sharded_feed, "DEAF_BEATS", 12):
         assert await ends(24) == []
         links = cut(world, node, [world.leader(3).me])
         first, second = await ends(25)

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from dkv.kv import steps
 from dkv.kv.commands import Code, Command, Op, Result, Row, decode_batch
+from dkv.kv.sharded import entries as steps
+from dkv.kv.sharded.entries import Branch, Finish, Prepare, Stand, TxnId
 from dkv.kv.state_machine import KeyValue
-from dkv.kv.steps import Branch, Finish, Prepare, Stand, TxnId
+from dkv.placement import table as tables
 from dkv.raft.contracts import GroupId, NodeId
-from dkv.shard import table as tables
 from dkv.slots import HOME, SLOTS, slot_of
 from tests.sim.shards.model import Model, Request, Version, is_same
 from tests.sim.shards.rules import Broken, Rule

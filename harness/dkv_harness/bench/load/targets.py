@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from dkv.access import first_token_in
 from dkv.client.arguments import credentials
 from dkv.client.dialling import tls_for
 from dkv.client.nodes import Nodes, parse_address
+from dkv.protocol.auth import first_token_in
 from dkv_harness.bench.load.replies import document
 from dkv_harness.cluster.rundir import find
 from dkv_harness.errors import HarnessError

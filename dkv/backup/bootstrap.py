@@ -1,0 +1,86 @@
+"""The first checkpoint of a restored cluster, which holds the body of the backup as it is.
+
+A backup has entries of the log, and only a whole state in memory can apply them. So ``dkv restore`` just copies them,
+and the node, which has to load the state anyway, does the rest. It then writes an ordinary checkpoint. Until that is
+done a joiner is sent the seed, and comes to the same state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
+from typing import Final
+
+import msgspec
+
+from dkv.backup import unshard
+from dkv.cluster import lost
+from dkv.directory import KEY_PREFIX as MEMBER_PREFIX
+from dkv.kv import features
+from dkv.kv.blocks import BadBlocks
+from dkv.kv.commands import UNREADABLE, Batch, Command, Op, Row, encode_batch
+from dkv.kv.state_machine import KeyValue
+from dkv.placement import table as tables
+from dkv.protocol.backup_format import Part
+from dkv.raft.checkpoint import Records
+from dkv.raft.messages import REGULAR
+
+MAGIC: Final = b"dkv-seed"
+"""No block of a state begins so."""
+
+LEFT_BEHIND: Final = (MEMBER_PREFIX, lost.KEY)
+"""System rows that begin so are about the old cluster's nodes."""
+
+
+class Seed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The first block. The new cluster begins at ``revision``."""
+
+    revision: int
+    parts: tuple[Part, ...]
+
+
+def blocks(seed: Seed, body: Iterable[bytes]) -> Iterator[bytes]:
+    return chain([MAGIC + msgspec.msgpack.encode(seed)], body)
+
+
+def load(data: Iterator[bytes], kind: type[KeyValue] = KeyValue) -> KeyValue:
+    """The state that a checkpoint holds, whether it is a seed or not. Raises ``BadBlocks``, ``CheckpointCorrupt``."""
+    first = next(data, b"")
+    if not first.startswith(MAGIC):
+        return kind.load(chain([first], data))
+    try:
+        seed = msgspec.msgpack.decode(first[len(MAGIC) :], type=Seed)
+    except UNREADABLE as error:
+        raise BadBlocks(f"The restored state cannot be read: {error}.") from None
+    records = map(bytes, chain.from_iterable(map(Records().feed, data)))
+    replicas = [unshard.Replica(part.group, _replayed(part, records, kind)) for part in seed.parts]
+    if next(records, None) is not None:
+        raise BadBlocks("The restored state goes on after its end.")
+    if not unshard.has_each_slot_once({replica.group: replica.holding for replica in replicas}):
+        raise BadBlocks("The groups of the backup do not have all slots among them.")
+    machine = replicas[0].machine
+    if machine.shard is not None:
+        return kind.load(merged(replicas, seed.revision, LEFT_BEHIND))
+    deletes = [Command(Op.DELETE, key) for key in sorted(machine.system) if key.startswith(LEFT_BEHIND)]
+    machine.apply(seed.revision, encode_batch(Batch(machine.clock_ms, deletes)))
+    for _ in machine.history.retire():  # No watch goes on in another cluster.
+        pass
+    machine.history.begin_behind(seed.revision)
+    return machine
+
+
+def merged(replicas: Sequence[unshard.Replica], revision: int, without: tuple[str, ...]) -> Iterator[bytes]:
+    """The blocks of a cluster that is not sharded, and lacks the system rows that begin with one of ``without``."""
+    system = {key: row for key, row in replicas[0].machine.system.items() if not key.startswith((*without, tables.KEY))}
+    system[features.KEY] = Row(str(features.unsharded(replicas[0].machine.feature_level)), revision)
+    return unshard.Merge(replicas).blocks(revision, system)
+
+
+def _replayed(part: Part, records: Iterator[bytes], kind: type[KeyValue]) -> KeyValue:
+    machine = kind.load(islice(records, part.blocks)) if part.blocks else kind()
+    for index, command in enumerate(islice(records, part.entries), part.index - part.entries + 1):
+        if command[0] == REGULAR:
+            machine.apply(index, command[1:])
+    if machine.digest() != part.digest:
+        raise BadBlocks(f"Group {part.group} of the backup comes to the digest {machine.digest()}, not {part.digest}.")
+    return machine

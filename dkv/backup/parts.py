@@ -1,0 +1,230 @@
+"""What a node gives of its replicas to a backup, whichever node makes that.
+
+An excerpt is *pinned* in one step of the loop and fetched afterwards, at the pace of the backup's reader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, closing, suppress
+from typing import Final
+
+import msgspec
+
+from dkv.directory import name_in
+from dkv.errors import Busy, InternalError, NoSpace
+from dkv.kv.sharded.entries import Holding, TxnId
+from dkv.protocol.backup_format import CHUNK_BYTES, Part
+from dkv.protocol.levels import Level
+from dkv.raft.checkpoint import is_seed
+from dkv.raft.contracts import GENESIS, CheckpointCorrupt, DiskFull, GroupId, NodeId
+from dkv.raft.excerpt import Excerpt
+from dkv.raft.host import Host
+from dkv.sharding.local_group import LocalGroup
+from dkv.sharding.routing import Atlas, GroupRequest
+from dkv.sharding.rpc import Request
+from dkv.sharding.tasks import Tasks
+from dkv.store.group import elsewhere
+
+ROW_BYTES: Final = 20
+ID_BYTES: Final = 60
+"""About what a checkpoint takes for a row beside its key and value, and for an answered id."""
+SLACK_BYTES: Final = 1024 * 1024
+"""An excerpt may have twice the size of the state and so much more. Beyond that a checkpoint is written first."""
+LEASE_S: Final = 60.0
+"""Excerpts are let go when their backup has not been heard of for so long, because its node may have died."""
+PINS_MAX: Final = 256
+"""Each keeps a file open. This is enough for four backups of as many groups as there can be."""
+
+ASK_ANOTHER: Final = "No backup was made; try again, or ask another node."
+
+BackupId = tuple[int, int]
+"""The life of the process that makes it (``Calls``), and a number."""
+
+
+class ReadyExcerpt(GroupRequest, frozen=True):
+    """Answered with the node, and the index of the checkpoint that it writes first, or 0 if it is ready. Whoever asks
+    again passes that ``index`` on."""
+
+    index: int = 0
+
+
+class PinExcerpt(GroupRequest, frozen=True):
+    """Answered with ``Pinned``. A sharded group raises ``SlotMoved`` unless its keys are still under the ``hold``."""
+
+    backup: BackupId
+    hold: TxnId | None
+
+
+class FetchExcerpt(GroupRequest, frozen=True):
+    """Answered with the chunk that begins at ``offset``, which is the next one or the last one again."""
+
+    backup: BackupId
+    offset: int
+
+
+class KeepExcerpts(Request, frozen=True):
+    """Renew the backup's lease, or end it."""
+
+    backup: BackupId
+    is_needed: bool
+
+
+class Pinned(msgspec.Struct, frozen=True):
+    """What an excerpt holds."""
+
+    part: Part
+    checkpoint_bytes: int
+    log_bytes: int
+    holding: Holding
+    revision: int
+    term: int
+    keys: int
+    fencing_token: int
+    feature_level: int
+
+
+class _Pin:
+    """``reading`` gives the chunk at ``offset``."""
+
+    def __init__(self, excerpt: Excerpt, chunks: AsyncIterator[bytes], lease: asyncio.TimerHandle) -> None:
+        self.excerpt, self.chunks, self.lease = excerpt, chunks, lease
+        self.offset = -1
+        self.reading: asyncio.Task[bytes] | None = None
+
+    async def next_chunk(self) -> bytes:
+        return await anext(self.chunks, b"")
+
+    def close(self) -> None:
+        self.lease.cancel()
+        if self.reading is not None:
+            self.reading.cancel()
+        self.excerpt.close()
+
+
+class Excerpts:
+    """Serves the requests above."""
+
+    def __init__(self, atlas: Atlas, host: Host, tasks: Tasks) -> None:
+        self._atlas, self._host, self._tasks, self._name = atlas, host, tasks, name_in(atlas.me)
+        self._pins: dict[tuple[BackupId, GroupId], _Pin] = {}
+        atlas.calls.serve(ReadyExcerpt, self._ready)
+        atlas.calls.serve(PinExcerpt, self._pin)
+        atlas.calls.serve(FetchExcerpt, self._fetch)
+        atlas.calls.serve(KeepExcerpts, self._keep)
+
+    def replace_seed(self) -> None:
+        """A restored node writes an ordinary checkpoint as soon as it runs."""
+        replica = self._atlas.home.replica
+        if index := replica.status().checkpoint_index:
+            with suppress(DiskFull), closing(replica.open_checkpoint()) as file:
+                if is_seed(file) and self._host.space.fits(replica.machine.size_bytes):
+                    replica.want_checkpoint(index + 1)
+
+    async def _current(self, group: GroupId, deadline: float) -> LocalGroup:
+        """This node's replica, once it has all that was acknowledged before this call."""
+        local = self._atlas.hosted(group)
+        await local.router.read((), Level.LINEARIZABLE, deadline=deadline)
+        if self._atlas.local.get(group) is not local:
+            raise elsewhere()
+        return local
+
+    async def _ready(self, request: ReadyExcerpt, deadline: float) -> tuple[NodeId, int]:
+        local = await self._current(request.group, deadline)
+        replica, machine, space = local.replica, local.replica.machine, self._host.space
+        index, written = request.index or replica.applied_index, replica.status().checkpoint_index
+        # A checkpoint that finds no room makes the node refuse sets, and a backup must not be the cause of that.
+        has_room = (request.index or space.fits(machine.size_bytes)) and not (replica.lacking_bytes or space.full)
+        if (excerpt := self._open(local)) is not None:
+            excerpt.close()
+            state_bytes = machine.size_bytes + ROW_BYTES * machine.count + ID_BYTES * machine.ids_count
+            is_lean = excerpt.checkpoint_bytes + excerpt.log_bytes <= 2 * state_bytes + SLACK_BYTES
+            if is_lean or written >= index or not has_room:
+                return replica.me, 0
+        elif not has_room:
+            raise NoSpace(f"The disk of {self._name} has no room for another checkpoint. {ASK_ANOTHER}")
+        replica.want_checkpoint(index)
+        self._host.wake(local.id)
+        return replica.me, index
+
+    async def _pin(self, request: PinExcerpt, deadline: float) -> Pinned:
+        local, key = await self._current(request.group, deadline), (request.backup, request.group)
+        machine, index = local.replica.machine, local.replica.applied_index
+        if request.hold not in ((None,) if machine.shard is None else machine.shard.prepared.taken):
+            raise elsewhere()
+        if len(self._pins) >= PINS_MAX:
+            raise Busy(f"{self._name} keeps {PINS_MAX} states for backups already. {ASK_ANOTHER}")
+        if key in self._pins or (excerpt := self._open(local)) is None:
+            raise elsewhere()
+        self._pins[key] = _Pin(excerpt, self._chunks(local, excerpt, index - excerpt.entry_count), self._lease(key))
+        return Pinned(
+            Part(local.id, index, excerpt.block_count, excerpt.entry_count, machine.digest()),
+            excerpt.checkpoint_bytes,
+            excerpt.log_bytes,
+            local.holding,
+            revision=index + local.holding.lift,
+            term=local.replica.term,
+            keys=machine.count,
+            fencing_token=machine.locks.token,
+            feature_level=machine.feature_level,
+        )
+
+    async def _fetch(self, request: FetchExcerpt, deadline: float) -> bytes:
+        pin = self._pins.get((request.backup, request.group))
+        if pin is not None and request.offset > pin.offset:
+            pin.offset, pin.reading = request.offset, self._tasks.spawn(pin.next_chunk())
+        if pin is not None and request.offset == pin.offset and (reading := pin.reading) is not None:
+            await asyncio.wait([reading])
+            if not reading.cancelled():
+                return reading.result()
+        raise Busy(f"{self._name} no longer keeps group {request.group} for this backup. {ASK_ANOTHER}")
+
+    async def _keep(self, request: KeepExcerpts, deadline: float) -> None:
+        for key in [key for key in self._pins if key[0] == request.backup]:
+            if request.is_needed:
+                self._pins[key].lease.cancel()
+                self._pins[key].lease = self._lease(key)
+            else:
+                self._pins.pop(key).close()
+
+    def _lease(self, key: tuple[BackupId, GroupId]) -> asyncio.TimerHandle:
+        return asyncio.get_running_loop().call_later(LEASE_S, lambda: self._pins.pop(key).close())
+
+    def _open(self, local: LocalGroup) -> Excerpt | None:
+        """The state as it is applied now, or None if that takes a newer checkpoint."""
+        replica = local.replica
+        index = replica.status().checkpoint_index
+        entries = replica.applied_since(index or GENESIS[-1].index)
+        if entries is None or replica.has_bad_checkpoint:
+            return None
+        try:
+            with ExitStack() as stack:
+                file = stack.enter_context(closing(replica.open_checkpoint())) if index else None
+                if file is not None and is_seed(file):
+                    return None
+                excerpt = Excerpt(file, entries)
+                stack.pop_all()
+                return excerpt
+        except DiskFull:
+            raise Busy(f"{self._name} has as many files open as it may. {ASK_ANOTHER}") from None
+        except (CheckpointCorrupt, OSError) as error:
+            self._found_damaged(local, index, error)
+            return None
+
+    async def _chunks(self, local: LocalGroup, excerpt: Excerpt, checkpoint_index: int) -> AsyncIterator[bytes]:
+        """What the disk has damaged never gets the backup's own checksum."""
+        try:
+            while excerpt.has_blocks:
+                chunk = await asyncio.to_thread(excerpt.read, CHUNK_BYTES)
+                excerpt.check(chunk)  # In the thread it would wait for the interpreter's lock after each block.
+                yield chunk
+        except (CheckpointCorrupt, OSError) as error:
+            self._found_damaged(local, checkpoint_index, error)
+            raise InternalError(f"{self._name} cannot read its own checkpoint; see its log. {ASK_ANOTHER}") from None
+        for chunk in excerpt.log(CHUNK_BYTES):
+            yield chunk
+
+    def _found_damaged(self, local: LocalGroup, index: int, error: Exception) -> None:
+        local.replica.rewrite_checkpoint(index, error)
+        self._host.wake(local.id)

@@ -1,0 +1,165 @@
+"""Makes a backup while the node runs: an excerpt of each group, from this node's replica where it has one.
+
+Each excerpt is pinned behind a linearizable read, so it holds all that was acknowledged before. Several groups are
+pinned while one transaction holds all of their keys, and each shows in its own state that the hold still stood. So no
+transaction is half done, and no clock is trusted. Home goes first, because its locks and tokens are under no hold: the
+backup is the cluster's state at that moment.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import ExitStack, suppress
+from itertools import count
+from typing import Final
+
+import dkv
+from dkv.backup import unshard
+from dkv.backup.parts import (
+    ASK_ANOTHER,
+    LEASE_S,
+    BackupId,
+    Excerpts,
+    FetchExcerpt,
+    KeepExcerpts,
+    PinExcerpt,
+    Pinned,
+    ReadyExcerpt,
+)
+from dkv.errors import DkvError, LeadershipLost, NoLeader, Outcome, SlotMoved, Timeout
+from dkv.kv.sharded import entries
+from dkv.node.status import Components
+from dkv.protocol import backup_format
+from dkv.protocol.backup_format import PREPARE_S_MAX, Manifest
+from dkv.raft.contracts import GroupId, NodeId
+from dkv.sharding.tasks import outcomes, values
+from dkv.slots import HOME
+from dkv.store.contract import Backup
+from dkv.store.group import elsewhere
+
+LOOK_S: Final = 0.05
+"""Between two looks at a checkpoint that is being written, and between two attempts, which lets writers in."""
+ATTEMPTS_MAX: Final = 10
+"""An attempt fails if a move ends between two of its pins, or if its hold was taken for an orphan."""
+PIN_S: Final = 1.5
+"""A pin takes two round trips. Writers wait meanwhile, so a lost frame soon ends the attempt."""
+FETCH_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0)
+"""For a chunk from another node. A lost frame is asked for again soon, and a slow link still gets its time."""
+RENEW_S: Final = LEASE_S / 6
+
+
+class Backups:
+    """The backups that this node makes, and its part in those of others."""
+
+    def __init__(self, components: Components) -> None:
+        self._components, sharding = components, components.sharding
+        self._atlas, self._commits, self._tasks = sharding.atlas, sharding.commits, sharding.tasks
+        self._calls, self._clock = sharding.calls, sharding.atlas.clock
+        self._numbers = count()
+        Excerpts(self._atlas, components.host, self._tasks).replace_seed()
+
+    async def begin(self, deadline: float) -> Backup:
+        """Each step has as long as there is until ``deadline``, but a checkpoint takes what it needs."""
+        step_s = deadline - self._clock.now()
+        for _ in range(ATTEMPTS_MAX):
+            try:
+                return await self._attempt(step_s)
+            except SlotMoved:
+                await asyncio.sleep(LOOK_S)
+            except DkvError as error:
+                error.outcome = Outcome.NOT_APPLIED
+                raise
+        text = f"The groups could not be held at one moment in {ATTEMPTS_MAX} attempts. {ASK_ANOTHER}"
+        raise Timeout(text, outcome=Outcome.NOT_APPLIED)
+
+    async def _attempt(self, step_s: float) -> Backup:
+        # All groups have answered before any is held, so one without a leader does not stall the writers of the others.
+        nodes = {group: await self._ready(group, step_s) for group in sorted(self._atlas.table.groups)}
+        backup, keepers = (self._calls.life, next(self._numbers)), set(nodes.values())
+        with ExitStack() as stack:
+            stack.callback(lambda: self._tasks.spawn(self._tell(keepers, KeepExcerpts(backup, is_needed=False))))
+            stack.callback(self._tasks.spawn(self._renew(backup, keepers)).cancel)
+            pins = await self._cut(backup, nodes, self._clock.now() + step_s)
+            manifest = self._describe(pins)
+            chunks = backup_format.encode(manifest, self._chunks(backup, nodes, pins))
+            return Backup(manifest.revision, backup_format.size_of(manifest), chunks, stack.pop_all().close)
+
+    async def _ready(self, group: GroupId, step_s: float) -> NodeId:
+        """The node whose replica of the group goes into the backup."""
+        now, answer = self._clock.now, tuple[NodeId, int]
+        give_up = now() + PREPARE_S_MAX
+        if group == HOME:
+            node, index = await self._calls.ask(self._atlas.me, ReadyExcerpt(group), answer, now() + step_s)
+        else:
+            node, index = await self._atlas.ask(ReadyExcerpt(group), answer, now() + step_s, repeats=True, nearby=True)
+        while index:
+            if now() > give_up:
+                raise Timeout(f"Group {group} was not written down within {PREPARE_S_MAX:g} s. {ASK_ANOTHER}")
+            await asyncio.sleep(LOOK_S)
+            _, index = await self._calls.ask(node, ReadyExcerpt(group, index), answer, now() + step_s)
+        return node
+
+    async def _cut(self, backup: BackupId, nodes: Mapping[GroupId, NodeId], deadline: float) -> dict[GroupId, Pinned]:
+        """Raises ``SlotMoved`` unless the pins are one state of all keys."""
+
+        async def pin(group: GroupId, hold: entries.TxnId | None) -> Pinned:
+            with suppress(Timeout):
+                request = PinExcerpt(group, backup, hold)
+                return await self._calls.ask(nodes[group], request, Pinned, self._clock.now() + PIN_S)
+            raise elsewhere()
+
+        if not self._atlas.table.version:
+            return {HOME: await pin(HOME, None)}
+        async with self._commits.holding(dict.fromkeys(nodes, entries.Part(held_prefix="")), deadline) as hold:
+            pins = {HOME: await pin(HOME, hold)}
+            pins |= values(await outcomes({group: pin(group, hold) for group in nodes if group != HOME}))
+        await self._atlas.confirm(deadline)  # A group that was founded meanwhile was not held.
+        holdings = {group: each.holding for group, each in pins.items()}
+        if self._atlas.table.groups.keys() != pins.keys() or not unshard.has_each_slot_once(holdings):
+            raise elsewhere()
+        return pins
+
+    def _describe(self, pins: Mapping[GroupId, Pinned]) -> Manifest:
+        return Manifest(
+            cluster=self._components.cluster,
+            node=self._components.directory.me.name,
+            version=dkv.__version__,
+            created_ms=self._components.wall_ms(),
+            revision=max(each.revision for each in pins.values()),
+            keys=sum(each.keys for each in pins.values()),
+            feature_level=pins[HOME].feature_level,
+            checkpoint_bytes=sum(each.checkpoint_bytes for each in pins.values()),
+            log_bytes=sum(each.log_bytes for each in pins.values()),
+            term=pins[HOME].term,
+            fencing_token=pins[HOME].fencing_token,
+            parts=tuple(each.part for each in pins.values()),
+        )
+
+    async def _chunks(
+        self, backup: BackupId, nodes: Mapping[GroupId, NodeId], pins: Mapping[GroupId, Pinned]
+    ) -> AsyncIterator[bytes]:
+        for group, pinned in pins.items():
+            offset, size_bytes = 0, pinned.checkpoint_bytes + pinned.log_bytes
+            while offset < size_bytes and (
+                chunk := await self._fetch(nodes[group], FetchExcerpt(group, backup, offset))
+            ):
+                offset += len(chunk)
+                yield chunk
+            assert offset == size_bytes, f"the excerpt of group {group} has {offset} bytes instead of {size_bytes}"
+
+    async def _fetch(self, node: NodeId, request: FetchExcerpt) -> bytes:
+        for timeout_s in FETCH_TIMEOUTS_S[:-1]:
+            with suppress(Timeout, LeadershipLost, NoLeader):
+                return await self._calls.ask(node, request, bytes, self._clock.now() + timeout_s)
+            await asyncio.sleep(timeout_s / 4)  # A link that has ended is dialled again meanwhile.
+        return await self._calls.ask(node, request, bytes, self._clock.now() + FETCH_TIMEOUTS_S[-1])
+
+    async def _renew(self, backup: BackupId, nodes: Collection[NodeId]) -> None:
+        while True:
+            await asyncio.sleep(RENEW_S)
+            await self._tell(nodes, KeepExcerpts(backup, is_needed=True))
+
+    async def _tell(self, nodes: Collection[NodeId], request: KeepExcerpts) -> None:
+        deadline = self._clock.now() + RENEW_S
+        await outcomes({node: self._calls.ask(node, request, type(None), deadline) for node in nodes})

@@ -1,0 +1,226 @@
+"""Makes one unsharded state of the states of several groups.
+
+Those of a backup are of one moment. Those that survivors have are not: a group may be missing, and a slot may be in two
+groups, or on its way. Each slot is taken from the group that owned it last, by the epochs of the moves.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from dkv.kv import blocks
+from dkv.kv.commands import FINGERPRINT_BYTES, SYSTEM_PREFIX, Batch, Id, Row, encode_batch
+from dkv.kv.digest import DIGEST_BYTES, digest_hex, hash_part, number
+from dkv.kv.idempotency import IDS_MAX
+from dkv.kv.rows import Rows
+from dkv.kv.sharded import votes
+from dkv.kv.sharded.entries import Branch, Finish, Holding, Phase, Placed, Record, Stand, TxnId, Verdict, command_of
+from dkv.kv.state_machine import KeyValue
+from dkv.kv.structs import Group
+from dkv.slots import HOME, SLOTS, slot_of
+
+FINISH_GAP: Final = 500_000_000
+"""A transaction that is finished here must not get a revision which the old cluster went on to give to another value.
+This is half the way to the new cluster's first revision."""
+
+_decode_ids: Final = msgspec.msgpack.Decoder(Group).decode
+
+
+class Replica(NamedTuple):
+    """One copy of a group's state."""
+
+    group: int
+    machine: KeyValue
+
+    @property
+    def holding(self) -> Holding:
+        if self.machine.shard is not None:
+            return self.machine.shard.handoff.holding
+        return Holding(b"\x01" * SLOTS) if self.group == HOME else Holding()
+
+    @property
+    def records(self) -> Mapping[TxnId, Record]:
+        return {} if self.machine.shard is None else self.machine.shard.prepared.records
+
+
+class Endings(NamedTuple):
+    """How many prepared transactions ended how. A ``doubtful`` one may show in some groups and not in others."""
+
+    committed: int = 0
+    aborted: int = 0
+    doubtful: int = 0
+
+
+def recency(holding: Holding, slot: int) -> tuple[int, int] | None:
+    """Greater for a later owner of the slot. None if the group does not have all of its keys."""
+    if holding.phase is Phase.DONE or slot not in holding.slots:
+        return (holding.epoch, 2) if holding.owned[slot] else None
+    if holding.phase is Phase.ARRIVING or holding.is_dropping:
+        return None
+    return holding.epoch, holding.phase is Phase.FROZEN
+
+
+def holder(replicas: Sequence[Replica], slot: int) -> Replica | None:
+    """Who has the newest whole copy of the slot. Of one group's replicas the newer ones come first."""
+    found: dict[int, tuple[tuple[int, int], Replica]] = {}
+    for replica in replicas:
+        if (rank := recency(replica.holding, slot)) is not None:
+            found.setdefault(replica.group, (rank, replica))
+    return max(found.values(), key=lambda each: each[0])[1] if found else None
+
+
+def has_each_slot_once(holdings: Mapping[int, Holding]) -> bool:
+    """Whether each slot has one owner among these groups, or is frozen and whole while its target still waits."""
+    counts = [sum(column) for column in zip(*(holding.owned for holding in holdings.values()), strict=True)]
+    for source in holdings.values():
+        target = holdings.get(source.partner, Holding())
+        is_awaited = (target.epoch, target.phase) == (source.epoch, Phase.ARRIVING)
+        if source.phase is Phase.FROZEN and not source.is_dropping and is_awaited:
+            for slot in source.slots:
+                counts[slot] += 1
+    return set(counts) == {1}
+
+
+def _remains(replicas: Sequence[Replica], slot: int) -> list[Replica]:
+    """Who has some keys of a slot that nobody has whole, the newest first."""
+    moving = [each for each in replicas if each.holding.phase is not Phase.DONE and slot in each.holding.slots]
+    return sorted(moving, key=lambda each: (-each.holding.epoch, each.holding.phase is Phase.ARRIVING))
+
+
+def end_transactions(replicas: Sequence[Replica]) -> Endings:
+    """Finish what is prepared in these machines. A part that only holds keys for a reader needs no end."""
+    pending = {
+        txn: record.groups
+        for replica in replicas
+        for txn, record in replica.records.items()
+        if record.part is not None and (record.part.commands() or record.part.anchor)
+    }
+    committed = doubtful = 0
+    first_indexes = [replica.machine.applied_index + FINISH_GAP for replica in replicas]
+    for count, (txn, groups) in enumerate(pending.items()):
+        verdict, is_certain = _verdict(replicas, txn, groups)
+        committed += is_certain and verdict.branch is not Branch.NONE
+        doubtful += not is_certain
+        voters = [(each, first) for each, first in zip(replicas, first_indexes, strict=True) if txn in each.records]
+        results: dict[int, Placed] = {}
+        for (group, machine), first in sorted(voters, key=lambda voter: voter[0].records[txn].vote.is_anchor):
+            assert machine.shard is not None, f"a vote on {txn} in a state that is not sharded"
+            records = machine.shard.prepared.records
+            if records[txn].part is not None:
+                others = [result for other, placed in results.items() if other != group for result in placed]
+                step = command_of(Finish(txn, verdict, others))
+                machine.apply(first + count, encode_batch(Batch(machine.clock_ms, [step])))
+            results.setdefault(group, records[txn].results)
+    return Endings(committed, len(pending) - committed - doubtful, doubtful)
+
+
+def _verdict(replicas: Sequence[Replica], txn: TxnId, groups: list[int]) -> tuple[Verdict, bool]:
+    """The verdict, and whether all groups will agree with it. Without all votes nothing is committed anew."""
+    shards = {replica.group: replica.machine.shard for replica in reversed(replicas)}
+    cast = [None if (shard := shards.get(group)) is None else shard.prepared.vote_on(txn) for group in groups]
+    known = [vote for vote in cast if vote is not None]
+    for replica in replicas:
+        if txn in replica.records and (verdict := replica.records[txn].verdict) is not None:
+            return verdict, verdict.branch is Branch.NONE or len(known) == len(groups)
+    # A group that has forgotten the transaction may have committed it. One that never voted has not.
+    is_certain = shards.keys() >= set(groups) and all(vote.stand is not Stand.FORGOTTEN for vote in known)
+    is_refused = any(vote.stand in (Stand.BLOCKED, Stand.ELSEWHERE) for vote in known)
+    return votes.verdict_of(known) if len(known) == len(groups) else Verdict(Branch.NONE), is_certain or is_refused
+
+
+class Merge:
+    """``replicas`` begins with the newest of home, whose clock, locks and system rows the merged state has."""
+
+    def __init__(self, replicas: Sequence[Replica]) -> None:
+        assert replicas[0].group == HOME, f"group {replicas[0].group} stands in the place of home"
+        self._replicas, self._home = replicas, replicas[0].machine
+        self._sources = [
+            _remains(replicas, slot) if (whole := holder(replicas, slot)) is None else [whole] for slot in range(SLOTS)
+        ]
+
+    def count(self) -> int:
+        """The keys of users, as ``KeyValue.count`` has them."""
+        return sum(map(self._count, self._replicas))
+
+    def _count(self, replica: Replica) -> int:
+        taken = bytes(replica in sources for sources in self._sources)
+        if replica.holding.phase is Phase.DONE and taken == replica.holding.owned:
+            return replica.machine.count
+        frozen = map(blocks.decode, replica.machine.freeze())
+        return sum(len(self._taken(replica, each.records)) for each in frozen if isinstance(each, blocks.RowsBlock))
+
+    def blocks(self, index: int, system: Mapping[str, Row]) -> Iterator[bytes]:
+        """The state as of ``index``, with these rows of dkv's own. It uses the machines up, to save memory."""
+        home, ids = self._home, list[list[bytes]]()
+        digest, rows = hash_part(blocks.encode(home.clock_ms)) + home.locks.digest, 0
+        yield blocks.encode(blocks.Meta(blocks.FORMAT, index, home.clock_ms))
+        yield from blocks.locks_blocks(home.locks)
+        for records in filter(None, self._rows(system, ids)):
+            digest += sum([number(record[:DIGEST_BYTES]) for record in records.values()])
+            rows += len(records)
+            yield from blocks.rows_blocks([records])
+        groups, ids_count = self._newest_ids(ids)
+        yield from blocks.ids_blocks(groups)
+        digest += sum(map(hash_part, groups))
+        yield blocks.encode(blocks.End(rows - len(system), len(system), ids_count, digest_hex(digest)))
+
+    def _rows(self, system: Mapping[str, Row], ids: list[list[bytes]]) -> Iterator[dict[str, bytes]]:
+        """On the way this collects each replica's groups of ids in ``ids``."""
+        yield _records(system)
+        shared = {each for sources in self._sources for each in sources[:-1]}
+        for replica in self._replicas:
+            ids.append([])
+            for block in map(blocks.decode, replica.machine.freeze()):
+                if isinstance(block, blocks.RowsBlock):
+                    yield self._taken(replica, block.records)
+                elif isinstance(block, blocks.IdsBlock):
+                    ids[-1] += block.groups
+            if replica not in shared:
+                for _ in replica.machine.retire():
+                    pass
+
+    def _taken(self, replica: Replica, records: dict[str, bytes]) -> dict[str, bytes]:
+        """Those that the merged state has from this replica, with the time that they have left on home's clock."""
+        machine, taken, mortal = replica.machine, {}, {}
+        for key, record in records.items():
+            for source in () if key.startswith(SYSTEM_PREFIX) else self._sources[slot_of(key)]:
+                if (row := source.machine.get(key)) is None:
+                    continue
+                if source is replica and row.expires_ms:
+                    mortal[key] = replace(row, expires_ms=row.expires_ms - machine.clock_ms + self._home.clock_ms)
+                elif source is replica:
+                    taken[key] = record
+                break
+        return taken | _records(mortal) if mortal else taken
+
+    def _newest_ids(self, ids: list[list[bytes]]) -> tuple[list[bytes], int]:
+        """As many as one group remembers, oldest first, and their number. Their indexes only keep that order."""
+        seen: set[Id] = set()
+        kept: list[bytes] = []
+        for group in heapq.merge(*map(self._ids_of, self._replicas, ids), key=lambda group: -group.time_ms):
+            if len(seen) + len(group.answers) > IDS_MAX:
+                break
+            if answers := [answer for answer in group.answers if answer.id not in seen]:
+                seen.update(answer.id for answer in answers)
+                kept.append(blocks.encode(Group(IDS_MAX - len(kept), group.time_ms, answers)))
+        return kept[::-1], len(seen)
+
+    def _ids_of(self, replica: Replica, groups: list[bytes]) -> Iterator[Group]:
+        """Newest first. Home also answers for locks and deleted prefixes, whatever their slots."""
+        is_home, shift_ms = replica.machine is self._home, self._home.clock_ms - replica.machine.clock_ms
+        slots = {slot for slot, sources in enumerate(self._sources) if is_home or replica in sources}
+        for group in map(_decode_ids, reversed(groups)):
+            answers = [each for each in group.answers if slots.issuperset(each.fingerprint[FINGERPRINT_BYTES:])]
+            yield Group(group.index, group.time_ms + shift_ms, answers)
+
+
+def _records(rows: Mapping[str, Row]) -> dict[str, bytes]:
+    encoder = Rows()
+    for key, row in rows.items():
+        encoder.adopt(key, row)
+    return dict(encoder.records())

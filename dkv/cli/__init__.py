@@ -1,0 +1,1 @@
+"""The command ``dkv``: ``main`` has ``serve``, and each other file has one group of commands."""

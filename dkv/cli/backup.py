@@ -1,0 +1,144 @@
+"""The command ``dkv backup``: the whole state of a running cluster, in one file or through a pipe."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stdout
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO, Final
+
+import click
+
+from dkv.cli.commands import Options, client_command, complain, visible
+from dkv.cli.download import Download, Unsaved
+from dkv.errors import ClientExit, DkvError
+from dkv.protocol import backup_format
+from dkv.protocol.backup_format import BadBackup, Checked
+
+PROGRESS_S: Final = 0.1
+"""Between two counts on a terminal."""
+
+
+def backup_commands() -> list[click.Command]:
+    """For ``dkv`` to attach."""
+    return [_backup]
+
+
+def keys_text(count: int) -> str:
+    return "1 key" if count == 1 else f"{count:,} keys"
+
+
+def path_or_pipe(argument: str) -> Path | None:
+    """None for ``-``. This is decided on the text, because ``Path`` makes ``-`` of the file ``./-`` as well."""
+    return None if argument == "-" else Path(argument)
+
+
+@contextmanager
+def reading(file: Path | None) -> Iterator[BinaryIO]:
+    """A backup's bytes; for None, standard input. Raises ``OSError`` or ``click.UsageError``."""
+    if file is not None:
+        with file.open("rb") as source:
+            yield source
+    elif sys.stdin is None or sys.stdin.isatty():
+        raise click.UsageError("standard input is closed or a terminal: pipe a backup in, or name its file")
+    else:
+        yield sys.stdin.buffer
+
+
+class StatusLine:
+    """One line on standard error that says how far the work is. It is shown only on a terminal."""
+
+    def __init__(self) -> None:
+        self._is_shown = sys.stderr is not None and sys.stderr.isatty()
+        self._counted_at = float("-inf")
+
+    def say(self, text: str) -> None:
+        if self._is_shown:
+            click.echo(f"\r\x1b[K{visible(text)}", err=True, nl=False)
+
+    def count(self, verb: str, done: int, total: int) -> None:
+        if time.monotonic() - self._counted_at >= PROGRESS_S:
+            self._counted_at = time.monotonic()
+            self.say(f"{verb}: {min(100, 100 * done // max(1, total))} %")
+
+
+@contextmanager
+def working() -> Iterator[StatusLine]:
+    """Long work on files. SIGTERM ends it as Ctrl-C does, so that what is half written is removed."""
+    line, before = StatusLine(), signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        yield line
+    finally:
+        signal.signal(signal.SIGTERM, before)
+        line.say("")
+
+
+@client_command("backup")
+@click.argument("file", type=click.Path(dir_okay=False, readable=False, allow_dash=True))
+@click.option("--check", is_flag=True, help="Only read FILE, and say whether it is whole. No node is asked.")
+@click.option("--direct", is_flag=True, help="Ask --nodes in their order, and look for no follower.")
+def _backup(options: Options, file: str, check: bool, direct: bool) -> None:
+    """Save the state of a running cluster in FILE, for "dkv restore".
+
+    FILE holds all that was acknowledged before the command began. It gets its name only when it is whole, checked and
+    on disk, so an earlier FILE outlives a failure. A follower makes it, or else any other node. Without --timeout the
+    command waits for as long as that node works. Where the cluster asks for tokens, it takes an admin's.
+
+    FILE "-" is standard output, and with --check standard input. What a failure leaves in a pipe is cut short, so
+    --check and "dkv restore" refuse it.
+
+    \b
+    Examples:
+      dkv backup monday.backup
+      dkv backup --check monday.backup
+      dkv backup - | gzip > monday.backup.gz
+    """
+    path = path_or_pipe(file)
+    checked = _check(path) if check else _save(options, path, direct)
+    manifest, name = checked.manifest, path or ("standard input" if check else "standard output")
+    with redirect_stdout(sys.stdout if path or check else sys.stderr):
+        options.say(
+            f"ok, {name} holds {keys_text(manifest.keys)} at revision {manifest.revision} "
+            f"({checked.size_bytes:,} bytes), from {manifest.node} of cluster {manifest.cluster} at {manifest.created}",
+            {"file": click.format_filename(path or file), **checked.document()},
+        )
+
+
+def _check(file: Path | None) -> Checked:
+    name = file or "standard input"
+    try:
+        with working() as line, reading(file) as source:
+            return backup_format.Reader(source.read).check(partial(line.count, "checking"))
+    except OSError as error:
+        complain(f"{name} cannot be read: {error.strerror}.")
+    except BadBackup as error:
+        complain(f"{name} cannot be restored, because {error}.")
+    raise click.exceptions.Exit(ClientExit.REFUSED)
+
+
+def _save(options: Options, file: Path | None, direct: bool) -> Checked:
+    if file is None and sys.stdout is not None and sys.stdout.isatty():
+        raise click.UsageError("a backup is binary, and standard output is a terminal: redirect it, or name a file")
+    if file is not None and os.path.exists(file) and not os.path.isfile(file):
+        raise click.UsageError(f"{file} is no ordinary file. For a pipe, give - and redirect it; nothing was saved")
+
+    def failed(error: DkvError) -> None:
+        line.say("")
+        complain(f"trying again after {error.node} failed: {error.message}")
+
+    try:
+        with working() as line:
+            return Download(
+                options,
+                waiting=lambda node: line.say(f"{node} prepares the backup"),
+                progress=partial(line.count, "receiving"),
+                failed=failed,
+            ).save(file and Path(os.path.realpath(file)), direct=direct)
+    except Unsaved as error:
+        complain(f"{file or 'standard output'} cannot be written: {error}. No backup was saved.")
+        raise click.exceptions.Exit(ClientExit.UNWRITTEN) from error

@@ -1,0 +1,135 @@
+"""The command ``dkv certs``: certificates to begin with, and their renewal."""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import re
+import tempfile
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from dkv.cli.commands import complain, explained, print_line, print_rows
+from dkv.errors import ClientExit, StartupError, exit_codes
+from dkv.runtime import linux
+from dkv.runtime.certificates import Certificates, Unfit
+
+if TYPE_CHECKING:
+    from dkv.cli.authority import Pair
+
+_NODE: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
+_HOST: Final = re.compile(r"(\*\.)?[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
+DAYS_MAX: Final = 3650
+
+
+def certs_commands() -> list[click.Command]:
+    """For ``dkv`` to attach."""
+    return [_certs]
+
+
+def _parse_nodes(context: click.Context, parameter: click.Parameter, texts: Sequence[str]) -> dict[str, list[str]]:
+    nodes: dict[str, list[str]] = {}
+    for text in texts:
+        name, _, hosts = text.partition("=")
+        if not _NODE.fullmatch(name):
+            raise click.BadParameter(f"{name!r} is no node's --id; a host goes behind one, as in n1=db1.example.")
+        if name == "ca" or name.endswith("-key"):
+            raise click.BadParameter(f"{name}.pem would be taken for the authority or a key; choose another name.")
+        nodes.setdefault(name, []).extend(_parse_host(host) for host in hosts.split(",") if host)
+    return nodes
+
+
+def _parse_host(text: str) -> str:
+    try:
+        return text if _HOST.fullmatch(text) else str(ipaddress.ip_address(text.strip("[]")))
+    except ValueError:
+        raise click.BadParameter(f"{text!r} is neither a host's name nor an IP address; leave ports out.") from None
+
+
+@click.command("certs", epilog=exit_codes("dkv"))
+@click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
+@click.argument("nodes", metavar="NAME[=HOST,...]...", nargs=-1, required=True, callback=_parse_nodes)
+@click.option("--days", type=float, default=365, metavar="DAYS", help="How long they are valid. [365]")
+def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None:
+    """Make a certificate for each node, and the authority that signs them.
+
+    NAME is the node's --id, and the HOSTs are the names and addresses by which clients reach it; loopback is always
+    among them. An authority that DIR has already is used again, so the same command renews certificates or adds a node.
+    That authority may be another tool's, also an intermediate: put it there as ca.pem and ca-key.pem.
+
+    \b
+    Examples:
+      dkv certs tls n1 n2 n3
+      dkv certs tls n1=db1.example,192.0.2.1 n2=db2.example --days 90
+    """
+    if not 0 < days <= DAYS_MAX:
+        raise click.BadParameter(f"expected a number above 0, at most {DAYS_MAX}.", param_hint="'--days'")
+    try:
+        pairs = _issue(directory, nodes, days)
+    except (OSError, ValueError) as error:
+        complain(f"{directory}: {error}. Mend that and run this again, or begin in an empty directory.")
+        raise click.exceptions.Exit(ClientExit.REFUSED) from None
+    rows = [
+        {
+            "node": name,
+            "--tls-cert": str(directory / f"{name}.pem"),
+            "--tls-key": str(directory / f"{name}-key.pem"),
+            "valid until": f"{pair.ends:%Y-%m-%d %H:%M} UTC",
+            "hosts": ", ".join([*nodes[name], "loopback"]),
+        }
+        for name, pair in pairs.items()
+    ]
+    with explained():
+        print_rows(rows, color=False)
+        print_line(
+            f"Nodes and clients get --tls-ca {directory / 'ca.pem'}. Keep {directory / 'ca-key.pem'} to yourself."
+        )
+
+
+def _issue(directory: Path, nodes: Mapping[str, list[str]], days: float) -> dict[str, Pair]:
+    from dkv.cli.authority import Authority, new_authority  # No other command should pay for this import.
+
+    now, files = datetime.now(UTC), (directory / "ca.pem", directory / "ca-key.pem")
+    directory.mkdir(parents=True, exist_ok=True)
+    if not any(path.exists() for path in files):
+        write_pair(directory, "ca", new_authority(now))
+    try:
+        authority = Authority(*(path.read_bytes() for path in files))
+        pairs = {name: authority.issue(name, hosts, now, days) for name, hosts in nodes.items()}
+        _try_out(pairs, files[0])
+    except (OSError, StartupError, ValueError) as error:
+        why = error.why if isinstance(error, Unfit) else str(error).rstrip(".")
+        raise ValueError(f"ca.pem and ca-key.pem cannot sign, so nothing was written: {why}") from None
+    for name, pair in pairs.items():
+        write_pair(directory, name, pair)
+    return pairs
+
+
+def _try_out(pairs: Mapping[str, Pair], ca: Path) -> None:
+    """Loads each pair as its node would, since another tool's authority may forbid what was signed. Raises
+    ``StartupError``."""
+    with tempfile.TemporaryDirectory(dir=ca.parent, prefix=".trial.") as folder:
+        cert, key = Path(folder, "certificate.pem"), Path(folder, "key.pem")
+        for name, pair in pairs.items():
+            cert.write_bytes(pair.certificate)
+            key.write_bytes(pair.key)
+            Certificates(cert, key, ca, name)
+
+
+def write_pair(directory: Path, name: str, pair: Pair) -> None:
+    """Each file appears whole, and a key is never readable for others."""
+    for file_name, content, mode in ((f"{name}-key.pem", pair.key, 0o600), (f"{name}.pem", pair.certificate, 0o644)):
+        descriptor, partial = tempfile.mkstemp(dir=directory, prefix=f".{file_name}.")
+        try:
+            with open(descriptor, "wb") as file:
+                file.write(content)
+                file.flush()
+                os.fchmod(descriptor, mode)
+                linux.sync(descriptor)
+            os.replace(partial, directory / file_name)
+        finally:
+            Path(partial).unlink(missing_ok=True)

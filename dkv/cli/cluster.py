@@ -1,0 +1,201 @@
+"""The commands of ``dkv`` that look at the cluster or change its members."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from typing import Any
+
+import click
+
+from dkv.cli.commands import Options, client_command, exit_code, print_line, rows_of
+from dkv.cli.shards import shard_commands
+from dkv.cli.tolerance import ask_tolerance
+from dkv.client.retry import Retry
+from dkv.errors import DkvError
+from dkv.runtime.memory import format_size
+
+STATUS_COLUMNS = frozenset(
+    {
+        "node",
+        "id",
+        "role",
+        "leads",
+        "term",
+        "gossip",
+        "commit_index",
+        "applied_index",
+        "keys",
+        "memory",
+        "version",
+        "phase",
+        "uptime_s",
+        "pid",
+        "error",
+    }
+)
+"""What fits on a line of ``/status``; ``-o json`` has all of it."""
+
+
+def cluster_commands() -> list[click.Command]:
+    """For ``dkv`` to attach."""
+    return [_status, _nodes, _leader, _leave, _remove, _transfer, *shard_commands()]
+
+
+def member_rows(nodes: Any) -> list[dict[str, Any]]:
+    """``/nodes``: each member with gossip's word for it, then whom gossip alone knows."""
+    members = [_with_gossip(row, lambda gossip: gossip.get("status")) | _told(row) for row in rows_of(nodes)]
+    others = nodes.get("others", []) if isinstance(nodes, dict) else []
+    return members + [{"id": other.get("name"), "gossip": other.get("status")} for other in others]
+
+
+def status_rows(answers: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """``/status`` of several nodes: gossip as "4 alive, 1 failed"."""
+    return [
+        _with_gossip(row, lambda gossip: _counted(gossip.get("members", {}))) | _memory(row) | _leads(row)
+        for row in answers
+    ]
+
+
+def remarks(answers: Iterable[Mapping[str, Any]]) -> list[str]:
+    """What stands below the table of ``/status``: each trouble, and the members' versions if they differ."""
+    lines: list[str] = []
+    heard: dict[str, str] = {}
+    own: dict[str, str] = {}
+    for answer in answers:
+        lines += [f"{trouble['code']}: {trouble['message']}" for trouble in answer.get("troubles", ())]
+        heard |= {name: version for name, version in answer.get("versions", {}).items() if version}
+        if "version" in answer:
+            own[answer["id"]] = answer["version"]
+    runners: dict[str, list[str]] = {}
+    for name, version in sorted((heard | own).items()):
+        runners.setdefault(version, []).append(name)
+    if len(runners) > 1:
+        lines.append("versions differ: " + "; ".join(f"{each} at {', '.join(at)}" for each, at in runners.items()))
+    return lines
+
+
+def _told(member: Mapping[str, Any]) -> dict[str, str]:
+    """What a member says of itself in gossip. Older versions say less."""
+    gossip = member.get("gossip") or {}
+    told = {"version": gossip["version"]} if gossip.get("version") else {}
+    if limit_bytes := gossip.get("state_bytes_max"):
+        told["memory_max"] = format_size(limit_bytes)
+    return told
+
+
+def _leads(answer: Mapping[str, Any]) -> dict[str, str]:
+    """In a sharded cluster ``role`` is only that in the home group."""
+    if len(groups := answer.get("groups", ())) <= 1:
+        return {}
+    return {"leads": f"{sum(group['role'] == 'leader' for group in groups)} of {len(groups)}"}
+
+
+def _memory(answer: Mapping[str, Any]) -> dict[str, str]:
+    if (memory := answer.get("memory")) is None:
+        return {}
+    return {"memory": f"{100 * memory['used_bytes'] // memory['limit_bytes']}% of {format_size(memory['limit_bytes'])}"}
+
+
+def _with_gossip(row: Mapping[str, Any], shown: Callable[[Any], Any]) -> dict[str, Any]:
+    gossip = row.get("gossip")
+    return {**row, "gossip": shown(gossip)} if isinstance(gossip, dict) else dict(row)
+
+
+def _counted(members: Mapping[str, int]) -> str:
+    return ", ".join(f"{count} {status}" for status, count in members.items() if count)
+
+
+@client_command("status")
+def _status(options: Options) -> None:
+    """Show each of --nodes as it sees itself: role, indices, memory, version, troubles; and what the cluster can lose.
+
+    \b
+    Example:
+      dkv status -n 127.0.0.1:30001,127.0.0.1:30002,127.0.0.1:30003
+    """
+    rows: list[dict[str, Any]] = []
+    errors: list[DkvError] = []
+    with options.client(retry=Retry(max_attempts=1)) as client:
+        for node in options.nodes:
+            try:
+                rows.append({"node": node, **client.status(node)})
+            except DkvError as error:
+                errors.append(error)
+                rows.append({"node": node, "error": error.message})
+    options.show(rows, rows=status_rows, only=STATUS_COLUMNS)
+    if not options.json:
+        for line in remarks(rows):
+            print_line(line)
+        if members := [row for row in rows if row.get("voters")]:
+            witness = max(members, key=lambda row: row.get("role") == "leader")["node"]
+            with replace(options, nodes=[witness]).client(retry=Retry(max_attempts=1)) as client:
+                print_line(ask_tolerance(client))
+    if len(errors) == len(rows):
+        raise click.exceptions.Exit(max(exit_code(error) for error in errors))
+
+
+@client_command("nodes")
+def _nodes(options: Options) -> None:
+    """List the members and voters of the cluster, as one node sees them, with versions and limits on memory.
+
+    \b
+    Example:
+      dkv nodes -o json
+    """
+    with options.client() as client:
+        nodes = client.nodes()
+        options.show(nodes, rows=member_rows)
+        if not options.json and "voters" in nodes:
+            print_line(ask_tolerance(client))
+
+
+@client_command("leader")
+def _leader(options: Options) -> None:
+    """Say who leads.
+
+    \b
+    Example:
+      dkv leader
+    """
+    with options.client() as client:
+        options.show(client.leader())
+
+
+@client_command("leave")
+@click.argument("name")
+def _leave(options: Options, name: str) -> None:
+    """Let the node NAME leave the cluster in order. It must be alive; for a dead one see "dkv remove".
+
+    \b
+    Example:
+      dkv leave n4
+    """
+    with options.changing() as client:
+        options.say(f"ok, {name} leaves", client.leave(name, timeout=options.change_timeout))
+
+
+@client_command("remove")
+@click.argument("name")
+def _remove(options: Options, name: str) -> None:
+    """Take the node NAME, which may be dead, out of the cluster: it counts towards no quorum any more.
+
+    \b
+    Example:
+      dkv remove n4
+    """
+    with options.changing() as client:
+        options.say(f"ok, {name} is removed", client.remove(name, timeout=options.change_timeout))
+
+
+@client_command("transfer")
+@click.argument("name", required=False)
+def _transfer(options: Options, name: str | None) -> None:
+    """Hand the leadership to the node NAME, or to the one that is furthest.
+
+    \b
+    Example:
+      dkv transfer n2
+    """
+    with options.changing() as client:
+        options.say("ok, the leadership is handed over", client.transfer(name, timeout=options.change_timeout))

@@ -1,0 +1,586 @@
+"""The ``dkv`` program as a client: one command an operation, over ``sync.Client``."""
+
+from __future__ import annotations
+
+import codecs
+import errno
+import io
+import os
+import re
+import ssl
+import sys
+from base64 import b64encode
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import update_wrapper
+from typing import Any, Concatenate, ParamSpec
+
+import click
+import msgspec
+from click.core import ParameterSource
+from rich.box import SIMPLE_HEAD
+from rich.cells import cell_len
+from rich.console import Console
+from rich.table import Table
+from rich.text import Text
+
+from dkv.client import arguments
+from dkv.client.calls import CHANGE_TIMEOUT_S
+from dkv.client.dialling import tls_for
+from dkv.client.nodes import parse_addresses
+from dkv.client.retry import Retry
+from dkv.client.sync import Client
+from dkv.errors import ClientExit, DkvError, Timeout, UnknownOutcome, Unreachable, exit_codes
+from dkv.protocol.auth import first_token_in
+from dkv.runtime.certificates import explain
+
+# What the commands print: answers of nodes as text for people, in tables that line up whatever fields a node of
+# another version adds; values as they are.
+#
+# Law: what users or nodes wrote never steers the terminal, and what was not written is never passed over in silence.
+
+
+FIRST_COLUMNS = (
+    "key",
+    "slot",
+    "group",
+    "node",
+    "name",
+    "id",
+    "identity",
+    "role",
+    "leads",
+    "status",
+    "term",
+    "leader",
+    "rest",
+    "raft",
+)
+"""What a person looks for comes first; the rest follows in the order of the answer."""
+
+SPARE_COLUMNS = ("pid", "uptime_s", "phase", "keys", "commit_index", "identity", "raft")
+"""Left out first, in this order, where the screen is too narrow for all."""
+
+KEPT_COLUMNS = frozenset({"node", "name", "id", "role", "rest", "error"})
+"""Never left out."""
+
+SENTENCES = frozenset({"error"})
+"""Columns that may be folded; addresses, names and numbers stay whole."""
+
+SENTENCE_WIDTH = 30
+
+PIPE_WIDTH = 10_000
+"""A pipe has no width of its own: there nothing is cut or folded."""
+
+_HIDDEN = (
+    "\\x00-\\x1f\\x7f-\\x9f\\xad\\u061c\\u180e\\u200b\\u200e\\u200f\\u2028-\\u202e\\u2060-\\u206f\\ud800-\\udfff\\ufeff\\ufff9-\\ufffb"
+    "\\U000e0000-\\U000e007f"
+)
+"""Characters that steer a terminal, turn the direction of writing round, or cannot be seen. Those that join letters and
+pictures (U+200C, U+200D) are not among them.
+"""
+
+_hidden = re.compile(f"[{_HIDDEN}]")
+_hidden_but_layout = re.compile(f"(?![\\n\\t])[{_HIDDEN}]")
+_beyond_ascii = re.compile(r"[^\x00-\x7f]|\x7f")
+
+
+class Unwritten(Exception):
+    """Standard output took only a part, or nothing. ``reader_left``: as ``| head`` does, which is no trouble."""
+
+    def __init__(self, error: OSError | None) -> None:
+        super().__init__(error.strerror or str(error) if error else "it is closed")
+        self.reader_left = isinstance(error, BrokenPipeError)
+
+
+def visible(text: str) -> str:
+    """``text`` for one line of a terminal or message, whoever wrote it: what is hidden as ``\\x1b`` or ``\\u202e``."""
+    return _hidden.sub(_escaped, text)
+
+
+def print_value(value: str | bytes) -> None:
+    """A key's value. Whoever reads it in a terminal sees all of it, on lines of its own; any other reader gets its
+    bytes, and nothing else.
+    """
+    if not _is_terminal():
+        write_bytes(value if isinstance(value, bytes) else value.encode())
+        return
+    shown = value.decode("utf-8", "backslashreplace") if isinstance(value, bytes) else value
+    text = _hidden_but_layout.sub(_escaped, shown)
+    _write_text(text if text.endswith("\n") else f"{text}\n")
+
+
+def print_line(sentence: str) -> None:
+    """What a command has to say."""
+    _write_text(f"{visible(sentence)}\n")
+
+
+def print_json(document: Any) -> None:
+    """One JSON document on standard output; what is hidden, or beyond the output's encoding, in JSON's escapes."""
+    text = msgspec.json.format(msgspec.json.encode(document), indent=2).decode()
+    unicode = codecs.lookup(_encoding()).name.startswith("utf")
+    text = (_hidden_but_layout if unicode else _beyond_ascii).sub(_escaped_in_json, text)
+    _write_text(f"{text}\n")
+
+
+def json_value(value: str | bytes | None) -> dict[str, Any]:
+    """``val``, as a document has it: bytes in base64, which it says."""
+    if isinstance(value, bytes):
+        return {"val": b64encode(value).decode(), "encoding": "base64", "type": "bytes"}
+    return {"val": value}
+
+
+def json_line(document: Any) -> bytes:
+    """A JSON document on one line, in UTF-8; what is hidden in JSON's escapes, so that it steers no terminal."""
+    return _hidden.sub(_escaped_in_json, msgspec.json.encode(document).decode()).encode() + b"\n"
+
+
+def print_rows(rows: Iterable[Mapping[str, Any]], *, color: bool, only: Collection[str] | None = None) -> None:
+    """One line a row, one column a field, or those in ``only``; nested values stay out (``-o json`` shows them)."""
+    flat = [
+        {
+            name: value
+            for name, value in row.items()
+            if not isinstance(value, dict | list) and (not only or name in only)
+        }
+        for row in rows
+    ]
+    names = list(dict.fromkeys(name for row in flat for name in row))
+    names.sort(key=lambda name: FIRST_COLUMNS.index(name) if name in FIRST_COLUMNS else len(FIRST_COLUMNS))
+    cells = {name: [visible(_shown(row.get(name))) for row in flat] for name in names}
+    widths = {name: max(map(cell_len, (visible(name), *column))) for name, column in cells.items()}
+    widths.update({name: min(widths[name], SENTENCE_WIDTH) for name in SENTENCES & widths.keys()})
+    page = _Page()
+    console = Console(file=page, no_color=not color, highlight=False, force_terminal=_is_terminal() or None)
+    if not console.is_terminal:
+        console.width = PIPE_WIDTH
+    shown, gap = fit(widths, console.width)
+    console.width = max(console.width, sum(widths[name] + gap for name in shown))
+    table = Table(box=SIMPLE_HEAD, pad_edge=False, show_edge=False, padding=(0, gap - 1, 0, 0))
+    for name in shown:
+        numbers = all(isinstance(row.get(name), int | float | None) for row in flat)
+        numbers = numbers and any(row.get(name) is not None for row in flat)
+        table.add_column(
+            Text(visible(name)),
+            justify="right" if numbers else "left",
+            overflow="fold",
+            no_wrap=name not in SENTENCES,
+        )
+    for place in range(len(flat)):
+        table.add_row(*(Text(cells[name][place]) for name in shown))
+    console.print(table)
+    if left_out := [name for name in names if name not in shown]:
+        console.print(Text(f"No room for {', '.join(map(visible, left_out))}: see -o json, or widen the window."))
+    _write_text(page.getvalue())
+
+
+class _Page(io.StringIO):
+    """What a table is drawn on, with lines that standard output knows."""
+
+    @property
+    def encoding(self) -> str:  # type: ignore[override]
+        return _encoding()
+
+
+def fit(widths: Mapping[str, int], room: int) -> tuple[list[str], int]:
+    """The columns that fit side by side, and how many blanks between two of them."""
+    shown = list(widths)
+    while True:
+        for gap in (3, 2, 1):
+            if sum(widths[name] for name in shown) + gap * (len(shown) - 1) <= room:
+                return shown, gap
+        spare = [name for name in SPARE_COLUMNS if name in shown]
+        others = [name for name in reversed(shown) if name not in KEPT_COLUMNS]
+        if not spare and not others:
+            return shown, 1
+        shown.remove((spare or others)[0])
+
+
+def rows_of(document: Any) -> list[dict[str, Any]]:
+    """The rows in an answer such as ``/nodes``: the first array of objects in it, else the object itself."""
+    candidates = [document, *document.values()] if isinstance(document, dict) else [document]
+    for candidate in candidates:
+        if isinstance(candidate, list) and candidate and all(isinstance(row, dict) for row in candidate):
+            return candidate
+    return [document] if isinstance(document, dict) else []
+
+
+def _shown(value: Any) -> str:
+    if value is None:
+        return "-"
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    return str(value)
+
+
+def _escaped(match: re.Match[str]) -> str:
+    return match[0].encode("unicode_escape").decode()
+
+
+def _escaped_in_json(match: re.Match[str]) -> str:
+    units = match[0].encode("utf-16-be").hex(" ", 2).split()
+    return "".join(f"\\u{unit}" for unit in units)
+
+
+def _is_terminal() -> bool:
+    return sys.stdout is not None and sys.stdout.isatty()
+
+
+def _encoding() -> str:
+    return getattr(sys.stdout, "encoding", None) or "utf-8"
+
+
+def _write_text(text: str) -> None:
+    write_bytes(text.encode(_encoding(), "backslashreplace"))
+
+
+def write_bytes(data: bytes) -> None:
+    """Past Python's buffer: what stayed in it would fail a second time, at the very end. Raises ``Unwritten``."""
+    if sys.stdout is None:
+        raise Unwritten(None)
+    left = memoryview(data)
+    try:
+        sys.stdout.flush()
+        unbuffered = getattr(sys.stdout.buffer, "raw", sys.stdout.buffer)
+        while left:
+            written = unbuffered.write(left)
+            if written is None:
+                raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN))
+            left = left[written:]
+    except OSError as error:
+        raise Unwritten(error) from error
+
+
+P = ParamSpec("P")
+
+TIMEOUT_S = 5.0
+
+DEFAULT_NODES = "127.0.0.1:30001"
+
+STDIN_BYTES_MAX = 4 * 1024 * 1024
+"""Four times what a node takes: enough to let the node say so itself, without reading a disk image first."""
+
+LEVELS = ("linearizable", "weak", "none", "strong")
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """What all commands have in common. ``timeout`` in seconds, None: what suits the command."""
+
+    nodes: list[str]
+    timeout: float | None
+    json: bool
+    color: bool
+    token: str | None = field(default=None, repr=False)
+    tls: ssl.SSLContext | None = None
+
+    def client(self, level: str = "linearizable", retry: Retry | None = None) -> Client:
+        return Client(
+            self.nodes, timeout=self.timeout or TIMEOUT_S, level=level, retry=retry, token=self.token, ca=self.tls
+        )
+
+    @property
+    def change_timeout(self) -> float:
+        return self.timeout or CHANGE_TIMEOUT_S
+
+    def show(
+        self,
+        document: Any,
+        *,
+        rows: Callable[[Any], list[dict[str, Any]]] = rows_of,
+        only: Collection[str] | None = None,
+    ) -> None:
+        if self.json:
+            print_json(document)
+        else:
+            print_rows(rows(document), color=self.color, only=only)
+
+    def say(self, sentence: str, document: Any) -> None:
+        if self.json:
+            print_json(document)
+        else:
+            print_line(sentence)
+
+    @contextmanager
+    def changing(self) -> Iterator[Client]:
+        """The client for one change. Whoever interrupts it learns that it may have happened all the same."""
+        with self.client() as client:
+            try:
+                yield client
+            except KeyboardInterrupt:
+                raise UnknownOutcome(
+                    "Interrupted. The change may have taken effect, or may yet: read before you write again."
+                ) from None
+
+
+def commands() -> list[click.Command]:
+    """Those for single keys, for a ``click.Group`` to attach."""
+    return [_get, _set, _renew, _delete]
+
+
+def _check_nodes(context: click.Context, parameter: click.Parameter, text: str) -> str:
+    try:
+        parse_addresses(text)
+    except ValueError as error:
+        from_environment = context.get_parameter_source(str(parameter.name)) is ParameterSource.ENVIRONMENT
+        hint = "the environment variable DKV_NODES" if from_environment else "'--nodes' / '-n'"
+        raise click.BadParameter(str(error), param_hint=hint) from error
+    return text
+
+
+def _read_token(path: str | None) -> str | None:
+    if path is None:
+        return None
+    try:
+        with open(path, "rb") as file:
+            token = first_token_in(file.read(STDIN_BYTES_MAX))
+        arguments.credentials(token)
+    except (OSError, ValueError) as error:
+        raise click.BadParameter(f"{path}: {explain(error)}", param_hint="'--token-file'") from error
+    return token
+
+
+class _Seconds(click.FloatRange):
+    """Above 0, at most ``most``, and finite."""
+
+    def __init__(self, most: float) -> None:
+        super().__init__(min=0, min_open=True, max=most)
+
+    def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> float:
+        try:
+            seconds = float(value)
+        except ValueError:
+            seconds = 0.0
+        if self.max is None or not 0 < seconds <= self.max:  # as nan is not
+            self.fail(f"{value!r} is not a number of seconds above 0, at most {self.max:,.0f}.", parameter, context)
+        return seconds
+
+
+_COMMON = (
+    click.option(
+        "--nodes",
+        "-n",
+        "addresses",
+        default=DEFAULT_NODES,
+        envvar="DKV_NODES",
+        show_default=True,
+        show_envvar=True,
+        metavar="HOST:PORT[,...]",
+        callback=_check_nodes,
+        help="Any nodes of the cluster, or the URL of a proxy; several let the command survive the loss of one.",
+    ),
+    click.option(
+        "--timeout",
+        type=_Seconds(arguments.PATIENCE_S_MAX),
+        show_default=f"{TIMEOUT_S:g}; {CHANGE_TIMEOUT_S:g} for changes of the cluster",
+        metavar="SECONDS",
+        help="For everything together, with all retries.",
+    ),
+    click.option(
+        "--token-file",
+        "access_token",
+        envvar="DKV_TOKEN_FILE",
+        show_envvar=True,
+        metavar="FILE",
+        callback=lambda context, parameter, path: _read_token(path),
+        help="Who you are, where the cluster asks.",
+    ),
+    click.option(
+        "--tls-ca",
+        envvar="DKV_TLS_CA",
+        show_envvar=True,
+        metavar="FILE",
+        help="Speak TLS, and believe the authorities in this file.",
+    ),
+    click.option("--output", "-o", type=click.Choice(["text", "json"]), default="text", help="How to print [text]."),
+    click.option("--no-color", is_flag=True, help="Plain text (NO_COLOR does the same)."),
+)
+
+
+def client_command(name: str) -> Callable[[Callable[Concatenate[Options, P], None]], click.Command]:
+    """A command with the common options; errors of the client end it with their sentence and exit code."""
+
+    def decorate(function: Callable[Concatenate[Options, P], None]) -> click.Command:
+        def run(
+            addresses: str,
+            timeout: float | None,
+            access_token: str | None,
+            tls_ca: str | None,
+            output: str,
+            no_color: bool,
+            *args: P.args,
+            **more: P.kwargs,
+        ) -> None:
+            try:
+                tls = tls_for([addresses], tls_ca)
+            except ValueError as error:
+                raise click.BadParameter(str(error), param_hint="'--tls-ca'") from error
+            options = Options(parse_addresses(addresses), timeout, output == "json", not no_color, access_token, tls)
+            with explained():
+                function(options, *args, **more)
+
+        command: Any = update_wrapper(run, function)
+        for option in reversed(_COMMON):
+            command = option(command)
+        made = click.command(name, epilog=exit_codes("dkv"))(command)
+        names = [parameter.name for parameter in made.params]
+        assert len(set(names)) == len(names), f"dkv {name}: a common option hides one of its own: {names}"
+        return made
+
+    return decorate
+
+
+@contextmanager
+def explained() -> Iterator[None]:
+    """Errors of the client, and of standard output, end the command with their sentence and exit code."""
+    try:
+        yield
+    except DkvError as error:
+        at = f" (node {error.node})" if error.node and error.node not in error.message else ""
+        complain(f"{error.message}{at} [{error.code}, {error.outcome}]")
+        raise click.exceptions.Exit(exit_code(error)) from error
+    except Unwritten as error:
+        if not error.reader_left:
+            complain(f"done, but the answer could not be written whole to standard output: {error}")
+        raise click.exceptions.Exit(ClientExit.UNWRITTEN) from error
+
+
+def complain(sentence: str) -> None:
+    with suppress(OSError):  # the exit code says it too
+        click.echo(f"dkv: {visible(sentence)}", err=True)
+
+
+def exit_code(error: DkvError) -> ClientExit:
+    if isinstance(error, UnknownOutcome):
+        return ClientExit.UNKNOWN
+    return ClientExit.UNREACHABLE if isinstance(error, Unreachable | Timeout) else ClientExit.REFUSED
+
+
+level_option = click.option(
+    "--level",
+    type=click.Choice(LEVELS),
+    default="linearizable",
+    show_default=True,
+    help="linearizable: the newest value, from any node. weak: the leader's. none: this node's, maybe old. "
+    "strong: through the log.",
+)
+_cas = click.option(
+    "--cas",
+    type=click.IntRange(min=0, max=arguments.REVISION_MAX),
+    metavar="REVISION",
+    help="Only if the key is at this revision; 0: only if it is absent.",
+)
+
+
+@client_command("get")
+@click.argument("key")
+@level_option
+@click.option("--meta", is_flag=True, help="With -o json: also when the key was created, and how long it has to live.")
+def _get(options: Options, key: str, level: str, meta: bool) -> None:
+    """Print the value of KEY. Exit code 1 if it has none.
+
+    A file or a pipe gets the value and nothing else; in a terminal a line end follows, and control characters are shown
+    as \\x1b.
+
+    \b
+    Examples:
+      dkv get greeting
+      dkv get greeting --level none -o json
+      dkv get config > config.json
+      dkv get -- -1              a key that begins with a dash
+    """
+    with options.client(level) as client:
+        row = client.get_row(key, meta=meta)
+    if row is None:
+        complain(f"key {key!r} has no value [KEY_NOT_FOUND]")
+        raise click.exceptions.Exit(ClientExit.REFUSED)
+    if options.json:
+        more = {"created": row.created, "ttl": row.ttl} if meta else {}
+        print_json({"key": key, **json_value(row.value), "revision": row.revision, **more})
+    else:
+        print_value(row.value)
+
+
+@client_command("set")
+@click.argument("key")
+@click.argument("value")
+@_cas
+@click.option(
+    "--ttl",
+    type=_Seconds(arguments.TTL_S_MAX),
+    metavar="SECONDS",
+    help="The key is gone after so long.",
+)
+def _set(options: Options, key: str, value: str, cas: int | None, ttl: float | None) -> None:
+    """Write VALUE to KEY; "-" reads the value, to its last byte, from standard input, and stores it as bytes if it is
+    not UTF-8.
+
+    \b
+    Examples:
+      dkv set greeting hello
+      dkv set lock me --cas 0 --ttl 30     only if nobody has it; for 30 seconds
+      dkv set config - < config.json
+      dkv set logo - < logo.png
+    """
+    text = _from_stdin() if value == "-" else value
+    with options.changing() as client:
+        revision = client.set(key, text, cas=cas, ttl=ttl)
+    options.say(f"ok, revision {revision}", {"key": key, "revision": revision})
+
+
+def _from_stdin() -> str | bytes:
+    if sys.stdin is None:
+        raise click.UsageError("standard input is closed; nothing was sent")
+    try:
+        data = sys.stdin.buffer.read(STDIN_BYTES_MAX + 1)
+    except OSError as error:  # a folder, say
+        raise click.UsageError(f"standard input cannot be read: {error.strerror}; nothing was sent") from error
+    if len(data) > STDIN_BYTES_MAX:
+        raise click.UsageError(f"standard input has more than {STDIN_BYTES_MAX} bytes; nothing was sent")
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data
+
+
+@client_command("renew")
+@click.argument("key")
+@click.option("--ttl", type=_Seconds(arguments.TTL_S_MAX), required=True, metavar="SECONDS", help="From now on.")
+@_cas
+def _renew(options: Options, key: str, ttl: float, cas: int | None) -> None:
+    """Let KEY live for so long from now on. Its value and revision stay. Exit code 1 if it has no value.
+
+    \b
+    Example:
+      dkv renew session/4711 --ttl 30
+    """
+    with options.changing() as client:
+        found = client.renew(key, ttl, cas=cas)
+    if not found:
+        complain(f"key {key!r} has no value, so there is nothing to renew [KEY_NOT_FOUND]")
+        raise click.exceptions.Exit(ClientExit.REFUSED)
+    options.say(f"ok, for {ttl:g} s", {"key": key, "ttl": ttl})
+
+
+@client_command("delete")
+@click.argument("key")
+@_cas
+@click.option("--prefix", is_flag=True, help="Delete all keys that begin with KEY, at one moment.")
+def _delete(options: Options, key: str, cas: int | None, prefix: bool) -> None:
+    """Delete KEY. A key that was not there is no error.
+
+    \b
+    Examples:
+      dkv delete greeting
+      dkv delete --prefix app/
+    """
+    if prefix and cas is not None:
+        raise click.UsageError("--cas goes with a single key, not with --prefix; nothing was deleted")
+    with options.changing() as client:
+        if prefix:
+            count = client.delete_prefix(key)
+            options.say(f"ok, {count} deleted", {"prefix": key, "deleted": count})
+            return
+        found = client.delete(key, cas=cas)
+    options.say("ok, deleted" if found else "ok, there was no such key", {"key": key, "found": found})

@@ -1,0 +1,239 @@
+"""Fetches a backup from a cluster into a file or to standard output.
+
+A file gets its name only when it is whole, checked and on disk. Standard output gets the backup's last bytes only when
+all were checked, so whatever a failure leaves there is cut short, and every reader of backups refuses it.
+"""
+
+from __future__ import annotations
+
+import io
+import secrets
+import socket
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from http.client import HTTPException, HTTPResponse
+from pathlib import Path
+from typing import Any, Final, cast
+
+from dkv.cli.commands import TIMEOUT_S, Options, Unwritten, rows_of, write_bytes
+from dkv.client.arguments import credentials
+from dkv.client.dialling import dial
+from dkv.client.http1 import Target, encoded
+from dkv.client.protocol import Reply, Request, parse_refusal
+from dkv.client.retry import Retry
+from dkv.client.steps import CONNECT_TIMEOUT_S
+from dkv.errors import (
+    DkvError,
+    Forbidden,
+    Outcome,
+    RouteNotFound,
+    Timeout,
+    Unauthorized,
+    Unreachable,
+    UpgradePending,
+    WrongCluster,
+)
+from dkv.protocol import backup_format
+from dkv.protocol.backup_format import CHUNK_BYTES, PREPARE_S_MAX, BadBackup, Checked
+from dkv.runtime.certificates import explain
+from dkv.runtime.files import OS_FILES
+
+SILENCE_S: Final = 2.0
+"""After so long without a byte a node is asked whether it still lives. One that writes its state down does answer."""
+
+ROUNDS: Final = 3
+PAUSE_S: Final = 1.0
+"""Each node is tried so often, with such a pause between the rounds: together they outlast an election."""
+
+REFUSAL_BYTES_MAX: Final = 64 * 1024
+"""A refusal is a few sentences."""
+
+Write = Callable[[bytes], object]
+
+
+class Unsaved(Exception):
+    """The local disk or standard output did not take the backup, so another node would not help."""
+
+
+def candidates(given: list[str], nodes: Any) -> list[str]:
+    """Whom to ask, by the answer of ``/nodes``. Followers come first, because sending slows a leader's writes.
+
+    Given addresses that do not even have a member's port are a proxy's. They come first then, because the members' own
+    may be out of reach.
+    """
+    members = [row for row in rows_of(nodes) if isinstance(row.get("rest"), str)]
+    followers = [row["rest"] for row in members if row.get("reachable") and not row.get("leader")]
+    leaders = [row["rest"] for row in members if row.get("leader")]
+    ports = {row["rest"].rpartition(":")[2] for row in members}
+    proxies = given if ports.isdisjoint(node.rpartition(":")[2] for node in given) else []
+    return list(dict.fromkeys([*proxies, *sorted(followers, key=lambda node: node not in given), *leaders, *given]))
+
+
+class Download:
+    """One backup. ``waiting`` is told which node prepares it, ``progress`` how many of its bytes have come."""
+
+    def __init__(
+        self,
+        options: Options,
+        *,
+        waiting: Callable[[str], None],
+        progress: Callable[[int, int], None],
+        failed: Callable[[DkvError], None],
+    ) -> None:
+        """``failed`` hears of each attempt that another one follows."""
+        self._options, self._waiting, self._progress, self._failed = options, waiting, progress, failed
+        self._deadline = time.monotonic() + (options.timeout or float("inf"))
+        self._cluster = ""
+        self._has_piped = False
+
+    def save(self, path: Path | None, *, direct: bool) -> Checked:
+        """``path`` None: to standard output. ``direct``: ask the given nodes in their order, and no others. Raises
+        ``DkvError`` or ``Unsaved``."""
+        nodes = list(self._options.nodes) if direct else self._discover()
+        errors: list[DkvError] = []
+        for turn in range(ROUNDS):
+            if turn and nodes:
+                time.sleep(self._left_s(PAUSE_S))
+            for node in list(nodes):
+                if errors:
+                    self._left_s(PAUSE_S)
+                    self._failed(errors[-1])
+                try:
+                    with self._pipe() if path is None else _part_of(path) as write:
+                        return self._fetch(node, write)
+                except (Unauthorized, Forbidden):
+                    raise
+                except DkvError as error:
+                    error.node, error.outcome = node, Outcome.NOT_APPLIED
+                    if self._has_piped:  # Another node's backup has other bytes, so it cannot go on from here.
+                        error.message += " What went to standard output is cut short: discard it, and begin again."
+                        raise
+                    errors.append(error)
+                    if not error.retryable:
+                        nodes.remove(node)
+        # What a node said explains more than the silence of another.
+        raise next((error for error in reversed(errors) if not isinstance(error, Unreachable)), errors[-1])
+
+    @contextmanager
+    def _pipe(self) -> Iterator[Write]:
+        """Holds the last ``CHUNK_BYTES`` back until the block has ended well."""
+        held = bytearray()
+
+        def pass_on(size_bytes: int) -> None:
+            self._has_piped = True
+            try:
+                write_bytes(bytes(held[:size_bytes]))
+            except Unwritten as error:
+                raise Unsaved(str(error)) from error
+            del held[:size_bytes]
+
+        def write(data: bytes) -> None:
+            held.extend(data)
+            if len(held) > CHUNK_BYTES:
+                pass_on(len(held) - CHUNK_BYTES)
+
+        yield write
+        pass_on(len(held))
+
+    def _discover(self) -> list[str]:
+        with self._options.client() as client:
+            nodes = client.nodes()
+        self._cluster = nodes.get("cluster", "") if isinstance(nodes, dict) else ""
+        return candidates(self._options.nodes, nodes)
+
+    def _left_s(self, most_s: float) -> float:
+        left_s = self._deadline - time.monotonic()
+        if left_s <= 0:
+            text = f"No whole backup came within --timeout {self._options.timeout:g}. Nothing was saved."
+            raise Timeout(text, outcome=Outcome.NOT_APPLIED)
+        return min(left_s, most_s)
+
+    def _fetch(self, node: str, write: Write) -> Checked:
+        def read(size_bytes: int) -> bytes:
+            data = response.read(size_bytes)
+            with _saving():
+                write(data)
+            return data
+
+        self._waiting(node)
+        try:
+            with (
+                dial(node, self._left_s(CONNECT_TIMEOUT_S), self._options.tls) as sock,
+                HTTPResponse(cast(socket.socket, _Reader(partial(self._receive, node, sock)))) as response,
+            ):
+                self._ask(node, sock, response)
+                reader = backup_format.Reader(read)
+                self._require_cluster(node, reader.manifest.cluster)
+                return reader.check(self._progress)
+        except (OSError, HTTPException, UnicodeError) as error:
+            raise Unreachable(f"{node} sent no whole backup: {explain(error)}. Nothing was saved.") from None
+        except BadBackup as error:
+            raise Unreachable(f"What {node} sent is refused, because {error}. Nothing was saved.") from None
+
+    def _require_cluster(self, node: str, cluster: str) -> None:
+        if self._cluster not in ("", cluster):
+            text = f"{node} is of cluster {cluster}, not of {self._cluster}. Nothing was saved."
+            raise WrongCluster(text, retryable=False)
+
+    def _ask(self, node: str, sock: socket.socket, response: HTTPResponse) -> None:
+        sock.sendall(encoded(Target(node), Request("GET", "/v1/backup", headers=credentials(self._options.token))))
+        response.begin()
+        if response.status == 200:
+            return
+        error = parse_refusal(Reply(response.status, {}, response.read(REFUSAL_BYTES_MAX))).error
+        if isinstance(error, RouteNotFound):
+            raise UpgradePending(f"{node} runs a version of dkv that makes no backups. Upgrade it, or ask another.")
+        raise error
+
+    def _receive(self, node: str, sock: socket.socket, buffer: memoryview) -> int:
+        give_up = time.monotonic() + PREPARE_S_MAX
+        while time.monotonic() < give_up:
+            sock.settimeout(self._left_s(SILENCE_S))
+            with suppress(TimeoutError):
+                return sock.recv_into(buffer)
+            briefly = replace(self._options, nodes=[node], timeout=self._left_s(TIMEOUT_S))
+            with briefly.client(retry=Retry(max_attempts=1)) as client:
+                client.status(node)
+        raise TimeoutError(f"it was silent for {PREPARE_S_MAX:g} s")
+
+
+class _Reader(io.RawIOBase):
+    """What ``HTTPResponse`` needs of a socket. A socket's own file cannot be read again after a timeout."""
+
+    def __init__(self, receive: Callable[[memoryview], int]) -> None:
+        self._receive = receive
+
+    def makefile(self, mode: str) -> io.BufferedReader:
+        return io.BufferedReader(self)
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        return self._receive(buffer)
+
+
+@contextmanager
+def _part_of(path: Path) -> Iterator[Write]:
+    """A file that takes the place of ``path`` if the block ends well, and is removed if it does not."""
+    part = path.with_name(f".dkv-{secrets.token_hex(8)}.part")
+    try:
+        with _saving(), closing(OS_FILES.create(part)) as file:
+            yield file.write
+            file.sync()
+            OS_FILES.rename(part, path)
+            OS_FILES.fsync_directory(path.parent)
+    finally:
+        with suppress(OSError):
+            part.unlink()
+
+
+@contextmanager
+def _saving() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise Unsaved(error.strerror) from error

@@ -1,0 +1,246 @@
+"""``dkv lock``: run a command while holding a lock, as one would with flock on a single machine. And ``dkv unlock``.
+
+Invariant: the command does not begin without the lock, and it and its descendants are dead before the lock can pass on
+for want of renewals. ``lock_watchdog`` sees to that, also when this process is killed. At a terminal the command is in
+this process's group, so that it can ask there, and Ctrl-C and Ctrl-Z reach it.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from enum import Enum
+from typing import Final
+
+import click
+
+from dkv.cli import lock_watchdog
+from dkv.cli.commands import Options, client_command, complain
+from dkv.client import arguments
+from dkv.client.locks import Lock
+from dkv.errors import LockLost
+
+PASSED_ON: Final = (
+    signal.SIGTERM,
+    signal.SIGINT,
+    signal.SIGHUP,
+    signal.SIGQUIT,
+    signal.SIGUSR1,
+    signal.SIGUSR2,
+    signal.SIGWINCH,
+)
+
+BY_TERMINAL: Final = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH})
+"""Sent to everybody in the foreground: a command in a terminal has them already."""
+
+TELL_S: Final = 0.25
+TELL_SHARE: Final = 0.05
+"""The watchdog hears of a renewal after that time at most, or after this share of the time to live if it is less."""
+
+NOT_EXECUTABLE, NOT_FOUND, BY_SIGNAL = 126, 127, 128
+"""Exit codes as a shell has them; to the last one the signal's number is added."""
+
+TOKEN, NAME = "DKV_LOCK_TOKEN", "DKV_LOCK_NAME"
+"""In the environment of the command."""
+
+
+@client_command("lock")
+@click.argument("name")
+@click.argument("command", nargs=-1, type=click.UNPROCESSED)
+@click.option(
+    "--ttl",
+    type=click.FloatRange(min=0.1, max=arguments.TTL_S_MAX),
+    default=10.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="After so long it is free if this machine dies.",
+)
+@click.option(
+    "--wait",
+    "wait_s",
+    type=click.FloatRange(min=0, max=arguments.PATIENCE_S_MAX),
+    metavar="SECONDS",
+    help="For the lock, also while the cluster is down; 0: not at all. [as long as it takes]",
+)
+@click.option("--label", metavar="TEXT", help="What others see of its holder. [host:pid]")
+def lock_command(
+    options: Options, name: str, command: Sequence[str], ttl: float, wait_s: float | None, label: str | None
+) -> None:
+    """Run COMMAND while holding the lock NAME, and end with its exit code.
+
+    The command finds the fencing token in DKV_LOCK_TOKEN; whatever it changes should refuse a token that is lower than
+    one it has seen. If the lock cannot be renewed, or this process is killed, the command and its children are ended
+    (SIGTERM, then SIGKILL) before the lock can pass on. The exit code is 1 then, as it is when somebody else keeps the
+    lock for longer than --wait. Signals are passed on. Without a command, print the token and hold the lock until
+    interrupted.
+
+    \b
+    Examples:
+      dkv lock backup -- pg_dump -f all.sql
+      dkv lock backup --wait 0 -- ./nightly.sh      only if nobody else does it
+      dkv lock migration                            hold it by hand; Ctrl-C gives it back
+    """
+    run = Run(command, ttl)
+    with (
+        options.client() as client,
+        _signals_to(run.take_signal),
+        run.watched(),
+        client.lock(name, ttl=ttl, timeout=wait_s, label=label, on_lost=run.end) as lock,
+    ):
+        code = run.carry_out(lock) if command else run.hold(lock, options)
+    raise click.exceptions.Exit(code)
+
+
+@client_command("unlock")
+@click.argument("name")
+@click.option(
+    "--token", type=click.IntRange(1, arguments.REVISION_MAX), metavar="N", help="Only if it is held by this token."
+)
+@click.option("--now", "at_once", is_flag=True, help="Pass it on at once, though its holder may still be at work.")
+def unlock_command(options: Options, name: str, token: int | None, at_once: bool) -> None:
+    """Take the lock NAME from its holder; for admins.
+
+    The holder's renewals are refused from now on, which stops a job under "dkv lock". The lock passes on when the
+    holder gives it back or its time is over, so that two never hold it at once. --now does not wait for that, and needs
+    the --token that this command prints. A lock that is free is no error.
+
+    \b
+    Examples:
+      dkv unlock backup
+      dkv unlock backup --now --token 17      its holder is known to be dead
+    """
+    if at_once and token is None:
+        raise click.UsageError("--now needs --token N, which dkv unlock NAME prints; nothing was changed")
+    with options.changing() as client:
+        done = client.unlock(name, token=token, now=at_once)
+    if done.token is None:
+        sentence = "ok, the lock was free"
+    elif at_once:
+        complain(f"the holder of token {done.token} may still be at work; only what checks the token refuses it")
+        sentence = f"ok, token {done.token} holds the lock no more"
+    else:
+        sentence = f"ok, token {done.token} is not renewed any more; the lock passes on within {done.ttl:.1f} s"
+    options.say(sentence, done)
+
+
+class Stage(Enum):
+    """What a signal means depends on it."""
+
+    WAITING = "for the lock"
+    RUNNING = "the command, or about to"
+    HOLDING = "the lock alone"
+
+
+class Run:
+    """One command, from the wait for the lock to its end. Signals come in the main thread, a loss in another."""
+
+    def __init__(self, command: Sequence[str], ttl_s: float) -> None:
+        self._command, self._ttl_s = command, ttl_s
+        self._watchdog: subprocess.Popen[bytes] | None = None
+        self._channel: lock_watchdog.Channel | None = None
+        self._stage = Stage.WAITING
+        self._noted: list[int] = []
+        self._is_started = False
+        self._is_over = threading.Event()
+
+    @contextmanager
+    def watched(self) -> Iterator[None]:
+        """The watchdog starts before the lock is asked for, so that its start takes nothing of the lock's time."""
+        if not self._command:
+            yield
+            return
+        lock_watchdog.adopt_orphans()
+        ours, theirs = socket.socketpair()
+        with theirs:
+            program = [sys.executable, "-P", lock_watchdog.__file__, str(theirs.fileno())]
+            self._watchdog = subprocess.Popen(program, pass_fds=[theirs.fileno()], process_group=0)
+        with self._watchdog, ours:
+            self._channel = lock_watchdog.Channel(ours)
+            yield
+
+    def carry_out(self, lock: Lock) -> int:
+        """Its exit code. Raises ``LockLost`` if it had to be ended."""
+        channel, watchdog = self._channel, self._watchdog
+        assert channel is not None, "a command runs unwatched"
+        assert watchdog is not None, "a channel to no watchdog"
+        self._stage = Stage.RUNNING
+        environment = {**os.environ, TOKEN: str(lock.token), NAME: lock.name}
+        channel.send("until", lock.held_until)
+        channel.send("start", self._command, environment, 0 if _foreground() is None else os.getpgrp(), self._ttl_s)
+        self._is_started = True
+        for number in self._noted:
+            self._pass_on(number)
+        try:
+            while not channel.is_over:
+                match channel.receive(min(TELL_S, self._ttl_s * TELL_SHARE)):
+                    case [["failed", number]]:
+                        complain(f"{self._command[0]} cannot be run: {os.strerror(number)}")
+                        return NOT_FOUND if number == errno.ENOENT else NOT_EXECUTABLE
+                    case [["ended", int(code), False]]:
+                        return BY_SIGNAL - code if code < 0 else code
+                    case []:
+                        channel.send("until", lock.held_until)
+        finally:  # The lock is given back behind this.
+            self.end()
+            watchdog.wait()
+        lock_watchdog.kill_descendants()
+        why = "its watchdog was killed" if watchdog.returncode else f"lock {lock.name!r} could not be renewed"
+        raise LockLost(f"The command was ended, because {why}. Its work may be half done.")
+
+    def hold(self, lock: Lock, options: Options) -> int:
+        """Until a signal comes, or the lock is lost."""
+        self._stage = Stage.HOLDING
+        options.say(str(lock.token), {"name": lock.name, "token": lock.token})
+        self._is_over.wait()
+        return 0
+
+    def take_signal(self, number: int) -> None:
+        """Whoever only waits for the lock leaves its queue, and ends."""
+        if self._stage is Stage.RUNNING:
+            self._pass_on(number) if self._is_started else self._noted.append(number)
+        elif number == signal.SIGWINCH:
+            return
+        elif self._stage is Stage.WAITING:
+            raise SystemExit(BY_SIGNAL + number)
+        else:
+            self._is_over.set()
+
+    def end(self) -> None:
+        """The lock was lost, or is about to be given back: the watchdog ends whatever still runs."""
+        self._is_over.set()
+        if self._channel is not None:
+            with suppress(OSError):
+                self._channel.socket.shutdown(socket.SHUT_WR)
+
+    def _pass_on(self, number: int) -> None:
+        """A command that reads from a terminal gets it alone, as from ``kill``; any other with its children."""
+        if self._channel is not None and not (number in BY_TERMINAL and _foreground() == os.getpgrp()):
+            self._channel.send("signal", number, sys.stdin is None or not sys.stdin.isatty())
+
+
+def _foreground() -> int | None:
+    """The process group in the foreground of this process's terminal; None if it has no terminal."""
+    try:
+        with open("/dev/tty", "rb", buffering=0) as terminal:
+            return os.tcgetpgrp(terminal.fileno())
+    except OSError:
+        return None
+
+
+@contextmanager
+def _signals_to(take: Callable[[int], None]) -> Iterator[None]:
+    """A hangup that is ignored, as under ``nohup``, stays so, also for the command."""
+    heard = [each for each in PASSED_ON if each != signal.SIGHUP or signal.getsignal(each) is not signal.SIG_IGN]
+    before = {number: signal.signal(number, lambda number, frame: take(number)) for number in heard}
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)

@@ -1,0 +1,183 @@
+"""The command ``dkv``: ``serve`` runs a node, everything else is a client of one.
+
+The client's commands are imported only when one is asked for: five nodes that start on two cores should not each
+import a client first.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import sys
+import traceback
+from typing import Any
+
+import click
+
+import dkv
+from dkv.errors import ClientExit, NodeExit, StartupError, exit_codes
+
+
+class _Program(click.Group):
+    """``serve``, and the client's commands when they are needed."""
+
+    def invoke(self, context: click.Context) -> Any:
+        """A change that is interrupted says itself that it may have happened; whatever else is has changed nothing."""
+        try:
+            return super().invoke(context)
+        except KeyboardInterrupt:
+            click.echo("dkv: interrupted", err=True)
+            raise click.exceptions.Exit(ClientExit.INTERRUPTED) from None
+
+    def list_commands(self, context: click.Context) -> list[str]:
+        return [*super().list_commands(context), *sorted(_client_commands())]
+
+    def get_command(self, context: click.Context, name: str) -> click.Command | None:
+        return super().get_command(context, name) or _client_commands().get(name)
+
+
+class _Serve(click.Command):
+    """A command line that makes no sense is refused as every other setting is: in one line."""
+
+    def make_context(self, *arguments: Any, **extra: Any) -> click.Context:
+        try:
+            return super().make_context(*arguments, **extra)
+        except click.UsageError as error:
+            sys.exit(_refuse(f"{error.format_message()} See dkv serve --help."))
+
+
+def _client_commands() -> dict[str, click.Command]:
+    from dkv.cli.backup import backup_commands
+    from dkv.cli.bulk import bulk_commands
+    from dkv.cli.certs import certs_commands
+    from dkv.cli.cluster import cluster_commands
+    from dkv.cli.commands import commands
+    from dkv.cli.lock import lock_command, unlock_command
+    from dkv.cli.restore import offline_commands
+    from dkv.cli.tokens import token_commands
+    from dkv.cli.txn import txn_command
+    from dkv.cli.watch import watch_command
+
+    others = [txn_command, watch_command, lock_command, unlock_command]
+    others += [*backup_commands(), *token_commands(), *certs_commands()]
+    found = [*commands(), *cluster_commands(), *bulk_commands(), *others, *offline_commands()]
+    return {command.name or "": command for command in found}
+
+
+@click.group(cls=_Program)
+@click.version_option(dkv.BUILD, prog_name="dkv")
+def program() -> None:
+    """A replicated key-value store: run a node, or talk to one."""
+
+
+@program.command(cls=_Serve, epilog=exit_codes("dkv serve"))
+@click.option("--id", metavar="NAME", help="The node's name: letters, digits, '_' and '-'.")
+@click.option("--rest", metavar="HOST:PORT", help="Where HTTP is served; port 0: any. [127.0.0.1:30000]")
+@click.option("--gossip", metavar="HOST:PORT", help="Where nodes find each other; port 0: any. [127.0.0.1:40000]")
+@click.option("--raft", metavar="HOST:PORT", help="Where the other nodes connect; port 0: any. [127.0.0.1:50000]")
+@click.option("--advertise", metavar="HOST", help="Where others reach this node; needed with 0.0.0.0 and [::].")
+@click.option("--advertise-rest", metavar="HOST[:PORT]", help="The same for --rest alone; redirects name it.")
+@click.option("--advertise-gossip", metavar="HOST[:PORT]", help="The same for --gossip alone.")
+@click.option("--advertise-raft", metavar="HOST[:PORT]", help="The same for --raft alone.")
+@click.option("--data-dir", metavar="DIR", help="Where everything is kept; made if absent.")
+@click.option("--join", metavar="HOST:PORT", multiple=True, help="Gossip address of any member; repeatable.")
+@click.option(
+    "--initial-members",
+    metavar="NAME,...",
+    help="Lets all nodes have --join: the first founds the cluster once all of these are there and empty.",
+)
+@click.option("--secret-file", metavar="FILE", help="The secret that the cluster's nodes share.")
+@click.option("--gossip-key", metavar="FILE", help="Keys in base64, one a line: all gossip is encrypted.")
+@click.option("--gossip-profile", metavar="local|lan|wan", help="How patient gossip is; the same for all. [lan]")
+@click.option("--gossip-label", metavar="TEXT", help="Keeps the gossip of several clusters apart.")
+@click.option("--gossip-rpc", metavar="HOST:PORT", help="For `serf ... -rpc-addr`; closed unless given.")
+@click.option("--gossip-rpc-auth", metavar="FILE", help="What the RPC's clients must show.")
+@click.option("--on-follower", metavar="redirect|forward", help="What a follower does with a write. [redirect]")
+@click.option("--on-damage", metavar="mend|stop", help="With damaged data: join anew by itself, or exit. [mend]")
+@click.option("--value-bytes-max", metavar="BYTES", help="The largest value, at all nodes. [1048576]")
+@click.option(
+    "--cors-origin",
+    metavar="ORIGIN",
+    multiple=True,
+    help="Whose web pages may use this node from a browser, as https://app.example; repeatable. [none]",
+)
+@click.option(
+    "--allowed-hosts",
+    metavar="NAME,...",
+    multiple=True,
+    help="Refuse requests that call this node by another name, as pages can after DNS rebinding. [any name]",
+)
+@click.option("--tls-cert", metavar="FILE", help="This node's certificate, in PEM: HTTPS, and TLS between nodes.")
+@click.option("--tls-key", metavar="FILE", help="The certificate's key.")
+@click.option("--tls-ca", metavar="FILE", help="Who may certify the other nodes.")
+@click.option("--plain-http", metavar="allow|refuse", help="HTTP without TLS, where there is a certificate. [allow]")
+@click.option("--plain-peers", metavar="allow|refuse", help="Nodes without TLS, while it is switched on. [refuse]")
+@click.option("--token-file", metavar="FILE", help="The root token, the same at all nodes: requests need a token.")
+@click.option("--anonymous", metavar="allow|refuse", help="Requests without one, while they are given out. [refuse]")
+@click.option("--probes", metavar="open|token", help="Whether /livez, /readyz and /metrics ask for one. [open]")
+@click.option(
+    "--state-bytes-max",
+    metavar="SIZE|SHARE%",
+    help="How much the keys may take in memory, as 2GiB or 33%; beyond it sets are refused. [33%]",
+)
+@click.option("--groups", metavar="N|auto", help="Spread the keys over N Raft groups; auto: 6, or 12 beyond six nodes.")
+@click.option("--replicas", metavar="N", help="Voters of each group, when the cluster is sharded; 3 is faster. [5]")
+@click.option("--zone", metavar="NAME", help="This node's host or rack: a group's replicas go to different ones.")
+@click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error. [info]")
+@click.option("--fault-port", metavar="PORT", help="For tests only: who reaches it on 127.0.0.1 can break this node.")
+@click.option("--config", metavar="FILE", help="dkv.toml with the same settings; flags and DKV_* go before it.")
+def serve(**flags: Any) -> None:
+    """Run a node until SIGTERM.
+
+    With an empty data directory it founds a new cluster, or joins one with --join; afterwards its own disk says where
+    it belongs. Each setting may also come from the environment (DKV_DATA_DIR, ...).
+
+    \b
+    Example:
+      dkv serve --id n1 --rest 127.0.0.1:30001 --gossip 127.0.0.1:40001 --raft 127.0.0.1:50001 --data-dir n1
+      dkv serve --id n2 --rest 127.0.0.1:30002 --gossip 127.0.0.1:40002 --raft 127.0.0.1:50002 --data-dir n2 \\
+          --join 127.0.0.1:40001
+
+    \b
+    On each of three hosts, with its own name:
+      dkv serve --id n1 --advertise n1.example --data-dir /var/lib/dkv \\
+          --rest 0.0.0.0:7400 --gossip 0.0.0.0:7401 --raft 0.0.0.0:7402 \\
+          --join n1.example:7401,n2.example:7401 --initial-members n1,n2,n3 \\
+          --token-file token --secret-file secret --gossip-key gossip.key
+    """
+    if sys.flags.optimize:
+        sys.exit(_refuse("python -O removes the assertions that keep the data safe: start dkv without it."))
+    gc.disable()  # what is imported stays: to look for garbage in it is a tenth of a start; lifecycle enables it
+    from dkv.config import load
+    from dkv.node.process import serve_node
+
+    refusal = ""
+    try:
+        serve_node(load(flags, os.environ))
+    except* StartupError as group:
+        refusal = str(_first(group))
+    if refusal:
+        sys.exit(_refuse(refusal))
+
+
+def main() -> None:
+    """The whole program. Help that cannot be written is told as an answer that cannot is, and not by a traceback."""
+    try:
+        program(prog_name="dkv")
+    except OSError as error:
+        if traceback.extract_tb(error.__traceback__)[-1].name != click.echo.__name__:
+            raise
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # what is left in Python's buffer would fail again at its end
+        click.echo(f"dkv: this could not be written to standard output: {error.strerror}", err=True)
+        sys.exit(ClientExit.UNWRITTEN)
+
+
+def _refuse(sentence: str) -> int:
+    click.echo(f"dkv: {sentence}", err=True)
+    return NodeExit.REFUSED
+
+
+def _first(error: BaseException) -> BaseException:
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error

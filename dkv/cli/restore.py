@@ -1,0 +1,293 @@
+"""Commands for a data directory whose node does not run: ``dkv restore`` and ``dkv recover``.
+
+Every command of ``dkv`` imports this file, so what only a node needs is imported when one of these two runs.
+"""
+
+from __future__ import annotations
+
+import shlex
+import sys
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from dkv.cli.backup import keys_text, path_or_pipe, reading, working
+from dkv.cli.commands import Unwritten, complain, print_json, print_line, print_rows
+from dkv.errors import ClientExit, FatalError, StartupError, exit_codes
+from dkv.protocol.backup_format import BadBackup
+from dkv.slots import HOME
+
+if TYPE_CHECKING:
+    from dkv.backup.restore import Founded
+    from dkv.backup.survivors import Survivors
+
+
+def offline_commands() -> list[click.Command]:
+    """For ``dkv`` to attach."""
+    return [_restore, _recover]
+
+
+_DIRECTORY = click.Path(file_okay=False, path_type=Path)
+_output = click.option(
+    "--output", "-o", type=click.Choice(["text", "json"]), default="text", help="How to print [text]."
+)
+_above = click.option(
+    "--revision-above",
+    "above",
+    type=click.IntRange(min=0),
+    default=0,
+    metavar="REVISION",
+    help="New revisions and fencing tokens exceed this one too. They skip a billion or more in any case.",
+)
+_partial = click.option("--partial", is_flag=True, help="Go on though the directories lack a share of the keys.")
+
+
+@click.command("restore", epilog=exit_codes("dkv"))
+@click.argument("files", metavar="FILE", nargs=-1, required=True, type=click.Path(readable=False, allow_dash=True))
+@click.option("--data-dir", type=_DIRECTORY, required=True, metavar="DIR", help="An empty one; made if absent.")
+@click.option("--id", "name", default="n1", show_default=True, metavar="NAME", help="The node that will run there.")
+@_partial
+@_above
+@_output
+def _restore(files: tuple[str, ...], data_dir: Path, name: str, partial: bool, above: int, output: str) -> None:
+    """Make the first node of a new cluster from the backup FILE.
+
+    Restore on one node only and start it; the others join it with empty directories. The new cluster never mixes with
+    the one that FILE came from, which may go on running. A FILE that is cut short or changed is refused.
+
+    FILE "-" is standard input. In the place of FILE may stand the data directories of stopped nodes, whose data stay as
+    they are.
+
+    \b
+    Example:
+      dkv restore monday.backup --data-dir n1
+      dkv serve --id n1 --data-dir n1
+    """
+    from dkv.backup import restore
+    from dkv.backup.survivors import survivors_in
+    from dkv.config import NAME
+
+    if not NAME.fullmatch(name):
+        raise click.BadParameter("a node's name is 1 to 64 letters, digits, '_' or '-'.", param_hint="'--id'")
+    if "-" in files and len(files) > 1:
+        raise click.UsageError("- stands for one backup, and goes with no other FILE")
+    first = path_or_pipe(files[0])
+    more: dict[str, Any] = {}
+    with _explained(f"{first or 'standard input'} was not restored"):
+        restore.require_empty(data_dir)
+        with working() as line, ExitStack() as stack:
+            if first is None or (len(files) == 1 and not first.is_dir()):
+                source = stack.enter_context(reading(first))
+                state = stack.enter_context(restore.from_backup(source, first, line.count))
+            else:
+                found = stack.enter_context(survivors_in([Path(file) for file in files], line.count))
+                state, more = restore.from_survivors(found), _describe_groups(found)
+                line.say("")
+                if output == "text" and found.is_sharded:
+                    _warn_of_groups(found)
+                _require_whole(found, partial)
+            founded = restore.restore(state, data_dir, name, above=above, wall_ms=_wall_ms())
+        _tell(founded, data_dir, output, more)
+
+
+@click.command("recover", epilog=exit_codes("dkv"))
+@click.option(
+    "--data-dir",
+    "data_dirs",
+    type=_DIRECTORY,
+    required=True,
+    multiple=True,
+    metavar="DIR",
+    help="A stopped survivor's; once for each. The first gets the data of all.",
+)
+@click.option("--dry-run", is_flag=True, help="Only say what the survivors have, and what may be lost.")
+@click.option("--yes", "-y", is_flag=True, help="Do not ask.")
+@click.option("--force", is_flag=True, help="Go on though a majority, or another cluster, seems to run.")
+@_partial
+@_above
+@_output
+def _recover(
+    data_dirs: tuple[Path, ...], dry_run: bool, yes: bool, force: bool, partial: bool, above: int, output: str
+) -> None:
+    """Make one survivor a cluster of its own, after a majority is lost for good.
+
+    Name the data directories of all survivors, or copies of them. The first gets the newest copy of each key; the other
+    nodes then join it with empty directories. What only the lost nodes had is lost. The command says first what that
+    may be, asks, and keeps the old data. Nodes of the old cluster stop for good when they meet the new one.
+
+    \b
+    Example:
+      dkv recover --data-dir n1 --data-dir n2 --dry-run
+      dkv recover --data-dir n1 --data-dir n2
+      dkv serve --id n1 --data-dir n1
+    """
+    from dkv.backup import recover
+    from dkv.backup.survivors import survivors_in
+    from dkv.cluster.identity import why_replaced
+
+    data_dir = data_dirs[0]
+    with _explained(f"{data_dir} was not recovered"), working() as line, survivors_in(data_dirs, line.count) as found:
+        for node in found.nodes:
+            if node.identity.replaced_by:
+                raise StartupError(why_replaced(node.identity, node.directory))
+        line.say("asking the other members")
+        signs = recover.probe(found)
+        line.say("")
+        stopped = [node.identity.identity for node in found.nodes]
+        objection = recover.objection(stopped, [found.voters(group) for group in found.table.groups], signs)
+        kept = str(recover.kept_folder(found.nodes[0]))
+        told = {"survivor": _describe(found, signs), **_describe_groups(found), "kept": kept, "objection": objection}
+        if output == "text":
+            _warn(found, told["survivor"], kept)
+        elif dry_run or not yes:
+            print_json(told)
+        if objection and not force:
+            raise StartupError(f"{objection}. If you know better, add --force.")
+        if dry_run:
+            return
+        _require_whole(found, partial)
+        if not yes:
+            _ask(is_possible=output == "text")
+        founded = recover.recover(found, above=above, wall_ms=_wall_ms())
+        line.say("")
+        _tell(founded, data_dir, output, told)
+
+
+def _require_whole(found: Survivors, partial: bool) -> None:
+    if str(found.gaps) and not partial:
+        raise StartupError(
+            f"{found.gaps}. Name the data directories of more nodes, or restore a backup. To go on with what is here, "
+            "add --partial."
+        )
+
+
+def _describe(found: Survivors, signs: Mapping[str, str]) -> dict[str, Any]:
+    first, log = found.nodes[0].identity, found.newest[HOME].logs[HOME]
+    stopped = {node.identity.identity for node in found.nodes}
+    return {
+        "node": first.name,
+        "cluster": first.cluster,
+        "keys": found.keys,
+        "last_term": log.last.term,
+        "last_index": log.last.index,
+        "commit_index": log.commit_index,
+        "last_written": datetime.fromtimestamp(found.written_s, UTC).isoformat(timespec="seconds"),
+        "voter": not stopped.isdisjoint(log.voters),
+        "others": [
+            {"id": each.name, "raft": each.raft, "voter": each.identity in log.voters, "found": signs[each.identity]}
+            for each in found.members
+            if each.identity not in stopped
+        ],
+    }
+
+
+def _describe_groups(found: Survivors) -> dict[str, Any]:
+    def row(group: int) -> dict[str, Any]:
+        node = found.newest.get(group)
+        return {
+            "group": group,
+            "from": node and node.identity.name,
+            "last_term": node and node.logs[group].last.term,
+            "last_index": node and node.logs[group].last.index,
+            "slots": found.slots_from(group),
+        }
+
+    return {
+        "groups": [row(group) for group in sorted({*found.table.groups, *found.newest})],
+        "missing_slots": found.gaps.missing,
+        "outdated_slots": found.gaps.outdated,
+        "transactions": found.endings._asdict(),
+    }
+
+
+def _warn(found: Survivors, node: Mapping[str, Any], kept: str) -> None:
+    last, committed = node["last_index"], node["commit_index"]
+    if found.is_sharded:
+        _warn_of_groups(found)
+    names = ", ".join(each.identity.name for each in found.nodes)
+    print_line(f"survivors     {names} of cluster {node['cluster']}, with {keys_text(node['keys'])}")
+    if not found.is_sharded:
+        print_line(f"last entry    term {node['last_term']}, index {last}, at {found.newest[HOME].identity.name}")
+    print_line(f"last written  {node['last_written']}")
+    print_line("")
+    if node["others"]:
+        print_rows(node["others"], color=False)
+        print_line("")
+    if found.is_sharded:
+        print_line(
+            "Writes that only the others had are lost, acknowledged or not, also a transaction's share in a group."
+        )
+    else:
+        print_line(f"Writes after index {committed} that only the others had are lost, acknowledged or not.")
+    if committed < last or found.is_sharded:
+        print_line("The survivors' last entries are kept, though they may never have been committed.")
+    if not node["voter"]:
+        print_line("No survivor had a vote, so they may be far behind. Prefer another one, or a backup.")
+    print_line(f"The other members stop for good. The old data are kept in {kept}.")
+
+
+def _warn_of_groups(found: Survivors) -> None:
+    print_line(f"{str(found.gaps).capitalize() or 'No share of the keys is missing'}.")
+    if any(ended := found.endings):
+        print_line(
+            f"Prepared transactions: {ended.committed} committed, {ended.aborted} aborted, "
+            f"{ended.doubtful} in doubt (these may show in some groups only)."
+        )
+    print_line("")
+    print_rows(_describe_groups(found)["groups"], color=False)
+    print_line("")
+
+
+def _ask(*, is_possible: bool) -> None:
+    if not is_possible or sys.stdin is None or not sys.stdin.isatty():
+        raise StartupError("nobody can be asked here. To go on, add --yes.")
+    try:
+        if not click.confirm("Recover from these data?", err=True):
+            raise StartupError("you said no.")
+    except click.Abort:
+        raise KeyboardInterrupt from None
+
+
+def _tell(founded: Founded, data_dir: Path, output: str, more: Mapping[str, Any]) -> None:
+    if output == "json":
+        print_json({**founded._asdict(), "data_dir": str(data_dir), **more})
+        return
+    print_line(f"ok, cluster {founded.cluster} begins with {keys_text(founded.keys)} at revision {founded.revision}")
+    print_line("Start its first node with your usual flags, then let the others --join with empty directories:")
+    groups = f" --groups {founded.origin_groups}" if founded.origin_groups > 1 else ""
+    print_line(f"  dkv serve --id {founded.node} --data-dir {shlex.quote(str(data_dir))}{groups}")
+
+
+def _wall_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+@contextmanager
+def _explained(outcome: str) -> Iterator[None]:
+    from dkv.kv.blocks import BadBlocks
+    from dkv.raft.contracts import CheckpointCorrupt, DiskFull
+
+    code = ClientExit.REFUSED
+    try:
+        yield
+        return
+    except BadBackup as error:
+        complain(f"{outcome}, because {error}. Nothing was kept of it.")
+    except (StartupError, CheckpointCorrupt, BadBlocks) as error:
+        complain(f"{outcome}: {error}")
+    except DiskFull:
+        complain(f"{outcome}: the disk has no room for it. Make room, and run the command again.")
+    except OSError as error:
+        complain(f"{outcome}: {error.strerror}{f' ({error.filename})' if error.filename else ''}.")
+    except FatalError as error:
+        complain(str(error))
+        code = ClientExit.UNKNOWN
+    except Unwritten as error:
+        complain(f"the answer could not be written whole to standard output: {error}")
+        code = ClientExit.UNWRITTEN
+    raise click.exceptions.Exit(code)

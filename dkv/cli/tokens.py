@@ -1,0 +1,118 @@
+"""The commands ``dkv token``: who may read and write what."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
+
+import click
+
+from dkv.cli.commands import Options, client_command, explained, print_line
+from dkv.client.tokens import TokenInfo
+from dkv.errors import exit_codes
+from dkv.protocol.auth import new_token
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_HELP = """Say who may read and write which keys.
+
+\b
+Example:
+  dkv token generate > root.token          then start all nodes with --token-file root.token
+  export DKV_TOKEN_FILE=root.token
+  dkv token create shop --write shop/ --read prices/ > shop.token
+"""
+
+
+def token_commands() -> list[click.Command]:
+    """For ``dkv`` to attach."""
+    return [click.Group("token", [_generate, _create, _list, _update, _revoke], help=_HELP, epilog=exit_codes("dkv"))]
+
+
+def _with_rights(command: F) -> F:
+    for option in (
+        click.option("--admin", is_flag=True, help="It may do everything: all keys, members, backups, tokens."),
+        click.option("--write", metavar="PREFIX", multiple=True, help="It may write and read these; repeatable."),
+        click.option("--read", metavar="PREFIX", multiple=True, help="It may read keys that begin so; '': all."),
+        click.argument("name"),
+    ):
+        command = option(command)
+    return command
+
+
+@click.command("generate", epilog=exit_codes("dkv"))
+def _generate() -> None:
+    """Print a new root token, for the nodes' --token-file. No node is asked.
+
+    \b
+    Example:
+      (umask 077; dkv token generate > root.token)
+    """
+    with explained():
+        print_line(new_token())
+
+
+@client_command("create")
+@_with_rights
+def _create(options: Options, name: str, read: Sequence[str], write: Sequence[str], admin: bool) -> None:
+    """Make a token and print it, this once: the cluster keeps only its hash.
+
+    A token without rights may look at the status and the metrics.
+
+    \b
+    Examples:
+      dkv token create shop --write shop/ --read prices/ > shop.token
+      dkv token create nightly-backup --admin
+    """
+    with options.changing() as client:
+        token = client.create_token(name, read=read, write=write, admin=admin)
+    options.say(token, {"name": name, "token": token})
+
+
+@client_command("list")
+def _list(options: Options) -> None:
+    """Show the tokens' names and rights.
+
+    \b
+    Example:
+      dkv token list
+    """
+    with options.client() as client:
+        tokens = client.tokens()
+    if tokens:
+        options.show(tokens, rows=lambda tokens: [_row(each) for each in tokens])
+    else:
+        options.say("There are no tokens but the root token.", tokens)
+
+
+def _row(token: TokenInfo) -> dict[str, Any]:
+    read, write = (" ".join(f"{prefix}*" for prefix in prefixes) or None for prefixes in (token.read, token.write))
+    return {"name": token.name, "admin": token.admin, "write": write, "read": read, "fingerprint": token.fingerprint}
+
+
+@client_command("update")
+@_with_rights
+def _update(options: Options, name: str, read: Sequence[str], write: Sequence[str], admin: bool) -> None:
+    """Give a token these rights in place of all that it had.
+
+    \b
+    Example:
+      dkv token update shop --write shop/ --read prices/ --read stock/
+    """
+    with options.changing() as client:
+        client.update_token(name, read=read, write=write, admin=admin)
+    options.say(f"ok, {name} has its new rights", {"name": name, "read": read, "write": write, "admin": admin})
+
+
+@client_command("revoke")
+@click.argument("name")
+def _revoke(options: Options, name: str) -> None:
+    """Take a token back, and end its watches. Exit code 1 if there is none of this name.
+
+    \b
+    Example:
+      dkv token revoke shop
+    """
+    with options.changing() as client:
+        client.revoke_token(name)
+    options.say(f"ok, {name} is revoked", {"name": name, "revoked": True})

@@ -1,0 +1,138 @@
+"""``dkv txn``: a transaction on the command line."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import click
+
+from dkv.cli.commands import Options, client_command, json_value, print_json, print_line
+from dkv.client.protocol import Answer
+from dkv.client.txn import Delete, Get, Set
+from dkv.errors import ClientExit
+
+CONDITIONS: Final = "KEY exists · KEY absent · KEY = VALUE (or != < >) · KEY revision = NUMBER · KEY created = NUMBER"
+ACTIONS: Final = "set KEY VALUE [TTL] · get KEY · delete KEY"
+
+_BLANKS: Final = " \t\r\n"
+_WORD: Final = re.compile(
+    r"""(?: '[^']*' (?: (?:"'"|\\') '[^']*' )*    # in single quotes, with an apostrophe as shlex.quote or bash write it
+          | "(?: [^"\\] | \\. )*"                 # in double quotes
+          | (?: [^ \t\r\n'"\\] | \\[ \t\r\n] )+   # bare, with a backslash only before a blank
+        ) (?= [ \t\r\n] | \Z )""",
+    re.VERBOSE | re.DOTALL,
+)
+"""The words whose quotes and backslashes can only be meant as quoting. A shell drops all others too, but those may as
+well belong to the value."""
+
+
+def parse_condition(text: str) -> dict[str, Any]:
+    """``"a = b"`` → what ``Txn.compare`` takes. Raises ``click.UsageError``."""
+    match _words(text):
+        case [key, "exists" | "absent" as state]:
+            return {"key": key, "exists": state == "exists"}
+        case [key, "revision" | "created" as target, "=" | "!=" | "<" | ">" as op, number] if number.isdecimal():
+            return {"key": key, "op": op, target: int(number)}
+        case [key, "=" | "!=" | "<" | ">" as op, value]:
+            return {"key": key, "op": op, "value": value}
+    raise click.UsageError(f"{text!r} is no condition; it is one of: {CONDITIONS}")
+
+
+def parse_action(text: str) -> dict[str, Any]:
+    """``"set a b"`` → a command. Raises ``click.UsageError``."""
+    match _words(text):
+        case ["set", key, value]:
+            return Set(key, value)
+        case ["set", key, value, ttl] if ttl.replace(".", "", 1).isdecimal():
+            return Set(key, value, ttl=float(ttl))
+        case ["get", key]:
+            return Get(key)
+        case ["delete", key]:
+            return Delete(key)
+    raise click.UsageError(f"{text!r} is no command; it is one of: {ACTIONS}")
+
+
+def _words(text: str) -> list[str]:
+    """Raises ``click.UsageError`` where a quote or a backslash could be either quoting or a part of its word."""
+    words, rest = [], text.lstrip(_BLANKS)
+    while rest:
+        if typed := _json_at_start(rest):
+            words.append(typed)
+        elif found := _WORD.match(rest):
+            typed = found[0]
+            words += shlex.split(typed)
+        else:
+            raise click.UsageError(
+                f"{text!r} cannot be read from {rest!r:.40} on: a quote is not closed, or it is unclear whether a "
+                "quote or backslash belongs to the word. Put the whole word in single quotes, as in 'C:\\dir', or in "
+                "double quotes if it has an apostrophe. Nothing was sent."
+            )
+        rest = rest[len(typed) :].lstrip(_BLANKS)
+    return words
+
+
+def _json_at_start(text: str) -> str:
+    """The JSON object or array that is the first word of ``text``, as it is typed; empty if there is none."""
+    if not text.startswith(("{", "[")):
+        return ""
+    try:
+        end = json.JSONDecoder().raw_decode(text)[1]
+    except (RecursionError, ValueError):
+        return ""
+    return "" if text[end : end + 1].strip(_BLANKS) else text[:end]
+
+
+@client_command("txn")
+@click.option("--if", "conditions", multiple=True, metavar="CONDITION", help=f"Repeatable; all must hold. {CONDITIONS}")
+@click.option("--then", "then", multiple=True, metavar="COMMAND", help=f"Repeatable. {ACTIONS}")
+@click.option("--else", "otherwise", multiple=True, metavar="COMMAND", help="Repeatable: what is done if one does not.")
+def txn_command(options: Options, conditions: Sequence[str], then: Sequence[str], otherwise: Sequence[str]) -> None:
+    """Compare keys, then change others: all of it at one moment, or nothing.
+
+    Exit code 0 if all conditions held, 1 if one did not. A key or value with blanks, quotes or backslashes stands as a
+    whole in quotes of its own. A JSON object or array needs none, and is taken as it is typed.
+
+    \b
+    Examples:
+      dkv txn --if "seat/12a absent" --then "set seat/12a alice" --else "get seat/12a"
+      dkv txn --if "stock revision = 41" --then "set stock 7" --then "set order/9 'two chairs'"
+      dkv txn --if "config absent" --then 'set config {"host": "db1"}'
+    """
+    compares = [parse_condition(text) for text in conditions]
+    branches = [[parse_action(text) for text in texts] for texts in (then, otherwise)]
+    if not any(branches):
+        raise click.UsageError("there is nothing to do: give --then, or --else")
+    with options.changing() as client:
+        txn = client.txn().then(*branches[0])
+        for compare in compares:
+            txn = txn.compare(**compare)
+        done = (txn.otherwise(*branches[1]) if otherwise else txn).commit()
+    ran = branches[0] if done else branches[1]
+    if options.json:
+        replies = [_document(*each) for each in zip(ran, done.answers, strict=True)]
+        print_json({"succeeded": done.succeeded, "replies": replies})
+    else:
+        for command, answer in zip(ran, done.answers, strict=True):
+            print_line(_sentence(command, answer))
+    if not done:
+        raise click.exceptions.Exit(ClientExit.REFUSED)
+
+
+def _document(command: Mapping[str, Any], answer: Answer) -> dict[str, Any]:
+    return {"key": command["key"], **json_value(answer.val), "revision": answer.revision, "found": answer.found}
+
+
+def _sentence(command: Mapping[str, Any], answer: Answer) -> str:
+    cmd, key = command["cmd"], command["key"]
+    if cmd == "set":
+        return f"set {key}: ok, revision {answer.revision}"
+    if cmd == "delete":
+        return f"delete {key}: {'ok' if answer.found else 'there was no such key'}"
+    if answer.is_lost:
+        return f"get {key}: it was read, but the answer got lost, and the key has changed since"
+    value = answer.val.decode("utf-8", "backslashreplace") if isinstance(answer.val, bytes) else answer.val
+    return f"get {key}: {value if answer.found else 'no value'}"

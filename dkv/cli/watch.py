@@ -1,0 +1,120 @@
+"""``dkv watch``: changes as they happen, a line each, until it is interrupted or nobody reads them any more."""
+
+from __future__ import annotations
+
+import select
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+import click
+
+from dkv.cli.commands import (
+    Options,
+    Unwritten,
+    client_command,
+    complain,
+    json_line,
+    json_value,
+    print_line,
+    write_bytes,
+)
+from dkv.client.watch_sync import Watch
+from dkv.client.watching import WatchEvent
+from dkv.errors import ClientExit, Compacted
+
+LOOK_S = 0.5
+"""Between two looks at whether the watch is in trouble."""
+
+
+@client_command("watch")
+@click.argument("prefix", default="")
+@click.option("--from", "token", metavar="TOKEN", help="Begin behind this token instead of now.")
+def watch_command(options: Options, prefix: str, token: str | None) -> None:
+    """Print every change of the keys that begin with PREFIX, or of all keys, a line each, from now on.
+
+    It goes on by itself when a node is lost, and says on standard error when it finds no other for some seconds. It
+    ends with Ctrl-C, or with an error if changes were missed or the cluster was replaced. With -o json each line has
+    the token behind its event, from which another watch can go on.
+
+    \b
+    Examples:
+      dkv watch config/
+      dkv watch -o json | while read -r event; do ...; done
+      dkv watch config/ --from lAHO5TPmS5GTAQQAwA
+    """
+    has_left = threading.Event()
+    show = _show_json if options.json else _show
+    try:
+        with options.client() as client, client.watch(prefix, token=token) as events, _telling_trouble(events):
+
+            def end() -> None:
+                has_left.set()
+                events.close()
+
+            _when_reader_leaves(end)
+            for event in events:
+                show(event)
+    except KeyboardInterrupt:
+        raise click.exceptions.Exit(ClientExit.INTERRUPTED) from None
+    except Compacted as error:
+        if oldest := error.details.get("oldest"):
+            complain(f"the oldest token from which a watch can begin is {oldest}")
+        raise
+    if has_left.is_set():
+        raise Unwritten(BrokenPipeError())
+
+
+def _show(event: WatchEvent) -> None:
+    if event.val is None:
+        print_line(f"{event.kind} {event.key}")
+    else:
+        value = event.val if isinstance(event.val, str) else f"({len(event.val)} bytes)"
+        print_line(f"{event.kind} {event.key} {value}")
+
+
+def _show_json(event: WatchEvent) -> None:
+    value = {} if event.val is None else json_value(event.val)
+    document = {"kind": event.kind, "key": event.key, **value, "revision": event.revision, "token": event.token}
+    write_bytes(json_line(document))
+
+
+@contextmanager
+def _telling_trouble(events: Watch) -> Iterator[None]:
+    """Says when trouble begins and when it ends, since a watch that nobody serves prints as little as a quiet one."""
+    ended = threading.Event()
+
+    def look() -> None:
+        was_troubled = False
+        while not ended.wait(LOOK_S):
+            trouble = events.trouble
+            if trouble is not None and not was_troubled:
+                complain(f"the watch may be behind, and keeps trying: {trouble.message}")
+            elif trouble is None and was_troubled:
+                complain("the watch is served again, and has missed nothing")
+            was_troubled = trouble is not None
+
+    thread = threading.Thread(target=look, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
+
+
+def _when_reader_leaves(tell: Callable[[], None]) -> None:
+    """``| head`` closes the pipe, and the next event, which would meet that, may come tomorrow."""
+    try:
+        descriptor = sys.stdout.fileno()
+    except (AttributeError, OSError, ValueError):  # closed, or no file at all
+        return
+
+    def wait() -> None:
+        poll = select.poll()
+        poll.register(descriptor, 0)  # errors alone
+        if any(events != select.POLLNVAL for _, events in poll.poll()):  # macOS cannot poll a terminal
+            tell()
+
+    threading.Thread(target=wait, daemon=True).start()

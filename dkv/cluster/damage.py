@@ -1,0 +1,94 @@
+"""Finds out at a start whether the data directory still holds all that the node had flushed.
+
+``Node`` and the offline commands open the log through here. What the log and the checkpoints can tell by themselves
+they tell as ``Damaged``. This module adds what only the directory as a whole shows: a log that is gone though other
+files prove a membership, and the verdict that an earlier run has left.
+
+Invariant: a directory with any trace of membership never counts as empty, so its node never founds a cluster.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from dkv.faults.state import Faults
+from dkv.raft.checkpoint import FileCheckpoints
+from dkv.raft.contracts import CheckpointCorrupt, Damaged, GroupId, LoggedState
+from dkv.raft.log_database import DATABASE
+from dkv.raft.log_files import JOURNAL
+from dkv.raft.recovery import read_through, recovery_point
+from dkv.raft.storage import Storage
+from dkv.runtime.files import Files, replace_file
+from dkv.slots import HOME
+
+VERDICT: Final = "damaged.json"
+"""Written when damage was found that the files do not show: a wrong state, or a log that was put back."""
+
+TRACES: Final = ("checkpoint-", "members.json")
+"""How the names of files begin that only a member with a log writes."""
+
+
+class _Verdict(msgspec.Struct, frozen=True):
+    what: str
+
+
+def record(directory: Path, damage: Damaged, files: Files) -> None:
+    """Every later start finds ``damage`` again. Durable on return; raises ``OSError``."""
+    replace_file(files, directory / VERDICT, msgspec.json.encode(_Verdict(damage.what)))
+
+
+def open_storage(directory: Path, faults: Faults | None) -> Storage:
+    """The log of a node that is whole, or new. Raises ``Damaged`` or another ``StartupError``."""
+    names = os.listdir(directory) if os.path.isdir(directory) and os.access(directory, os.R_OK) else []
+    if VERDICT in names:
+        raise Damaged(_recorded(directory / VERDICT))
+    trace = min((name for name in names if name.startswith(TRACES)), default=None)
+    if trace is not None and DATABASE not in names and JOURNAL not in names:
+        raise Damaged(f"{directory} has {trace}, so its node was a member, but its log is missing")
+    storage = Storage(directory, faults=faults)
+    if trace is not None and (storage.identity is None or HOME not in storage.groups):
+        storage.close()
+        raise Damaged(f"{directory} has {trace}, so its node was a member, but its log is empty")
+    return storage
+
+
+def _recorded(path: Path) -> str:
+    with suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):
+        return msgspec.json.decode(path.read_bytes(), type=_Verdict).what
+    return f"an earlier run has said so in {path}"
+
+
+def read_replica(storage: Storage, checkpoints: FileCheckpoints, group: GroupId) -> Iterator[int]:
+    """Read what a start of the group's replica would, without building its state. Yields the size of each block.
+
+    The log is taken as of this call. Raises ``Damaged``, or ``DiskFull`` for want of a file descriptor.
+    """
+    state = storage.group(group).state
+    logged = LoggedState(storage.entries(group), state.term, state.vote, state.commit_index, state.base_voters)
+    return _read_checkpoint(logged, checkpoints, group)
+
+
+def _read_checkpoint(logged: LoggedState, checkpoints: FileCheckpoints, group: GroupId) -> Iterator[int]:
+    try:
+        start = recovery_point(logged, checkpoints.headers())
+        if start.checkpoint is not None:
+            yield from read_through(checkpoints, start.applied_index)
+    except Damaged as error:
+        raise Damaged(f"in group {group}, {error.what}") from None
+    except CheckpointCorrupt as error:
+        raise Damaged(str(error)) from None
+
+
+def check_replicas(storage: Storage, directory: Path, cluster: str) -> None:
+    """Of all groups but home, which is loaded at once. The others are opened later, or never, and by then the node has
+    voted and counted as a healthy member. Blocking; raises as ``read_replica`` does."""
+    for group in storage.groups:
+        if group != HOME:
+            for _ in read_replica(storage, FileCheckpoints(directory, cluster, group, only_reads=True), group):
+                pass

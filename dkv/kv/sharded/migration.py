@@ -1,0 +1,201 @@
+"""Which slots a group owns, and its side of a move.
+
+Rows are copied while the source serves, and its *journal* notes which keys change meanwhile. The source then freezes,
+the last changes follow, and the target owns the slots. Law: a slot has at most one owner, since only a frozen source
+makes the last copy. Rows of a slot that a group does not own are seen by no reader and no watcher.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import chain, takewhile
+from typing import Final
+
+from msgspec.structs import replace
+
+from dkv.kv.barriers import Arrived, Junction, Left
+from dkv.kv.commands import FINGERPRINT_BYTES, REVISION_MAX, Row, utf8_bytes
+from dkv.kv.idempotency import AnsweredIds
+from dkv.kv.rows import Rows
+from dkv.kv.sharded.entries import Arrive, Copy, Cursor, Drop, Freeze, Holding, Leave, MoveStep, Phase
+from dkv.kv.structs import Answer
+from dkv.slots import slot_of
+
+COPY_ROWS_MAX: Final = 400
+COPY_BYTES_MAX: Final = 256 * 1024
+"""Of one copy or drop, which is then applied in about 2 ms. The row that passes the bytes is the last one."""
+NAMES_MAX: Final = 4000
+"""Keys or ids looked at for one copy, of whichever slot: about 2 ms."""
+REPRIEVE_MS: Final = 1000
+"""Only its owner lets a key expire. A row whose time ends while it is on its way lives so much longer."""
+
+
+class Handoff:
+    """``holding`` and ``journal`` (key → number of its last change, oldest first) are replicated state."""
+
+    def __init__(self, rows: Rows, answered: AnsweredIds, holding: Holding) -> None:
+        self._rows, self._answered = rows, answered
+        self.journal: dict[str, int] = {}
+        self._has_arrived = False
+        self.junction: Junction | None = None
+        """For the history, when the entry ends."""
+        self.hold(holding)
+
+    def hold(self, holding: Holding) -> None:
+        self.holding = holding
+        self.moving = frozenset(() if holding.phase is Phase.DONE else holding.slots)
+
+    @property
+    def last_change(self) -> int:
+        return next(reversed(self.journal.values()), 0)
+
+    # ---- with each entry
+
+    def sweep(self, clock_ms: int, count_max: int) -> None:
+        rows, owned = self._rows, self.holding.owned
+        due = rows.expiries.take(clock_ms, count_max)
+        rows.expire([key for key in due if owned[slot_of(key)]])
+        for key in due:
+            if not owned[slot_of(key)]:
+                rows.reprieve(key, clock_ms + REPRIEVE_MS)
+
+    def note(self, keys: Iterable[str]) -> None:
+        """These were changed."""
+        for key in keys:
+            if slot_of(key) in self.moving:
+                number = self.last_change + 1
+                self.journal.pop(key, None)
+                self.journal[key] = number
+
+    def close(self, index: int) -> None:
+        """Slots that have arrived are served from the next entry on, whose revision is above all of theirs."""
+        if self._has_arrived:
+            self._has_arrived = False
+            self.junction = Arrived(self.holding.epoch, self.holding.partner, self.holding.cursor.revision)
+            lift = max(self.holding.lift, self.holding.cursor.revision - index)
+            self.hold(replace(self.holding, owned=self._owning(True), lift=lift, phase=Phase.DONE))
+
+    # ---- steps
+
+    def can_take(self, step: MoveStep, clock_ms: int) -> bool:
+        """A deleted prefix would hide rows that arrive, and a freeze has to know every key that has expired."""
+        if isinstance(step, Leave | Arrive):
+            return not self._rows.deletions
+        due_ms = self._rows.expiries.next_ms()
+        return not isinstance(step, Freeze) or due_ms is None or due_ms > clock_ms
+
+    def take(self, step: MoveStep, clock_ms: int) -> Cursor | None:
+        """A step that was taken before, or is of an earlier move, changes nothing."""
+        if isinstance(step, Leave | Arrive) and step.epoch > self.holding.epoch:
+            self._begin(step)
+        if step.epoch != self.holding.epoch or self._has_arrived:
+            return None
+        phase = self.holding.phase
+        if isinstance(step, Copy) and phase is Phase.ARRIVING and step.since == self.holding.cursor:
+            self._take_copy(step, clock_ms)
+        elif isinstance(step, Freeze) and phase is Phase.LEAVING:
+            self._freeze(clock_ms)
+        elif isinstance(step, Drop) and phase is Phase.FROZEN:
+            self._drop(step)
+        return self.holding.cursor if phase is Phase.ARRIVING and not self._has_arrived else None
+
+    def _begin(self, step: Leave | Arrive) -> None:
+        holding = self.holding
+        assert holding.phase is Phase.DONE, f"move {step.epoch} begins while move {holding.epoch} goes on"
+        phase, partner = (Phase.LEAVING, step.target) if isinstance(step, Leave) else (Phase.ARRIVING, step.source)
+        wrong = [slot for slot in step.slots if bool(holding.owned[slot]) != (phase is Phase.LEAVING)]
+        assert not wrong, f"move {step.epoch} is wrong about who owns the slots {wrong}"
+        self.hold(Holding(holding.owned, holding.lift, step.epoch, phase, step.slots, partner, cleared=holding.cleared))
+
+    def _take_copy(self, copy: Copy, clock_ms: int) -> None:
+        for key, row in copy.rows:
+            if row is None:
+                self._rows.disown(key)
+            else:
+                self._rows.adopt(key, replace(row, expires_ms=clock_ms + row.expires_ms) if row.expires_ms else row)
+        for answer in copy.answers:
+            if self._answered.find(answer.id) is None:
+                self._answered.record(answer)
+        self.holding = replace(self.holding, cursor=copy.until)
+        self._has_arrived = copy.is_last
+
+    def _freeze(self, clock_ms: int) -> None:
+        # Readers have seen these go already, though the sweep has not come to them. They must not live again.
+        for key in sorted(self._rows.expiries.due(clock_ms, REVISION_MAX)):
+            row = self._rows.get(key)
+            if row is not None and row.expires_ms <= clock_ms and slot_of(key) in self.moving:
+                self._rows.expiries.discard(key, row.expires_ms)
+                self._rows.expire([key])
+        self.hold(replace(self.holding, owned=self._owning(False), phase=Phase.FROZEN))
+        self.junction = Left(self.holding.epoch, self.holding.partner)
+
+    def _drop(self, drop: Drop) -> None:
+        for key in drop.keys:
+            assert slot_of(key) in self.moving, f"move {drop.epoch} would drop {key!r}, which did not leave with it"
+            self._rows.disown(key)
+        self.holding = replace(self.holding, is_dropping=not drop.is_last)
+        if drop.is_last:
+            self.journal = {}
+            self.hold(replace(self.holding, phase=Phase.DONE))
+
+    def _owning(self, owns: bool) -> bytes:
+        return bytes(owns if slot in self.moving else had for slot, had in enumerate(self.holding.owned))
+
+    # ---- what the source's leader reads
+
+    def next_copy(self, since: Cursor, revision: int, clock_ms: int) -> tuple[Copy, bool]:
+        """For a target that stands at ``since`` → the copy, and whether the target has everything with it."""
+        assert revision >= since.revision, f"a copy at {revision} would undo one at {since.revision}"
+        if since.after is not None:
+            keys, after = self.leaving_keys(since.after)
+            rows = self._packed(keys, clock_ms)
+            until = replace(since, after=after if len(rows) == len(keys) else rows[-1][0], revision=revision)
+            return Copy(self.holding.epoch, since, until, rows, [], False), False
+        answers, ids_index, has_all_ids = self._leaving_answers(since.ids_index)
+        newer = list(takewhile(lambda key: self.journal[key] > since.change, reversed(self.journal)))
+        # The ids of one entry and the largest value would not fit into an entry together.
+        rows = self._packed(newer[: -COPY_ROWS_MAX - 1 : -1], clock_ms) if has_all_ids else []
+        until = Cursor(None, ids_index, self.journal[rows[-1][0]] if rows else since.change, revision)
+        is_level = has_all_ids and len(rows) == len(newer)
+        is_last = is_level and self.holding.phase is Phase.FROZEN
+        return Copy(self.holding.epoch, since, until, rows, answers, is_last), is_level
+
+    def leaving_keys(self, after: str) -> tuple[list[str], str | None]:
+        """Some keys of the moving slots behind ``after``, and behind which name to go on; None at the end."""
+        keys: list[str] = []
+        size_bytes = 0
+        names = chain.from_iterable(self._rows.order.slices(f"{after}\0", None, COPY_ROWS_MAX))
+        for count, name in enumerate(names, 1):
+            if slot_of(name) in self.moving:
+                keys.append(name)
+                size_bytes += utf8_bytes(name)
+            if count == NAMES_MAX or len(keys) == COPY_ROWS_MAX or size_bytes > COPY_BYTES_MAX:
+                return keys, name
+        return keys, None
+
+    def _packed(self, keys: list[str], clock_ms: int) -> list[tuple[str, Row | None]]:
+        rows: list[tuple[str, Row | None]] = []
+        size_bytes = 0
+        for key in keys:
+            row = self._rows.get(key)
+            rows.append((key, row and with_time_left(row, clock_ms)))
+            size_bytes += utf8_bytes(key) + (0 if row is None else utf8_bytes(row.value))
+            if size_bytes > COPY_BYTES_MAX:
+                break
+        return rows
+
+    def _leaving_answers(self, index: int) -> tuple[list[Answer], int, bool]:
+        """Of whole entries behind ``index``. An id from before the cluster was sharded goes with every slot."""
+        answers: list[Answer] = []
+        count = size_bytes = 0
+        for group, group_bytes in self._answered.behind(index):
+            if group.index != index and (count >= NAMES_MAX or size_bytes > COPY_BYTES_MAX):
+                return answers, index, False
+            index, count, size_bytes = group.index, count + len(group.answers), size_bytes + group_bytes
+            answers += [each for each in group.answers if self.moving.issuperset(each.fingerprint[FINGERPRINT_BYTES:])]
+        return answers, index, size_bytes <= COPY_BYTES_MAX
+
+
+def with_time_left(row: Row, clock_ms: int) -> Row:
+    """Each group has a clock of its own, so between groups ``expires_ms`` counts from now."""
+    return replace(row, expires_ms=max(1, row.expires_ms - clock_ms)) if row.expires_ms else row

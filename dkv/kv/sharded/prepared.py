@@ -1,0 +1,64 @@
+"""One group's side of transactions over several groups: its votes, and the keys that it holds until they finish.
+
+Law: a group votes once on a transaction. When it forgets one it raises that node's *floor*, and takes no transaction
+with a number up to the floor any more. So a prepare that comes late does no harm, and no clock is asked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from dkv.kv.sharded.entries import Placed, Record, Stand, TxnId, Verdict, Vote
+from dkv.kv.sharded.key_sets import Footprint
+
+KEPT_VALUE_BYTES_MAX: Final = 64 * 1024
+"""Of the values that a part has read, for a coordinator that missed the answer. Larger ones are told as lost."""
+
+
+class Prepared:
+    """``records`` and ``floors`` are replicated state. ``taken`` has the footprints of those that hold keys."""
+
+    def __init__(self) -> None:
+        self.records: dict[TxnId, Record] = {}
+        self.floors: dict[str, int] = {}
+        self.taken: dict[TxnId, Footprint] = {}
+        self._finished: list[TxnId] = []
+
+    def blocks(self, footprint: Footprint) -> bool:
+        return any(map(footprint.meets, self.taken.values()))
+
+    def vote_on(self, txn: TxnId) -> Vote | None:
+        """None: this group has not voted, and still may."""
+        if (record := self.records.get(txn)) is not None:
+            return record.vote
+        floor = self.floors.get(txn.node, -1)
+        return Vote(Stand.FORGOTTEN, floor=floor) if txn.number <= floor else None
+
+    def add(self, record: Record, footprint: Footprint | None = None) -> Vote:
+        assert record.txn not in self.records, f"a second vote on {record.txn}"
+        self.records[record.txn] = record
+        if record.part is not None:
+            self.taken[record.txn] = footprint or record.part.footprint()
+        return record.vote
+
+    def finish(self, record: Record, verdict: Verdict, results: Placed) -> None:
+        size_bytes = sum([len(result.value) for _, result in results if not isinstance(result.value, int)])
+        if size_bytes > KEPT_VALUE_BYTES_MAX:
+            results = [(place, replace(result, value=None) if result.value else result) for place, result in results]
+        self.records[record.txn] = replace(record, part=None, results=results, verdict=verdict)
+        self._finished.append(record.txn)
+
+    def close(self) -> None:
+        """Keys are free when the entry ends: another write within it would get the same revision."""
+        while self._finished:
+            del self.taken[self._finished.pop()]
+
+    def forget(self, txns: Iterable[TxnId]) -> None:
+        for txn in txns:
+            record = self.records.get(txn)
+            if record is None or record.part is None:
+                self.records.pop(txn, None)
+                self.floors[txn.node] = max(txn.number, self.floors.get(txn.node, -1))

@@ -1,0 +1,214 @@
+"""What a group's state machine has in addition once the cluster is sharded.
+
+Law: the table of slots only routes. Whether a group serves a key is decided here, when an entry is applied and when a
+read is answered, so a stale table costs another attempt and never a wrong answer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final, Protocol
+
+from msgspec.structs import replace
+
+from dkv.kv import blocks, transactions
+from dkv.kv.barriers import Cleared
+from dkv.kv.commands import FINGERPRINT_BYTES, Code, Command, Op, Result, Row, utf8_bytes
+from dkv.kv.deletions import DELETIONS_MAX, EXPIRED_KEYS_MAX
+from dkv.kv.digest import hash_part
+from dkv.kv.expiries import SLOT_MS
+from dkv.kv.idempotency import AnsweredIds
+from dkv.kv.rows import Rows
+from dkv.kv.sharded import entries, votes
+from dkv.kv.sharded.entries import Branch, Finish, Holding, Part, Placed, Prepare, Record, Stand, Vote
+from dkv.kv.sharded.key_sets import Footprint, footprint_of
+from dkv.kv.sharded.migration import Handoff
+from dkv.kv.sharded.prepared import Prepared
+from dkv.kv.structs import Answer
+from dkv.slots import SLOTS, slot_of
+
+REFUSED: Final = Result(Code.ELSEWHERE, 0, False)
+"""For each command of a request that this group cannot serve at this moment."""
+_GET: Final = Op.GET
+
+
+class Machine(Protocol):
+    """The state machine, while it applies an entry."""
+
+    clock_ms: int
+
+    def get(self, key: str) -> Row | None: ...
+
+    def execute(self, command: Command) -> Result: ...
+
+
+class Shard:
+    """The slots that one group owns, and the keys that transactions hold in it."""
+
+    def __init__(self, rows: Rows, answered: AnsweredIds) -> None:
+        self._rows, self._answered = rows, answered
+        self.handoff = Handoff(rows, answered, Holding())
+        self.prepared = Prepared()
+
+    # ---- what may be served
+
+    def owns(self, keys: Sequence[str] | frozenset[str]) -> bool:
+        owned = self.handoff.holding.owned
+        return all([owned[slot_of(key)] or key < "\x01" for key in keys])  # noqa: C419 - faster for a single key
+
+    def admits_all(self, commands: Sequence[Command]) -> bool:
+        """The usual entry: sets, deletes and gets of this group's keys, while no transaction holds any."""
+        keys = [command.key for command in commands if command.op <= _GET]
+        return len(keys) == len(commands) and not self.prepared.taken and self.owns(keys)
+
+    def admits(self, commands: Sequence[Command]) -> bool:
+        """Whether a request can be applied now, as a whole. No group deletes a prefix by itself."""
+        if any(command.op is Op.SHARD for command in commands):
+            return len(commands) == 1  # A step changes what the commands behind it may do.
+        footprint = footprint_of(commands)
+        return not footprint.clears and self.owns(footprint.keys) and not self.prepared.blocks(footprint)
+
+    def shows(self, keys: Sequence[str]) -> bool:
+        """A key that a prepared transaction writes cannot be read: another group may show that transaction already."""
+        return self.owns(keys) and not (self.prepared.taken and self.prepared.blocks(Footprint(frozenset(keys))))
+
+    @property
+    def visible(self) -> bytes:
+        """The slots whose rows a page may show; empty as long as there are no other rows."""
+        return self.handoff.holding.owned if self.handoff.moving else b""
+
+    # ---- time
+
+    def pass_time(self, before_ms: int, clock_ms: int) -> None:
+        """A key that a transaction holds does not expire, since the vote has counted on it."""
+        for footprint in self.prepared.taken.values():
+            for key in self._ending(footprint, before_ms, clock_ms):
+                self._rows.renew(key, clock_ms + 1)
+                self.handoff.note((key,))
+
+    def _ending(self, footprint: Footprint, after_ms: int, until_ms: int) -> list[str]:
+        first_ms = self._rows.expiries.next_ms()
+        if first_ms is None or first_ms > until_ms + SLOT_MS:
+            return []
+        return self._expiring(sorted(footprint.keys), after_ms, until_ms)
+
+    def has_expired(self, is_meant: Callable[[str], bool], after_ms: int, until_ms: int) -> bool:
+        """Whether such a key has expired in that time, and is in no history yet because its row is still there."""
+        keys = filter(is_meant, self._rows.expiries.due(until_ms, EXPIRED_KEYS_MAX))
+        return bool(self._expiring(keys, after_ms, until_ms))
+
+    def _expiring(self, keys: Iterable[str], after_ms: int, until_ms: int) -> list[str]:
+        rows = {key: self._rows.get(key) for key in keys}
+        return [key for key, row in rows.items() if row is not None and after_ms < row.expires_ms <= until_ms]
+
+    # ---- steps
+
+    def take(self, command: Command, machine: Machine) -> Result:
+        """The result's value is the step's answer. Raises ``BadBatch``."""
+        answer: object = None
+        match step := entries.step_of(command):
+            case entries.Begin():
+                if self.handoff.holding == Holding():
+                    self.handoff.hold(Holding(b"\x01" * SLOTS))
+            case Prepare():
+                self.prepared.forget(step.forget)
+                if (answer := self.prepared.vote_on(step.txn) or self._prepare(step, machine)) is None:
+                    return REFUSED
+            case entries.Resolve():
+                against = Record(step.txn, step.groups, Vote(Stand.BLOCKED))
+                answer = self.prepared.vote_on(step.txn) or self.prepared.add(against)
+            case Finish():
+                answer = self._finish(step, machine)
+            case entries.Forget():
+                self.prepared.forget(step.txns)
+            case _:
+                needed = entries.needs(step)
+                if (needed and self.prepared.blocks(needed)) or not self.handoff.can_take(step, machine.clock_ms):
+                    return REFUSED
+                answer = self.handoff.take(step, machine.clock_ms)
+        return Result(Code.OK, 0, False, answer)
+
+    def _prepare(self, step: Prepare, machine: Machine) -> Vote | None:
+        footprint = step.part.footprint()
+        cannot_clear = self.handoff.moving or len(self._rows.deletions) >= DELETIONS_MAX
+        if not self.owns(footprint.keys) or (footprint.clears and cannot_clear):
+            return self.prepared.add(Record(step.txn, step.groups, Vote(Stand.ELSEWHERE)))
+        # A key that is only kept alive for others is not given to one more, or it might never expire.
+        if self.prepared.blocks(footprint) or self._ending(footprint, machine.clock_ms, machine.clock_ms + 1):
+            return None if step.is_patient else self.prepared.add(Record(step.txn, step.groups, Vote(Stand.BLOCKED)))
+        vote = Vote(
+            Stand.READY,
+            failure=_first_failure(step.part, machine),
+            is_final=step.part.otherwise is None,
+            is_anchor=step.part.anchor is not None,
+            earlier=self._earlier(step.part),
+            slots=sum(self.handoff.holding.owned) if footprint.clears else None,
+            cleared=self.handoff.holding.cleared,
+        )
+        return self.prepared.add(Record(step.txn, step.groups, vote, step.part), footprint)
+
+    def _earlier(self, part: Part) -> Result | None:
+        if part.anchor is None or (answer := self._answered.recall(part.anchor.id, part.anchor.fingerprint)) is None:
+            return None
+        is_same = answer.fingerprint[:FINGERPRINT_BYTES] == part.anchor.fingerprint[:FINGERPRINT_BYTES]
+        return answer.result if is_same else Result(Code.ID_REUSED, 0, False)
+
+    def _finish(self, step: Finish, machine: Machine) -> Placed | None:
+        record, branch = self.prepared.records.get(step.txn), step.verdict.branch
+        if record is None:
+            return None
+        assert branch is Branch.NONE or record.vote.stand is Stand.READY, f"{step.txn} commits against a vote"
+        if (part := record.part) is None:
+            return record.results
+        commands = {Branch.NONE: [], Branch.THEN: part.then, Branch.OTHERWISE: part.otherwise or []}[branch]
+        results = [(place, machine.execute(command)) for place, command in commands]
+        history, number = self._rows.history, step.verdict.cleared
+        history.weigh(sum([utf8_bytes(command.key) + utf8_bytes(command.value) for _, command in commands]))
+        if number:
+            self.handoff.junction = Cleared(number, record.groups, commands[0][1].key, history.withdraw_clear())
+            self.handoff.hold(replace(self.handoff.holding, cleared=number))
+        self.prepared.finish(record, step.verdict, results)
+        if part.anchor is not None and branch is not Branch.NONE and self._answered.find(part.anchor.id) is None:
+            whole = votes.whole(step.verdict, results + step.others, clears=record.vote.slots is not None)
+            self._answered.record(Answer(part.anchor.id, part.anchor.fingerprint, transactions.remembered(whole)))
+        return results
+
+    def close(self, index: int, changed: Sequence[str]) -> None:
+        """The entry at ``index`` was applied, and has ``changed`` these keys."""
+        if self.handoff.moving:
+            self.handoff.note(changed)
+            self.handoff.close(index)
+        if self.handoff.junction is not None:
+            self._rows.history.join(self.handoff.junction)
+            self.handoff.junction = None
+        self.prepared.close()
+
+    # ---- checkpoints
+
+    def digest(self) -> int:
+        """The journal may be long, so only its size and its last number count."""
+        handoff, prepared = self.handoff, self.prepared
+        records = list(prepared.records.values())
+        parts = (handoff.holding, prepared.floors, records, len(handoff.journal), handoff.last_change)
+        return hash_part(blocks.encode(parts))
+
+    def freeze(self) -> Iterator[bytes]:
+        """As of this call."""
+        first = blocks.ShardBlock(self.handoff.holding, dict(self.prepared.floors))
+        return blocks.shard_blocks(first, list(self.prepared.records.values()), self.handoff.journal.copy())
+
+    def restore(self, block: blocks.ShardBlock) -> None:
+        if block.holding is not None:
+            self.handoff.hold(block.holding)
+        self.handoff.journal.update(block.journal)
+        self.prepared.floors.update(block.floors)
+        for record in block.records:
+            self.prepared.add(record)
+
+
+def _first_failure(part: Part, machine: Machine) -> Result | None:
+    failed = transactions.first_failure([compare for _, compare in part.compares], machine.get)
+    if failed is None:
+        return None
+    place, compare = part.compares[failed]
+    return transactions.failure(place, machine.get(compare.key))

@@ -1,0 +1,92 @@
+"""How a request is divided among groups, and what their votes and results add up to.
+
+A transaction over several groups is committed as soon as all of them have voted for it. Nobody decides: the verdict
+follows from the votes, so whoever collects them comes to the same one.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Sequence
+from operator import itemgetter
+
+from msgspec.structs import replace
+
+from dkv.kv.commands import Code, Command, Op, Result, fingerprint
+from dkv.kv.sharded.entries import Anchor, Branch, Part, Placed, Stand, Verdict, Vote
+from dkv.kv.sharded.key_sets import anchor_slot
+from dkv.kv.transactions import Transaction, transaction_of
+from dkv.slots import HOME, SLOTS, slot_of
+
+
+def divide(commands: Sequence[Command], owner: Callable[[int], int], groups: Collection[int]) -> dict[int, Part]:
+    """A request → each group's part. ``owner`` tells a slot's group; ``groups`` are all that may have keys."""
+    first = commands[0]
+    if first.op is Op.DELETE_PREFIX:
+        parts = {group: Part(then=[(0, replace(first, id=""))]) for group in (HOME, *groups)}
+        keeper = HOME
+    elif first.op is Op.TXN:
+        parts, keeper = _by_keys(transaction_of(first), owner), owner(anchor_slot(first))
+    else:
+        return _by_keys(Transaction([], list(commands)), owner)  # The commands of a batch have an id each.
+    if first.id:
+        parts[keeper] = replace(parts[keeper], anchor=Anchor(first.id, slotted_fingerprint(first)))
+    return parts
+
+
+def _by_keys(transaction: Transaction, owner: Callable[[int], int]) -> dict[int, Part]:
+    parts: dict[int, Part] = defaultdict(lambda: Part(otherwise=None if transaction.otherwise is None else []))
+    for place, compare in enumerate(transaction.compares):
+        parts[owner(slot_of(compare.key))].compares.append((place, compare))
+    for place, command in enumerate(transaction.then):
+        parts[owner(slot_of(command.key))].then.append((place, command))
+    for place, command in enumerate(transaction.otherwise or ()):
+        otherwise = parts[owner(slot_of(command.key))].otherwise
+        assert otherwise is not None, "a part of a transaction with an else has none"
+        otherwise.append((place, command))
+    return dict(parts)
+
+
+def slotted_fingerprint(command: Command) -> bytes:
+    """In a sharded cluster one more byte says with which slot the id moves."""
+    return fingerprint(command) + bytes((anchor_slot(command),))
+
+
+def verdict_of(votes: Collection[Vote]) -> Verdict:
+    """``votes``: of all groups, or of some, if one of these is against."""
+    if any(vote.stand is not Stand.READY for vote in votes):
+        return Verdict(Branch.NONE)
+    for vote in votes:
+        if vote.earlier is not None:
+            return Verdict(Branch.NONE, vote.earlier)
+    covered = [vote.slots for vote in votes if vote.slots is not None]
+    if covered and sum(covered) != SLOTS:
+        return Verdict(Branch.NONE)
+    if covered:
+        return Verdict(Branch.THEN, cleared=1 + max(vote.cleared for vote in votes))
+    failures = [vote.failure for vote in votes if vote.failure is not None]
+    if not failures:
+        return Verdict(Branch.THEN)
+    is_final = any(vote.is_final for vote in votes)
+    return Verdict(Branch.OTHERWISE, min(failures, key=lambda failure: int(failure.value)) if is_final else None)
+
+
+def in_order(placed: Placed) -> list[Result]:
+    return [result for _, result in sorted(placed, key=itemgetter(0))]
+
+
+def without_values(placed: Placed) -> Placed:
+    """An id remembers no value that was read, and together they may be more than an entry holds. Counts stay."""
+    return [(place, each if isinstance(each.value, int) else replace(each, value="")) for place, each in placed]
+
+
+def whole(verdict: Verdict, placed: Placed, *, clears: bool) -> Result:
+    """The one result of a transaction, or of a deletion of a prefix, as a single group would give it."""
+    if verdict.answer is not None:
+        return verdict.answer
+    results = in_order(placed)
+    revision = max((result.revision for result in results), default=0)
+    if clears:
+        count = sum(result.value for result in results)
+        return Result(Code.OK, revision, count > 0, count)
+    return Result(Code.OK, revision, verdict.branch is Branch.THEN, results)

@@ -1,0 +1,177 @@
+"""What is wrong with a node, in its own words: the one judgement behind ``/status``, ``/readyz`` and their readers.
+
+Pure. A trouble that takes a service away names the check of ``/readyz`` that fails for it; with any other the node
+serves, and somebody should look all the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from dkv.raft.space import REFUSALS, Room
+from dkv.raft.status import Role
+from dkv.runtime.memory import format_size
+from dkv.runtime.metrics import GroupFigures
+from dkv.slots import HOME, SLOTS
+
+SLOW_COMMIT_S: Final = 1.0
+"""Others take a leader for dead that writes for so long."""
+
+FILES_SHARE: Final = 0.95
+"""Of the file descriptors that the process may have."""
+
+MEMORY_SHARE: Final = 0.8
+"""Of the limit on the state. The rest is the operator's time to delete keys or to add memory."""
+
+RENEWAL_S: Final = 14 * 86_400
+RENEWAL_SHARE: Final = 0.2
+"""A certificate expires soon when less than both this time and this share of its lifetime is left. Tools that renew
+by themselves do so earlier, also where certificates last only a day."""
+
+CODES: Final = (
+    "damaged",
+    "digests_differ",
+    "disk_full",
+    "disk_nearly_full",
+    "no_leader",
+    "group_no_leader",
+    "no_vote",
+    "memory_full",
+    "memory_nearly_full",
+    "certificate_expired",
+    "certificate_expiring",
+    "certificate_unusable",
+    "snapshot",
+    "disk_slow",
+    "few_files",
+    "log_blocked",
+)
+"""Each is a series of the metrics even while all is well, so that a query tells "no trouble" from "no data"."""
+
+NO_VOTE: Final = {Role.LEARNER: "has no vote yet", Role.REMOVED: "was removed from the cluster"}
+
+
+class Trouble(NamedTuple):
+    """``code`` is for programs and stays; ``message`` is a clause that names the node. ``check``: None if it serves."""
+
+    code: str
+    message: str
+    check: str | None = None
+
+
+class Memory(NamedTuple):
+    """What the state takes, and the smallest limit of the members, which is that of the node ``limited_by``."""
+
+    used_bytes: int
+    limit_bytes: int
+    limited_by: str
+    full: bool
+
+
+class Certificate(NamedTuple):
+    """The one in use. ``problem`` says why the files that replaced it are not used."""
+
+    left_s: float
+    lifetime_s: float
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Condition:
+    """A node at this moment. ``slow_commit_s``: how long one took lately, if that was long. ``files``: descriptors."""
+
+    name: str
+    room: Room = Room.ALL
+    role: Role = Role.FOLLOWER
+    has_leader: bool = True
+    is_receiving: bool = False
+    slow_commit_s: float = 0.0
+    files: int = 0
+    files_max: int = 0
+    loses_log_lines: bool = False
+    memory: Memory | None = None
+    certificate: Certificate | None = None
+    groups: Sequence[GroupFigures] = ()
+    dissenters: Mapping[int, Collection[str]] = field(default_factory=dict)
+    """Group → the members whose digest differs from this node's."""
+
+
+def damaged(name: str, what: str, waiting_for: str) -> Trouble:
+    """The only trouble of a node that waits to mend itself."""
+    return Trouble("damaged", f"{name} is damaged ({what}), and waits to join anew: {waiting_for}", "started")
+
+
+def troubles(node: Condition) -> list[Trouble]:
+    """The worst first."""
+    return list(_troubles(node))
+
+
+def _troubles(node: Condition) -> Iterator[Trouble]:
+    if node.dissenters:
+        whose = "; ".join(f"{', '.join(sorted(names))} in group {group}" for group, names in node.dissenters.items())
+        yield Trouble("digests_differ", f"{node.name} has another state at the same index than {whose}")
+    if node.room is not Room.ALL:
+        code = "disk_full" if node.room is Room.NONE else "disk_nearly_full"
+        yield Trouble(code, f"{node.name}'s {REFUSALS[node.room]}", "disk")
+    if not node.has_leader:
+        text = "hears of no leader: an election is running, or a majority is out of its reach"
+        yield Trouble("no_leader", f"{node.name} {text}", "leader")
+    else:
+        yield from _group_troubles(node.name, node.groups)
+    if node.role in NO_VOTE:
+        yield Trouble("no_vote", f"{node.name} {NO_VOTE[node.role]}", "member")
+    if node.memory is not None:
+        yield from _memory_troubles(node.name, node.memory)
+    if node.certificate is not None:
+        yield from _certificate_troubles(node.name, node.certificate)
+    if node.is_receiving:
+        yield Trouble("snapshot", f"{node.name} is far behind and takes in a snapshot")
+    if node.slow_commit_s >= SLOW_COMMIT_S:
+        yield Trouble("disk_slow", f"{node.name}'s disk is slow: a commit took {node.slow_commit_s:.1f} s")
+    if node.files_max and node.files >= node.files_max * FILES_SHARE:
+        text = f"has {node.files} of {node.files_max} file descriptors open: clients may be turned away"
+        yield Trouble("few_files", f"{node.name} {text}")
+    if node.loses_log_lines:
+        yield Trouble("log_blocked", f"{node.name} loses lines of its log: nobody reads them, or its disk is full")
+
+
+def _group_troubles(name: str, groups: Sequence[GroupFigures]) -> Iterator[Trouble]:
+    """It fails no check: all nodes have it together, and a load balancer must still let the other keys through."""
+    if lost := [group for group in groups if group.id != HOME and group.slots and not _may_be_led(group)]:
+        which = f"group{'s' * (len(lost) > 1)} {', '.join(str(group.id) for group in lost)}"
+        share = f"{sum(group.slots for group in lost)} of {SLOTS} slots"
+        yield Trouble("group_no_leader", f"{name} hears of no leader of {which}: the keys of {share} cannot be written")
+
+
+def _may_be_led(group: GroupFigures) -> bool:
+    """A node without a replica hears no heartbeats, and goes by whether it reaches a majority."""
+    return 2 * group.voters_reachable > group.voters if group.has_leader is None else group.has_leader
+
+
+def _memory_troubles(name: str, memory: Memory) -> Iterator[Trouble]:
+    """They fail no check: all nodes are full together, and a load balancer must still let the deletes through."""
+    use = f"{format_size(memory.used_bytes)} of the {format_size(memory.limit_bytes)} that {memory.limited_by} allows"
+    if memory.full:
+        yield Trouble("memory_full", f"{name}'s store is full, with {use}: sets are refused, deletes go on")
+    elif memory.used_bytes >= memory.limit_bytes * MEMORY_SHARE:
+        yield Trouble("memory_nearly_full", f"{name}'s store is nearly full, with {use}")
+
+
+def _certificate_troubles(name: str, certificate: Certificate) -> Iterator[Trouble]:
+    left_s, whose = certificate.left_s, f"{name}'s certificate, or its authority's,"
+    if left_s <= 0:
+        yield Trouble("certificate_expired", f"{whose} expired {_span(-left_s)} ago: new connections fail")
+    elif left_s < min(RENEWAL_S, certificate.lifetime_s * RENEWAL_SHARE):
+        yield Trouble("certificate_expiring", f"{whose} expires in {_span(left_s)}")
+    if certificate.problem:
+        text = f"keeps its old certificate, because the new files are unusable: {certificate.problem.rstrip('.')}"
+        yield Trouble("certificate_unusable", f"{name} {text}")
+
+
+def _span(duration_s: float) -> str:
+    for unit, unit_s in (("days", 86_400), ("hours", 3600), ("minutes", 60)):
+        if duration_s >= 2 * unit_s:
+            return f"{duration_s // unit_s:.0f} {unit}"
+    return f"{duration_s:.0f} s"

@@ -1,0 +1,84 @@
+"""What an operator may ask of the placement: the bodies of ``/v1/shards``, and whether they can be carried out."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+
+from dkv.errors import BadRequest, MembershipRefused
+from dkv.placement.replicas import Shift
+from dkv.placement.reports import Picture
+from dkv.placement.table import GROUPS_MAX, REPLICAS_MAX, Settings, Table
+from dkv.slots import HOME, SLOTS
+
+BY_HAND: Final = "an operator asked for it"
+
+
+class SettingsOrder(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What is left out stays. ``groups`` 0 means 6, and 12 beyond six nodes."""
+
+    groups: Annotated[int, msgspec.Meta(ge=0, le=GROUPS_MAX)] | None = None
+    replicas: Annotated[int, msgspec.Meta(ge=1, le=REPLICAS_MAX)] | None = None
+    balance: bool | None = None
+
+
+class MoveOrder(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """``slots`` go to the group, or one of its replicas goes from a node to another, or it gets another ``leader``."""
+
+    group: int
+    slots: list[Annotated[int, msgspec.Meta(ge=0, lt=SLOTS)]] = []
+    source: str = msgspec.field(name="from", default="")
+    target: str = msgspec.field(name="to", default="")
+    leader: str = ""
+
+
+def settings_after(table: Table, order: SettingsOrder) -> Settings:
+    """Raises ``BadRequest``."""
+    if order.groups and order.groups < len(table.groups):
+        raise BadRequest(
+            f"The cluster has {len(table.groups)} groups, and their number only grows. Nothing was changed."
+        )
+    given = {name: value for name, value in msgspec.structs.asdict(order).items() if value is not None}
+    settings = msgspec.structs.replace(table.settings, **given)
+    if not table.version and settings.groups == 1 and settings != table.settings:
+        raise BadRequest("The cluster has one group, in which every node votes. Nothing was changed; name groups too.")
+    return settings
+
+
+def check(table: Table, order: MoveOrder) -> None:
+    """Raises ``BadRequest``."""
+    if sum(map(bool, (order.slots, order.source, order.leader))) != 1 or bool(order.source) != bool(order.target):
+        raise BadRequest("A move names a group, and one of: slots; from and to; leader. Nothing was changed.")
+    if not table.version:
+        raise BadRequest("The cluster is not sharded, so nothing can move. Give it more groups first: see dkv shards.")
+    if order.group not in table.groups:
+        raise BadRequest(f"There is no group {order.group}; they are 1 to {len(table.groups)}. Nothing was changed.")
+    if order.source and order.group == HOME:
+        raise BadRequest(f"Every node has a replica of group {HOME}. Nothing was changed.")
+
+
+def shift_of(table: Table, picture: Picture, order: MoveOrder) -> Shift:
+    """Of a replica or a leadership. Raises ``BadRequest`` or ``MembershipRefused``."""
+    group, placement = order.group, table.groups[order.group]
+    name = order.leader or order.target
+    target = _member(picture, name)
+    source = placement.leader if order.leader else _member(picture, order.source)
+    if placement.is_changing:
+        why = f"The replicas of group {group} are changing already"
+    elif (target if order.leader else source) not in placement.replicas:
+        why = f"{order.leader or order.source} has no replica of group {group}"
+    elif not order.leader and target in placement.replicas:
+        why = f"{name} has a replica of group {group} already"
+    elif target not in picture.able:
+        why = f"{name} does not answer, leaves, or is short of disk"
+    else:
+        return Shift(group, source, target, BY_HAND)
+    raise MembershipRefused(f"{why}. Nothing was changed; dkv shards shows where the replicas are.")
+
+
+def _member(picture: Picture, name: str) -> str:
+    for node in picture.members:
+        if node.partition(".")[0] == name:
+            return node
+    raise BadRequest(f"No voter is named {name[:64]!r}; GET /nodes lists them. Nothing was changed.")

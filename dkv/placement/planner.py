@@ -1,0 +1,133 @@
+"""From the table and a picture of the cluster to the next table.
+
+Laws: one move of slots at a time, and one change of replicas in each group. A node stays in the table until its group's
+leader, knowing of the change, has reported committed voters without it.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from dkv.placement import replicas
+from dkv.placement import slots as shares
+from dkv.placement.replicas import Shift
+from dkv.placement.reports import Picture
+from dkv.placement.table import Decision, Move, Placement, Table
+from dkv.slots import HOME
+
+DECISIONS_MAX: Final = 16
+"""Kept in the table for people; the log of home's leader has all."""
+
+
+class Plan(NamedTuple):
+    """``table`` is to be written with the next version if it differs; then a leadership may be handed over."""
+
+    table: Table
+    handover: Shift | None = None
+
+
+def plan(
+    table: Table, picture: Picture, *, minds_load: bool = False, moves: bool = True, hands_over: bool = True
+) -> Plan:
+    """The flags say whether it is time to look for hot slots, and whether slots and leaderships may move now."""
+    was_moving = table.move is not None or not moves  # Between two moves, deletions of prefixes get their turn.
+    table = _found(_observe(table, picture), picture)
+    for group in sorted(picture.groups.keys() & table.groups.keys() - {HOME}):
+        if not table.groups[group].is_changing and (shift := replicas.repair(table, picture, group)):
+            table = with_shift(table, shift, picture)
+    is_led = table.groups.keys() <= picture.groups.keys()
+    if table.settings.balance and is_led:
+        if picture.is_calm and not _is_changing(table) and (shift := replicas.spread(table, picture)):
+            table = with_shift(table, shift, picture)
+        if not was_moving and (move := shares.even(table, picture) or (minds_load and shares.cool(table, picture))):
+            table = with_move(table, move, picture)
+    handover = replicas.handover(table, picture)
+    is_busy = handover or was_moving or table.move or _is_changing(table) or not (is_led and picture.is_calm)
+    if handover and hands_over and (handover.source not in picture.able or (is_led and not _is_changing(table))):
+        table = with_handover(table, handover, picture)
+    else:
+        handover = None
+    is_settled = not is_busy and picture.is_level
+    return Plan(replace(table, settled_for=tuple(picture.members) if is_settled else ()), handover)
+
+
+def _is_changing(table: Table) -> bool:
+    return any(placement.is_changing for placement in table.groups.values())
+
+
+def _observe(table: Table, picture: Picture) -> Table:
+    groups = {group: _observed(table, group, picture) for group in table.groups}
+    table, move = replace(table, groups=groups), table.move
+    if move is None:
+        return table
+    ended = {group for group, report in picture.groups.items() if report.epoch >= move.epoch}
+    if ended.isdisjoint((move.source, move.target)):
+        return table
+    slots, epochs = list(table.slots), list(table.epochs)
+    for slot in move.slots:
+        slots[slot], epochs[slot] = move.target, move.epoch
+    return replace(table, slots=tuple(slots), epochs=tuple(epochs), move=None if move.source in ended else move)
+
+
+def _observed(table: Table, group: int, picture: Picture) -> Placement:
+    placement, report = table.groups[group], picture.groups.get(group)
+    if report is None:
+        return placement if placement.leader in picture.late else replace(placement, leader=None)
+    placement = replace(placement, leader=report.leader)
+    if group == HOME:
+        return replace(placement, replicas=tuple(picture.members))
+    if report.version < placement.version:
+        return placement
+    if report.is_steady and set(report.voters) == set(placement.replicas):
+        return replace(placement, adding=(), removing=())
+    missing = [node for node in placement.replicas if node not in report.voters]
+    if any(node in picture.failed or picture.must_go(node) for node in missing):  # Back to those who vote.
+        removing = tuple(node for node in placement.hosts if node not in report.voters)
+        return replace(placement, replicas=report.voters, adding=(), removing=removing, version=table.version + 1)
+    return placement
+
+
+def _found(table: Table, picture: Picture) -> Table:
+    wanted = table.settings.groups_for(len(picture.members))
+    if len(table.groups) >= wanted or not (picture.able and picture.is_calm):
+        return table
+    for group in range(len(table.groups) + 1, wanted + 1):
+        founders = replicas.founders(table, picture)
+        table = replace(table, groups=table.groups | {group: Placement(founders, founders)})
+    return _noted(table, f"grow to {wanted} groups", "the cluster's settings say so", picture)
+
+
+def with_shift(table: Table, shift: Shift, picture: Picture) -> Table:
+    before = table.groups[shift.group]
+    assert not before.is_changing, f"a second change of group {shift.group}"
+    adding, removing = ((node,) if node else () for node in (shift.target, shift.source))
+    nodes = (*(node for node in before.replicas if node != shift.source), *adding)
+    after = replace(before, replicas=nodes, adding=adding, removing=removing, version=table.version + 1)
+    verb = "move" if adding and removing else "add" if adding else "remove"
+    table = replace(table, groups=table.groups | {shift.group: after})
+    return _noted(table, f"{verb} a replica of group {shift.group}{_way(shift)}", shift.reason, picture)
+
+
+def with_handover(table: Table, shift: Shift, picture: Picture) -> Table:
+    after = replace(table.groups[shift.group], version=table.version + 1)
+    table = replace(table, groups=table.groups | {shift.group: after})
+    return _noted(table, f"move the leadership of group {shift.group}{_way(shift)}", shift.reason, picture)
+
+
+def with_move(table: Table, move: Move, picture: Picture) -> Table:
+    assert table.move is None, f"move {move.epoch} while {table.move} goes on"
+    what = f"slot {move.slots[0]}" if len(move.slots) == 1 else f"{len(move.slots)} slots"
+    decision = f"move {what} from group {move.source} to group {move.target}"
+    return _noted(replace(table, move=move), decision, move.reason, picture)
+
+
+def _way(shift: Shift) -> str:
+    ends = (("from", shift.source), ("to", shift.target))
+    return "".join(f" {word} {node.partition('.')[0]}" for word, node in ends if node)
+
+
+def _noted(table: Table, decision: str, reason: str, picture: Picture) -> Table:
+    decisions = (*table.decisions, Decision(picture.wall_ms, decision, reason))
+    return replace(table, decisions=decisions[-DECISIONS_MAX:], settled_for=())

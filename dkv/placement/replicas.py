@@ -1,0 +1,130 @@
+"""Which nodes should hold and lead which group: the next step towards an even cluster.
+
+Whoever has a replica keeps it, unless another node has two fewer. So a node that joins gets its share, and nothing else
+moves. Home is left alone here: every node votes in it, and its leader is whom Raft or an operator chose.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
+
+from dkv.placement.reports import Picture
+from dkv.placement.table import Table
+from dkv.slots import HOME
+
+
+class Shift(NamedTuple):
+    """A replica or the leadership of ``group`` goes from one node to another. None: it is only added, or removed."""
+
+    group: int
+    source: str | None
+    target: str | None
+    reason: str
+
+
+def founders(table: Table, picture: Picture) -> tuple[str, ...]:
+    """For a new group."""
+    chosen: list[str] = []
+    while len(chosen) < table.settings.replicas and (node := _newcomer(table, picture, chosen, chosen)):
+        chosen.append(node)
+    return tuple(chosen)
+
+
+def repair(table: Table, picture: Picture, group: int) -> Shift | None:
+    """What a group needs to have the right number of living replicas."""
+    replicas, wanted = table.groups[group].replicas, table.settings.replicas
+    for node in replicas:
+        if picture.must_go(node) or node in picture.failed:
+            others = [each for each in replicas if each != node]
+            heir = _newcomer(table, picture, others, replicas) if len(others) < wanted else None
+            if heir or len(others) >= wanted or (others and picture.must_go(node)):
+                return Shift(group, node, heir, "the node leaves" if picture.must_go(node) else "the node has failed")
+    reason = f"a group has {wanted} replicas"
+    if len(replicas) > wanted:
+        held = _replica_counts(table)
+        spare = max(replicas, key=lambda node: (node not in picture.able, _crowd(picture, node, replicas), held[node]))
+        return Shift(group, spare, None, reason)
+    heir = _newcomer(table, picture, replicas, replicas) if len(replicas) < wanted else None
+    return None if heir is None else Shift(group, None, heir, reason)
+
+
+def spread(table: Table, picture: Picture) -> Shift | None:
+    """A replica that would be better off elsewhere: in another zone first, then at an emptier node."""
+    shifts: list[Shift] = []
+    for group in sorted(table.groups.keys() - {HOME}, key=lambda each: (table.groups[each].version, each)):
+        replicas = table.groups[group].replicas
+        for node in replicas:
+            others = [each for each in replicas if each != node]
+            crowd, best = _crowd(picture, node, others), _newcomer(table, picture, others, replicas)
+            if best is not None and _crowd(picture, best, others) < crowd:
+                return Shift(group, node, best, f"the group has several replicas in zone {picture.zone(node)}")
+            equals = [each for each in picture.able if each not in replicas and _crowd(picture, each, others) == crowd]
+            shifts += [Shift(group, node, each, "replicas are evened out") for each in equals]
+    led = Counter(report.leader for report in picture.groups.values())
+    last = max(placement.version for placement in table.groups.values())
+
+    def cost(shift: Shift) -> tuple[bool, bool, int]:
+        """What an operator has just moved stays, and so do leaders. The new replica should be able to relieve one."""
+        leader = picture.groups[shift.group].leader
+        return table.groups[shift.group].version == last, shift.source == leader, -led[leader]
+
+    shifts.sort(key=cost)
+    return _evening(picture.able, _replica_counts(table).__getitem__, shifts) or _for_leading(table, picture, shifts)
+
+
+def _for_leading(table: Table, picture: Picture, shifts: Sequence[Shift]) -> Shift | None:
+    """Where no handovers can even the leaderships out, a node that leads too little needs a replica of another group.
+    It takes that from a node with more, so the replicas stay even."""
+    led, held = Counter(report.leader for report in picture.groups.values()), _replica_counts(table)
+    if not picture.is_level or handover(table, picture):
+        return None
+    for shift in shifts:
+        leader, source, target = picture.groups[shift.group].leader, shift.source or "", shift.target or ""
+        if led[leader] >= led[target] + 2 and held[source] > held[target]:
+            return shift._replace(reason="that node leads too few groups")
+    return None
+
+
+def handover(table: Table, picture: Picture) -> Shift | None:
+    """A leadership that should go to another node."""
+    led = Counter(report.leader for report in picture.groups.values())
+    shifts: list[Shift] = []
+    for group in sorted(picture.groups.keys() & table.groups.keys() - {HOME}):
+        report = picture.groups[group]
+        heirs = [node for node in report.heirs if node in picture.able and node in table.groups[group].replicas]
+        if heirs and report.leader not in picture.able:
+            return Shift(
+                group, report.leader, min(heirs, key=led.__getitem__), "its leader leaves, or is short of disk"
+            )
+        shifts += [Shift(group, report.leader, node, "leaderships are evened out") for node in heirs]
+    shifts.sort(key=lambda shift: table.groups[shift.group].version)
+    return _evening(picture.able, led.__getitem__, shifts) if table.settings.balance else None
+
+
+def _evening(nodes: Sequence[str], count: Callable[[str], int], shifts: Sequence[Shift]) -> Shift | None:
+    """The last link of the shortest chain of shifts that takes one from a node and gives one to a node with two fewer.
+    A chain is needed where the two have no group in common."""
+    for most in sorted({count(node) for node in nodes}, reverse=True):
+        reached = {node for node in nodes if count(node) == most}
+        while steps := [each for each in shifts if each.source in reached and each.target not in reached]:
+            best = min(steps, key=lambda each: count(each.target or ""))
+            if count(best.target or "") <= most - 2:
+                return best
+            reached |= {each.target or "" for each in steps}
+    return None
+
+
+def _replica_counts(table: Table) -> Counter[str]:
+    return Counter(node for group, each in table.groups.items() if group != HOME for node in each.replicas)
+
+
+def _crowd(picture: Picture, node: str, others: Iterable[str]) -> int:
+    return sum(picture.zone(other) == picture.zone(node) for other in others)
+
+
+def _newcomer(table: Table, picture: Picture, staying: Sequence[str], taken: Sequence[str]) -> str | None:
+    held = _replica_counts(table)
+    free = [node for node in picture.able if node not in taken]
+    return min(free, key=lambda node: (_crowd(picture, node, staying), held[node], node), default=None)

@@ -1,0 +1,77 @@
+"""Which slots should go to which group: equal numbers first, then equal load."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from dkv.placement.reports import Picture
+from dkv.placement.table import Move, Table
+from dkv.slots import SLOTS
+
+MOVE_KEYS_MAX: Final = 20_000
+"""About so many keys move together, in a second or two. Deletions of prefixes wait for the end of a move."""
+HOT_RATE_MIN: Final = 200.0
+"""Requests a second, of the whole cluster. Below that no node suffers, and chance alone makes the load uneven."""
+HOT_EXCESS: Final = 1.2
+"""A node is hot, by the groups that it leads, from this multiple of the mean on."""
+HOT_GAIN_MIN: Final = 0.05
+"""The share of its load that a hot node must get rid of, or the move is not worth its pause."""
+HOT_SLOTS_MAX: Final = 8
+WARM_EXCESS: Final = 1.3
+CHANCE_RATE: Final = 3.0
+"""A slot is warm from this multiple of the mean on, and so many requests a second more. A node that leads one group
+more than others is always hot, and must not trade slots that only chance has made differ."""
+
+
+def move_of(table: Table, picture: Picture, slots: Sequence[int], target: int, reason: str) -> Move:
+    """The next move: the first of ``slots``, and as many more of the same group as go together."""
+    source = table.slots[slots[0]]
+    keys = picture.groups[source].keys if source in picture.groups else 0
+    count = max(1, MOVE_KEYS_MAX * table.slots.count(source) // max(1, keys))
+    together = [slot for slot in slots if table.slots[slot] == source][:count]
+    return Move(max(table.epochs) + 1, tuple(sorted(together)), source, target, reason)
+
+
+def even(table: Table, picture: Picture) -> Move | None:
+    """From the fullest group to the emptiest, no more than makes one of them right."""
+    groups = sorted(table.groups, key=lambda group: (-table.slots.count(group), group))
+    share, extra = divmod(SLOTS, len(groups))
+    surplus = {group: table.slots.count(group) - share - (place < extra) for place, group in enumerate(groups)}
+    source, target = max(groups, key=surplus.__getitem__), min(groups, key=surplus.__getitem__)
+    if not surplus[source]:
+        return None
+    # The coldest go, and never those that have just come: that would undo a move for load, or one by hand.
+    owned = table.slots_of(source)
+    last = max(table.epochs[slot] for slot in owned)
+    owned.sort(key=lambda slot: (table.epochs[slot] == last, picture.load[slot], table.epochs[slot], -slot))
+    return move_of(table, picture, owned[: min(surplus[source], -surplus[target])], target, "slots are evened out")
+
+
+def cool(table: Table, picture: Picture) -> Move | None:
+    """Warm slots of a hot leader go to the coldest one; ``even`` then gives cold ones back."""
+    load, leaders = picture.load, {group: picture.groups[group].leader for group in sorted(table.groups)}
+    if sum(load) < HOT_RATE_MIN:
+        return None
+    led = dict.fromkeys(leaders.values(), 0.0)
+    for rate, group in zip(load, table.slots, strict=True):
+        led[leaders[group]] += rate
+    rates = {group: led[leader] for group, leader in leaders.items()}
+    mean, target = sum(load) / len(led), min(rates, key=rates.__getitem__)
+    coldest = sorted(load[slot] for slot in table.slots_of(target))[:HOT_SLOTS_MAX]
+    least = WARM_EXCESS * sum(load) / SLOTS + CHANCE_RATE
+    for source in sorted(rates, key=rates.__getitem__, reverse=True):
+        if rates[source] < HOT_EXCESS * mean:
+            break
+        chosen: list[int] = []
+        gap, moved, gain = rates[source] - rates[target], 0.0, 0.0
+        for slot in sorted(table.slots_of(source), key=load.__getitem__, reverse=True):
+            more = load[slot] - coldest[len(chosen)] if len(chosen) < len(coldest) and load[slot] >= least else 0
+            after = min(moved + more, gap - moved - more)  # Beyond half the gap the target becomes the busier one.
+            if after > gain and (after == moved + more or after >= HOT_GAIN_MIN * rates[source]):
+                chosen.append(slot)
+                moved, gain = moved + more, after
+        if gain >= HOT_GAIN_MIN * rates[source]:
+            reason = f"the leader of group {source} has {rates[source] / mean:.1f} times the mean load"
+            return move_of(table, picture, chosen, target, reason)
+    return None

@@ -1,0 +1,68 @@
+"""Whom a busy leader leaves out of a round. Pure.
+
+A commit or a read needs a majority, and a round costs each follower far more than the commands in it. So a leader that
+makes round after round addresses only those who completed the last ones, and everybody once every ``spare_s``. Paxos
+calls that being thrifty. To the others it looks like a link with that delay, so no promise rests on this file.
+
+Law: who was left out is addressed by ``due``. A follower that stalls therefore holds a round up once, for ``spare_s``
+at most, and whoever answers in its place takes its place.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from dkv.raft.contracts import NodeId
+from dkv.raft.options import Options
+from dkv.runtime.clock import NEVER
+
+RIDING_SHARE: Final = 0.75
+"""A round this far into ``spare_s`` goes to everybody, which saves the others a round of their own."""
+
+
+class Thrift:
+    """For one kind of round: appends, or read probes."""
+
+    def __init__(self, options: Options) -> None:
+        # Who is left out misses heartbeats too.
+        self._spare_s = min(options.spare_s, options.heartbeat_s)
+        self._busy_rounds, self._gap_s = options.busy_rounds, options.heartbeat_s / 2
+        self._quickest: list[NodeId] = []
+        self._rounds = 0
+        self._round_at = self._everybody_at = -NEVER
+        self.due = NEVER
+
+    @property
+    def is_busy(self) -> bool:
+        return self._rounds >= self._busy_rounds and self._spare_s > 0
+
+    @property
+    def is_owing(self) -> bool:
+        """Whether somebody was left out and has not been addressed since."""
+        return self.due < NEVER
+
+    def begin(self, voters: Collection[NodeId], now: float) -> list[NodeId] | None:
+        """A round begins: the followers that make a majority with the leader, or None if it is everybody's turn."""
+        self._rounds = self._rounds + 1 if now - self._round_at < self._gap_s else 0
+        self._round_at = now
+        if not self.is_busy or now - self._everybody_at >= self._spare_s * RIDING_SHARE:
+            return None
+        needed = len(voters) // 2
+        quickest = [node for node in self._quickest if node in voters]
+        return quickest[:needed] if len(quickest) >= needed else None
+
+    def addressed(self, now: float, *, everybody: bool) -> None:
+        if everybody:
+            self._everybody_at = now
+        self.due = NEVER if everybody else self._everybody_at + self._spare_s
+
+    def answered(self, node: NodeId) -> None:
+        """In time: the round had no majority yet."""
+        if not self._quickest or self._quickest[0] != node:
+            self.lost(node)
+            self._quickest.insert(0, node)
+
+    def lost(self, node: NodeId) -> None:
+        if node in self._quickest:
+            self._quickest.remove(node)

@@ -1,0 +1,362 @@
+"""Every metric of a node: name, help, labels, buckets. The only file that names prometheus_client.
+
+Strategy: what happens is counted in plain numbers (0.5 µs an observation; the library's own histogram and counter with
+their locks cost 3 µs a request), what *is* (term, indices, pending proposals) is asked for as one ``Figures``; both are
+turned into the library's families only when somebody scrapes.
+Law: one thread observes a ``Distribution``. About 20 of them in all: each is 17 lines of every scrape.
+"""
+
+from __future__ import annotations
+
+import platform
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from prometheus_client import CollectorRegistry, ProcessCollector, disable_created_metrics
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    InfoMetricFamily,
+    Metric,
+)
+from prometheus_client.exposition import choose_encoder
+from prometheus_client.registry import Collector
+
+from dkv.runtime.counters import Distribution, RouteMeter
+
+if TYPE_CHECKING:
+    from dkv.gossip.agent.views import GossipFigures
+
+
+@dataclass(frozen=True, slots=True)
+class GroupFigures:
+    """One Raft group. From ``has_leader`` on they are None unless this node has a replica that serves."""
+
+    id: int
+    slots: int
+    voters: int
+    voters_reachable: int
+    has_leader: bool | None = None
+    is_leader: bool | None = None
+    is_receiving: bool | None = None
+    term: int | None = None
+    commit_index: int | None = None
+    applied_index: int | None = None
+    log_bytes: int | None = None
+    keys: int | None = None
+    state_bytes: int | None = None
+    prepared: int | None = None
+    proposals_pending: int | None = None
+    proposals_committed: int | None = None
+    proposals_failed: int | None = None
+    proposals_applied: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Figures:
+    """A node's numbers at the moment of a scrape. Those of ``_COUNTERS`` count from the start of the process."""
+
+    has_leader: bool = False
+    is_leader: bool = False
+    leader_changes_seen: int = 0
+    proposals_committed: int = 0
+    proposals_applied: int = 0
+    proposals_failed: int = 0
+    proposals_pending: int = 0
+    term: int = 0
+    commit_index: int = 0
+    applied_index: int = 0
+    log_entries: int = 0
+    keys: int = 0
+    peer_match_index: Mapping[str, int] = field(default_factory=dict)
+    """Peer's name → index; a leader's only."""
+    gossip: GossipFigures | None = None
+    """None: the node does not gossip yet."""
+    voters: int | None = None
+    """This and the following are None where the node does not know them, because a 0 would raise an alarm."""
+    voters_reachable: int | None = None
+    disk_free_bytes: int | None = None
+    disk_reserve_bytes: int | None = None
+    log_bytes: int | None = None
+    memory_bytes: int | None = None
+    memory_limit_bytes: int | None = None
+    certificate_expires_at_s: float | None = None
+    failed_handshakes: int | None = None
+    troubles: Mapping[str, bool] = field(default_factory=dict)
+    """Code → whether the node has it."""
+    groups: Sequence[GroupFigures] = ()
+    is_settled: bool | None = None
+    moving_slots: int | None = None
+    slot_moves: int | None = None
+    mended_at_s: float | None = None
+    scrubs: int | None = None
+    repairs: int | None = None
+    digests_compared: int | None = None
+
+
+_Row = tuple[str, str, str]
+"""A metric's name, its help, and the attribute that has its value."""
+
+_GAUGES: Final = (
+    ("dkv_server_has_leader", "1 if this node knows of a leader.", "has_leader"),
+    ("dkv_server_is_leader", "1 if this node is the leader.", "is_leader"),
+    ("dkv_server_proposals_pending", "Proposals that wait for their commit here.", "proposals_pending"),
+    ("dkv_raft_term", "Current term.", "term"),
+    ("dkv_raft_commit_index", "Highest log index known to be committed.", "commit_index"),
+    ("dkv_raft_applied_index", "Highest log index applied to the state machine.", "applied_index"),
+    ("dkv_raft_log_entries", "Entries in the log, from the first that is kept.", "log_entries"),
+    ("dkv_kv_keys", "Keys in this node's replicas.", "keys"),
+    ("dkv_kv_memory_bytes", "Estimated memory of keys, values and locks.", "memory_bytes"),
+    ("dkv_kv_memory_limit_bytes", "The smallest --state-bytes-max of the members.", "memory_limit_bytes"),
+    ("dkv_raft_log_bytes", "Size of the entries in the log.", "log_bytes"),
+    ("dkv_raft_voters", "Members that have a vote.", "voters"),
+    ("dkv_raft_voters_reachable", "Voters to which this node has a link, itself included.", "voters_reachable"),
+    ("dkv_shards_settled", "1 if no slot, replica or leadership has to move.", "is_settled"),
+    ("dkv_shards_moving_slots", "Slots that are on their way to another group.", "moving_slots"),
+    ("dkv_shards_epoch", "It grows by one with each move of slots.", "slot_moves"),
+    ("dkv_disk_free_bytes", "Free room on the disk of the data directory.", "disk_free_bytes"),
+    ("dkv_disk_reserve_bytes", "The free room below which sets are refused.", "disk_reserve_bytes"),
+    (
+        "dkv_tls_certificate_expiry_timestamp_seconds",
+        "When the certificate in use or its authority expires, in Unix time.",
+        "certificate_expires_at_s",
+    ),
+    (
+        "dkv_disk_mended_timestamp_seconds",
+        "When this node last set damaged data aside, in Unix time; 0 if it keeps none.",
+        "mended_at_s",
+    ),
+)
+
+_COUNTERS: Final = (
+    ("dkv_server_leader_changes_seen", "Changes of leader that this node has seen.", "leader_changes_seen"),
+    ("dkv_server_proposals_committed", "Writes proposed at this node that were committed.", "proposals_committed"),
+    ("dkv_server_proposals_applied", "Commands applied at this node, whoever proposed them.", "proposals_applied"),
+    ("dkv_server_proposals_failed", "Writes proposed at this node that failed.", "proposals_failed"),
+    ("dkv_tls_handshakes_failed", "TLS handshakes that failed, with clients and nodes.", "failed_handshakes"),
+    ("dkv_disk_scrubs", "Times that this node has read all its files again.", "scrubs"),
+    ("dkv_disk_repairs", "Files that were found bad and written anew, with nothing lost.", "repairs"),
+    (
+        "dkv_server_digests_compared",
+        "Digests of other replicas that were held against this node's.",
+        "digests_compared",
+    ),
+)
+
+_GROUP_GAUGES: Final = (
+    ("dkv_group_slots", "Slots that the table gives the group, of 256.", "slots"),
+    ("dkv_group_voters", "Nodes that vote in the group.", "voters"),
+    ("dkv_group_voters_reachable", "Its voters to which this node has a link, itself included.", "voters_reachable"),
+    ("dkv_group_has_leader", "1 if this replica hears of a leader.", "has_leader"),
+    ("dkv_group_is_leader", "1 if this node leads the group.", "is_leader"),
+    ("dkv_group_term", "Current term.", "term"),
+    ("dkv_group_commit_index", "Highest log index known to be committed.", "commit_index"),
+    ("dkv_group_applied_index", "Highest log index applied to this replica.", "applied_index"),
+    ("dkv_group_log_bytes", "Size of the entries in this replica's log.", "log_bytes"),
+    ("dkv_group_keys", "Keys in this replica.", "keys"),
+    ("dkv_group_state_bytes", "Size of this replica's state.", "state_bytes"),
+    ("dkv_group_prepared", "Transactions over several groups that hold keys here.", "prepared"),
+    ("dkv_group_proposals_pending", "Proposals that wait for their commit here.", "proposals_pending"),
+)
+
+_GROUP_COUNTERS: Final = (
+    ("dkv_group_proposals_committed", "Writes proposed at this replica that were committed.", "proposals_committed"),
+    ("dkv_group_proposals_failed", "Writes proposed at this replica that failed.", "proposals_failed"),
+    ("dkv_group_proposals_applied", "Commands applied at this replica.", "proposals_applied"),
+)
+
+_OPEN_DOOR_COUNTERS: Final = (
+    ("dkv_http_anonymous_requests", "Requests without a token that --anonymous allow let in.", "anonymous_requests"),
+    ("dkv_http_plain_requests", "Requests without TLS that --plain-http allow let in, but probes.", "plain_requests"),
+)
+
+_GOSSIP_GAUGES: Final = (
+    (
+        "dkv_gossip_health_score",
+        "Lifeguard's awareness: 0 is healthy, more is slower to suspect others.",
+        "health_score",
+    ),
+    ("dkv_gossip_suspected", "Members under suspicion.", "suspected"),
+    ("dkv_gossip_broadcasts_queued", "News that is still to be told.", "broadcasts_queued"),
+)
+
+_GOSSIP_COUNTERS: Final = (
+    ("dkv_gossip_packets_sent", "Datagrams sent.", "packets_sent"),
+    ("dkv_gossip_packets_received", "Datagrams received.", "packets_received"),
+    ("dkv_gossip_bytes_sent", "Bytes in datagrams sent.", "bytes_sent"),
+    ("dkv_gossip_bytes_received", "Bytes in datagrams received.", "bytes_received"),
+    ("dkv_gossip_streams_opened", "Exchanges over TCP begun here.", "streams_opened"),
+    ("dkv_gossip_streams_accepted", "Exchanges over TCP begun by others.", "streams_accepted"),
+    ("dkv_gossip_stream_bytes_sent", "Bytes sent over TCP.", "stream_bytes_sent"),
+    ("dkv_gossip_stream_bytes_received", "Bytes received over TCP.", "stream_bytes_received"),
+    ("dkv_gossip_send_failures", "Datagrams that the system would not send.", "send_failures"),
+    ("dkv_gossip_suspicions", "Members that this one began to suspect.", "suspicions"),
+    ("dkv_gossip_refutations", "Claims about this member that it had to refute.", "refutations"),
+    ("dkv_gossip_probe_failures", "Probes that got no answer, by any way.", "probe_failures"),
+)
+
+
+class Metrics:
+    """One node's metrics, in a registry of its own."""
+
+    def __init__(self, version: str) -> None:
+        disable_created_metrics()  # type: ignore[no-untyped-call]
+        self.commit_duration = Distribution()
+        self.fsync_duration = Distribution()
+        self.eventloop_lag = Distribution()
+        self.refused_connections = 0
+        """Of clients; whoever refuses one adds it."""
+        self.anonymous_requests = 0
+        self.plain_requests = 0
+        self._build = {"version": version, "python": platform.python_version()}
+        self._round_trips: dict[str, Distribution] = {}
+        self._routes: dict[str, RouteMeter] = {}
+        self._in_flight: Callable[[], int] = int
+        self._watchers: Callable[[], int] = int
+        self._figures: Callable[[], Figures] = Figures
+        self._registry = CollectorRegistry()
+        ProcessCollector(registry=self._registry)
+        self._registry.register(_Scrape(self._families))
+
+    def peer_round_trip(self, peer: str) -> Distribution:
+        """One peer's; keep it."""
+        return self._round_trips.setdefault(peer, Distribution())
+
+    def forget_peer(self, peer: str) -> None:
+        """A peer that was removed from the cluster."""
+        self._round_trips.pop(peer, None)
+
+    def route(self, template: str) -> RouteMeter:
+        """One route's; keep it."""
+        return self._routes.setdefault(template, RouteMeter(template))
+
+    def watch_in_flight(self, source: Callable[[], int]) -> None:
+        """``source``: HTTP requests that are being served; asked at each scrape."""
+        self._in_flight = source
+
+    def watch_watchers(self, source: Callable[[], int]) -> None:
+        """``source``: clients that watch keys; asked at each scrape."""
+        self._watchers = source
+
+    def watch(self, source: Callable[[], Figures]) -> None:
+        """``source`` is asked at each scrape."""
+        self._figures = source
+
+    def expose(self, accept: str) -> tuple[bytes, str]:
+        """(body, content type), in the format that the ``Accept`` header asks for."""
+        encode, content_type = choose_encoder(accept)
+        return encode(self._registry), content_type
+
+    def _families(self) -> Iterator[Metric]:
+        yield InfoMetricFamily("dkv_build", "What runs here.", value=self._build)
+        yield from self._figure_families()
+        yield from self._http_families()
+        for name, text, distribution in (
+            (
+                "dkv_raft_commit_duration_seconds",
+                "From a proposal to its commit, at the leader.",
+                self.commit_duration,
+            ),
+            ("dkv_disk_fsync_duration_seconds", "One durable commit of the log.", self.fsync_duration),
+            ("dkv_eventloop_lag_seconds", "How late the event loop wakes a timer.", self.eventloop_lag),
+        ):
+            yield _histogram(name, text, "", [("", distribution)])
+        yield _histogram(
+            "dkv_network_peer_round_trip_time_seconds",
+            "A message to a peer and its answer.",
+            "peer",
+            self._round_trips.items(),
+        )
+
+    def _figure_families(self) -> Iterator[Metric]:
+        figures = self._figures()
+        yield from _of(figures, _GAUGES, _COUNTERS)
+        yield from _group_families(figures.groups)
+        if figures.gossip is not None:
+            yield from _gossip_families(figures.gossip)
+        matches = GaugeMetricFamily(
+            "dkv_raft_peer_match_index",
+            "Highest log index known to be on a peer (leader only).",
+            labels=["peer"],
+        )
+        for peer, index in figures.peer_match_index.items():
+            matches.add_metric([peer], index)
+        yield matches
+        troubles = GaugeMetricFamily("dkv_server_trouble", "1 while /status tells of this trouble.", labels=["code"])
+        for code, is_present in figures.troubles.items():
+            troubles.add_metric([code], is_present)
+        yield troubles
+
+    def _http_families(self) -> Iterator[Metric]:
+        requests = CounterMetricFamily(
+            "dkv_http_requests", "HTTP requests answered.", labels=["route", "method", "code"]
+        )
+        used = [meter for meter in self._routes.values() if meter.counts]
+        for meter in used:
+            for (method, status), count in meter.counts.items():
+                requests.add_metric([meter.template, method, str(status)], count)
+        yield requests
+        yield CounterMetricFamily(
+            "dkv_http_connections_refused",
+            "Clients turned away because the node had as many connections as it can hold.",
+            value=self.refused_connections,
+        )
+        yield from _of(self, (), _OPEN_DOOR_COUNTERS)
+        yield GaugeMetricFamily(
+            "dkv_http_requests_in_flight", "HTTP requests that are being served.", value=self._in_flight()
+        )
+        yield GaugeMetricFamily("dkv_http_watchers", "Clients that watch keys.", value=self._watchers())
+        yield _histogram(
+            "dkv_http_request_duration_seconds",
+            "HTTP requests, from their header to their reply.",
+            "route",
+            [(meter.template, meter.durations) for meter in used],
+        )
+
+
+class _Scrape(Collector):
+    """The door through which the library asks."""
+
+    def __init__(self, families: Callable[[], Iterable[Metric]]) -> None:
+        self._families = families
+
+    def collect(self) -> Iterable[Metric]:
+        return self._families()
+
+
+def _of(figures: object, gauges: Iterable[_Row], counters: Iterable[_Row]) -> Iterator[Metric]:
+    for family, rows in ((GaugeMetricFamily, gauges), (CounterMetricFamily, counters)):
+        for name, text, attribute in rows:
+            if (value := getattr(figures, attribute)) is not None:
+                yield family(name, text, value=value)
+
+
+def _group_families(groups: Sequence[GroupFigures]) -> Iterator[Metric]:
+    for kind, rows in ((GaugeMetricFamily, _GROUP_GAUGES), (CounterMetricFamily, _GROUP_COUNTERS)):
+        for name, text, attribute in rows:
+            family = kind(name, text, labels=["group"])
+            for group in groups:
+                if (value := getattr(group, attribute)) is not None:
+                    family.add_metric([str(group.id)], value)
+            if family.samples:
+                yield family
+
+
+def _gossip_families(figures: GossipFigures) -> Iterator[Metric]:
+    yield from _of(figures, _GOSSIP_GAUGES, _GOSSIP_COUNTERS)
+    members = GaugeMetricFamily("dkv_gossip_members", "Members by status, this one included.", labels=["status"])
+    for status, count in figures.members.items():
+        members.add_metric([status], count)
+    refused = CounterMetricFamily("dkv_gossip_refused", "What came in vain, by reason.", labels=["reason"])
+    for reason, count in figures.refused.items():
+        refused.add_metric([reason], count)
+    yield from (members, refused)
+
+
+def _histogram(name: str, text: str, label: str, children: Iterable[tuple[str, Distribution]]) -> Metric:
+    family = HistogramMetricFamily(name, text, labels=[label] if label else [])
+    for value, distribution in children:
+        family.add_metric([value] if label else [], distribution.buckets(), distribution.sum_s)
+    return family

@@ -1,0 +1,345 @@
+"""TLS between a socket's transport and a protocol, on OpenSSL's memory buffers.
+
+The event loop has such a layer too. A node needs four things that it lacks: one port for TLS and plain connections, a
+reason for each failed handshake at both ends, the newest certificate for each connection, and a bound on the handshakes
+in one pass of the loop.
+
+The protocol is told of its connection before the handshake, so its own limits on number and time cover that too. What
+it writes meanwhile waits, and is never sent to a peer whose certificate was refused.
+
+A short record costs less for its cipher than for all that the processor has to fetch from memory. So the connections of
+a port share their buffers, and what they receive in one pass of the loop is decrypted in one go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any, Final, cast
+
+from mypy_extensions import mypyc_attr
+
+from dkv.runtime.certificates import Certificates, explain
+
+HELLO: Final = b"\x16"
+"""The first byte of every TLS connection (RFC 8446 §5.1), and of none in HTTP or dkv's peer protocol."""
+
+RECORD_BYTES: Final = 16 * 1024
+"""The most that one record holds, so one read of this size leaves nothing of a record behind."""
+
+SHORT_BYTES: Final = 448
+"""A read of this size takes its room from Python's pools, where a whole record's would come from ``malloc``."""
+
+SLICE_BYTES: Final = 4 * RECORD_BYTES
+"""Encrypted at once. A memory buffer never shrinks, so this is what a large write leaves behind."""
+
+STEPS_PER_PASS: Final = 4
+"""A step of a handshake takes up to a millisecond. Hundreds in one pass would hold the loop until elections begin."""
+
+
+@mypyc_attr(native_class=False)
+class TlsRefused(OSError):
+    """One side did not accept the other."""
+
+
+@mypyc_attr(native_class=False)
+class NoTls(TlsRefused):
+    """The other side did not say a word of TLS."""
+
+
+class Buffers:
+    """OpenSSL's way in and out. Law: a connection leaves both empty before it calls anything but OpenSSL, so that any
+    number of connections in one thread may share them."""
+
+    def __init__(self) -> None:
+        self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self.feed, self.take_back, self.drain = self.incoming.write, self.incoming.read, self.outgoing.read
+
+
+class Pacer:
+    """Gives the connections of one port their turns: a few handshakes with each pass of the loop, and all short reads
+    together. Each connection waits here once at most, so their limit bounds it."""
+
+    def __init__(self) -> None:
+        self.buffers = Buffers()
+        self._waiting: deque[Callable[[], None]] = deque()
+        self._soon: asyncio.Handle | None = None
+        self._readers: list[TlsLayer] = []
+
+    def read_soon(self, layer: TlsLayer) -> None:
+        if not self._readers:
+            asyncio.get_running_loop().call_soon(self._read)
+        self._readers.append(layer)
+
+    def _read(self) -> None:
+        readers, self._readers = self._readers, []
+        for layer in readers:
+            layer.decrypt()
+        self._deliver(readers)
+
+    def _deliver(self, readers: list[TlsLayer]) -> None:
+        for place, layer in enumerate(readers):
+            try:
+                layer.deliver()
+            except Exception:  # As under the loop itself, a protocol's error ends its own connection alone.
+                layer.abort()
+                asyncio.get_running_loop().call_soon(self._deliver, readers[place + 1 :])
+                raise
+
+    def add(self, step: Callable[[], None]) -> None:
+        self._waiting.append(step)
+        if self._soon is None:
+            self._soon = asyncio.get_running_loop().call_soon(self._pass)
+
+    def _pass(self) -> None:
+        steps = [self._waiting.popleft() for _ in range(min(STEPS_PER_PASS, len(self._waiting)))]
+        self._soon = asyncio.get_running_loop().call_soon(self._pass) if self._waiting else None
+        for step in steps:
+            step()
+
+
+class TlsLayer(asyncio.Protocol):
+    """The protocol of the socket's transport, and the transport of ``protocol``.
+
+    Like uvloop's transports it has the methods of ``asyncio.Transport`` and not its type.
+    With ``takes_plain`` the other side may begin without TLS, and its bytes then pass as they are.
+    ``on_refusal`` is told the other side's host and why the handshake failed.
+    """
+
+    def __init__(
+        self,
+        protocol: asyncio.Protocol,
+        context: ssl.SSLContext,
+        *,
+        on_refusal: Callable[[str, str], None],
+        takes_plain: bool = False,
+        pacer: Pacer | None = None,
+    ) -> None:
+        self._protocol, self._on_refusal, self._takes_plain, self._pacer = protocol, on_refusal, takes_plain, pacer
+        self._buffers = buffers = Buffers() if pacer is None else pacer.buffers
+        self._tls = context.wrap_bio(buffers.incoming, buffers.outgoing, context.protocol is ssl.PROTOCOL_TLS_SERVER)
+        # SSLObject's read and write are Python functions that only pass the call on.
+        inner = getattr(self._tls, "_sslobj", self._tls)
+        self._decrypt: Callable[[int], bytes] = inner.read
+        self._encrypt: Callable[[bytes | bytearray | memoryview], int] = inner.write
+        self._has_heard = self._is_secure = self._is_plain = self._is_given_up = self._has_ended = False
+        self._early = b""
+        self._received = self._decrypted = b""
+        """What OpenSSL has not seen yet, and what the protocol has not."""
+        self._error: Exception | None = None
+
+    # What the socket's transport calls
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._raw = cast(asyncio.Transport, transport)
+        self._host = (transport.get_extra_info("peername") or ("an unknown address",))[0]
+        self._protocol.connection_made(cast(asyncio.Transport, self))
+        if not self._tls.server_side:
+            self._shake_hands()
+
+    def data_received(self, data: bytes) -> None:
+        if self._is_secure:
+            if self._pacer is None or self._received or len(data) > RECORD_BYTES:
+                self._received += data
+                self._read()
+            else:
+                self._received = data
+                self._pacer.read_soon(self)
+        elif self._is_plain:
+            self._protocol.data_received(data)
+        elif self._has_heard or data.startswith(HELLO) or not self._tls.server_side:
+            self._has_heard = True
+            self._received += data
+            if self._pacer is None:
+                self._shake_hands()
+            else:
+                self._raw.pause_reading()
+                self._pacer.add(self._take_turn)
+        elif not self._takes_plain:
+            self._refuse(NoTls("the other side speaks no TLS: give it a certificate, or see --plain-peers"))
+        else:
+            self._is_plain = True
+            self._protocol.data_received(data)
+
+    def eof_received(self) -> bool | None:
+        if self._is_secure and (self._received or self._decrypted):
+            self._read()
+            if self._raw.is_closing():
+                return None
+        return self._protocol.eof_received() if self._is_secure or self._is_plain else None
+
+    def connection_lost(self, error: Exception | None) -> None:
+        if not (self._is_secure or self._is_given_up or self._error):
+            if self._has_heard:
+                self._refuse(
+                    TlsRefused("the other side hung up during the handshake: it may not trust our certificate")
+                )
+            elif not self._tls.server_side:
+                self._error = NoTls("the other side hung up without a word of TLS: it may have no certificate")
+        # The two hold each other, and a node collects such cycles seldom.
+        protocol, self._protocol = self._protocol, asyncio.Protocol()
+        protocol.connection_lost(self._error or error)
+
+    def pause_writing(self) -> None:
+        self._protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._protocol.resume_writing()
+
+    # TLS
+
+    def _take_turn(self) -> None:
+        if not self._raw.is_closing():
+            self._raw.resume_reading()
+            self._shake_hands()
+
+    def _shake_hands(self) -> None:
+        self._buffers.feed(self._received)
+        self._received = b""
+        try:
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            self._flush()
+        except ssl.SSLError as error:
+            self._refuse(TlsRefused(explain(error)))
+        else:
+            self._is_secure, self._received = True, self._buffers.take_back()
+            self._flush()
+            early, self._early = self._early, b""
+            if early:
+                self.write(early)
+            self._read()
+
+    def _read(self) -> None:
+        self.decrypt()
+        self.deliver()
+
+    def decrypt(self) -> None:
+        """All that was received. OpenSSL keeps the beginning of a record whose rest is still on its way."""
+        received, self._received = self._received, b""
+        if not received or self._raw.is_closing():
+            return
+        buffers, size = self._buffers, SHORT_BYTES if len(received) <= SHORT_BYTES else RECORD_BYTES
+        buffers.feed(received)
+        try:
+            while record := self._decrypt(size):
+                self._decrypted = self._decrypted + record if self._decrypted else record
+                if len(record) != SHORT_BYTES and not buffers.incoming.pending:
+                    break
+                size = RECORD_BYTES
+            else:
+                self._has_ended = True
+                buffers.take_back()
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError as error:  # In TLS 1.3 a dialler hears only here that its certificate was refused.
+            self._refuse(TlsRefused(explain(error)))
+        self._flush()  # A record may call for an answer of TLS's own.
+
+    def deliver(self) -> None:
+        """All that was decrypted, unless the connection was closed meanwhile."""
+        data, self._decrypted = self._decrypted, b""
+        if self._raw.is_closing():
+            return
+        has_ended, self._has_ended = self._has_ended, False
+        if data:
+            self._protocol.data_received(data)
+        if has_ended and not self._protocol.eof_received():
+            self.close()
+
+    def _flush(self) -> None:
+        if self._buffers.outgoing.pending:
+            data = self._buffers.drain()
+            if not self._raw.is_closing():
+                with suppress(RuntimeError):  # After ``write_eof`` TLS cannot have a last word.
+                    self._raw.write(data)
+
+    def _refuse(self, error: TlsRefused) -> None:
+        self._error = error
+        self._buffers.take_back()
+        self._flush()  # This is the alert that tells the other side why.
+        self._on_refusal(self._host, str(error))
+        self._raw.close()
+
+    # What the protocol calls
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        if self._raw.is_closing():
+            return
+        if self._is_plain:
+            self._raw.write(data)
+        elif not self._is_secure:
+            self._early += data
+        elif len(data) <= SLICE_BYTES:
+            try:
+                self._encrypt(data)
+            finally:
+                records = self._buffers.drain()
+            self._raw.write(records)
+        else:
+            whole = memoryview(data)
+            for start in range(0, len(whole), SLICE_BYTES):
+                self.write(whole[start : start + SLICE_BYTES])
+
+    def close(self) -> None:
+        if self._raw.is_closing():
+            return
+        self._is_given_up = True
+        if self._is_secure:
+            with suppress(ssl.SSLError):  # It asks for the other side's close_notify, which nobody needs to wait for.
+                self._tls.unwrap()
+            self._flush()
+        elif self._takes_plain and not self._has_heard:
+            self._raw.write(self._early)  # A plain client learns why it is turned away; any other has sent nothing.
+        self._raw.close()
+
+    def abort(self) -> None:
+        self._is_given_up = True
+        self._raw.abort()
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        if name == "sslcontext" and self._is_secure:
+            return self._tls.context
+        if name == "peercert" and self._is_secure:
+            return self._tls.getpeercert()
+        return self._raw.get_extra_info(name, default)
+
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        self._protocol = cast(asyncio.Protocol, protocol)
+
+    def is_closing(self) -> bool:
+        return self._raw.is_closing()
+
+    def write_eof(self) -> None:
+        self._raw.write_eof()
+
+    def pause_reading(self) -> None:
+        self._raw.pause_reading()
+
+    def resume_reading(self) -> None:
+        self._raw.resume_reading()
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        self._raw.set_write_buffer_limits(high, low)
+
+    def writelines(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
+        self.write(b"".join(parts))
+
+    def get_write_buffer_size(self) -> int:
+        return self._raw.get_write_buffer_size()
+
+
+def between_nodes(protocol: asyncio.Protocol, certificates: Certificates | None, *, dials: bool) -> asyncio.Protocol:
+    """``protocol`` over mutual TLS, or as it is without certificates. It learns of a refusal as its connection ends."""
+    if certificates is None:
+        return protocol
+
+    def count(host: str, why: str) -> None:
+        certificates.refusals += 1
+
+    if dials:
+        return TlsLayer(protocol, certificates.contexts.dialling, on_refusal=count)
+    return TlsLayer(protocol, certificates.contexts.accepting, on_refusal=count, takes_plain=certificates.plain_peers)

@@ -1,0 +1,205 @@
+"""The hands of ``dkv.placement.planner``: home's leader asks the nodes how they are, and writes the next table.
+
+Law: the table is written on the condition that it is still the one that the decision was made from.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from dkv.directory import name_in
+from dkv.errors import DkvError, LeadershipLost, MembershipRefused, Outcome, Timeout
+from dkv.kv.commands import Code, Command, Op
+from dkv.kv.sharded import entries
+from dkv.placement import orders, planner
+from dkv.placement import slots as shares
+from dkv.placement import table as tables
+from dkv.placement.orders import MoveOrder, SettingsOrder
+from dkv.placement.replicas import Shift
+from dkv.placement.reports import NodeReport, Picture, Roll
+from dkv.placement.table import Table
+from dkv.raft.contracts import NodeId
+from dkv.sharding.reconciler import STEP_S, HandOver, Report
+from dkv.sharding.routing import Atlas
+from dkv.sharding.tasks import Bell, outcomes, successes
+
+LOOK_S, BUSY_LOOK_S = 0.5, 0.05
+BUSY_S: Final = 3.0
+"""Between two looks; and the same for so long after the table has changed, while more is to be done."""
+REPORT_S: Final = 0.5
+"""For the nodes to answer."""
+LOAD_LOOK_S: Final = 10.0
+"""Between two looks for hot slots."""
+HANDOVER_PAUSE_S: Final = 5.0
+"""After a handover that failed, since each attempt holds the group's writes back."""
+
+Enable = Callable[[Sequence[Command], float], Awaitable[None]]
+"""Writes the commands along with the feature level that they need, if all members speak it."""
+
+log = logging.getLogger(__name__)
+
+
+class Balancer:
+    """``run`` it on every node; only that of home's leader does anything."""
+
+    def __init__(self, atlas: Atlas, enable: Enable, wall_ms: Callable[[], int], failed_after_s: float) -> None:
+        self._atlas, self._enable, self._wall_ms, self._failed_after_s = atlas, enable, wall_ms, failed_after_s
+        self._clock, self._home = atlas.clock, atlas.home
+        self._bell, self._editing = Bell(), asyncio.Lock()
+        self._roll, self._term = Roll(failed_after_s), 0
+        self._busy_until = self._hand_over_at = float("-inf")
+        self._load_at = self._clock.now() + LOAD_LOOK_S
+        self._slot_orders = 0
+
+    def wake(self) -> None:
+        self._busy_until = self._clock.now() + BUSY_S
+        self._bell.ring()
+
+    async def run(self) -> None:
+        while True:
+            if self._home.replica.can_serve_reads:
+                try:
+                    await self._look()
+                except DkvError as error:
+                    log.info("the placement stays for now: %s", error)
+            await asyncio.sleep(BUSY_LOOK_S)
+            if not self._home.replica.is_leader:  # The bell rings when that changes.
+                await self._bell.wait(BUSY_S)
+            elif self._atlas.table.settled_for or self._clock.now() > self._busy_until:
+                await self._bell.wait(LOOK_S)
+
+    async def reports(self) -> dict[NodeId, NodeReport]:
+        """Of the members that answer in time."""
+        ask, deadline = self._atlas.calls.ask, self._clock.now() + REPORT_S
+        return successes(
+            await outcomes({node: ask(node, Report(), NodeReport, deadline) for node in self._home.replica.voters})
+        )
+
+    def _current_roll(self) -> Roll:
+        """Raises ``NotLeader`` or ``NoLeader``."""
+        term = self._atlas.led(self._home.id).replica.term
+        if term != self._term:
+            self._roll, self._term = Roll(self._failed_after_s), term
+        return self._roll
+
+    async def _picture(self) -> Picture:
+        reports = await self.reports()
+        return self._current_roll().picture(self._home.replica.voters, reports, self._clock.now(), self._wall_ms())
+
+    async def _look(self) -> None:
+        picture = await self._picture()
+        async with self._editing:
+            now = self._clock.now()
+            if minds_load := now >= self._load_at:
+                self._load_at = now + LOAD_LOOK_S
+            plan = planner.plan(
+                self._atlas.table,
+                picture,
+                minds_load=minds_load,
+                moves=not self._slot_orders,
+                hands_over=now >= self._hand_over_at,
+            )
+            await self._write(plan.table, now + STEP_S)
+        if plan.handover is not None:
+            self._hand_over_at = now + HANDOVER_PAUSE_S
+            await self._hand_over(plan.handover, now + STEP_S)
+            self._hand_over_at = now
+
+    async def _hand_over(self, shift: Shift, deadline: float) -> None:
+        assert shift.target is not None, "a leadership goes to somebody"
+        await self._atlas.ask(HandOver(shift.group, shift.target), type(None), deadline)
+
+    async def _write(self, table: Table, deadline: float) -> None:
+        before = self._atlas.table
+        if table == before:
+            return
+        (result,) = await self._home.router.write([self._row(table)], deadline=deadline)
+        if result.code is not Code.OK:
+            raise LeadershipLost("The table was changed meanwhile. Try again.", outcome=Outcome.NOT_APPLIED)
+        self._atlas.follow()
+        self.wake()
+        for each in table.decisions:
+            if each not in before.decisions:
+                log.info("placement: %s, because %s", each.decision, each.reason)
+
+    def _row(self, table: Table) -> Command:
+        value = tables.encode(replace(table, version=table.version + 1))
+        return Command(Op.SET, tables.KEY, value, cas=self._atlas.table_revision)
+
+    # ---- what others ask for
+
+    async def configure(self, order: SettingsOrder, deadline: float) -> None:
+        """A cluster of one group is sharded by this."""
+        replica = self._atlas.led(self._home.id).replica
+        await self._atlas.confirm(deadline)
+        async with self._editing:
+            table = self._atlas.table if self._atlas.table.version else tables.unsharded(replica.voters, replica.me)
+            settings = orders.settings_after(table, order)
+            if settings == table.settings:
+                return
+            table = replace(table, settings=settings, settled_for=())
+            if table.version:
+                await self._write(table, deadline)
+            else:
+                await self._enable([self._row(table), entries.command_of(entries.Begin())], deadline)
+                self._atlas.follow()
+
+    async def move(self, order: MoveOrder, deadline: float) -> None:
+        """Returns when it is done."""
+        atlas, group = self._atlas, order.group
+        self._current_roll()
+        await atlas.confirm(deadline)
+        orders.check(atlas.table, order)
+        if order.slots:
+            await self._move_slots(sorted(set(order.slots)), group, deadline)
+            return
+        picture = await self._picture()
+        async with self._editing:
+            shift = orders.shift_of(atlas.table, picture, order)
+            edit = planner.with_handover if order.leader else planner.with_shift
+            await self._write(edit(atlas.table, shift, picture), deadline)
+        if order.leader:
+            await self._hand_over(shift, deadline)
+            return
+        await self._until(lambda: shift.target not in atlas.table.groups[group].adding, "The replica", deadline)
+        if shift.target not in atlas.table.groups[group].hosts or shift.source in atlas.table.groups[group].replicas:
+            raise MembershipRefused(f"The replica has not stayed at {order.target}; dkv shards says why.")
+
+    async def _move_slots(self, slots: list[int], group: int, deadline: float) -> None:
+        atlas = self._atlas
+        self._slot_orders += 1
+        try:
+            while True:
+                await self._until(lambda: atlas.table.move is None, "A slot", deadline)
+                if not (slots := [slot for slot in slots if atlas.table.slots[slot] != group]):
+                    return
+                picture = await self._picture()
+                async with self._editing:
+                    if atlas.table.move is None and atlas.table.slots[slots[0]] != group:
+                        move = shares.move_of(atlas.table, picture, slots, group, orders.BY_HAND)
+                        await self._write(planner.with_move(atlas.table, move, picture), deadline)
+        finally:
+            self._slot_orders -= 1
+
+    async def evacuate(self, node: NodeId, deadline: float) -> None:
+        """Returns when no group but home has a replica at ``node``."""
+
+        def is_empty() -> bool:
+            self._current_roll().drain(node, self._clock.now())
+            others = [each for group, each in self._atlas.table.groups.items() if group != self._home.id]
+            return not self._editing.locked() and all(node not in each.hosts for each in others)
+
+        if self._atlas.table.version:
+            self.wake()
+            await self._until(is_empty, f"A replica of {name_in(node)}", deadline)
+
+    async def _until(self, is_done: Callable[[], bool], what: str, deadline: float) -> None:
+        while not is_done():
+            if self._clock.now() + BUSY_LOOK_S > deadline:
+                raise Timeout(f"{what} is still on its way, and goes on. dkv shards shows it; ask again for the rest.")
+            await asyncio.sleep(BUSY_LOOK_S / 2)

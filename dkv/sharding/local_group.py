@@ -1,0 +1,131 @@
+"""A group of which this node has a replica, and the line in which requests wait there for their keys.
+
+The line is for fairness alone: what is allowed is decided by the state (``dkv.kv.sharded.state``). Without it, a stream of
+small transactions would keep a scan, a freeze or a single write waiting for ever.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from dkv.errors import Busy, DkvError
+from dkv.kv.sharded.entries import Holding, Phase
+from dkv.kv.sharded.key_sets import Footprint
+from dkv.kv.state_machine import KeyValue
+from dkv.raft.contracts import Ticket
+from dkv.raft.waiters import Waiter, Waiters
+from dkv.slots import slot_of
+from dkv.store.group import Router
+from dkv.store.scans import HeldStates
+
+if TYPE_CHECKING:
+    from dkv.raft.replica import Replica
+
+LINE_MAX: Final = 1024
+"""Requests in the line of one group: as many as a node takes from its clients."""
+_NOTHING: Final = Holding()
+
+
+@dataclass(slots=True, eq=False)
+class Place:
+    """``locks``: it takes its keys for longer than an entry."""
+
+    footprint: Footprint
+    locks: bool
+    waiter: Waiter | None = None
+
+
+class LocalGroup:
+    """``held``: the states that it keeps for scans over several groups."""
+
+    def __init__(self, replica: Replica[KeyValue], router: Router, waiters: Waiters, held: HeldStates) -> None:
+        self.id, self.replica, self.router, self.held = replica.group, replica, router, held
+        self._waiters = waiters
+        self._line: dict[Place, None] = {}
+        self._is_due = False
+        self._followed = (0, False)
+        self._bytes_before_moves = 0
+
+    @property
+    def holding(self) -> Holding:
+        shard = self.replica.machine.shard
+        return _NOTHING if shard is None else shard.handoff.holding
+
+    @contextmanager
+    def in_line(self, footprint: Footprint, *, locks: bool = False) -> Iterator[Place]:
+        """Raises ``Busy``."""
+        if len(self._line) >= LINE_MAX:
+            text = f"{LINE_MAX} requests wait for keys of group {self.id} already. Nothing was changed; try again."
+            raise Busy(text, retry_after_s=0.1)
+        place = Place(footprint, locks)
+        self._line[place] = None
+        try:
+            yield place
+        finally:
+            del self._line[place]
+            self._soon()
+
+    async def wait(self, place: Place, deadline: float) -> None:
+        """On return its keys are free. Raises ``Timeout``, and ``NotLeader`` if this node was deposed meanwhile."""
+
+        def begin(ticket: Ticket) -> Waiter:
+            place.waiter = waiter = Waiter("wait for keys that a transaction or a move holds", deadline, ticket)
+            self._waiters.add(waiter)
+            return waiter
+
+        while self.must_wait(place):
+            await self._waiters.outcome(begin)
+
+    def must_wait(self, place: Place) -> bool:
+        shard, footprint = self.replica.machine.shard, place.footprint
+        if shard is None:
+            return False
+        if shard.prepared.blocks(footprint):
+            return True
+        if self.holding.phase is Phase.ARRIVING and not shard.handoff.moving.isdisjoint(map(slot_of, footprint.keys)):
+            return True
+        # Only who would lock lets earlier ones go first. A reader must not: they may be waiting for its own hold.
+        for other in self._line if place.locks else ():
+            if other is place:
+                break
+            if other.footprint.meets(footprint):
+                return True
+        return False
+
+    def follow(self) -> None:
+        """After each turn."""
+        (index, led), self._followed = self._followed, (self.replica.applied_index, self.replica.is_leader)
+        if led and not self.replica.is_leader:
+            self.send_away(self.router.not_leader)
+        elif index != self.replica.applied_index:
+            self._soon()
+            self._mind_checkpoint()
+
+    def _mind_checkpoint(self) -> None:
+        """Slots leave with little log. Without this, each start and each new replica would go on loading them."""
+        phase, size_bytes = self.holding.phase, self.replica.machine.size_bytes
+        if phase is Phase.LEAVING:
+            self._bytes_before_moves = max(self._bytes_before_moves, size_bytes)
+        elif phase is Phase.DONE and size_bytes < self._bytes_before_moves // 2:
+            self._bytes_before_moves = 0
+            self.replica.want_checkpoint(self.replica.applied_index)
+
+    def send_away(self, why: Callable[[], DkvError]) -> None:
+        for place in self._line:
+            if place.waiter is not None:
+                place.waiter.fail(why())
+
+    def _soon(self) -> None:
+        if self._line and not self._is_due:
+            self._is_due = True
+            asyncio.get_running_loop().call_soon(self._wake)
+
+    def _wake(self) -> None:
+        self._is_due = False
+        for place in self._line:
+            if place.waiter is not None and not place.waiter.done and not self.must_wait(place):
+                place.waiter.complete(None)

@@ -1,0 +1,283 @@
+"""Keeps this node in step with the table: opens and closes its replicas, begins its duties, and reports.
+
+Law: a replica is closed only when a table that home has confirmed does not name this node. Its files stay. A node that
+forgot its log could later vote for a candidate that lacks committed entries.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from dkv.cluster.autopilot import refusal_to_remove
+from dkv.errors import DkvError
+from dkv.kv.sharded.entries import (
+    Arrive,
+    Branch,
+    Cursor,
+    Drop,
+    Finish,
+    Forget,
+    Freeze,
+    Leave,
+    MoveStep,
+    Phase,
+    Record,
+    TxnId,
+    Verdict,
+)
+from dkv.kv.sharded.migration import Handoff
+from dkv.placement.reports import GroupReport, NodeReport
+from dkv.placement.table import Move
+from dkv.protocol.levels import Level
+from dkv.raft.contracts import GroupId, NodeId
+from dkv.raft.host import Host
+from dkv.raft.space import Room
+from dkv.sharding.load import Load
+from dkv.sharding.local_group import LocalGroup
+from dkv.sharding.routing import Atlas, GroupRequest
+from dkv.sharding.rpc import Request
+from dkv.sharding.tasks import Bell, Tasks, outcomes, successes
+from dkv.sharding.two_phase_commit import INQUIRY_S, Commits
+from dkv.sharding.writes import Writes
+from dkv.slots import HOME
+from dkv.store.group import elsewhere
+
+LOOK_S: Final = 0.25
+AGAIN_S: Final = 0.02
+"""Between two looks, and between the end of a duty and the next look."""
+ORPHANED_S: Final = 1.0
+ORPHANED_S_MAX: Final = 5.0
+"""A transaction that holds keys for the first of these times is ended, unless its coordinator says that it is at work.
+After the second, a request's usual deadline, it is ended anyway. A mistake costs another attempt."""
+STALE_S: Final = 10.0
+"""A finished one is remembered so long, unless its coordinator says earlier that it has the results."""
+SETTLED_MAX: Final = 256
+"""Transactions that a group settles at once."""
+
+log = logging.getLogger(__name__)
+
+
+class Report(Request, frozen=True):
+    """Answered with a ``NodeReport``."""
+
+
+class HandOver(GroupRequest, frozen=True):
+    target: NodeId
+
+
+class Steward:
+    """``open_group`` recovers a replica, or founds it as the table says, and takes it into the host's turn."""
+
+    def __init__(
+        self,
+        atlas: Atlas,
+        host: Host,
+        duties: Duties,
+        load: Load,
+        tasks: Tasks,
+        open_group: Callable[[GroupId], Awaitable[LocalGroup]],
+        zone: str,
+    ) -> None:
+        self._atlas, self._host, self._duties, self._load, self._tasks = atlas, host, duties, load, tasks
+        self._open_group, self._zone = open_group, zone
+        self._bell = Bell()
+        self._running: set[tuple[GroupId, str]] = set()
+        self._seen: dict[GroupId, dict[TxnId, float]] = {}
+        self._is_stopping = False
+        atlas.on_table.append(self._bell.ring)
+        atlas.calls.serve(Report, self._report)
+        atlas.calls.serve(HandOver, self._hand_over)
+
+    async def run(self) -> None:
+        while True:
+            self._look(self._atlas.clock.now())
+            await self._bell.wait(LOOK_S)
+
+    def _look(self, now: float) -> None:
+        atlas = self._atlas
+        self._load.follow(now)
+        for group, placement in atlas.table.groups.items():
+            if group != HOME and (atlas.me in placement.hosts) != (group in atlas.local):
+                self._begin(group, "replica", partial(self._close if group in atlas.local else self._open, group))
+        for local in atlas.local.values():
+            if local.replica.can_serve_reads:
+                self._lead(local, now)
+
+    def _lead(self, local: LocalGroup, now: float) -> None:
+        group, table, replica = local.id, self._atlas.table, local.replica
+        if group != HOME and (set(replica.voters) != set(table.groups[group].replicas) or replica.changing):
+            self._begin(group, "voters", partial(self._duties.change_voters, local))
+        if table.move is not None and table.move.source == group and _ended_epoch(local) < table.move.epoch:
+            self._begin(group, "move", partial(self._duties.move, local, table.move))
+        shard, seen = replica.machine.shard, self._seen.get(group, {})
+        records = {} if shard is None else shard.prepared.records
+        self._seen[group] = seen = {txn: seen.get(txn, now) for txn in records}
+        orphans = [txn for txn, each in records.items() if each.part is not None and now - seen[txn] >= ORPHANED_S]
+        for txn in orphans[:SETTLED_MAX]:  # Each by itself: one that waits for a dead group holds no other back.
+            free = partial(self._duties.free, local, records[txn], inquires=now - seen[txn] < ORPHANED_S_MAX)
+            self._begin(group, f"transaction {txn.number} of {txn.node}", free)
+        if stale := [each for txn, each in records.items() if each.part is None and now - seen[txn] >= STALE_S]:
+            self._begin(group, "records", partial(self._duties.forget, local, stale[:SETTLED_MAX]))
+
+    def _begin(self, group: GroupId, duty: str, work: Callable[[], Awaitable[None]]) -> None:
+        async def carry_out() -> None:
+            try:
+                await work()
+                await asyncio.sleep(AGAIN_S)
+                self._bell.ring()
+            except DkvError as error:
+                level = logging.DEBUG if duty.startswith("transaction") else logging.INFO  # There may be hundreds.
+                log.log(level, "group %d goes on with its %s later: %s", group, duty, error)
+            finally:
+                self._running.discard((group, duty))
+
+        if (group, duty) not in self._running:
+            self._running.add((group, duty))
+            self._tasks.spawn(carry_out())
+
+    async def _open(self, group: GroupId) -> None:
+        self._atlas.local[group] = await self._open_group(group)
+        log.info("this node has a replica of group %d", group)
+
+    async def _close(self, group: GroupId) -> None:
+        atlas = self._atlas
+        await atlas.confirm(atlas.clock.now() + STEP_S)
+        if atlas.me not in atlas.table.groups[group].hosts:
+            atlas.local.pop(group).send_away(elsewhere)
+            log.info("this node closes its replica of group %d", group)
+            await self._host.remove(group, elsewhere())
+
+    async def resign(self, deadline: float) -> None:
+        """The node stops: all its leaderships but home's go to others."""
+        self._is_stopping = True
+        led = [local for local in self._atlas.local.values() if local.id != HOME and heirs_of(local)]
+        await outcomes({local.id: self._host.transfer(local.id, None, deadline) for local in led})
+
+    async def _hand_over(self, request: HandOver, deadline: float) -> None:
+        await self._host.transfer(self._atlas.led(request.group).id, request.target, deadline)
+
+    async def _report(self, request: Report, deadline: float) -> NodeReport:
+        led = {group: self._of(local) for group, local in self._atlas.local.items() if local.replica.can_serve_reads}
+        return NodeReport(
+            self._zone, self._host.space.room() is Room.ALL and not self._is_stopping, led, self._load.rates
+        )
+
+    def _of(self, local: LocalGroup) -> GroupReport:
+        replica = local.replica
+        return GroupReport(
+            leader=replica.me,
+            term=replica.term,
+            voters=replica.voters,
+            is_steady=replica.changing is None and (local.id, "voters") not in self._running,
+            heirs=tuple(filter(self._atlas.calls.reaches, heirs_of(local))),
+            version=self._atlas.table.version,
+            epoch=_ended_epoch(local),
+            keys=replica.machine.count,
+        )
+
+
+def _ended_epoch(local: LocalGroup) -> int:
+    return local.holding.epoch - (local.holding.phase is not Phase.DONE)
+
+
+STEP_S: Final = 5.0
+"""For one step of a duty. After that it begins anew."""
+HEIR_CONTACT_S: Final = 1.0
+HEIR_LAG_ENTRIES: Final = 256
+"""A voter that is so near the leader is level with it within a moment, when writes are held back for a handover."""
+CHASES_MAX: Final = 200
+"""Copies of changes after which slots are frozen although writers are still ahead: some seconds."""
+_CURSOR: Final = Cursor | None
+
+
+def heirs_of(local: LocalGroup) -> tuple[NodeId, ...]:
+    """The voters that could take the leadership over at once."""
+    status = local.replica.status()
+    least = max(1, status.commit_index - HEIR_LAG_ENTRIES)
+    near = [
+        node
+        for node, peer in status.peers.items()
+        if peer.last_contact_s < HEIR_CONTACT_S and peer.match_index >= least
+    ]
+    return tuple(node for node in status.voters if node in near)
+
+
+class Duties:
+    """All of them raise ``DkvError`` when a step fails, and are begun again."""
+
+    def __init__(self, atlas: Atlas, host: Host, writes: Writes, commits: Commits) -> None:
+        self._atlas, self._host, self._writes, self._commits = atlas, host, writes, commits
+
+    def _deadline(self) -> float:
+        return self._atlas.clock.now() + STEP_S
+
+    async def change_voters(self, local: LocalGroup) -> None:
+        """One step towards the table. New voters come before old ones go."""
+        await self._atlas.confirm(self._deadline())
+        group, replica = local.id, self._atlas.led(local.id).replica
+        wanted, voters, heirs = self._atlas.table.groups[group].replicas, replica.voters, heirs_of(local)
+        missing, spare = (
+            [node for node in wanted if node not in voters],
+            [node for node in voters if node not in wanted],
+        )
+        if (learner := replica.changing) is not None:
+            if learner not in wanted and learner not in voters:
+                await self._host.remove_voter(group, learner, self._deadline())
+        elif missing:
+            await self._host.add_voter(group, missing[0], self._deadline())
+        elif replica.me in spare:
+            if heir := next((node for node in reversed(wanted) if node in heirs), None):
+                await self._host.transfer(group, heir, self._deadline())
+        elif spare and refusal_to_remove(spare[0], voters, {replica.me, *heirs}) is None:
+            await self._host.remove_voter(group, spare[0], self._deadline())
+
+    async def free(self, local: LocalGroup, record: Record, *, inquires: bool) -> None:
+        """End a transaction that holds keys here. If it ``inquires``, one whose coordinator is at work is spared."""
+        if inquires and await self._commits.is_attended(record.txn):
+            await asyncio.sleep(INQUIRY_S)
+        elif record.part is not None and record.part.is_hold:  # It changes nothing, so no other group has a say.
+            await self._writes.step(local.id, Finish(record.txn, Verdict(Branch.NONE)), object, self._deadline())
+        else:
+            await self._commits.settle(record.txn, record.groups, self._deadline())
+
+    async def forget(self, local: LocalGroup, records: list[Record]) -> None:
+        """These have finished here. Their votes are needed until they have in all groups."""
+        ends = await outcomes(
+            {each.txn: self._commits.settle(each.txn, each.groups, self._deadline()) for each in records}
+        )
+        if txns := list(successes(ends)):
+            await self._writes.step(local.id, Forget(txns), None, self._deadline())
+
+    async def move(self, local: LocalGroup, move: Move) -> None:
+        slots, epoch = list(move.slots), move.epoch
+        await self._step(move.source, Leave(epoch, slots, move.target))
+        cursor = await self._step(move.target, Arrive(epoch, slots, move.source))
+        chases = 0
+        while cursor is not None:
+            if local.replica.machine.revision < cursor.revision:
+                await local.router.read((), Level.LINEARIZABLE, deadline=self._deadline())
+            if (handoff := self._handoff(move)) is None:
+                return
+            machine = local.replica.machine
+            copy, is_level = handoff.next_copy(cursor, machine.revision, machine.clock_ms)
+            cursor = await self._step(move.target, copy)
+            chases += copy.since.after is None
+            if (is_level or chases >= CHASES_MAX) and local.holding.phase is Phase.LEAVING:
+                await self._step(move.source, Freeze(epoch, slots))
+        after: str | None = ""
+        while after is not None and (handoff := self._handoff(move)) and handoff.holding.phase is Phase.FROZEN:
+            keys, after = handoff.leaving_keys(after)
+            await self._step(move.source, Drop(epoch, keys, after is None))
+
+    def _handoff(self, move: Move) -> Handoff | None:
+        """None: this node's replica is not in that move, or no more."""
+        shard = self._atlas.led(move.source).replica.machine.shard
+        return shard.handoff if shard and shard.handoff.moving and shard.handoff.holding.epoch == move.epoch else None
+
+    async def _step(self, group: GroupId, step: MoveStep) -> Cursor | None:
+        cursor: Cursor | None = await self._writes.step(group, step, _CURSOR, self._deadline())
+        return cursor

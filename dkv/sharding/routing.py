@@ -1,0 +1,186 @@
+"""Where each slot and each group is, as far as this node knows, and the way of a request to a group's leader."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, TypeVar
+
+from dkv.directory import Directory, name_in
+from dkv.errors import DkvError, LeadershipLost, NoLeader, NotLeader, Outcome, ShuttingDown, Timeout
+from dkv.kv.sharded.entries import Phase
+from dkv.placement import table as tables
+from dkv.placement.table import Move
+from dkv.protocol.levels import Level
+from dkv.raft.contracts import GroupId, NodeId
+from dkv.runtime.clock import Clock
+from dkv.sharding.local_group import LocalGroup
+from dkv.sharding.rpc import Calls, Request
+from dkv.slots import HOME
+
+PAUSE_S, PAUSE_S_MAX = 0.002, 0.05
+"""Between two attempts, doubling: from an entry's way to the time that a group takes to replace a dead leader."""
+LEADER_PATIENCE_S: Final = 1.5
+"""A group without a leader is waited for so long, which is more than an election takes."""
+ATTEMPT_S: Final = 1.0
+"""For the answer to a request that may be repeated: a frame may be lost, or the node be paused."""
+
+T = TypeVar("T")
+
+
+class GroupRequest(Request, frozen=True):
+    """What is asked of one group."""
+
+    group: GroupId
+
+
+class HasFrozen(GroupRequest, frozen=True):
+    """Whether the source of this move has given its slots up."""
+
+    epoch: int
+
+
+class Atlas:
+    """``local``: the replicas of this node. ``owners``: slot → group, which is ahead of the table while a move ends.
+    ``on_table`` are called when the table has changed."""
+
+    def __init__(self, home: LocalGroup, directory: Directory, calls: Calls, clock: Clock) -> None:
+        self.home, self.directory, self.calls, self.clock = home, directory, calls, clock
+        self.me = home.replica.me
+        self.local = {HOME: home}
+        self.table = tables.unsharded((), None)
+        self.table_revision = 0
+        self.owners = list(self.table.slots)
+        self.on_table: list[Callable[[], None]] = []
+        self._frozen_epoch = 0
+        self._guesses: dict[GroupId, NodeId] = {}
+        calls.serve(HasFrozen, self._has_frozen)
+
+    def follow(self) -> None:
+        """Take the table over as home has applied it here."""
+        row = self.home.replica.machine.system.get(tables.KEY)
+        if row is not None and row.revision != self.table_revision:
+            self.table, self.table_revision = tables.decode(row.value), row.revision
+            self._guesses.clear()
+            self._route()
+            for follow in self.on_table:
+                follow()
+
+    async def confirm(self, deadline: float) -> None:
+        """Afterwards the table is at least as new as this call."""
+        await self.home.router.read((), Level.LINEARIZABLE, deadline=deadline)
+        self.follow()
+
+    # ---- slots
+
+    def _route(self) -> None:
+        self.owners[:] = self.table.slots
+        if (move := self.table.move) is not None and move.epoch == self._frozen_epoch:
+            for slot in move.slots:
+                self.owners[slot] = move.target
+
+    async def catch_up(self, attempt: int, deadline: float) -> None:
+        """After a group has refused a key: learn where it is, or wait a moment. Raises ``Timeout``."""
+        move = self.table.move
+        if move is not None and move.epoch > self._frozen_epoch and await self._is_frozen(move, deadline):
+            self._frozen_epoch = max(self._frozen_epoch, move.epoch)
+            self._route()
+        elif attempt:
+            # A move ends within a few commits, and a pause that doubled each time would outlast it by as much again.
+            await self.pause(attempt - 1 if move is None else attempt // 8, deadline)
+
+    async def _is_frozen(self, move: Move, deadline: float) -> bool:
+        with suppress(DkvError):
+            return await self.ask(HasFrozen(move.source, move.epoch), bool, min(deadline, self.clock.now() + ATTEMPT_S))
+        return False
+
+    async def _has_frozen(self, request: HasFrozen, deadline: float) -> bool:
+        holding = self.hosted(request.group).holding
+        return holding.epoch > request.epoch or (holding.epoch == request.epoch and holding.phase is not Phase.LEAVING)
+
+    async def pause(self, attempt: int, deadline: float) -> None:
+        pause_s = min(PAUSE_S_MAX, PAUSE_S * 2 ** min(attempt, 8))
+        if self.clock.now() + pause_s >= deadline:
+            text = (
+                "Its keys were moving, or held by others, until the request's deadline. Nothing was changed; try again."
+            )
+            raise Timeout(text, outcome=Outcome.NOT_APPLIED)
+        await asyncio.sleep(pause_s)
+
+    # ---- groups
+
+    def hosted(self, group: GroupId) -> LocalGroup:
+        """Raises ``NoLeader``, so that whoever asked tries another node."""
+        local = self.local.get(group)
+        if local is None:
+            raise NoLeader(f"{name_in(self.me)} has no replica of group {group}.")
+        return local
+
+    def led(self, group: GroupId) -> LocalGroup:
+        """Raises ``NotLeader`` or ``NoLeader``."""
+        local = self.hosted(group)
+        if not local.replica.is_leader:
+            raise local.router.not_leader()
+        return local
+
+    def serving(self, group: GroupId) -> LocalGroup | None:
+        """This node's replica, unless it is still catching up or on its way out."""
+        local, placement = self.local.get(group), self.table.groups[group]
+        return None if self.me in placement.adding or (group != HOME and self.me not in placement.replicas) else local
+
+    def leader(self, group: GroupId) -> NodeId | None:
+        local = self.serving(group)
+        return local.replica.leader if local else self._guesses.get(group) or self.table.groups[group].leader
+
+    async def ask(
+        self, request: GroupRequest, answer: type[T], deadline: float, *, repeats: bool = False, nearby: bool = False
+    ) -> T:
+        """At the group's leader, or first at this node's replica if ``nearby`` will do. It is sent again as long as it
+        had no effect, and if it ``repeats`` without harm also when that is unknown."""
+        group, give_up, attempt = request.group, self._patience(deadline), 0
+        if group not in self.table.groups:
+            raise _no_leader(group)
+        node = self.me if nearby and self.serving(group) else self.leader(group)
+        while True:
+            if node is None:
+                hosts = self.table.groups[group].hosts
+                node = hosts[attempt % len(hosts)]
+            try:
+                until = min(deadline, self.clock.now() + ATTEMPT_S) if repeats else deadline
+                return await self.calls.ask(node, request, answer, until)
+            except (NotLeader, NoLeader, ShuttingDown, LeadershipLost, Timeout) as error:
+                is_late = isinstance(error, Timeout)
+                if (error.outcome is Outcome.UNKNOWN and not repeats) or (is_late and until == deadline):
+                    raise
+                if is_late:
+                    give_up = self._patience(deadline)
+                elif self.clock.now() >= give_up:
+                    raise _no_leader(group) from None
+                failed, node = node, self._hinted(group, error)
+            if attempt:
+                await self.pause(attempt - 1, deadline)
+            attempt += 1
+            if node is None and (self.leader(group) != failed or is_late):
+                node = self.leader(group)
+
+    def _patience(self, deadline: float) -> float:
+        """It ends well before the client's, who would else not hear that nothing was changed."""
+        now = self.clock.now()
+        return now + min(LEADER_PATIENCE_S, (deadline - now) / 2)
+
+    def _hinted(self, group: GroupId, error: DkvError) -> NodeId | None:
+        self._guesses.pop(group, None)
+        for node in self.table.groups[group].hosts:
+            if error.leader is not None and name_in(node) == error.leader.id:
+                self._guesses[group] = node
+                return node
+        return None
+
+
+def _no_leader(group: GroupId) -> NoLeader:
+    return NoLeader(
+        f"Group {group} has no leader that this node can reach: an election is running, or a majority of it is away. "
+        "Nothing was changed; try again shortly.",
+        retry_after_s=0.1,
+    )

@@ -1,0 +1,271 @@
+"""Requests from one node to another, over the links that Raft uses.
+
+Law: a request is served at most once, even if a link repeats its frame. A process remembers what it has served and its
+successor does not, so a request names the process that it is for. One that was refused before it left is "not
+applied"; after that, silence means "unknown". A request is known by the name of its class, which therefore stays.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Sequence
+from functools import cache
+from typing import Any, Final, Protocol, TypeVar
+
+import msgspec
+
+from dkv.directory import name_in
+from dkv.errors import (
+    BY_CODE,
+    Busy,
+    DkvError,
+    InternalError,
+    LeaderHint,
+    LeadershipLost,
+    NoLeader,
+    Outcome,
+    Timeout,
+    TooLarge,
+    Unimplemented,
+)
+from dkv.kv.commands import UNREADABLE
+from dkv.raft.contracts import GroupId, NodeId, Ticket
+from dkv.raft.waiters import Waiter, Waiters
+from dkv.runtime.clock import Clock
+from dkv.sharding.tasks import Tasks
+
+CHANNEL: Final[GroupId] = 0
+"""In the place of a group, in the frames of a link."""
+ANSWER_BYTES_MAX: Final = 8 * 1024 * 1024
+"""What one frame holds."""
+SERVED_MAX: Final = 8192
+"""Requests of others that a node works on at once: twice what a group takes."""
+NUMBERS_KEPT: Final = 4096
+LIVES_KEPT: Final = 64
+"""A request that so many later ones of its process have overtaken is dropped, since it may have been served."""
+MARGIN_S: Final = 0.05
+"""The other node gives up so much earlier, so that its more exact error arrives before our own."""
+
+log = logging.getLogger(__name__)
+
+
+class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The base of all requests. Later versions may add fields with defaults at the end."""
+
+
+class Hello(Request, frozen=True):
+    """It does nothing, so any process may serve it. Its answer, like every one, tells which process that was."""
+
+
+R = TypeVar("R", bound=Request)
+T = TypeVar("T")
+
+
+class _Failure(msgspec.Struct, array_like=True, gc=False):
+    code: str
+    message: str
+    outcome: Outcome
+    retryable: bool
+    retry_after_s: float | None
+    leader: LeaderHint | None
+
+
+class _Asked(msgspec.Struct, array_like=True, gc=False, tag=100):
+    life: int
+    number: int
+    name: str
+    timeout_s: float
+    body: bytes
+    server_life: int | None = None
+    """None: whichever process gets it."""
+
+
+class _Told(msgspec.Struct, array_like=True, gc=False, tag=101):
+    life: int
+    number: int
+    failure: _Failure | None
+    body: bytes = b""
+    server_life: int | None = None
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_frames: Final[msgspec.msgpack.Decoder[_Asked | _Told]] = msgspec.msgpack.Decoder(_Asked | _Told)
+_decoder_of: Final[Callable[[Any], msgspec.msgpack.Decoder[Any]]] = cache(msgspec.msgpack.Decoder)
+
+
+class Links(Protocol):
+    """``dkv.net.peers.Peers``."""
+
+    def send(self, node: NodeId, frames: Sequence[tuple[GroupId, bytes]]) -> None: ...
+
+    def is_up(self, node: NodeId) -> bool: ...
+
+
+class _Seen:
+    """The numbers of one process's requests."""
+
+    def __init__(self) -> None:
+        self._numbers: OrderedDict[int, None] = OrderedDict()
+        self._floor = 0
+
+    def is_new(self, number: int) -> bool:
+        if number <= self._floor or number in self._numbers:
+            return False
+        self._numbers[number] = None
+        if len(self._numbers) > NUMBERS_KEPT:
+            self._floor = max(self._floor, self._numbers.popitem(last=False)[0])
+        return True
+
+
+class Calls:
+    """One node's, in both directions. ``life`` is a random number that tells this process from all others."""
+
+    def __init__(self, me: NodeId, life: int, links: Links, waiters: Waiters, tasks: Tasks, clock: Clock) -> None:
+        self.me, self.life = me, life
+        self._links, self._waiters, self._tasks, self._clock = links, waiters, tasks, clock
+        self._handlers: dict[str, tuple[type[Request], Callable[[Any, float], Awaitable[Any]]]] = {}
+        self._pending: dict[int, tuple[NodeId, Waiter]] = {}
+        self._seen: dict[int, _Seen] = {}
+        self._outbox: dict[NodeId, list[tuple[GroupId, bytes]]] = {}
+        self._lives: dict[NodeId, int | None] = {}
+        """Of the process that answered last at each node, since its links came up."""
+        self._number = self._serving = 0
+        self.serve(Hello, _nothing)
+
+    def serve(self, kind: type[R], handler: Callable[[R, float], Awaitable[Any]]) -> None:
+        """``handler(request, deadline)`` returns the answer, or raises a ``DkvError``."""
+        assert kind.__name__ not in self._handlers, f"two requests are named {kind.__name__}"
+        self._handlers[kind.__name__] = (kind, handler)
+
+    def reaches(self, node: NodeId) -> bool:
+        return node == self.me or self._links.is_up(node)
+
+    async def ask(self, node: NodeId, request: Request, answer: type[T], deadline: float) -> T:
+        """``node`` may be this one."""
+        if node == self.me:
+            value: T = await self._handlers[type(request).__name__][1](request, deadline)
+            return value
+        if node not in self._lives:
+            await self._greet(node, deadline)
+        if node not in self._lives:
+            raise _out_of_reach(node)
+        return await self._exchange(node, self._lives[node], request, answer, deadline)
+
+    async def _greet(self, node: NodeId, deadline: float) -> None:
+        try:
+            await self._exchange(node, None, Hello(), type(None), deadline)
+        except Timeout:
+            text = f"{name_in(node)} did not answer in time. Nothing was sent; try again shortly."
+            raise Timeout(text, outcome=Outcome.NOT_APPLIED) from None
+        except DkvError as error:  # A refusal tells the life as well.
+            log.debug("%s does not return our greeting: %s", node, error)
+
+    async def _exchange(self, node: NodeId, life: int | None, request: Request, answer: type[T], deadline: float) -> T:
+        if not self._links.is_up(node):
+            raise _out_of_reach(node)
+        self._number = number = self._number + 1
+
+        def begin(ticket: Ticket) -> Waiter:
+            waiter = Waiter(f"request to {name_in(node)}", deadline, ticket)
+            waiter.appended = True
+            self._pending[number] = (node, waiter)
+            self._waiters.add(waiter)
+            left_s = deadline - self._clock.now()
+            timeout_s = max(left_s - MARGIN_S, left_s / 2)
+            self._send(node, _Asked(self.life, number, type(request).__name__, timeout_s, _encode(request), life))
+            return waiter
+
+        try:
+            value: T = _decoder_of(answer).decode(await self._waiters.outcome(begin))
+            return value
+        finally:
+            del self._pending[number]
+
+    def lost(self, node: NodeId) -> None:
+        """A link to or from ``node`` has ended, and with it perhaps a request or its answer."""
+        self._lives.pop(node, None)
+        for asked, waiter in list(self._pending.values()):
+            if asked == node:
+                text = f"The link to {name_in(node)} ended after the request was sent; it may have taken effect."
+                waiter.fail(LeadershipLost(text, retry_after_s=MARGIN_S))
+
+    def deliver(self, sender: NodeId, body: bytes) -> None:
+        try:
+            frame = _frames.decode(body)
+        except UNREADABLE as error:
+            log.debug("a frame of %s cannot be read: %s", sender, error)
+            return
+        if isinstance(frame, _Asked):
+            self._seen[frame.life] = seen = self._seen.pop(frame.life, None) or _Seen()
+            if len(self._seen) > LIVES_KEPT:
+                del self._seen[next(iter(self._seen))]
+            if seen.is_new(frame.number):
+                self._tasks.spawn(self._answer(sender, frame))
+        elif frame.life == self.life and frame.number in self._pending:
+            waiter = self._pending[frame.number][1]
+            if not waiter.done:
+                self._lives[sender] = frame.server_life
+            waiter.complete(frame.body) if frame.failure is None else waiter.fail(_error_of(frame.failure))
+
+    async def _answer(self, sender: NodeId, asked: _Asked) -> None:
+        told = _Told(asked.life, asked.number, None, server_life=self.life)
+        self._serving += 1
+        try:
+            told.body = await self._carry_out(asked)
+        except DkvError as error:
+            told.failure = _Failure(
+                error.code, error.message, error.outcome, error.retryable, error.retry_after_s, error.leader
+            )
+        finally:
+            self._serving -= 1
+        self._send(sender, told)
+
+    async def _carry_out(self, asked: _Asked) -> bytes:
+        if asked.server_life not in (None, self.life):
+            text = f"{name_in(self.me)} was restarted after the request was sent; it may have taken effect before."
+            raise LeadershipLost(text, retry_after_s=MARGIN_S)
+        if self._serving > SERVED_MAX:
+            raise Busy(f"{name_in(self.me)} serves {SERVED_MAX} requests of other nodes already. Nothing was done.")
+        try:
+            kind, handler = self._handlers[asked.name]
+            request = _decoder_of(kind).decode(asked.body)
+        except (KeyError, *UNREADABLE):
+            raise Unimplemented(f"{name_in(self.me)} does not know the request {asked.name}: upgrade it.") from None
+        body = _encode(await handler(request, self._clock.now() + asked.timeout_s))
+        if len(body) > ANSWER_BYTES_MAX:
+            raise TooLarge(
+                f"One group's values come to {len(body)} bytes, and {ANSWER_BYTES_MAX} go from node to node. Writes "
+                "of the request took effect; ask for fewer keys at once.",
+                outcome=Outcome.UNKNOWN,
+            )
+        return body
+
+    def _send(self, node: NodeId, frame: _Asked | _Told) -> None:
+        if not self._outbox:
+            asyncio.get_running_loop().call_soon(self._flush)
+        self._outbox.setdefault(node, []).append((CHANNEL, _encode(frame)))
+
+    def _flush(self) -> None:
+        outbox, self._outbox = self._outbox, {}
+        for node, frames in outbox.items():
+            self._links.send(node, frames)
+
+
+async def _nothing(request: Hello, deadline: float) -> None:
+    return None
+
+
+def _out_of_reach(node: NodeId) -> NoLeader:
+    return NoLeader(f"{name_in(node)} cannot be reached. Nothing was sent; try again shortly.")
+
+
+def _error_of(failure: _Failure) -> DkvError:
+    return BY_CODE.get(failure.code, InternalError)(
+        failure.message,
+        outcome=failure.outcome,
+        leader=failure.leader,
+        retry_after_s=failure.retry_after_s,
+        retryable=failure.retryable,
+    )

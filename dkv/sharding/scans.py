@@ -1,0 +1,198 @@
+"""Scans of a sharded cluster: each group gives a page, and they are merged up to where the first of them ends."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from operator import itemgetter
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from dkv.errors import Compacted, NoLeader
+from dkv.kv.pages import PAGE_BYTES_MAX
+from dkv.kv.sharded.key_sets import Footprint
+from dkv.kv.sharded.migration import with_time_left
+from dkv.kv.structs import Page, Query
+from dkv.protocol.levels import Level
+from dkv.raft.contracts import GroupId
+from dkv.sharding.routing import ATTEMPT_S, Atlas, GroupRequest
+from dkv.sharding.snapshot_reads import Cuts, Freshness, Mark, Span, slots_under
+from dkv.sharding.tasks import Tasks, outcomes, successes, values
+from dkv.slots import SLOTS
+from dkv.store.contract import Scan, ScanReply
+from dkv.store.cursors import NO_CUT, Held, Position, Token, fingerprint, read_token, write_token
+from dkv.store.scans import AGAIN, Scans, query_of
+
+SPARE_KEYS: Final = 12
+"""Each group is asked for half as much again as its share of a page, and these: then a second round is rare."""
+
+Holds = dict[GroupId, Held]
+
+
+class ReadPage(GroupRequest, frozen=True):
+    """``holds``: the state is kept for later pages."""
+
+    query: Query
+    freshness: Freshness
+    holds: bool
+
+
+class Paged(msgspec.Struct, frozen=True, array_like=True):
+    """The rows' ``expires_ms`` is the time that they have left. ``number``: of the state, if it is kept."""
+
+    page: Page
+    mark: Mark
+    number: int
+
+
+class ReadHeld(GroupRequest, frozen=True):
+    number: int
+    query: Query
+
+
+class LetGo(GroupRequest, frozen=True):
+    number: int
+
+
+def merged(pages: Collection[Page], limit: int) -> Page:
+    """Nothing is known behind the end of the page that ends first."""
+    last = min((page.last for page in pages if page.last is not None), default=None)
+    rows = sorted([pair for page in pages for pair in page.rows if last is None or pair[0] <= last], key=itemgetter(0))
+    size_bytes = 0
+    for place, (_, row) in enumerate(rows):
+        size_bytes += len(row.value)
+        if place == limit or (place and size_bytes > PAGE_BYTES_MAX):
+            return Page(rows[:place], rows[place - 1][0], 0)
+    return Page(rows, last, 0)
+
+
+class ShardedScans:
+    """``Store.scan``. ``unsharded`` goes on with scans whose state was held before the cluster was sharded."""
+
+    def __init__(self, atlas: Atlas, cuts: Cuts, tasks: Tasks, cluster: str, unsharded: Scans) -> None:
+        self._atlas, self._cuts, self._tasks, self._cluster, self._unsharded = atlas, cuts, tasks, cluster, unsharded
+        atlas.calls.serve(ReadPage, self._read_page)
+        atlas.calls.serve(ReadHeld, self._read_held)
+        atlas.calls.serve(LetGo, self._let_go)
+
+    async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
+        token = None if scan.token is None else read_token(scan.token, self._cluster)
+        if token is not None and isinstance(token.held, Held):
+            return await self._unsharded.scan(scan, deadline=deadline)
+        query, level = query_of(scan, token), effective(scan.level, scan.min_index)
+        positions = token.positions if token else ()
+        if token is not None and isinstance(token.held, dict):
+            page, holds = await self._held_page(query, token.held, deadline), token.held
+        else:
+            freshness = Freshness(level, scan.freshness_s)
+            page, seen = await self._new_page(ReadPage(0, query, freshness, scan.held), positions, deadline)
+            positions = positions or self._positions(seen, query.prefix, level)
+            holds = _holds_in(seen)
+        if page.last is None or scan.closes:
+            self._release(holds)
+        start = Token(fingerprint(self._cluster), positions)
+        more = page.last and write_token(
+            replace(start, after=page.last, prefix_chars=len(query.prefix), held=holds or None)
+        )
+        return ScanReply(page, more, write_token(start), 0, self._atlas.home.replica.applied_index, level, query.prefix)
+
+    def _positions(self, seen: dict[GroupId, Paged], prefix: str, level: Level) -> tuple[Position, ...]:
+        positions, slots = [Position(group, each.mark.revision) for group, each in seen.items()], slots_under(prefix)
+        if level is Level.NONE or len(seen) < len(self._atlas.table.groups):
+            positions.append(Position(NO_CUT, slots[0] if len(slots) == 1 else SLOTS))
+        return tuple(positions)
+
+    async def _new_page(
+        self, asked: ReadPage, floors: Iterable[Position], deadline: float
+    ) -> tuple[Page, dict[GroupId, Paged]]:
+        query, level = asked.query, asked.freshness.level
+        fresh = {each.group: replace(asked.freshness, revision=each.index) for each in floors}
+
+        async def collect(spans: dict[GroupId, Span]) -> tuple[Page, dict[GroupId, Paged]]:
+            seen: dict[GroupId, Paged] = {}
+
+            async def read(share: Query) -> list[Page]:
+                nonlocal seen
+                self._release(_holds_in(seen))
+                requests = [ReadPage(group, share, fresh.get(group, asked.freshness), asked.holds) for group in spans]
+                ends = await self._cuts.ask_all(requests, Paged, deadline)
+                seen = successes(ends)
+                return [each.page for each in values(ends).values()]
+
+            try:
+                page = await _filled(read, query, len(spans))
+                span = replace(spans[min(spans)], after=query.after, last=None if asked.holds else page.last)
+                marks = {group: each.mark for group, each in seen.items()}
+                await self._cuts.verify(dict.fromkeys(spans, span), marks, level, deadline)
+            except BaseException:
+                self._release(_holds_in(seen))
+                raise
+            return page, seen
+
+        return await self._cuts.take(Span(prefix=query.prefix), collect, level, deadline)
+
+    async def _held_page(self, query: Query, holds: Holds, deadline: float) -> Page:
+        async def read(share: Query) -> list[Page]:
+            ask = self._atlas.calls.ask
+            asked = {
+                group: ask(held.node, ReadHeld(group, held.number, share), Page, deadline)
+                for group, held in holds.items()
+            }
+            return list(values(await outcomes(asked)).values())
+
+        try:
+            return await _filled(read, query, len(holds))
+        except NoLeader:
+            raise Compacted(f"A replica that kept a part of this scan's state is gone. {AGAIN}") from None
+
+    def _release(self, holds: Holds) -> None:
+        for group, held in holds.items():
+            deadline = self._atlas.clock.now() + ATTEMPT_S
+            self._tasks.spawn(self._atlas.calls.ask(held.node, LetGo(group, held.number), type(None), deadline))
+
+    # ---- who is asked
+
+    async def _read_page(self, request: ReadPage, deadline: float) -> Paged:
+        local = await self._cuts.look(
+            request.group, Footprint(prefix=request.query.prefix), request.freshness, deadline
+        )
+        machine = local.replica.machine
+        page = machine.page(request.query)
+        number = local.held.begin(machine, self._atlas.clock.now()) if request.holds else 0
+        mark = self._cuts.mark(local, [row for _, row in page.rows])
+        return Paged(_with_time_left(page, page.clock_ms if number else local.router.time_ms()), mark, number)
+
+    async def _read_held(self, request: ReadHeld, deadline: float) -> Page:
+        local = self._atlas.hosted(request.group)
+        page = local.held.read_part(request.number, request.query, local.replica.machine, self._atlas.clock.now())
+        return _with_time_left(page, page.clock_ms)
+
+    async def _let_go(self, request: LetGo, deadline: float) -> None:
+        self._atlas.hosted(request.group).held.finish(request.number, self._atlas.clock.now())
+
+
+def effective(level: Level, min_index: int) -> Level:
+    """An index does not say of which group it is, and several groups have no one leader to believe."""
+    return Level.LINEARIZABLE if level is Level.WEAK or (level is Level.NONE and min_index) else level
+
+
+async def _filled(read: Callable[[Query], Awaitable[list[Page]]], query: Query, groups: int) -> Page:
+    share = min(query.limit, 3 * query.limit // (2 * groups) + SPARE_KEYS)
+    pages = await read(replace(query, limit=share))
+    page = merged(pages, query.limit)
+    if (
+        page.last
+        and len(page.rows) < query.limit
+        and any(each.last == page.last and len(each.rows) == share for each in pages)
+    ):
+        return merged(await read(query), query.limit)
+    return page
+
+
+def _holds_in(seen: dict[GroupId, Paged]) -> Holds:
+    return {group: Held(each.mark.node, each.number) for group, each in seen.items() if each.number}
+
+
+def _with_time_left(page: Page, time_ms: int) -> Page:
+    return Page([(key, with_time_left(row, time_ms)) for key, row in page.rows], page.last, 0)

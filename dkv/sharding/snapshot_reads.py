@@ -1,0 +1,236 @@
+"""Reads of several groups as of one moment.
+
+Each group is read, and then asked whether what was read still stands. If all say so, everything stood at once between
+the two rounds. If not, the same is done again while the keys are held. Then it is also enough that the hold
+still stands in every group. No clock is trusted. Keys under a held prefix go on expiring, and a page may show the
+expiries of different groups in any order: no write to its keys can have depended on them.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from itertools import count
+from typing import Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from dkv.errors import DkvError, SlotMoved, Timeout
+from dkv.kv.commands import Row
+from dkv.kv.history import Place
+from dkv.kv.sharded.entries import Part, TxnId
+from dkv.kv.sharded.key_sets import Footprint
+from dkv.kv.sharded.migration import with_time_left
+from dkv.kv.state_machine import KeyValue
+from dkv.protocol.levels import Level
+from dkv.raft.contracts import GroupId, NodeId
+from dkv.sharding.load import Load
+from dkv.sharding.local_group import LocalGroup
+from dkv.sharding.routing import Atlas, GroupRequest
+from dkv.sharding.tasks import outcomes, values
+from dkv.sharding.two_phase_commit import Commits
+from dkv.slots import SLOTS, slot_of, tag_of
+from dkv.store.group import elsewhere
+
+FOLLOWER_PATIENCE_S: Final = 0.05
+"""A reader waits so long for held keys at a follower. Then it goes to the leader, where it has a place in the line."""
+
+T = TypeVar("T")
+
+
+class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """These ``keys``, or those that begin with ``prefix``, behind ``after`` and up to ``last``. The ``hold``
+    was taken on them in all groups before they were read."""
+
+    keys: Sequence[str] = ()
+    prefix: str | None = None
+    after: str = ""
+    last: str | None = None
+    hold: TxnId | None = None
+
+    def footprint(self) -> Footprint:
+        return Footprint(frozenset(self.keys), prefix=self.prefix)
+
+    def test(self) -> Callable[[str], bool]:
+        prefix, after, last = self.prefix, self.after, self.last
+        if prefix is None:
+            return frozenset(self.keys).__contains__
+        return lambda key: key.startswith(prefix) and key > after and (last is None or key <= last)
+
+
+class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Which state of a group was read, at which node. ``ends_ms``: when the first row that was read expires."""
+
+    node: NodeId
+    index: int
+    revision: int
+    epoch: int
+    owned: bytes
+    clock_ms: int
+    ends_ms: int = 0
+
+
+class Freshness(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """How new a state must be. One below the ``revision`` that a reader has seen is read linearizably."""
+
+    level: Level = Level.LINEARIZABLE
+    age_s: float | None = None
+    revision: int = 0
+
+
+class ReadKeys(GroupRequest, frozen=True):
+    """Answered with a mark and the rows, whose ``expires_ms`` is the time that they have left."""
+
+    keys: Sequence[str]
+    freshness: Freshness
+
+
+class StillStands(GroupRequest, frozen=True):
+    """Answered with whether nothing of the span has changed since the mark, and whether its hold has lasted."""
+
+    span: Span
+    mark: Mark
+
+
+class Cuts:
+    """Both ends. Whoever reads something else than keys builds on ``take``, ``look`` and ``verify``."""
+
+    def __init__(self, atlas: Atlas, commits: Commits, load: Load) -> None:
+        self._atlas, self._commits, self._load = atlas, commits, load
+        atlas.calls.serve(ReadKeys, self._read_keys)
+        atlas.calls.serve(StillStands, self._still_stands)
+
+    # ---- who asks
+
+    def spans(self, span: Span) -> dict[GroupId, Span]:
+        """Each group's share of it."""
+        owners = self._atlas.owners
+        if span.prefix is not None:
+            slots = slots_under(span.prefix)
+            return dict.fromkeys([owners[slots[0]]] if len(slots) == 1 else self._atlas.table.owners(), span)
+        keys: dict[GroupId, list[str]] = defaultdict(list)
+        for key in span.keys:
+            keys[owners[slot_of(key)]].append(key)
+        return {group: Span(each) for group, each in keys.items()}
+
+    async def take(
+        self, span: Span, collect: Callable[[dict[GroupId, Span]], Awaitable[T]], level: Level, deadline: float
+    ) -> T:
+        """``collect`` reads and verifies. As long as it raises ``SlotMoved`` it is called again, under a hold."""
+        attempts = count()
+        while True:
+            attempt, spans = next(attempts), self.spans(span)
+            try:
+                if not attempt or len(spans) == 1 or level is Level.NONE:
+                    return await collect(spans)
+                parts = {
+                    group: Part(held_keys=list(each.keys), held_prefix=each.prefix) for group, each in spans.items()
+                }
+                async with self._commits.holding(parts, deadline) as hold:
+                    return await collect({group: replace(each, hold=hold) for group, each in spans.items()})
+            except SlotMoved:
+                await self._atlas.catch_up(attempt, deadline)
+
+    async def verify(
+        self, spans: Mapping[GroupId, Span], marks: Mapping[GroupId, Mark], level: Level, deadline: float
+    ) -> None:
+        """Raises ``SlotMoved`` unless each slot was read at one group, and all of it stood at one moment."""
+        prefix = next(iter(spans.values())).prefix
+        if prefix is not None:
+            owners = sum(int.from_bytes(mark.owned) for mark in marks.values()).to_bytes(SLOTS)
+            if any(owners[slot] != 1 for slot in slots_under(prefix)):
+                raise elsewhere()
+        if len(marks) > 1 and level is not Level.NONE:
+            asked = [StillStands(group, spans[group], mark) for group, mark in marks.items()]
+            answers = values(await self.ask_all(asked, tuple[bool, bool], deadline)).values()
+            if not (all(is_same for is_same, _ in answers) or all(is_held for _, is_held in answers)):
+                raise elsewhere()
+
+    async def ask_all(
+        self, requests: Sequence[GroupRequest], answer: type[T], deadline: float
+    ) -> dict[GroupId, T | DkvError]:
+        """At this node's replicas where it has some."""
+        ask = self._atlas.ask
+        return await outcomes({each.group: ask(each, answer, deadline, repeats=True, nearby=True) for each in requests})
+
+    async def read(self, keys: Sequence[str], freshness: Freshness, deadline: float) -> list[Row | None]:
+        """The rows' ``expires_ms`` is the time that they have left."""
+
+        async def collect(spans: dict[GroupId, Span]) -> list[Row | None]:
+            asked = [ReadKeys(group, span.keys, freshness) for group, span in spans.items()]
+            seen = values(await self.ask_all(asked, tuple[Mark, list[Row | None]], deadline))
+            await self.verify(spans, {group: mark for group, (mark, _) in seen.items()}, freshness.level, deadline)
+            found = {
+                key: row for group, (_, rows) in seen.items() for key, row in zip(spans[group].keys, rows, strict=True)
+            }
+            return [found[key] for key in keys]
+
+        return await self.take(Span(keys), collect, freshness.level, deadline) if keys else []
+
+    # ---- who is asked
+
+    async def look(self, group: GroupId, footprint: Footprint, freshness: Freshness, deadline: float) -> LocalGroup:
+        """Until the caller awaits anything, the group's state here is new enough, and nobody holds what is read."""
+        local = self._atlas.hosted(group)
+        if freshness.level is Level.NONE and local.replica.machine.revision >= freshness.revision:
+            await local.router.read((), Level.NONE, deadline=deadline, freshness_s=freshness.age_s)
+            return self._open(local)
+        if freshness.level is Level.STRONG:
+            await local.router.look(lambda machine: None, Level.STRONG, deadline=deadline)
+        else:
+            await local.router.read((), Level.LINEARIZABLE, deadline=deadline)
+        with local.in_line(footprint) as place:
+            if local.replica.is_leader:
+                await local.wait(place, deadline)
+                return self._open(local)
+            try:
+                await local.wait(place, min(deadline, self._atlas.clock.now() + FOLLOWER_PATIENCE_S))
+            except Timeout:
+                raise local.router.not_leader() from None
+        return self._open(local)
+
+    def _open(self, local: LocalGroup) -> LocalGroup:
+        """The state of a replica that was closed meanwhile is being taken apart."""
+        if self._atlas.hosted(local.id) is not local:
+            raise elsewhere()
+        return local
+
+    def mark(self, local: LocalGroup, rows: Sequence[Row | None] = ()) -> Mark:
+        replica, machine, holding = local.replica, local.replica.machine, local.holding
+        ends_ms = min([row.expires_ms for row in rows if row is not None and row.expires_ms], default=0)
+        return Mark(
+            replica.me, replica.applied_index, machine.revision, holding.epoch, holding.owned, machine.clock_ms, ends_ms
+        )
+
+    async def _read_keys(self, request: ReadKeys, deadline: float) -> tuple[Mark, list[Row | None]]:
+        local = await self.look(request.group, Footprint(frozenset(request.keys)), request.freshness, deadline)
+        machine = local.replica.machine
+        if machine.shard is None or not machine.shard.owns(request.keys):
+            raise elsewhere()
+        self._load.count(request.keys)
+        rows, time_ms = [machine.get(key) for key in request.keys], local.router.time_ms()
+        return self.mark(local, rows), [row and with_time_left(row, time_ms) for row in rows]
+
+    async def _still_stands(self, request: StillStands, deadline: float) -> tuple[bool, bool]:
+        local = await self.look(request.group, request.span.footprint(), Freshness(), deadline)
+        machine, then, now = local.replica.machine, request.mark, self.mark(local)
+        if (now.epoch, now.owned) != (then.epoch, then.owned):
+            return False, False
+        is_held = machine.shard is not None and request.span.hold in machine.shard.prepared.taken
+        return not _has_changed(machine, request.span.test(), then), is_held
+
+
+def _has_changed(machine: KeyValue, is_read: Callable[[str], bool], then: Mark) -> bool:
+    history, shard = machine.history, machine.shard
+    # A renewal is in no history, and may have brought the end of a key forward.
+    if 0 < then.ends_ms <= machine.clock_ms or (shard and shard.has_expired(is_read, then.clock_ms, machine.clock_ms)):
+        return True
+    if not history.reaches(Place(then.revision)) or any(history.cleared_between(then.revision, machine.revision)):
+        return True
+    return any(is_read(key) for _, key in history.keys_between(then.revision, machine.revision))
+
+
+def slots_under(prefix: str) -> Sequence[int]:
+    """All keys that begin with a whole tag are in one slot."""
+    return [slot_of(prefix)] if tag_of(prefix) else range(SLOTS)

@@ -1,0 +1,154 @@
+"""The groups as people and their tools see them: ``GET /v1/shards``, and their part of ``/status``."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterable, Mapping
+from datetime import UTC, datetime
+from typing import Any
+
+from msgspec.structs import replace
+
+from dkv.directory import name_in
+from dkv.placement.reports import NodeReport, load_of, newest
+from dkv.placement.table import Table, unsharded
+from dkv.raft.contracts import GroupId, NodeId
+from dkv.runtime.metrics import GroupFigures
+from dkv.sharding.local_group import LocalGroup
+from dkv.sharding.routing import Atlas
+from dkv.slots import HOME, SLOTS
+
+
+def table_of(atlas: Atlas) -> Table:
+    """With home's voters as they are, which the table follows a moment later."""
+    alone = unsharded(atlas.home.replica.voters, atlas.home.replica.leader)
+    return replace(atlas.table, groups=atlas.table.groups | alone.groups) if atlas.table.version else alone
+
+
+def can_lose(atlas: Atlas) -> int:
+    """How many nodes may fail, whichever they are, while all keys are served."""
+    table = table_of(atlas)
+    return min(table.groups[group].can_lose for group in (HOME, *table.owners()))
+
+
+def shards(atlas: Atlas) -> dict[str, Any]:
+    table = table_of(atlas)
+    move = table.move
+    return {
+        "node": name_in(atlas.me),
+        "version": table.version,
+        "settled": table.settled_for == table.groups[HOME].replicas,
+        "balance": table.settings.balance,
+        "replicas": table.settings.replicas,
+        "can_lose": can_lose(atlas),
+        "slots": table.slots,
+        "epochs": table.epochs,
+        "groups": [_group(atlas, table, group) for group in sorted(table.groups)],
+        "move": move
+        and {"slots": move.slots, "from": move.source, "to": move.target, "epoch": move.epoch, "reason": move.reason},
+        "decisions": [
+            {"at": _time(each.at_ms), "decision": each.decision, "reason": each.reason} for each in table.decisions
+        ],
+    }
+
+
+def with_figures(document: dict[str, Any], reports: Mapping[NodeId, NodeReport]) -> dict[str, Any]:
+    """Requests are counted by slot, and so only once the cluster is sharded."""
+    led, load = newest(reports.values()), load_of(reports.values())
+    for shown in document["groups"]:
+        report = led.get(shown["id"])
+        rate = sum(each for each, group in zip(load, document["slots"], strict=True) if group == shown["id"])
+        shown["keys"] = report and report.keys
+        shown["requests_per_s"] = round(rate, 1) if report and document["version"] else None
+    nodes = [
+        {"id": name_in(node), "zone": report.zone, "requests_per_s": round(sum(report.load.values()), 1)}
+        for node, report in sorted(reports.items())
+    ]
+    return document | {"nodes": nodes if document["version"] else [each | {"requests_per_s": None} for each in nodes]}
+
+
+def replica_status(local: LocalGroup) -> dict[str, Any]:
+    status, machine = local.replica.status(), local.replica.machine
+    return {
+        "id": local.id,
+        "role": status.role,
+        "term": status.term,
+        "leader": status.leader and name_in(status.leader),
+        "commit_index": status.commit_index,
+        "applied_index": status.applied_index,
+        "last_index": status.last_index,
+        "voters": _names(status.voters),
+        "slots": SLOTS if local.id == HOME and machine.shard is None else sum(local.holding.owned),
+        "keys": machine.count,
+        "state_bytes": machine.size_bytes,
+        "prepared": 0 if machine.shard is None else len(machine.shard.prepared.taken),
+    }
+
+
+def _group(atlas: Atlas, table: Table, group: GroupId) -> dict[str, Any]:
+    placement, leader = table.groups[group], atlas.directory.hint(atlas.leader(group))
+    return {
+        "id": group,
+        "leader": leader and {"id": leader.id, "rest": leader.rest},
+        "replicas": _names(placement.replicas),
+        "adding": _names(placement.adding),
+        "removing": _names(placement.removing),
+        "slots": table.slots.count(group),
+    }
+
+
+def _names(nodes: Iterable[NodeId]) -> list[str]:
+    return sorted(map(name_in, nodes))
+
+
+def _time(at_ms: int) -> str:
+    return datetime.fromtimestamp(at_ms / 1000, UTC).isoformat(timespec="milliseconds")
+
+
+def group_figures(atlas: Atlas, is_up: Callable[[NodeId], bool]) -> list[GroupFigures]:
+    """Of all groups of the table, so that one is still told of when every node that has it is down."""
+    table, found = table_of(atlas), []
+    for group, placement in sorted(table.groups.items()):
+        local = atlas.serving(group)
+        voters = local.replica.voters if local else [node for node in placement.hosts if node not in placement.adding]
+        reachable = sum(node == atlas.me or is_up(node) for node in voters)
+        figures = GroupFigures(group, table.slots.count(group), len(voters), reachable)
+        if local is not None:
+            status, shown = local.replica.status(), replica_status(local)
+            figures = dataclasses.replace(
+                figures,
+                has_leader=status.leader is not None,
+                is_leader=status.leader == status.me,
+                is_receiving=status.is_receiving,
+                term=status.term,
+                commit_index=status.commit_index,
+                applied_index=status.applied_index,
+                log_bytes=status.log_bytes,
+                keys=shown["keys"],
+                state_bytes=shown["state_bytes"],
+                prepared=shown["prepared"],
+                proposals_pending=local.router.pending,
+                proposals_committed=local.router.committed_count,
+                proposals_failed=local.router.failed_count,
+                proposals_applied=status.applied_count,
+            )
+        found.append(figures)
+    return found
+
+
+class Totals:
+    """Sums of the groups' counters that do not fall when a replica leaves: Prometheus would see a restart."""
+
+    def __init__(self) -> None:
+        self._last: dict[tuple[int, str], int] = {}
+        self._sums: dict[str, int] = {}
+
+    def of(self, name: str, groups: Iterable[GroupFigures]) -> int:
+        """What a replica counted between the last call and its end is missed."""
+        total = self._sums.get(name, 0)
+        for group in groups:
+            count, last = getattr(group, name) or 0, self._last.get((group.id, name), 0)
+            total += count - last if count >= last else count
+            self._last[group.id, name] = count
+        self._sums[name] = total
+        return total

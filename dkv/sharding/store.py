@@ -1,0 +1,278 @@
+"""The store of a sharded cluster, before the routers of its groups.
+
+A request for one group goes straight to that group's router if this node can serve it, with no task in between. All
+else takes the long way: it is relayed, waits for its keys, follows a slot that has moved, or spans several groups.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import count
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from dkv.errors import DkvError, LeadershipLost, NoLeader, NoSpace, NotLeader, Outcome, SlotMoved
+from dkv.kv import transactions
+from dkv.kv.batches import check_values, validate_request
+from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, Result, Row
+from dkv.kv.sharded import votes
+from dkv.kv.sharded.entries import Branch
+from dkv.kv.sharded.key_sets import footprint_of
+from dkv.protocol.levels import Level
+from dkv.raft.contracts import GroupId, Ticket
+from dkv.raft.waiters import Waiter, Waiters
+from dkv.sharding.load import Load
+from dkv.sharding.local_group import LocalGroup
+from dkv.sharding.revocation import Rights
+from dkv.sharding.routing import Atlas
+from dkv.sharding.scans import ShardedScans, effective
+from dkv.sharding.snapshot_reads import Cuts, Freshness
+from dkv.sharding.tasks import Tasks
+from dkv.sharding.two_phase_commit import Commits
+from dkv.sharding.writes import Writes
+from dkv.slots import slot_of
+from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View
+
+_SEVERAL: Final[GroupId] = 0
+_LOCK: Final = Op.LOCK
+_TXN: Final = Op.TXN
+_DELETE_PREFIX: Final = Op.DELETE_PREFIX
+
+
+def _goes_on(error: DkvError) -> bool:
+    """Whether the long way may succeed where this node's replica has failed."""
+    return isinstance(error, SlotMoved | NotLeader | NoLeader | LeadershipLost) and error.outcome is Outcome.NOT_APPLIED
+
+
+class _ShortWrite:
+    """The ticket of a write at this node's replica."""
+
+    __slots__ = ("_commands", "_deadline", "_switch", "_ticket")
+
+    def __init__(self, switch: Switch, commands: Sequence[Command], ticket: Ticket, deadline: float) -> None:
+        self._switch, self._commands, self._ticket, self._deadline = switch, commands, ticket, deadline
+
+    def complete(self, value: Any) -> None:
+        self._ticket.complete(value)
+
+    def fail(self, error: DkvError) -> None:
+        if _goes_on(error):
+            self._switch.tasks.spawn(self._switch.long_write(self._commands, self._deadline), self._ticket)
+        else:
+            self._ticket.fail(error)
+
+
+class _ShortRead:
+    """The ticket of a read at this node's replica."""
+
+    __slots__ = ("_deadline", "_freshness", "_keys", "_local", "_switch", "_ticket")
+
+    def __init__(
+        self,
+        switch: Switch,
+        local: LocalGroup,
+        keys: Sequence[str],
+        freshness: Freshness,
+        ticket: Ticket,
+        deadline: float,
+    ) -> None:
+        self._switch, self._local, self._keys, self._freshness = switch, local, keys, freshness
+        self._ticket, self._deadline = ticket, deadline
+
+    def complete(self, value: ReadReply) -> None:
+        for row in value.rows:
+            if row is not None and row.expires_ms:
+                value = replace(value, rows=self._switch.by_home_clock(value.rows, self._local.router.time_ms()))
+                break
+        self._ticket.complete(value)
+
+    def fail(self, error: DkvError) -> None:
+        if _goes_on(error) and not isinstance(error, NoLeader):  # A read has waited for a leader already.
+            self._switch.tasks.spawn(self._switch.long_read(self._keys, self._freshness, self._deadline), self._ticket)
+        else:
+            self._ticket.fail(error)
+
+
+class Switch:
+    """The part of ``dkv.store.contract.Store`` that is about keys. Locks and dkv's own rows stay with home."""
+
+    def __init__(
+        self,
+        atlas: Atlas,
+        writes: Writes,
+        commits: Commits,
+        cuts: Cuts,
+        scans: ShardedScans,
+        rights: Rights,
+        load: Load,
+        tasks: Tasks,
+        waiters: Waiters,
+    ) -> None:
+        self._atlas, self._writes, self._commits, self._cuts, self._scans = atlas, writes, commits, cuts, scans
+        self._rights, self._load, self.tasks, self._waiters = rights, load, tasks, waiters
+        self._home = atlas.home
+        self._homes_view = self._view = View("", None, 0, 0)
+
+    def view(self) -> View:
+        view = self._home.router.view()
+        if view is not self._homes_view or self._view.shards != self._atlas.table.version:
+            self._homes_view, self._view = view, replace(view, shards=self._atlas.table.version)
+        return self._view
+
+    # ---- writes
+
+    async def write(self, commands: Sequence[Command], *, deadline: float) -> list[Result]:
+        results: list[Result] = await self._waiters.outcome(
+            lambda ticket: self.begin_write(commands, ticket, deadline=deadline)
+        )
+        if commands[0].key.startswith(SYSTEM_PREFIX):
+            await self._rights.spread()
+        return results
+
+    def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
+        first = commands[0]
+        if first.op >= _LOCK or first.key.startswith(SYSTEM_PREFIX):
+            return self._home.router.begin_write(commands, ticket, deadline=deadline)
+        self._rights.check()
+        limit = self._home.replica.machine.value_bytes_max
+        if (len(commands) > 1 or 4 * len(first.value) > limit) and validate_request(commands) > limit:
+            check_values(commands, limit)
+        slots = _slots_of(commands)
+        group = self._group_of(slots)
+        local = self._atlas.local.get(group)
+        if local is not None and local.replica.is_leader and self._count(local, slots):
+            return local.router.take_write(commands, _ShortWrite(self, commands, ticket, deadline), deadline)
+        self._redirect(group, slots)
+        self.tasks.spawn(self.long_write(commands, deadline), ticket)
+        return None
+
+    async def long_write(self, commands: Sequence[Command], deadline: float) -> list[Result]:
+        slots, attempts = _slots_of(commands), count()
+        while True:
+            attempt, group = next(attempts), self._group_of(slots)
+            try:
+                if group != _SEVERAL:
+                    return await self._writes.write(group, commands, deadline)
+                return await self._commit(commands, deadline, is_patient=attempt > 0)
+            except SlotMoved:
+                pass
+            await self._atlas.catch_up(attempt, deadline)
+
+    async def _commit(self, commands: Sequence[Command], deadline: float, *, is_patient: bool) -> list[Result]:
+        first = commands[0]
+        parts = votes.divide(commands, self._atlas.owners.__getitem__, self._atlas.table.owners())
+        try:
+            verdict, placed = await self._commits.commit(parts, deadline, is_patient=is_patient)
+        except NoSpace as error:
+            if any(command.id for command in commands):  # A full group cannot tell whether this is a repetition.
+                error.outcome = Outcome.UNKNOWN
+            raise
+        if first.op not in (_TXN, _DELETE_PREFIX):
+            return votes.in_order(placed)
+        result = votes.whole(verdict, placed, clears=first.op is _DELETE_PREFIX)
+        if verdict.branch is Branch.NONE and isinstance(result.value, list):
+            keys = [each.key for each in transactions.commands_in(first) if each.op is Op.GET]
+            rows = dict(zip(keys, await self._cuts.read(keys, Freshness(), deadline), strict=True))
+            result = transactions.repeated(result, first, rows.get)
+        return [result]
+
+    # ---- reads
+
+    async def read(
+        self,
+        keys: Sequence[str],
+        level: Level,
+        *,
+        deadline: float,
+        min_index: int = 0,
+        freshness_s: float | None = None,
+    ) -> ReadReply:
+        reply: ReadReply = await self._waiters.outcome(
+            lambda ticket: self.begin_read(
+                keys, level, ticket, deadline=deadline, min_index=min_index, freshness_s=freshness_s
+            )
+        )
+        return reply
+
+    def begin_read(
+        self,
+        keys: Sequence[str],
+        level: Level,
+        ticket: Ticket,
+        *,
+        deadline: float,
+        min_index: int = 0,
+        freshness_s: float | None = None,
+    ) -> Waiter | None:
+        if not keys:
+            return self._home.router.begin_read(keys, level, ticket, deadline=deadline)
+        self._rights.check()
+        level = effective(level, min_index) if min_index else level
+        slots, freshness = [slot_of(key) for key in keys], Freshness(level, freshness_s)
+        group, needs_leader = self._group_of(slots), level is Level.WEAK or level is Level.STRONG
+        local = None if group == _SEVERAL else self._atlas.serving(group)
+        if local is not None and (local.replica.is_leader or not needs_leader) and self._count(local, slots):
+            short = _ShortRead(self, local, keys, freshness, ticket, deadline)
+            with suppress(SlotMoved):
+                return local.router.begin_read(keys, level, short, deadline=deadline, freshness_s=freshness_s)
+        elif needs_leader:
+            self._redirect(group, slots)
+        self.tasks.spawn(self.long_read(keys, freshness, deadline), ticket)
+        return None
+
+    async def long_read(self, keys: Sequence[str], freshness: Freshness, deadline: float) -> ReadReply:
+        rows = await self._cuts.read(keys, freshness, deadline)
+        return ReadReply(self.by_home_clock(rows, 0), self._home.replica.applied_index, freshness.level)
+
+    def by_home_clock(self, rows: list[Row | None], time_ms: int) -> list[Row | None]:
+        """The HTTP edge counts times to live by home's clock; that of these rows stands at ``time_ms``."""
+        ahead_ms = self._home.router.time_ms() - time_ms
+        return [replace(row, expires_ms=row.expires_ms + ahead_ms) if row and row.expires_ms else row for row in rows]
+
+    async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
+        self._rights.check()
+        return await self._scans.scan(scan, deadline=deadline)
+
+    async def look(
+        self, look: Look, level: Level, *, deadline: float, min_index: int = 0, freshness_s: float | None = None
+    ) -> Looked:
+        level = effective(level, min_index) if min_index else level
+        return await self._home.router.look(look, level, deadline=deadline, freshness_s=freshness_s)
+
+    # ---- where to
+
+    def _group_of(self, slots: list[int]) -> GroupId:
+        owners = self._atlas.owners
+        group = owners[slots[0]] if slots else _SEVERAL
+        for slot in slots:
+            if owners[slot] != group:
+                return _SEVERAL
+        return group
+
+    def _count(self, local: LocalGroup, slots: list[int]) -> bool:
+        """Count the request as this node's, if its replica has come far enough to own the first slot."""
+        if not local.holding.owned[slots[0]]:
+            return False
+        for slot in slots:
+            self._load.counts[slot] += 1
+        return True
+
+    def _redirect(self, group: GroupId, slots: list[int]) -> None:
+        """Home's leader relays instead, since programs that know one group take it for the leader of all keys. So does
+        any node while the slot moves, when two tables could send a client back and forth."""
+        atlas, move = self._atlas, self._atlas.table.move
+        if group == _SEVERAL or self._home.replica.is_leader or (move is not None and slots[0] in move.slots):
+            return
+        node = atlas.leader(group)
+        if node is not None and node != atlas.me and atlas.calls.reaches(node) and (hint := atlas.directory.hint(node)):
+            text = f"This node is not the leader of group {group}; {hint.id} at {hint.rest} is. Nothing was changed."
+            raise NotLeader(text, leader=hint)
+
+
+def _slots_of(commands: Sequence[Command]) -> list[int]:
+    """None for the deletion of a prefix, which is for all groups."""
+    if commands[0].op is _TXN or commands[0].op is _DELETE_PREFIX:
+        return sorted(map(slot_of, footprint_of(commands).keys))
+    return [slot_of(command.key) for command in commands]

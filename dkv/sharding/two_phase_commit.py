@@ -1,0 +1,271 @@
+"""Requests over several groups, from the side of the node that was asked: prepare in all, then finish in all.
+
+The first attempt asks all groups at once and waits in none. If keys are taken, the next one asks the groups in their
+order and waits in each, which cannot deadlock; so does the first, for keys that were just found taken. This node keeps
+nothing that matters: if it dies, the leader of any of the groups collects the votes and finishes (``settle``).
+``dkv.kv.sharded.votes`` decides.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict, deque
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Final, NamedTuple, cast
+
+from dkv.directory import name_in
+from dkv.errors import DkvError, LeadershipLost, Outcome, TooLarge
+from dkv.kv.sharded.entries import Branch, Finish, Part, Placed, Prepare, Resolve, Stand, TxnId, Verdict, Vote
+from dkv.kv.sharded.key_sets import Footprint
+from dkv.kv.sharded.votes import verdict_of, without_values
+from dkv.raft.contracts import GroupId
+from dkv.sharding.routing import ATTEMPT_S, Atlas
+from dkv.sharding.rpc import Request
+from dkv.sharding.tasks import Tasks, outcomes, successes, values
+from dkv.sharding.writes import Writes
+from dkv.store.group import elsewhere
+
+FORGET_MAX: Final = 1024
+"""Finished transactions that wait for a prepare to carry the news. A group's leader sees to older ones itself."""
+INQUIRY_S: Final = 0.5
+"""For a coordinator to say that it is still at work. Keys stay locked meanwhile."""
+_AGAINST: Final = Vote(Stand.BLOCKED)
+
+
+class Ended(NamedTuple):
+    """A transaction that was committed, or whose id had been answered before."""
+
+    verdict: Verdict
+    placed: Placed
+
+
+class _Ballot(NamedTuple):
+    """``votes``: of the groups that have given one. ``refusal``: why a group certainly never will."""
+
+    txn: TxnId
+    votes: dict[GroupId, Vote]
+    refusal: DkvError | None
+    verdict: Verdict
+
+
+class StillAtWork(Request, frozen=True):
+    """Answered with whether the node is still coordinating this transaction."""
+
+    txn: TxnId
+
+
+class Commits:
+    """``first_number`` should be above those of this node's earlier lives; where it is not, the groups say so."""
+
+    def __init__(self, atlas: Atlas, writes: Writes, tasks: Tasks, first_number: int) -> None:
+        self._atlas, self._writes, self._tasks = atlas, writes, tasks
+        self._number = first_number
+        self._preparing: dict[int, None] = {}
+        self._finished: dict[GroupId, deque[TxnId]] = defaultdict(lambda: deque(maxlen=FORGET_MAX))
+        self._at_work: set[TxnId] = set()
+        self._contention = Contention()
+        atlas.calls.serve(StillAtWork, self._still_at_work)
+
+    async def commit(self, parts: Mapping[GroupId, Part], deadline: float, *, is_patient: bool) -> Ended:
+        """One attempt. Raises ``SlotMoved`` if it certainly had no effect and another one may succeed."""
+        clock, contention = self._atlas.clock, self._contention
+        is_patient = is_patient or contention.is_likely(map(Part.footprint, parts.values()), clock.now())
+        with self._attempt() as txn:
+            ballot = await self._prepare(txn, parts, deadline, is_patient)
+            if taken := [parts[group] for group, vote in ballot.votes.items() if vote.stand is Stand.BLOCKED]:
+                contention.note(map(Part.footprint, taken), clock.now())
+            return await self._conclude(ballot, deadline)
+
+    async def _conclude(self, ballot: _Ballot, deadline: float) -> Ended:
+        verdict = ballot.verdict
+        if verdict.branch is Branch.NONE:
+            self._release(ballot)
+            if verdict.answer is None:
+                raise ballot.refusal or elsewhere()
+            return Ended(verdict, [])
+        try:
+            placed = await self._finish(ballot.txn, ballot.votes, verdict, deadline)
+        except DkvError as error:
+            self._settle_soon(ballot.txn, sorted(ballot.votes))
+            if isinstance(error, TooLarge):
+                raise
+            raise _unknown() from error
+        if placed is None:
+            raise _unknown()
+        self._forget(ballot)
+        return Ended(verdict, placed)
+
+    @asynccontextmanager
+    async def holding(self, parts: Mapping[GroupId, Part], deadline: float) -> AsyncIterator[TxnId]:
+        """Writers of the parts' held keys wait meanwhile. That is no promise: a hold that lasts long is taken away."""
+        with self._attempt() as txn:
+            ballot = await self._prepare(txn, parts, deadline, is_patient=True)
+            try:
+                if ballot.verdict.branch is Branch.NONE:
+                    raise ballot.refusal or elsewhere()
+                yield txn
+            finally:
+                self._release(ballot)
+
+    @contextmanager
+    def _attempt(self) -> Iterator[TxnId]:
+        self._number += 1
+        txn = TxnId(name_in(self._atlas.me), self._number, self._atlas.calls.life)
+        self._at_work.add(txn)
+        try:
+            yield txn
+        finally:
+            self._at_work.remove(txn)
+
+    # ---- the transactions of others
+
+    async def is_attended(self, txn: TxnId) -> bool:
+        """Whether its coordinator says that it is still at work."""
+        atlas = self._atlas
+        for member in atlas.directory.named(txn.node):
+            with suppress(DkvError):
+                return await atlas.calls.ask(member.identity, StillAtWork(txn), bool, atlas.clock.now() + INQUIRY_S)
+        return False
+
+    async def _still_at_work(self, request: StillAtWork, deadline: float) -> bool:
+        return request.txn in self._at_work
+
+    async def settle(self, txn: TxnId, groups: list[GroupId], deadline: float) -> None:
+        """Finish anybody's transaction in all of its groups. One vote against frees the keys of those that answer."""
+        resolve = Resolve(txn, groups)
+        ends = await outcomes(
+            {group: self._writes.step(group, resolve, Vote, deadline - ATTEMPT_S) for group in groups}
+        )
+        votes: dict[GroupId, Vote] = successes(ends)
+        if len(votes) == len(groups) or any(vote.stand is not Stand.READY for vote in votes.values()):
+            await self._finish(txn, votes, verdict_of(votes.values()), deadline)
+        values(ends)
+
+    # ---- the two phases
+
+    async def _prepare(self, txn: TxnId, parts: Mapping[GroupId, Part], deadline: float, is_patient: bool) -> _Ballot:
+        groups = sorted(parts)
+        self._preparing[txn.number] = None
+        ends: dict[GroupId, Vote | DkvError] = {}
+        try:
+            for wave in [[group] for group in groups] if is_patient else [groups]:
+                steps = {
+                    group: Prepare(txn, groups, parts[group], is_patient, self._to_forget(group)) for group in wave
+                }
+                ends |= await outcomes({group: self._vote(group, step, deadline) for group, step in steps.items()})
+                if not all(isinstance(end, Vote) and end.stand is Stand.READY for end in ends.values()):
+                    break
+        except asyncio.CancelledError:
+            self._settle_soon(txn, groups)
+            raise
+        finally:
+            del self._preparing[txn.number]
+        votes: dict[GroupId, Vote] = successes(ends)
+        self._number = max([self._number, *(vote.floor for vote in votes.values())])
+        errors = [end for end in ends.values() if isinstance(end, DkvError)]
+        refusal = next((error for error in errors if error.outcome is Outcome.NOT_APPLIED), None)
+        may_commit = len(ends) == len(groups) and all(vote.stand is Stand.READY for vote in votes.values())
+        if any(error.outcome is Outcome.UNKNOWN for error in errors):
+            self._settle_soon(txn, groups)
+        if errors and refusal is None and may_commit and not parts[groups[0]].is_hold:
+            raise errors[0]
+        return _Ballot(txn, votes, refusal, verdict_of([votes.get(group, _AGAINST) for group in groups]))
+
+    async def _vote(self, group: GroupId, step: Prepare, deadline: float) -> Vote:
+        try:
+            return cast(Vote, await self._writes.step(group, step, Vote, deadline))
+        except DkvError as error:
+            if error.outcome is Outcome.NOT_APPLIED:
+                raise
+        with suppress(DkvError):
+            vote = cast(Vote, await self._writes.step(group, Resolve(step.txn, step.groups), Vote, deadline))
+            if vote.stand is not Stand.FORGOTTEN:
+                return vote
+        raise _unknown()
+
+    async def _finish(
+        self, txn: TxnId, votes: Mapping[GroupId, Vote], verdict: Verdict, deadline: float
+    ) -> Placed | None:
+        """None: a group has forgotten its results. No group does before all have finished, the anchor too."""
+        ready = [group for group, vote in votes.items() if vote.stand is Stand.READY]
+        last = [group for group in ready if votes[group].is_anchor and verdict.branch is not Branch.NONE]
+        placed: Placed = []
+        for wave in ([group for group in ready if group not in last], last):
+            step = Finish(txn, verdict, without_values(placed))
+            ends = await outcomes({group: self._writes.step(group, step, _RESULTS, deadline) for group in wave})
+            for results in values(ends).values():
+                if results is None:
+                    return None
+                placed = placed + results
+        return placed
+
+    def _settle_soon(self, txn: TxnId, groups: list[GroupId]) -> None:
+        """Keys that a late request left to the stewards would make those who wait for them late too, and so on."""
+        self._tasks.spawn(self.settle(txn, groups, self._atlas.clock.now() + 3 * ATTEMPT_S))
+
+    def _release(self, ballot: _Ballot) -> None:
+        """Nobody waits for this, and it has time of its own, since the request may have none left."""
+
+        async def release() -> None:
+            await self._finish(ballot.txn, ballot.votes, Verdict(Branch.NONE), self._atlas.clock.now() + 2 * ATTEMPT_S)
+            self._forget(ballot)
+
+        self._tasks.spawn(release())
+
+    def _forget(self, ballot: _Ballot) -> None:
+        for group in ballot.votes:
+            self._finished[group].append(ballot.txn)
+
+    def _to_forget(self, group: GroupId) -> list[TxnId]:
+        """None above a transaction that still prepares, because the group's floor would shut that one out."""
+        finished, oldest, txns = self._finished[group], next(iter(self._preparing)), []
+        while finished and finished[0].number < oldest:
+            txns.append(finished.popleft())
+        return txns
+
+
+_RESULTS: Final = Placed | None
+
+
+def _unknown() -> LeadershipLost:
+    return LeadershipLost(
+        "One of the request's groups did not answer in time. It takes effect in all of them or in none; send it "
+        "again with the same id, or read the keys.",
+        retry_after_s=0.1,
+    )
+
+
+REMEMBERED_S: Final = 1.0
+"""After so long all is forgotten, and a request finds out whether the rush is over."""
+NAMES_MAX: Final = 4096
+"""Keys and prefixes that are remembered: those of four of the largest batches."""
+
+
+class Contention:
+    """``now`` is in clock seconds."""
+
+    def __init__(self) -> None:
+        self._names: set[str] = set()
+        self._since = 0.0
+
+    def note(self, footprints: Iterable[Footprint], now: float) -> None:
+        """Some key of each of these was taken."""
+        self._forget(now)
+        if not self._names:
+            self._since = now
+        for footprint in footprints:
+            if len(self._names) < NAMES_MAX:
+                self._names |= _names_in(footprint)
+
+    def is_likely(self, footprints: Iterable[Footprint], now: float) -> bool:
+        self._forget(now)
+        return bool(self._names) and any(not self._names.isdisjoint(_names_in(each)) for each in footprints)
+
+    def _forget(self, now: float) -> None:
+        if not 0 <= now - self._since < REMEMBERED_S:
+            self._names.clear()
+
+
+def _names_in(footprint: Footprint) -> frozenset[str]:
+    return footprint.keys if footprint.prefix is None else frozenset((footprint.prefix,))

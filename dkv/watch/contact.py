@@ -1,0 +1,60 @@
+"""Whether a node still gets its cluster's changes, which its watchers cannot tell from a quiet cluster. Pure.
+
+The proof is a linearizable read: when it ends, all that was committed before it began is applied here. A leader's
+heartbeats would prove less, since a node that cannot answer them may hear them and fall behind all the same. Time is
+counted in the watchers' beats, so a process that stood still does not blame the cluster for it.
+"""
+
+from __future__ import annotations
+
+from dkv.errors import DkvError
+from dkv.watch.watchers import BEAT_S
+
+PROBE_BEATS = round(1.0 / BEAT_S)
+"""Between two reads. One read serves all watchers of the node."""
+
+DEAF_S = 4.0
+"""A node without proof for so long is deaf: a second between two reads, and time for two elections."""
+DEAF_BEATS = round(DEAF_S / BEAT_S)
+
+
+class Contact:
+    """One node's contact with the leader of group 1."""
+
+    def __init__(self) -> None:
+        self._beats = self._proven_beat = 0
+
+    def beat(self) -> Probe | None:
+        """``BEAT_S`` have passed. Returns the ticket for a read, if one is due."""
+        self._beats += 1
+        return None if self._beats % PROBE_BEATS else self.probe()
+
+    def probe(self) -> Probe:
+        """The ticket for a read that begins now."""
+        return Probe(self, self._beats)
+
+    def prove(self, beat: int) -> None:
+        """A read that began at this beat has succeeded."""
+        self._proven_beat = max(self._proven_beat, beat)
+
+    @property
+    def is_doubtful(self) -> bool:
+        """Whether a read is overdue. A new watch then waits for one of its own."""
+        return self._beats - self._proven_beat >= 2 * PROBE_BEATS
+
+    @property
+    def is_deaf(self) -> bool:
+        return self._beats - self._proven_beat >= DEAF_BEATS
+
+
+class Probe:
+    """The ticket of one read."""
+
+    def __init__(self, contact: Contact, beat: int) -> None:
+        self._contact, self._beat = contact, beat
+
+    def complete(self, value: object) -> None:
+        self._contact.prove(self._beat)
+
+    def fail(self, error: DkvError) -> None:
+        """A read that fails proves nothing, and the next one follows."""

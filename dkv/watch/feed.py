@@ -1,0 +1,233 @@
+"""A node's changes for those who watch them: from where they may begin, and how far they may hear.
+
+Laws: nothing is told that a turn has not made durable. A cursor is good on every node of the cluster, and a token is a
+cursor with the cluster's fingerprint, so a watcher may go on anywhere. A node that may be missing changes takes no
+new watch, and has the open ones ended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Protocol
+
+from dkv.errors import BadRequest, Busy, Compacted, DkvError, NoLeader, Outcome, Timeout
+from dkv.kv.history import History, Place
+from dkv.kv.state_machine import KeyValue
+from dkv.raft.contracts import GroupId, Ticket
+from dkv.raft.host import Host
+from dkv.slots import HOME
+from dkv.store.cursors import NO_CUT, Position, Token, fingerprint, read_token, write_token
+from dkv.store.group import Router
+from dkv.watch.contact import DEAF_S, Contact, Probe
+from dkv.watch.merge import Cursor, Merge
+
+if TYPE_CHECKING:
+    from dkv.raft.replica import Replica
+
+
+class Groups(Protocol):
+    """What a sharded cluster adds: ``dkv.watch.sharded_feed.ShardedFeed``."""
+
+    def begin(self, places: Mapping[GroupId, Place], prefix: str, ticket: Ticket, deadline: float) -> None:
+        """As ``Feed.begin``. Without ``places`` the watch begins now."""
+        ...
+
+    def follow(self) -> None:
+        """After each turn."""
+        ...
+
+    def publish(self) -> None:
+        """A track has gone on."""
+        ...
+
+    def beat(self) -> GroupId | None:
+        """As ``Feed.beat``: a group of whose leader this node has had no word for too long, if there is one."""
+        ...
+
+
+class ReplicaTrack:
+    """A replica as a ``dkv.watch.merge.Track``. Its state is another one after a snapshot was installed."""
+
+    def __init__(self, replica: Replica[KeyValue]) -> None:
+        self._replica = replica
+
+    @property
+    def history(self) -> History:
+        return self._replica.machine.history
+
+    @property
+    def revision(self) -> int:
+        shard = self._replica.machine.shard
+        return self._replica.applied_index + (0 if shard is None else shard.handoff.holding.lift)
+
+    @property
+    def cleared(self) -> int:
+        shard = self._replica.machine.shard
+        return 0 if shard is None else shard.handoff.holding.cleared
+
+
+def not_there_yet() -> Timeout:
+    return Timeout(
+        "This node has not come to where the token stands: it is behind, or nobody is there. Nothing is lost; ask "
+        "another node, or again in a moment.",
+        outcome=Outcome.NOT_APPLIED,
+    )
+
+
+def _deaf(whose: str) -> NoLeader:
+    return NoLeader(
+        f"This node has had no word from {whose} for {DEAF_S:g} s, so it may be missing changes. Nothing is lost; come "
+        "back with the last id, best at another node."
+    )
+
+
+class Beginning:
+    """A watch that is being begun. It may wait for an index of home, and its ticket gets the cursor to go on from."""
+
+    __slots__ = ("deadline", "feed", "places", "prefix", "probe", "ticket")
+
+    def __init__(self, feed: Feed, places: dict[GroupId, Place], prefix: str, ticket: Ticket, deadline: float) -> None:
+        self.feed, self.places, self.prefix, self.ticket, self.deadline = feed, places, prefix, ticket, deadline
+        self.probe: Probe | None = None
+        """Set if the watch waits for a read, which is a proof of contact too."""
+
+    def complete(self, value: int | None) -> None:
+        """``value``: the index of a read, for who begins now."""
+        if self.probe is not None:
+            self.probe.complete(value)
+        try:
+            self.feed.admit(self, value or 0)
+        except DkvError as error:
+            self.ticket.fail(error)
+
+    def fail(self, error: DkvError) -> None:
+        self.ticket.fail(not_there_yet() if self.places and isinstance(error, Timeout) else error)
+
+
+class Feed:
+    """``merge`` is what watchers read, and ``audience`` tells how many they are."""
+
+    def __init__(self, host: Host, replica: Replica[KeyValue], router: Router, cluster: str) -> None:
+        """``replica`` and ``router`` are home's; ``cluster`` is the cluster's id."""
+        self._host, self._replica, self._router, self._cluster = host, replica, router, cluster
+        self._fingerprint = fingerprint(cluster)
+        self._applied = replica.applied_index
+        self.home = ReplicaTrack(replica)
+        self.merge = Merge([self.home])
+        self.audience: Callable[[], int] = int
+        self.has_admitted = False
+        self._followers: list[Callable[[], None]] = []
+        self._groups: Groups | None = None
+        self._deferred: list[Beginning] = []
+        self._contact = Contact()
+        host.after_turn.append(self._follow)
+
+    def shard(self, groups: Groups) -> None:
+        """The cluster is sharded from now on. Open watches go on."""
+        self._groups = groups
+        while self._deferred:
+            self._deferred.pop().complete(None)
+
+    def follow(self, follower: Callable[[], None], audience: Callable[[], int]) -> None:
+        """``follower`` is called whenever more was published."""
+        self._followers.append(follower)
+        self.audience = audience
+
+    def _follow(self) -> None:
+        if is_watched := self._followers and self.audience():
+            self._replica.attend()
+        if self._groups is not None:
+            self._groups.follow()
+        if is_watched or self._groups is not None:
+            self.catch_up()
+
+    def catch_up(self) -> None:
+        """Publish what home has applied. Turns do not spend time on that while nobody watches."""
+        if self._applied != self._replica.applied_index:
+            self._applied = self._replica.applied_index
+            (self._groups or self).publish()
+
+    def publish(self) -> None:
+        if self.merge.publish():
+            for follow in self._followers:
+                follow()
+
+    def beat(self, now: float) -> NoLeader | None:
+        """Called every ``BEAT_S`` while somebody watches. Returns why all watches must end, if they must."""
+        if (probe := self._contact.beat()) is not None:
+            with suppress(Busy):
+                self._router.begin_index(probe, deadline=now + DEAF_S)
+        if self._contact.is_deaf:
+            return _deaf("a leader")
+        group = None if self._groups is None else self._groups.beat()
+        return None if group is None else _deaf(f"a leader of group {group}")
+
+    def token(self, cursor: Cursor) -> str:
+        """What a client gives back to go on from there."""
+        positions = [Position(group, index, count) for group, (index, count) in enumerate(cursor, HOME)]
+        return write_token(Token(self._fingerprint, tuple(positions)))
+
+    def places(self, token: str) -> dict[GroupId, Place]:
+        """Raises ``BadRequest`` for what is no token of this cluster."""
+        places = {each.group: Place(each.index, each.place) for each in read_token(token, self._cluster).positions}
+        if not places.keys() - {NO_CUT}:
+            raise _no_place()
+        return places
+
+    def keeps(self, token: str) -> bool:
+        """Whether home's history here goes back to the token. Raises ``BadRequest``."""
+        place = self.places(token).get(HOME)
+        return place is None or self.home.history.reaches(place)
+
+    def begin(self, token: str, prefix: str, ticket: Ticket, *, deadline: float) -> None:
+        """The ticket gets the cursor behind which a watch goes on; "" is for "from now on". It fails with
+        ``Compacted`` where what came behind the token is not known any more. Raises ``BadRequest``."""
+        places = self.places(token) if token else {}
+        beginning = Beginning(self, places, prefix, ticket, deadline)
+        needs_index = self._groups is None and places.keys() != {HOME}  # Other nodes may know that it is sharded.
+        is_doubtful = self._replica.leader is None or self._contact.is_doubtful
+        if needs_index or (is_doubtful and (not token or self.keeps(token))):
+            beginning.probe = self._contact.probe()
+            self._router.begin_index(beginning, deadline=deadline)
+        else:
+            self.admit(beginning, 0)
+
+    def admit(self, beginning: Beginning, index: int) -> None:
+        """This node is in contact with the cluster. ``index`` is that of a read, for who begins now."""
+        places = beginning.places
+        if self._groups is not None:
+            self._groups.begin(places, beginning.prefix, beginning.ticket, beginning.deadline)
+        elif self._replica.machine.shard is not None:  # ``shard`` is called at the end of this turn.
+            self._deferred.append(beginning)
+        elif places.keys() - {HOME}:
+            raise _no_place()
+        elif places and places[HOME].index > self._replica.applied_index:
+            self._host.begin_wait_applied(HOME, places[HOME].index, beginning.deadline, beginning)
+        else:
+            self.has_admitted = True
+            beginning.ticket.complete(self.checked((places.get(HOME) or self._now(index),)))
+
+    def _now(self, index: int) -> Place:
+        """For a read that got ``index``: what was acknowledged before it was asked is behind this place.
+
+        A leader has acknowledged all that it applied, and nothing else. A follower may have applied what its leader has
+        not acknowledged yet, and whoever hears of that later must hear of the change as well.
+        """
+        index = self._replica.applied_index if self._replica.is_leader else index
+        return Place(max(index, self.home.history.oldest))
+
+    def checked(self, cursor: Cursor) -> Cursor:
+        """``cursor``, if all that came behind it is known here. Raises ``Compacted``."""
+        if self.merge.reaches(cursor):
+            return cursor
+        error = Compacted(
+            "What came behind this token is not kept any more, so changes were missed. Read the keys again, and watch "
+            "from the token of that read; oldest is the first token that is still good."
+        )
+        error.details["oldest"] = self.token(self.merge.first_kept(cursor))
+        raise error
+
+
+def _no_place() -> BadRequest:
+    return BadRequest("The token tells no place in this cluster's changes; begin again without one.")

@@ -1,0 +1,61 @@
+"""Which other node still knows the changes that this one has forgotten, or never had.
+
+Histories differ where a node was given a snapshot, or was started by a version that kept none. After such an event
+thousands of watchers may ask at once, so the others are asked once for all of them, and not again for a moment.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from dkv.directory import Directory
+from dkv.errors import DkvError, LeaderHint
+from dkv.runtime.clock import Clock
+
+KNOWN_S = 1.0
+"""An answer holds so long: a history that reached far enough a moment ago mostly still does."""
+
+ASK_S = 1.0
+"""For the others to answer; who is silent does not help a watcher."""
+
+
+class HistorySearch:
+    """``call``: as ``dkv.api.peer_calls`` has it."""
+
+    def __init__(self, directory: Directory, call: Callable[..., Awaitable[Any]], clock: Clock) -> None:
+        self._directory, self._call, self._clock = directory, call, clock
+        self._known: list[tuple[int, LeaderHint]] = []
+        self._known_until = float("-inf")
+        self._lock = asyncio.Lock()
+
+    async def find(self, index: int, deadline: float) -> LeaderHint | None:
+        """The node whose history goes back furthest, if it knows what came behind the entry at ``index``."""
+        async with self._lock:
+            if self._clock.now() >= self._known_until:
+                await self._ask(deadline)
+        found = min(self._known, key=lambda each: each[0], default=None)
+        return found[1] if found is not None and found[0] <= index else None
+
+    async def _ask(self, deadline: float) -> None:
+        me = self._directory.me
+        others = [member for member in self._directory.members() if member.identity != me.identity]
+        until = min(deadline, self._clock.now() + ASK_S)
+        answers = await asyncio.gather(*(self._oldest(member.rest, until) for member in others))
+        self._known = [
+            (oldest, LeaderHint(member.name, member.rest))
+            for oldest, member in zip(answers, others, strict=True)
+            if oldest is not None
+        ]
+        self._known_until = self._clock.now() + KNOWN_S
+
+    async def _oldest(self, rest: str, deadline: float) -> int | None:
+        """None: it does not answer, or keeps no history."""
+        try:
+            status = await self._call(rest, "GET", "/status", None, deadline)
+        except DkvError:
+            return None
+        history = status.get("history") if isinstance(status, dict) else None
+        oldest = history.get("oldest") if isinstance(history, dict) else None
+        return oldest if isinstance(oldest, int) else None

@@ -1,0 +1,198 @@
+"""The histories of all groups as one stream, in which the changes of each key are in order. Pure.
+
+A reader's *cursor* has a place in each history. Groups are read independently, except at junctions: a reader passes an
+arrival only when it has read the source up to the move, and passes the deletion of a prefix in all groups at once. So
+a group that stands still holds up only what depends on it. A cluster of one group has one track and no junctions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple, Protocol
+
+from dkv.kv.barriers import Arrived, Cleared, Left
+from dkv.kv.history import CLEARED, Change, Crossing, History, Place, whole
+
+Cursor = tuple[Place, ...]
+"""The place in group 1, in group 2 and so on. Groups beyond its end are younger, and are read from ``START``."""
+
+START: Final = Place(0)
+
+
+class Told(NamedTuple):
+    """A change, and the cursor behind it."""
+
+    change: Change
+    cursor: Cursor
+
+
+class Track(Protocol):
+    """One group's history as this node has it, up to ``revision``. ``cleared`` numbers its last deletion by then."""
+
+    @property
+    def history(self) -> History: ...
+
+    @property
+    def revision(self) -> int: ...
+
+    @property
+    def cleared(self) -> int: ...
+
+
+class Merge:
+    """``published`` is where a reader stands who has read all that can be put in order. Nobody reads beyond it.
+    ``jumps`` counts how often it had to skip what a history lacks."""
+
+    def __init__(self, tracks: Sequence[Track]) -> None:
+        self.jumps = 0
+        self.begin(tracks)
+
+    def begin(self, tracks: Sequence[Track]) -> None:
+        """Go on from where these stand. The tracks of new groups are appended to ``tracks``."""
+        self.tracks = list(tracks)
+        self.published: Cursor = tuple(Place(track.revision) for track in tracks)
+        self.jumps += 1
+
+    def padded(self, cursor: Cursor) -> Cursor:
+        return cursor + (START,) * (len(self.tracks) - len(cursor))
+
+    def reaches(self, cursor: Cursor) -> bool:
+        """Whether all that came behind ``cursor`` is kept here, or has not come here yet."""
+        return all(track.history.reaches(place) for track, place in zip(self.tracks, self.padded(cursor), strict=False))
+
+    def first_kept(self, cursor: Cursor) -> Cursor:
+        """The first cursor from ``cursor`` on that is reached, and has passed no junction in one of its groups only."""
+        pairs = zip(self.tracks, self.padded(cursor), strict=False)
+        places = [place if track.history.reaches(place) else Place(track.history.oldest) for track, place in pairs]
+        before: list[Place] = []
+        while places != before:
+            before = list(places)
+            self._skip_torn_moves(places)
+            self._skip_torn_deletions(places)
+        return tuple(places)
+
+    def _skip_torn_moves(self, places: list[Place]) -> None:
+        moves = [(at, each) for at, track in enumerate(self.tracks) for each in track.history.moves_behind(places[at])]
+        arriving = {each.junction.epoch for _, each in moves if isinstance(each.junction, Arrived)}
+        for at, (revision, _, junction) in moves:
+            if isinstance(junction, Left) and junction.epoch not in arriving:
+                places[at] = Place(revision)
+
+    def _skip_torn_deletions(self, places: list[Place]) -> None:
+        nexts = {at + 1: next_deletion(track, places[at])[0] for at, track in enumerate(self.tracks)}
+        for at, track in enumerate(self.tracks):
+            while True:
+                number, crossing = next_deletion(track, places[at])
+                if crossing is None or all(nexts.get(group, 0) <= number for group in groups_of(crossing)):
+                    break
+                places[at] = Place(crossing.revision)
+
+    def publish(self) -> bool:
+        """Move ``published`` as far as the tracks allow, and say whether it has moved."""
+        before, places = self.published, list(self.padded(self.published))
+        goes_on = True
+        while goes_on:
+            crossings: dict[int, Crossing] = {}
+            for at, track in enumerate(self.tracks):
+                history, revision = track.history, track.revision
+                if not history.reaches(places[at]):
+                    places[at] = Place(history.oldest)
+                    self.jumps += 1
+                if (crossing := history.next_crossing(places[at], revision)) is None:
+                    places[at] = Place(revision)
+                else:
+                    places[at], crossings[at] = crossing.before, crossing
+            goes_on = any(self._cross(places, at, crossing) for at, crossing in crossings.items())
+        self.published = tuple([Place(whole(place)) for place in places])
+        return self.published != before
+
+    def read(self, cursor: Cursor, prefix: str, count_max: int) -> tuple[list[Told], Cursor]:
+        """Up to ``count_max`` changes under ``prefix``, and the cursor from which to go on. That stays the same once
+        nothing is left to read."""
+        places, groups = list(self.padded(cursor)), len(self.published)
+        told: list[Told] = []
+        first = hash(cursor)  # If one group always came first, a slow reader might never come to the others.
+        for turn in range(groups):
+            at = (first + turn) % groups
+            if not self._read_track(places, at, prefix, told, count_max) or len(told) == count_max:
+                break
+        return told, tuple(places)
+
+    def _read_track(self, places: list[Place], at: int, prefix: str, told: list[Told], count_max: int) -> bool:
+        """Up to its next junction, and across it if that is possible. False: one read has done enough."""
+        place, history, until = places[at], self.tracks[at].history, self.published[at].index
+        if whole(place) >= until:
+            return True
+        if (crossing := history.next_crossing(place, until)) is not None:
+            until = crossing.revision
+        changes, place = history.read(place, prefix, until, count_max - len(told))
+        for change in changes:
+            places[at] = change.place
+            told.append(Told(change, tuple(places)))
+        if crossing is None or place != Place(until):
+            places[at] = place
+            return place == Place(until)
+        places[at] = crossing.before
+        if (deletion := _deletion_in(self._cross(places, at, crossing), prefix)) is not None:
+            told.append(Told(deletion, tuple(places)))
+        return True
+
+    def _cross(self, places: list[Place], at: int, crossing: Crossing) -> list[Crossing]:
+        """Move ``places`` across the junction → what was crossed; nothing if other groups must be read first."""
+        junction, crossed = crossing.junction, {at: crossing}
+        if isinstance(junction, Arrived):
+            if junction.source > len(self.tracks) or whole(places[junction.source - 1]) < junction.revision:
+                return []
+        elif isinstance(junction, Cleared):
+            crossed = self._parts(places, junction)
+        for other, each in crossed.items():
+            places[other] = Place(each.revision)
+        return list(crossed.values())
+
+    def _parts(self, places: list[Place], deletion: Cleared) -> dict[int, Crossing]:
+        """Nothing unless each of its groups stands right before it. A group that began behind it is not waited for."""
+        if max(deletion.groups) > len(self.tracks):
+            return {}
+        parts: dict[int, Crossing] = {}
+        for at in [group - 1 for group in deletion.groups]:
+            track = self.tracks[at]
+            number, crossing = next_deletion(track, places[at])
+            if number > deletion.number:
+                continue
+            if crossing is None or number < deletion.number or places[at] != crossing.before:
+                return {}
+            parts[at] = crossing
+        return parts
+
+    def changed_behind(self, cursor: Cursor) -> tuple[list[str], set[str]]:
+        """What was published since ``published`` was ``cursor``: all keys and prefixes, and the prefixes alone."""
+        keys: list[str] = []
+        cleared: set[str] = set()
+        for track, after, until in zip(self.tracks, self.padded(cursor), self.published, strict=False):
+            if after != until:
+                keys += [key for _, key in track.history.keys_between(after.index, until.index)]
+                cleared.update(track.history.cleared_between(after.index, until.index))
+        keys += cleared
+        return keys, cleared
+
+
+def next_deletion(track: Track, place: Place) -> tuple[int, Crossing | None]:
+    """The group's first deletion behind ``place``. If it has not come yet, the least number that it can have."""
+    crossing = track.history.next_deletion(place)
+    if crossing is not None and crossing.revision <= track.revision and isinstance(crossing.junction, Cleared):
+        return crossing.junction.number, crossing
+    return track.cleared + 1, None
+
+
+def groups_of(deletion: Crossing) -> list[int]:
+    assert isinstance(deletion.junction, Cleared), f"{deletion} is no deletion"
+    return deletion.junction.groups
+
+
+def _deletion_in(crossed: list[Crossing], prefix: str) -> Change | None:
+    """One change for all parts, with the revision that the deletion was answered with."""
+    for revision, _, part in sorted(crossed, key=lambda each: -each.revision):
+        if isinstance(part, Cleared) and part.had_keys:
+            concerns = part.prefix.startswith(prefix) or prefix.startswith(part.prefix)
+            return Change(Place(revision), part.prefix, CLEARED) if concerns else None
+    return None

@@ -1,0 +1,211 @@
+"""Copies of the groups' histories at a node where somebody watches.
+
+A mirror is pulled from any replica: this node's if it has one, else the leader's. Watchers read the mirror alone, so
+they do not notice when a replica opens, closes or is given a snapshot. It has the limits of every history, and shares
+its keys and values with a replica at this node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import count
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from dkv.errors import Compacted, DkvError, NoLeader
+from dkv.kv.history import History, Place
+from dkv.kv.structs import Excerpt
+from dkv.raft.contracts import GroupId, NodeId
+from dkv.sharding.routing import ATTEMPT_S, Atlas, GroupRequest
+from dkv.watch.feed import ReplicaTrack
+
+POLL_S: Final = 0.5
+"""A replica that has nothing new says so after this time, which shows that it is still there."""
+PACE_S: Final = 0.002
+"""Between two pulls of a mirror that is level, so that one pull carries many entries of a busy group."""
+RETRY_S: Final = 0.05
+"""Before the next replica is asked, after one that failed."""
+KNOWN_S: Final = 1.0
+"""For so long a mirror remembers that no replica goes back further, since thousands of watchers may ask at once."""
+PULL_BYTES: Final = 256 * 1024
+"""Of the changes in one answer, which shares its link with Raft. The change that passes it is the last one."""
+
+
+class Pull(GroupRequest, frozen=True):
+    """The first entries behind ``after``, the last ones up to ``until``, or with neither only where the history ends.
+    The first ``skip`` changes of them have come with earlier answers."""
+
+    after: int | None = None
+    until: int | None = None
+    skip: int = 0
+
+
+class Pulled(msgspec.Struct, frozen=True, array_like=True):
+    """``revision`` and ``cleared`` tell how far the replica has come, and ``leader`` whom it hears."""
+
+    excerpt: Excerpt
+    revision: int
+    cleared: int
+    leader: NodeId | None
+
+
+class Originals:
+    """Answers pulls from the histories of this node's replicas."""
+
+    def __init__(self, atlas: Atlas) -> None:
+        self._atlas = atlas
+        self._polls: dict[asyncio.Event, tuple[ReplicaTrack, int]] = {}
+        atlas.calls.serve(Pull, self._pull)
+
+    def follow(self) -> None:
+        """After each turn."""
+        for news, (track, after) in self._polls.items():
+            if track.revision > after:
+                news.set()
+
+    async def _pull(self, pull: Pull, deadline: float) -> Pulled:
+        after, until = pull.after, pull.until
+        if after is not None and until is None:
+            await self._poll(ReplicaTrack(self._atlas.hosted(pull.group).replica), after)
+        local = self._atlas.hosted(pull.group)
+        local.replica.attend()
+        track = ReplicaTrack(local.replica)
+        history, revision = track.history, track.revision
+        if until is None:
+            after = revision if after is None else after
+            until = max(after, revision)
+        elif until > revision:
+            raise NoLeader(f"This replica of group {pull.group} has not come to revision {until} yet.")
+        if history.oldest > (until - 1 if after is None else after):
+            raise Compacted(f"This history of group {pull.group} begins behind revision {history.oldest}.")
+        excerpt = history.excerpt(history.segment_start(until) if after is None else after, until)
+        return Pulled(_portion(excerpt, pull.skip), revision, track.cleared, local.replica.leader)
+
+    async def _poll(self, track: ReplicaTrack, after: int) -> None:
+        if track.revision > after:
+            return
+        news = asyncio.Event()
+        self._polls[news] = (track, after)
+        timer = asyncio.get_running_loop().call_later(POLL_S, news.set)
+        try:
+            await news.wait()
+        finally:
+            timer.cancel()
+            del self._polls[news]
+
+
+def _portion(excerpt: Excerpt, skip: int) -> Excerpt:
+    """A single entry may have changed more than a frame holds."""
+    keys, records = excerpt.keys[skip:], excerpt.records[skip:]
+    end, size_bytes = len(keys), sum(map(len, keys)) + sum(map(len, records))
+    while end > 1 and (size_bytes := size_bytes - len(keys[end - 1]) - len(records[end - 1])) >= PULL_BYTES:
+        end -= 1
+    return replace(excerpt, keys=keys[:end], records=records[:end])
+
+
+class Mirror:
+    """A ``dkv.watch.merge.Track``. One that ``is_placed`` from the outset copies its group from the start; any other
+    begins where the first replica that answers stands. ``on_news`` is called when it has gone on. Its owner counts
+    ``silent_beats`` up, and each answer of a replica that hears a leader sets them back."""
+
+    def __init__(self, atlas: Atlas, group: GroupId, on_news: Callable[[], None], *, is_placed: bool) -> None:
+        self._atlas, self.group, self._on_news, self.is_placed = atlas, group, on_news, is_placed
+        self.history = History()
+        self.revision = self.cleared = self.silent_beats = 0
+        self._reaching = asyncio.Lock()
+        self._exhausted_until = float("-inf")
+
+    async def run(self) -> None:
+        leader, turns = self._atlas.leader(self.group), count()
+        while True:
+            hosts = self._hosts()
+            node = leader or hosts[next(turns) % len(hosts)]
+            if (local := self._atlas.serving(self.group)) is not None and local.replica.leader is not None:
+                node = self._atlas.me
+            try:
+                pulled = await self._next(node)
+            except DkvError:
+                leader = None
+                await asyncio.sleep(RETRY_S)
+            else:
+                if (leader := pulled.leader) is not None:
+                    self.silent_beats = 0
+                self._take(pulled)
+                await asyncio.sleep(PACE_S if self.revision >= pulled.revision else 0)
+
+    async def _next(self, node: NodeId) -> Pulled:
+        if self.is_placed:
+            pull = Pull(self.group, after=self.revision)
+            with suppress(Compacted):
+                return await self._fetch(node, pull)
+            with suppress(Compacted):
+                return await self._fetch_anywhere(pull)
+        return await self._fetch(node, Pull(self.group))
+
+    def _take(self, pulled: Pulled) -> None:
+        excerpt = pulled.excerpt
+        if excerpt.after < self.revision:
+            return
+        if excerpt.after > self.revision:  # Whoever watches is told that changes are missing.
+            self.history = History()
+            self.history.begin_behind(excerpt.after)
+        self.history.append(excerpt)
+        self.revision, self.is_placed = excerpt.until, True
+        if self.revision == pulled.revision:
+            self.cleared = pulled.cleared
+        self._on_news()
+
+    async def reach_back(self, place: Place) -> None:
+        """Fetch older changes until those behind ``place`` are here, or no replica has more. Raises ``NoLeader``."""
+        while not self.history.reaches(place):
+            async with self._reaching:
+                history = self.history
+                if history.reaches(place) or history.is_trimmed or self._atlas.clock.now() < self._exhausted_until:
+                    return
+                try:
+                    pulled = await self._fetch_anywhere(Pull(self.group, until=history.oldest))
+                except Compacted:
+                    self._exhausted_until = self._atlas.clock.now() + KNOWN_S
+                    return
+                if pulled.excerpt.until == history.oldest:
+                    history.prepend(pulled.excerpt)
+                await asyncio.sleep(0)  # This node's own replica answers without a pass of the loop.
+
+    def _hosts(self) -> list[NodeId]:
+        """The best source comes first."""
+        me, leader = self._atlas.me, self._atlas.leader(self.group)
+        return sorted(self._atlas.table.groups[self.group].hosts, key=lambda node: (node != me, node != leader))
+
+    async def _fetch_anywhere(self, pull: Pull) -> Pulled:
+        """Raises ``Compacted`` if all replicas that answer have forgotten it, and ``NoLeader`` if none answers."""
+        failure: DkvError = NoLeader(
+            f"No replica of group {self.group} answers. Nothing is lost; ask another node, or again shortly."
+        )
+        for node in self._hosts():
+            try:
+                pulled = await self._fetch(node, pull)
+            except DkvError as error:
+                failure = error if isinstance(error, Compacted) else failure
+            else:
+                if pulled.excerpt.until > pulled.excerpt.after:
+                    return pulled
+        raise failure
+
+    async def _fetch(self, node: NodeId, pull: Pull) -> Pulled:
+        pulled = await self._ask(node, pull)
+        excerpt = pulled.excerpt
+        while excerpt.ends and len(excerpt.keys) < excerpt.ends[-1]:
+            rest = replace(pull, after=excerpt.after, until=excerpt.until, skip=len(excerpt.keys))
+            more = (await self._ask(node, rest)).excerpt
+            if more.until != excerpt.until:
+                raise NoLeader(f"A replica of group {self.group} was loaded anew while its history was copied.")
+            excerpt.keys.extend(more.keys)
+            excerpt.records.extend(more.records)
+        return pulled
+
+    async def _ask(self, node: NodeId, pull: Pull) -> Pulled:
+        return await self._atlas.calls.ask(node, pull, Pulled, self._atlas.clock.now() + POLL_S + ATTEMPT_S)

@@ -1,0 +1,225 @@
+"""A node's feed in a sharded cluster: it keeps mirrors of all groups while somebody watches, and finds where a new
+watch begins. Home needs no mirror, because every node has a replica of it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Final
+
+from dkv.errors import BadRequest, Compacted, DkvError, NoLeader, Outcome, Timeout
+from dkv.kv.history import Place, whole
+from dkv.kv.sharded.key_sets import NO_DELETION
+from dkv.raft.contracts import GroupId, Ticket
+from dkv.sharding.revocation import Rights
+from dkv.sharding.routing import ATTEMPT_S, Atlas, GroupRequest
+from dkv.sharding.snapshot_reads import Cuts, Freshness, slots_under
+from dkv.sharding.tasks import Tasks, values
+from dkv.slots import HOME, SLOTS
+from dkv.store.cursors import NO_CUT
+from dkv.watch.contact import DEAF_BEATS
+from dkv.watch.feed import Feed, ReplicaTrack, not_there_yet
+from dkv.watch.merge import START, Cursor
+from dkv.watch.mirrors import Mirror
+from dkv.watch.resume import Outline, completed, outline_of
+
+LINGER_S: Final = 30.0
+"""Mirrors are kept for at least so long after the last watcher, who may come back."""
+LAG_S: Final = 0.25
+"""A watch waits so long for this node to come to its token, before the groups are asked why it does not."""
+
+
+class Survey(GroupRequest, frozen=True):
+    """Answered with an ``Outline`` behind the revision ``after``, or behind the present, of a linearizable state in
+    which no deletion is under way."""
+
+    after: int | None = None
+
+
+def serve_surveys(atlas: Atlas, cuts: Cuts) -> None:
+    async def survey(request: Survey, deadline: float) -> Outline:
+        local = await cuts.look(request.group, NO_DELETION, Freshness(), deadline)
+        track = ReplicaTrack(local.replica)
+        return outline_of(track, local.holding, Place(track.revision if request.after is None else request.after))
+
+    atlas.calls.serve(Survey, survey)
+
+
+class ShardedFeed:
+    """A ``dkv.watch.feed.Groups``."""
+
+    def __init__(self, feed: Feed, atlas: Atlas, cuts: Cuts, rights: Rights, tasks: Tasks) -> None:
+        self._feed, self._merge = feed, feed.merge
+        self._atlas, self._cuts, self._rights, self._tasks = atlas, cuts, rights, tasks
+        self._mirrors: dict[Mirror, asyncio.Task[None]] = {}
+        self._is_awake = self._was_used = self._holds_back = False
+        self._beginning = self._rounds = 0
+        self._present: tuple[int, Cursor] = (0, ())
+        self._round: asyncio.Event | None = None
+        self._news = asyncio.Event()
+        atlas.on_table.append(self._add_mirrors)
+        if feed.has_admitted:
+            self._wake(from_start=True)
+
+    # ---- mirrors
+
+    def _wake(self, *, from_start: bool) -> None:
+        self._is_awake = True
+        self._add_mirrors(from_start=from_start)
+        self._tasks.spawn(self._linger())
+
+    def _add_mirrors(self, *, from_start: bool = True) -> None:
+        while self._is_awake and (group := len(self._merge.tracks) + 1) in self._atlas.table.groups:
+            mirror = Mirror(self._atlas, group, self.publish, is_placed=from_start)
+            self._merge.tracks.append(mirror)
+            self._mirrors[mirror] = self._tasks.spawn(mirror.run())
+        self.publish()
+
+    async def _linger(self) -> None:
+        self._was_used = True
+        while self._was_used or self._beginning or self._feed.audience():
+            self._was_used = bool(self._feed.audience())
+            await asyncio.sleep(LINGER_S)
+        mirrors, self._mirrors, self._is_awake = self._mirrors, {}, False
+        self._merge.begin([self._feed.home])
+        for task in mirrors.values():
+            task.cancel()
+        for mirror in mirrors:
+            for _ in mirror.history.retire():
+                await asyncio.sleep(0)
+
+    def follow(self) -> None:
+        if self._holds_back:
+            self.publish()
+
+    def beat(self) -> GroupId | None:
+        """A silent group is named once in ``DEAF_BEATS``. It may be down for all nodes, so watches are still taken in
+        between, and tell the other groups' changes."""
+        for mirror in self._mirrors:
+            mirror.silent_beats += 1
+        silent = [mirror for mirror in self._mirrors if mirror.silent_beats >= DEAF_BEATS]
+        if not silent:
+            return None
+        for mirror in self._mirrors:
+            mirror.silent_beats = 0
+        return silent[0].group
+
+    def publish(self) -> None:
+        """A node that is cut off from home would not learn of a revoked token, so it tells nothing new meanwhile."""
+        if not self._is_awake:
+            return
+        try:
+            self._rights.check()
+        except NoLeader:
+            self._holds_back = True
+        else:
+            self._holds_back = False
+            self._feed.publish()
+            self._news.set()
+            self._news.clear()
+
+    # ---- where a watch begins
+
+    def begin(self, places: Mapping[GroupId, Place], prefix: str, ticket: Ticket, deadline: float) -> None:
+        self._rights.check()
+        if NO_CUT in places and (slot := places[NO_CUT].index) != SLOTS and slots_under(prefix) != [slot]:
+            raise BadRequest(
+                "The token is from a scan of the keys with one {tag}, and says nothing of other keys. Watch the "
+                "scan's prefix, or scan the prefix that you want to watch."
+            )
+        self._tasks.spawn(self._begin(dict(places), deadline), ticket)
+
+    async def _begin(self, places: dict[GroupId, Place], deadline: float) -> Cursor:
+        if not self._is_awake:
+            self._merge.begin([self._feed.home])
+            self._wake(from_start=False)
+        self._beginning += 1
+        try:
+            async with asyncio.timeout(self._atlas.clock.until(deadline)):
+                return await (self._resume(places, deadline) if places else self._now(deadline))
+        except TimeoutError:
+            text = "Not all groups have answered this node in time. No watch was begun; ask another node, or again."
+            raise (not_there_yet() if places else Timeout(text, outcome=Outcome.NOT_APPLIED)) from None
+        finally:
+            self._beginning -= 1
+            self._was_used = True
+
+    async def _now(self, deadline: float) -> Cursor:
+        """All who have asked before a round begins share its answer. A lock would let only one of them go on with
+        each pass of the loop."""
+        asked = self._rounds
+        while self._present[0] <= asked:
+            if self._round is not None:
+                await self._round.wait()
+                continue
+            self._round = ended = asyncio.Event()
+            try:
+                await self._find_present(deadline)
+            finally:
+                self._round = None
+                ended.set()
+        return self._present[1]
+
+    async def _find_present(self, deadline: float) -> None:
+        self._rounds += 1
+        await self._atlas.confirm(deadline)
+        jumps = self._merge.jumps
+        outlines = await self._survey(dict.fromkeys(self._atlas.table.groups), deadline)
+        await self._come_to({group: Place(each.revision) for group, each in outlines.items()})
+        if jumps == self._merge.jumps:  # A jump may have ended in the middle of a move or a deletion.
+            self._present = (self._rounds, self._merge.published)
+
+    async def _resume(self, places: dict[GroupId, Place], deadline: float) -> Cursor:
+        is_cut = places.pop(NO_CUT, None) is None
+        if not is_cut or not places.keys() <= self._atlas.table.groups.keys():
+            await self._atlas.confirm(deadline)
+            if not places.keys() <= self._atlas.table.groups.keys():
+                raise BadRequest("The token names a group that this cluster does not have; begin again without one.")
+        if not is_cut:
+            places = dict(enumerate(await self._completed(places, deadline), HOME))
+        places = {group: places.get(group, START) for group in sorted(self._atlas.table.groups)}
+        try:
+            async with asyncio.timeout(LAG_S):
+                await self._come_to(places)
+        except TimeoutError:
+            await self._come_to(await self._within_reach(places, deadline))
+        for mirror in list(self._mirrors):
+            await mirror.reach_back(places.get(mirror.group, START))
+        return self._feed.checked(tuple(places.values()))
+
+    async def _completed(self, read: dict[GroupId, Place], deadline: float) -> Cursor:
+        outlines = await self._survey({group: 0 for group in self._atlas.table.groups if group not in read}, deadline)
+        outlines |= await self._survey({group: place.index for group, place in read.items()}, deadline)
+        if (cursor := completed(read, outlines)) is None:
+            error = Compacted(
+                "A watch from this scan would miss changes: it is too old, or was read with level=none while slots "
+                "moved or a prefix was deleted. Read the keys again, and watch from the token of that read."
+            )
+            error.details["oldest"] = self._feed.token(await self._now(deadline))
+            raise error
+        return cursor
+
+    async def _within_reach(self, places: dict[GroupId, Place], deadline: float) -> dict[GroupId, Place]:
+        """Without the groups that do not answer: their changes follow when they are back. If that is so of home, this
+        node is more likely cut off itself, and the watcher is better off elsewhere."""
+        lagging = self._lagging(places)
+        until = min(deadline, self._atlas.clock.now() + ATTEMPT_S)
+        ends = await self._cuts.ask_all([Survey(group) for group in {HOME, *lagging}], Outline, until)
+        if isinstance(ends[HOME], DkvError):
+            return places
+        return {group: places[group] for group in lagging if not isinstance(ends[group], DkvError)}
+
+    async def _survey(self, afters: Mapping[GroupId, int | None], deadline: float) -> dict[GroupId, Outline]:
+        return values(await self._cuts.ask_all([Survey(*each) for each in afters.items()], Outline, deadline))
+
+    def _lagging(self, places: Mapping[GroupId, Place]) -> list[GroupId]:
+        published = self._merge.padded(self._merge.published)
+        unplaced = [mirror.group for mirror in self._mirrors if not mirror.is_placed]
+        return [
+            group for group, place in places.items() if group in unplaced or published[group - 1].index < whole(place)
+        ]
+
+    async def _come_to(self, places: Mapping[GroupId, Place]) -> None:
+        while self._lagging(places):
+            await self._news.wait()
