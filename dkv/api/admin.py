@@ -14,6 +14,7 @@ import msgspec
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import Exchange
 from dkv.api.limits import Admission, Limits
+from dkv.api.operations import Operations
 from dkv.api.parameters import parse_key
 from dkv.api.plans import why_no_json
 from dkv.api.response import Response
@@ -21,7 +22,6 @@ from dkv.api.routes import Need, Resource
 from dkv.directory import JoinRequest
 from dkv.errors import BadRequest, LeaderHint, NoLeader, NotLeader, NotReady
 from dkv.runtime.metrics import Metrics
-from dkv.store.contract import Operations
 
 ENDPOINTS: Final = {
     "POST /": "one command, or an array of them: {cmd: set|get|delete|renew, key, val, level, cas, ttl, id}",

@@ -9,10 +9,11 @@ from typing import Final
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import Exchange
 from dkv.api.limits import Limits
+from dkv.api.operations import Operations
 from dkv.api.response import BYTES, Response, StreamedResponse
 from dkv.api.routes import Resource
+from dkv.backup.take import Backup
 from dkv.errors import Busy, DkvError
-from dkv.store.contract import Backup, Operations
 
 BACKUPS_MAX: Final = 4
 """Under way at one node. Each may keep a checkpoint on the disk that the node would have deleted."""

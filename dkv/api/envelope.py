@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable
 from email.utils import formatdate
 from typing import Any, Final
 
@@ -23,6 +22,7 @@ from dkv.api.response import EVENTS, JSON, Response
 from dkv.errors import DkvError, LeaderHint, NoLeader, NotLeader, Outcome, Unauthorized, WrongCluster
 from dkv.protocol.levels import Level
 from dkv.store.contract import View
+from dkv.store.store import Store
 
 RETRY_AFTER_S: Final = 1.0
 """For 429 and 503 whose error names no time of its own: an election takes about as long."""
@@ -39,9 +39,8 @@ _encode: Final = msgspec.json.Encoder().encode
 class Envelope:
     """Makes every reply of one node."""
 
-    def __init__(self, view: Callable[[], View], cluster: Callable[[], str] = str) -> None:
-        """``cluster``: the label that each reply carries; see ``dkv.protocol.cluster_header``."""
-        self._view, self._cluster = view, cluster
+    def __init__(self, store: Store) -> None:
+        self._store = store
         self._leader: LeaderHint | None = None
         self._term = -1
         self._shards = 0
@@ -64,7 +63,7 @@ class Envelope:
         close: bool = False,
     ) -> Response:
         """``index``: of the state that the reply is about, else what this node has applied. ``extra``: header lines."""
-        view, now = self._view(), time.time()
+        view, now = self._store.keys.view(), time.time()
         if view is not self._seen or not 0.0 <= now - self._second < 1.0:
             self._compose(view, now)
         shown = self._index_text if index is None or index == self._index else str(index)
@@ -116,7 +115,7 @@ class Envelope:
 
     def _leads_elsewhere(self, leader: LeaderHint | None) -> bool:
         """A redirect to ourselves would be followed for ever."""
-        return leader is not None and leader.id != self._view().node
+        return leader is not None and leader.id != self._store.keys.view().node
 
     def _compose(self, view: View, now: float) -> None:
         """What all replies have in common until the next entry or the next second."""
@@ -130,7 +129,8 @@ class Envelope:
     def _compose_origin(self, view: View) -> None:
         self._leader, self._term, self._shards = view.leader, view.term, view.shards
         leader = f"X-DKV-Leader: {view.leader.id}\r\n" if view.leader is not None else ""
-        cluster = f"X-DKV-Cluster: {self._cluster()}\r\n" if self._cluster() else ""
+        label = self._store.keys.cluster
+        cluster = f"X-DKV-Cluster: {label}\r\n" if label else ""
         if view.shards:
             cluster += f"{slots.HEADER}: {view.shards}\r\n"
         self._origin = (

@@ -25,7 +25,7 @@ from dkv.protocol import cluster_header
 from dkv.protocol.auth import ANYBODY, ROOT, ROW_PREFIX, Grant, TokenRow, bearer, hash_of
 from dkv.protocol.levels import Level
 from dkv.runtime.metrics import Metrics
-from dkv.store.contract import Store
+from dkv.store.store import Store
 
 HEADERS_KEPT_MAX: Final = 16_384
 """Headers of valid tokens whose hash need not be computed again: more than there can be tokens."""
@@ -78,7 +78,7 @@ class Guard:
 
     def grants(self) -> Mapping[str, Grant]:
         """By their tokens' hashes; another object whenever they may have changed."""
-        system, roots = self._store.system(), self._policy.root_tokens()
+        system, roots = self._store.keys.system(), self._policy.root_tokens()
         if system is not self._system or roots is not self._roots:
             self._by_hash = {row.sha256: Grant(name, row.rights) for name, row in token_rows(system).items()}
             self._by_hash |= {hash_of(token): ROOT for token in roots}
@@ -123,7 +123,7 @@ class Guard:
             self._metrics.plain_requests += 1
         headers = exchange.headers
         if CLUSTER in headers:
-            cluster_header.check(headers[CLUSTER], self._store.cluster)
+            cluster_header.check(headers[CLUSTER], self._store.keys.cluster)
         exchange.grant = grant = self.grant_of(headers.get(AUTHORIZATION, ""))
         if grant is ANYBODY and self._by_hash:
             self._metrics.anonymous_requests += 1
@@ -140,7 +140,7 @@ class Guard:
         except UnknownToken:
             is_sure = False
         if not is_sure:
-            await self._store.read((), Level.LINEARIZABLE, deadline=exchange.deadline(timeout_s))
+            await self._store.keys.read((), Level.LINEARIZABLE, deadline=exchange.deadline(timeout_s))
             self.identify(exchange)
         if need is Need.ADMIN and not exchange.grant.is_admin:
             route = f"{exchange.method} {exchange.meter.template}"

@@ -22,7 +22,7 @@ from dkv.errors import Compacted, DkvError
 from dkv.runtime.clock import Clock
 from dkv.runtime.counters import RouteMeter
 from dkv.runtime.metrics import Metrics
-from dkv.store.contract import Store
+from dkv.store.store import Store
 
 
 class Asker(Protocol):
@@ -163,7 +163,7 @@ class HotRoutes:
         if isinstance(error, Compacted | UnknownToken):  # another node may know more
             return True
         try:
-            return self._handling.forwards(exchange, error, self._store.view().node)
+            return self._handling.forwards(exchange, error, self._store.keys.view().node)
         except DkvError:  # an unreadable flag: the full path says so
             return True
 

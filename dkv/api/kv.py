@@ -30,7 +30,8 @@ from dkv.api.response import BYTES, TEXT, Response
 from dkv.api.routes import Handler, Need, Resource
 from dkv.kv.commands import Op, Result
 from dkv.raft.contracts import Ticket
-from dkv.store.contract import ReadReply, Store
+from dkv.store.contract import ReadReply
+from dkv.store.store import Store
 
 _SET: Final = Op.SET
 
@@ -67,16 +68,16 @@ class KeyValueRoutes:
             method.plan(exchange, method.empty_body)
         # A command may be a read, which any node serves; but a body without a length may come only once.
         if method.empty_body is not None or TRANSFER_ENCODING in exchange.headers:
-            self._store.check_leader()
+            self._store.keys.check_leader()
 
     async def _carry_out(self, exchange: Exchange, plan: Plan) -> Response:
         deadline = exchange.deadline(self._timeout_s)
         if isinstance(plan, WritePlan):
             check_commands(exchange.grant, plan.commands)
             exchange.mutates = True
-            results = await self._store.write(self._guard.scoped(exchange, plan.commands), deadline=deadline)
+            results = await self._store.keys.write(self._guard.scoped(exchange, plan.commands), deadline=deadline)
             return self.respond(exchange, plan, results)
-        reply = await self._store.read(
+        reply = await self._store.keys.read(
             plan.keys, plan.level, deadline=deadline, min_index=plan.min_index, freshness_s=plan.freshness_s
         )
         return self.respond(exchange, plan, reply)
@@ -88,9 +89,9 @@ class KeyValueRoutes:
             if not exchange.grant.is_admin:
                 check_commands(exchange.grant, plan.commands)
             exchange.mutates = True
-            self._store.begin_write(self._guard.scoped(exchange, plan.commands), ticket, deadline=deadline)
+            self._store.keys.begin_write(self._guard.scoped(exchange, plan.commands), ticket, deadline=deadline)
             return
-        self._store.begin_read(
+        self._store.keys.begin_read(
             plan.keys, plan.level, ticket, deadline=deadline, min_index=plan.min_index, freshness_s=plan.freshness_s
         )
 
@@ -120,7 +121,7 @@ class KeyValueRoutes:
 
     def _values(self, exchange: Exchange, plan: ReadPlan, read: ReadReply) -> Response:
         self._guard.check_read(exchange, plan.keys)
-        now_ms = 0 if plan.forms is None else self._store.time_ms()
+        now_ms = 0 if plan.forms is None else self._store.keys.time_ms()
         if plan.is_batch:
             rows = read_replies(read.rows, plan.forms, now_ms)
             check_reply_size(rows, applied=False)

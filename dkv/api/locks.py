@@ -29,8 +29,8 @@ from dkv.kv.commands import Code, Command, Result
 from dkv.kv.locks import Lock
 from dkv.protocol.levels import Level
 from dkv.runtime.clock import Clock
-from dkv.store.contract import Store
 from dkv.store.locks import PLACE_S
+from dkv.store.store import Store
 
 PATH: Final = "/v1/locks"
 UNLOCK_PATH: Final = "/v1/unlock"
@@ -122,7 +122,7 @@ class LockRoutes:
             return ShuttingDown(text, retry_after_s=0.1)
 
         try:
-            self._store.locks().send_away(why)
+            self._store.keys.locks().send_away(why)
         except DkvError:  # the store was never opened, so nobody waits
             return
 
@@ -132,7 +132,7 @@ class LockRoutes:
         exchange.parse_parameters(GET_PARAMETERS)
         name = parse_key(exchange.argument)
         locks.validate_name(name)
-        looked = await self._store.look(
+        looked = await self._store.keys.look(
             lambda machine: machine.locks.get(name, machine.clock_ms),
             _level(exchange),
             deadline=exchange.deadline(self._timeout_s),
@@ -151,7 +151,7 @@ class LockRoutes:
             raise BadRequest(
                 f"limit is {limit}; a reply has 1 to {PAGE_LOCKS_MAX} locks. For more, ask with after=NAME."
             )
-        looked = await self._store.look(
+        looked = await self._store.keys.look(
             lambda machine: machine.locks.page(prefix, after, limit or PAGE_LOCKS_MAX, machine.clock_ms),
             _level(exchange),
             deadline=exchange.deadline(self._timeout_s),
@@ -168,7 +168,7 @@ class LockRoutes:
         return Holder(lock.holder.label, lock.token, self._left_s(lock), lock.holder.is_revoked)
 
     def _left_s(self, lock: Lock) -> float:
-        return max(0, lock.holder.until_ms - self._store.time_ms()) / 1000
+        return max(0, lock.holder.until_ms - self._store.keys.time_ms()) / 1000
 
     # Asking
 
@@ -192,23 +192,23 @@ class LockRoutes:
         label = exchange.parameters.get("label", "")
         command = locks.lock(name, id, ttl_ms, label=label, wait_ms=patience_ms, command_id=command_id)
         if wait_s:
-            self._store.locks().check_room()
+            self._store.keys.locks().check_room()
         exchange.mutates = True
         await self._write(exchange, command, deadline)
         lock = await self._awaited(exchange, name, id, until)
         if exchange.is_abandoned:
-            if not self._store.locks().is_awaited(
+            if not self._store.keys.locks().is_awaited(
                 name, id
             ):  # Nobody hears of the grant, so the next one need not wait.
                 await self._write(exchange, locks.unlock(name, id), self._clock.now() + self._timeout_s)
-        elif lock.holder.until_ms - self._store.time_ms() <= locks.UNCLAIMED_MS < ttl_ms:
+        elif lock.holder.until_ms - self._store.keys.time_ms() <= locks.UNCLAIMED_MS < ttl_ms:
             claim = locks.renew_lock(name, id, ttl_ms, lock.token)  # It was passed on, and the client is still there.
             return await self._renew(exchange, claim, self._clock.now() + self._timeout_s)
         return self._held(exchange, name, lock)
 
     async def _awaited(self, exchange: Exchange, name: str, id: str, until: float) -> Lock:
         """The lock, once it is that of ``id``. Raises ``Locked``."""
-        desk = self._store.locks()
+        desk = self._store.keys.locks()
         lock, now = desk.get(name), self._clock.now()
         if not _is_of(lock, id) and until > now and _place(lock, id):
             with self._admission.aside():
@@ -226,7 +226,7 @@ class LockRoutes:
     async def _renew(self, exchange: Exchange, command: Command, deadline: float) -> Response:
         exchange.mutates = True
         result = await self._write(exchange, command, deadline)
-        lock = self._store.locks().get(command.key)
+        lock = self._store.keys.locks().get(command.key)
         if result.code is Code.LOCK_LOST or lock is None or lock.token != command.cas:
             raise _lost(command.key, command.cas)
         return self._held(exchange, command.key, lock)
@@ -255,12 +255,12 @@ class LockRoutes:
             )
         if result.found:
             _logger.warning("lock %r, token %d, was revoked by %s", name, result.revision, exchange.grant.name)
-        lock = self._store.locks().get(name)
+        lock = self._store.keys.locks().get(name)
         left_s = self._left_s(lock) if lock is not None and lock.token == result.revision else 0.0
         return self._envelope.json(exchange, RevokedReply(name, result.revision if result.found else None, left_s))
 
     async def _write(self, exchange: Exchange, command: Command, deadline: float) -> Result:
-        (result,) = await self._store.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
+        (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
         if result.code is Code.ID_REUSED:
             raise id_reused(command)
         if result.code is Code.BUSY:

@@ -20,7 +20,8 @@ from dkv.kv.commands import Code, Command, Op, Row, validate
 from dkv.kv.deletions import DELETIONS_MAX
 from dkv.kv.pages import PAGE_KEYS_MAX
 from dkv.protocol.levels import Level
-from dkv.store.contract import Scan, Store
+from dkv.store.contract import Scan
+from dkv.store.store import Store
 
 KEYS_TARGET: Final = "/v1/kv"
 
@@ -77,7 +78,7 @@ class ScanRoutes:
         scan = plan_scan(exchange)
         if scan.held and scan.token is None:  # No state is held for somebody who may not read it.
             self._guard.check_read(exchange, (scan.prefix or "",))
-        reply = await self._store.scan(scan, deadline=exchange.deadline(self._timeout_s))
+        reply = await self._store.keys.scan(scan, deadline=exchange.deadline(self._timeout_s))
         self._guard.check_read(exchange, (reply.prefix,))
         items = [_item(key, row, reply.time_ms, keys_only=scan.keys_only) for key, row in reply.page.rows]
         body = _encode(PageBody(items, None if scan.closes else reply.next, reply.token))
@@ -88,9 +89,9 @@ class ScanRoutes:
         deadline = exchange.deadline(self._timeout_s)
         command = plan_deletion(exchange)
         exchange.grant.check_write(command.key)
-        await exchange.body(self._store.check_leader)  # whatever is in it means nothing
+        await exchange.body(self._store.keys.check_leader)  # whatever is in it means nothing
         exchange.mutates = True
-        (result,) = await self._store.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
+        (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
         if result.code is Code.ID_REUSED:
             raise id_reused(command)
         if result.code is Code.BUSY:

@@ -45,6 +45,7 @@ from dkv.api.kv import KeyValueRoutes
 from dkv.api.lane import Lanes
 from dkv.api.limits import URL_BYTES_MAX, Limits
 from dkv.api.locks import LockRoutes
+from dkv.api.operations import Operations
 from dkv.api.peer_calls import Egress
 from dkv.api.plans import COMMAND_TARGET
 from dkv.api.response import TEXT, Response, StreamedResponse
@@ -68,7 +69,9 @@ from dkv.kv.commands import KEY_BYTES_MAX
 from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import Clock, MonotonicClock
 from dkv.runtime.metrics import Metrics
-from dkv.store.contract import HeldElsewhere, Operations, Store
+from dkv.store.contract import HeldElsewhere
+from dkv.store.store import Store
+from dkv.watch.feed import Feed
 
 # A reply on its way through aiohttp: the methods that its server calls on every response (``prepare``, ``write_eof``,
 # ``keep_alive``). It bounds how long a client may take to read.
@@ -165,7 +168,7 @@ class ApiServer:
         self._operations = operations
         self._https = None if certificates is None else Https(certificates, self._clock)
         guard = self._guard = Guard(store, policy or Policy(), metrics, has_tls=certificates is not None)
-        self._envelope = Envelope(store.view, lambda: store.cluster)
+        self._envelope = Envelope(store)
         self._cors = Cors(cors_origins, allowed_hosts)
         self._handling = Handling(
             self._envelope, self._limits, self._clock, on_fatal=on_fatal, on_follower=on_follower, cors=self._cors
@@ -247,6 +250,10 @@ class ApiServer:
         bound: int = self._listener.sockets[0].getsockname()[1]
         return bound
 
+    def serve_watches(self, feed: Feed) -> None:
+        """From now on changes can be watched."""
+        self._watches.feed = feed
+
     def drain(self) -> None:
         """From now on refuse what is new (503, ``/readyz`` too); what is in flight goes on."""
         self._admission.draining = True
@@ -315,7 +322,7 @@ class ApiServer:
         try:
             return await handler(exchange)
         except NotLeader as error:
-            node = self._store.view().node
+            node = self._store.keys.view().node
             if error.leader is None or not self._handling.forwards(exchange, error, node):
                 raise
             timeout_s = self._limits.request_timeout_s if route.need is Need.TOKEN else self._limits.admin_timeout_s
@@ -325,7 +332,7 @@ class ApiServer:
             if FORWARDED_BY in exchange.headers or ("forward" in exchange.parameters and not exchange.flag("forward")):
                 raise
             deadline = exchange.deadline(self._limits.request_timeout_s)
-            return await self._forwarder.forward(exchange, error.holder, self._store.view().node, deadline)
+            return await self._forwarder.forward(exchange, error.holder, self._store.keys.view().node, deadline)
 
     # What is not quite a request
 

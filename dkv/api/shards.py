@@ -10,10 +10,10 @@ from dkv.api.admin import decoded
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import Exchange
 from dkv.api.limits import Limits
+from dkv.api.operations import Operations
 from dkv.api.response import Response
 from dkv.api.routes import Need, Resource
 from dkv.placement.orders import MoveOrder, SettingsOrder
-from dkv.store.contract import Operations
 
 PATH: Final = "/v1/shards"
 PARAMETERS: Final = frozenset({"figures"})

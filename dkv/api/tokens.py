@@ -21,7 +21,7 @@ from dkv.errors import BadRequest, CasMismatch, Forbidden, KeyNotFound, TooLarge
 from dkv.kv.commands import Code, Command, Op, Result, Row, validate, validate_key
 from dkv.protocol.auth import ANYBODY, PREFIXES_MAX, ROW_PREFIX, Rights, TokenRow, hash_of, new_token, validate_name
 from dkv.protocol.levels import Level
-from dkv.store.contract import Store
+from dkv.store.store import Store
 
 PATH: Final = "/v1/tokens"
 
@@ -110,8 +110,8 @@ class TokenRoutes:
 
     async def _system(self, exchange: Exchange) -> Mapping[str, Row]:
         _check_asker(exchange)
-        await self._store.read((), Level.LINEARIZABLE, deadline=exchange.deadline(self._timeout_s))
-        return self._store.system()
+        await self._store.keys.read((), Level.LINEARIZABLE, deadline=exchange.deadline(self._timeout_s))
+        return self._store.keys.system()
 
     async def _write(self, exchange: Exchange, command: Command) -> Result:
         command = msgspec.structs.replace(command, id=exchange.header(IDEMPOTENCY_KEY) or "")
@@ -119,7 +119,7 @@ class TokenRoutes:
         validate(as_users)
         deadline = exchange.deadline(self._timeout_s)
         exchange.mutates = True
-        (result,) = await self._store.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
+        (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
         if result.code is Code.ID_REUSED:
             raise id_reused(as_users)
         if result.code is Code.OK:

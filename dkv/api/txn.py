@@ -25,7 +25,7 @@ from dkv.errors import BadRequest, DkvError, TxnFailed
 from dkv.kv.batches import validate_request
 from dkv.kv.commands import REVISION_MAX, Code, Command, Op, Result
 from dkv.kv.transactions import Compare, Relation, Target, Transaction, command_of
-from dkv.store.contract import Store
+from dkv.store.store import Store
 
 PATH: Final = "/v1/txn"
 PARAMETERS: Final = frozenset({"forward"})
@@ -153,10 +153,10 @@ class TxnRoutes:
     async def _transact(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(PARAMETERS)
         deadline = exchange.deadline(self._timeout_s)
-        body = await exchange.body(self._store.check_leader)
+        body = await exchange.body(self._store.keys.check_leader)
         transaction, command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "")
         exchange.grant.check_read(each.key for each in transaction.compares)
         check_commands(exchange.grant, [*transaction.then, *(transaction.otherwise or ())])
         exchange.mutates = True
-        (result,) = await self._store.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
+        (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
         return self._envelope.reply(exchange, encode(txn_reply(transaction, command, result)))

@@ -22,6 +22,7 @@ from dkv.api.events import EventStream, end_event, is_event_source
 from dkv.api.exchange import AUTHORIZATION, FORWARDED_BY, ORIGIN, Exchange
 from dkv.api.guard import Guard
 from dkv.api.limits import Limits
+from dkv.api.operations import Operations
 from dkv.api.peer_calls import Egress
 from dkv.api.plans import WATCH, WATCH_TARGET, WatchPlan, plan_watch
 from dkv.api.relays import RELAYS_MAX, Relay, last_id
@@ -34,7 +35,7 @@ from dkv.raft.waiters import FutureTicket
 from dkv.runtime import linux
 from dkv.runtime.clock import Clock
 from dkv.slots import HOME
-from dkv.store.contract import Operations, Store
+from dkv.store.store import Store
 from dkv.watch.feed import Feed
 from dkv.watch.merge import Cursor
 from dkv.watch.watchers import BEAT_S, HEARTBEAT_S, STUCK_S, Cohort, Watchers
@@ -298,6 +299,14 @@ class WatchRoutes:
         self._guard, self._timeout_s = guard, limits.request_timeout_s
         self._clock, self._egress, self._forwards = clock, egress, forwards
         self.streams = Streams(guard, clock)
+        self.feed: Feed | None = None
+        """The node's, from when its store is opened."""
+
+    def _open_feed(self) -> Feed:
+        """Raises ``NotReady``."""
+        self._store.check_open()
+        assert self.feed is not None, "the store was opened before the watches had a feed"
+        return self.feed
 
     def resource(self) -> Resource:
         return Resource(WATCH_TARGET, {"GET": self._get}, need=Need.TOKEN)
@@ -305,13 +314,13 @@ class WatchRoutes:
     def begin(self, exchange: Exchange, plan: WatchPlan, ticket: Ticket) -> None:
         """The ticket hears of the place that ``respond`` makes a reply of, perhaps at once."""
         self.streams.check_room()
-        self._store.feed().begin(plan.token, plan.prefix, ticket, deadline=exchange.deadline(self._timeout_s))
+        self._open_feed().begin(plan.token, plan.prefix, ticket, deadline=exchange.deadline(self._timeout_s))
 
     def respond(self, exchange: Exchange, plan: WatchPlan, place: Cursor) -> Response:
         """Raises ``Busy``, ``Unauthorized`` or ``Forbidden``."""
         self._guard.check_read(exchange, (plan.prefix,))
         self.streams.check_room()
-        return self._stream(exchange, partial(self.streams.begin, self._store.feed(), plan.prefix, place))
+        return self._stream(exchange, partial(self.streams.begin, self._open_feed(), plan.prefix, place))
 
     def _stream(self, exchange: Exchange, begin: Callable[[str, asyncio.Transport], None]) -> Response:
         extra = f"X-Accel-Buffering: no\r\n{HEARTBEAT_HEADER}: {HEARTBEAT_S:g}\r\n"
@@ -334,7 +343,7 @@ class WatchRoutes:
 
     async def _elsewhere(self, exchange: Exchange, plan: WatchPlan, error: Compacted) -> Response:
         """To a node whose history of home goes back further, if there is one. Other groups' are fetched instead."""
-        feed = self._store.feed()
+        feed = self._open_feed()
         if feed.keeps(plan.token):
             raise error
         place = feed.places(plan.token)[HOME]
@@ -345,7 +354,7 @@ class WatchRoutes:
         if self._relays(exchange):
             self._guard.check_read(exchange, (plan.prefix,))
             self.streams.check_room(for_relay=True)
-            relay = Relay(self._egress, node, f"{WATCH_TARGET}?{query}", exchange, self._store.view().node)
+            relay = Relay(self._egress, node, f"{WATCH_TARGET}?{query}", exchange, self._store.keys.view().node)
             locate = partial(self._locate, plan.prefix)
             return self._stream(exchange, partial(self.streams.relay, feed, plan.prefix, relay, locate))
         moved = HistoryElsewhere(f"This node's history begins later than your place; that of {node.id} does not.")
@@ -362,6 +371,6 @@ class WatchRoutes:
 
     async def _locate(self, prefix: str, token: str) -> Cursor:
         ticket = FutureTicket(asyncio.get_running_loop())
-        self._store.feed().begin(token, prefix, ticket, deadline=self._clock.now() + self._timeout_s)
+        self._open_feed().begin(token, prefix, ticket, deadline=self._clock.now() + self._timeout_s)
         place: Cursor = await ticket.future
         return place

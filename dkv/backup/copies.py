@@ -14,6 +14,7 @@ from dkv.kv.commands import SYSTEM_PREFIX, UNREADABLE, Row
 from dkv.kv.deletions import Deletion
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, number
 from dkv.kv.key_order import KeyOrder
+from dkv.kv.sharded.entries import ShardBlock
 
 
 class Survey(NamedTuple):
@@ -66,7 +67,7 @@ def copy(data: Iterable[bytes], index: int, without: tuple[str, ...]) -> Iterato
     dropped: list[bytes] = []
     for item in data:
         block = blocks.decode(item)
-        if isinstance(block, blocks.ShardBlock):
+        if isinstance(block, ShardBlock):
             raise BadBlocks("The state is that of one group among several, and lacks the keys of the others.")
         if isinstance(block, blocks.Meta):
             assert index >= block.index, f"a state at {block.index} cannot go back to {index}"

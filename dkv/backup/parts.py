@@ -25,7 +25,7 @@ from dkv.sharding.local_group import LocalGroup
 from dkv.sharding.routing import Atlas, GroupRequest
 from dkv.sharding.rpc import Request
 from dkv.sharding.tasks import Tasks
-from dkv.store.group import elsewhere
+from dkv.store.contract import elsewhere
 
 ROW_BYTES: Final = 20
 ID_BYTES: Final = 60

@@ -9,10 +9,12 @@ backup is the cluster's state at that moment.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import ExitStack, suppress
 from itertools import count
 from typing import Final
+
+import msgspec
 
 import dkv
 from dkv.backup import unshard
@@ -29,14 +31,13 @@ from dkv.backup.parts import (
 )
 from dkv.errors import DkvError, LeadershipLost, NoLeader, Outcome, SlotMoved, Timeout
 from dkv.kv.sharded import entries
-from dkv.node.status import Components
 from dkv.protocol import backup_format
 from dkv.protocol.backup_format import PREPARE_S_MAX, Manifest
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.sharding.tasks import outcomes, values
+from dkv.sharding.wiring import Sharding
 from dkv.slots import HOME
-from dkv.store.contract import Backup
-from dkv.store.group import elsewhere
+from dkv.store.contract import elsewhere
 
 LOOK_S: Final = 0.05
 """Between two looks at a checkpoint that is being written, and between two attempts, which lets writers in."""
@@ -49,15 +50,25 @@ FETCH_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0)
 RENEW_S: Final = LEASE_S / 6
 
 
+class Backup(msgspec.Struct, frozen=True):
+    """The state at ``index``, ready to be sent. Each of the ``chunks`` waits for the disk, and ``close`` is owed."""
+
+    index: int
+    size_bytes: int
+    chunks: AsyncIterator[bytes]
+    close: Callable[[], None]
+
+
 class Backups:
     """The backups that this node makes, and its part in those of others."""
 
-    def __init__(self, components: Components) -> None:
-        self._components, sharding = components, components.sharding
+    def __init__(self, sharding: Sharding, cluster: str) -> None:
+        """``cluster`` is the cluster's id."""
+        self._cluster, self._wall_ms = cluster, sharding.wall_ms
         self._atlas, self._commits, self._tasks = sharding.atlas, sharding.commits, sharding.tasks
         self._calls, self._clock = sharding.calls, sharding.atlas.clock
         self._numbers = count()
-        Excerpts(self._atlas, components.host, self._tasks).replace_seed()
+        Excerpts(self._atlas, sharding.host, self._tasks).replace_seed()
 
     async def begin(self, deadline: float) -> Backup:
         """Each step has as long as there is until ``deadline``, but a checkpoint takes what it needs."""
@@ -122,10 +133,10 @@ class Backups:
 
     def _describe(self, pins: Mapping[GroupId, Pinned]) -> Manifest:
         return Manifest(
-            cluster=self._components.cluster,
-            node=self._components.directory.me.name,
+            cluster=self._cluster,
+            node=self._atlas.directory.me.name,
             version=dkv.__version__,
-            created_ms=self._components.wall_ms(),
+            created_ms=self._wall_ms(),
             revision=max(each.revision for each in pins.values()),
             keys=sum(each.keys for each in pins.values()),
             feature_level=pins[HOME].feature_level,

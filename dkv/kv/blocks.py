@@ -17,7 +17,7 @@ import msgspec
 from dkv.kv import features
 from dkv.kv.commands import UNREADABLE
 from dkv.kv.locks import Lock, Locks, parts
-from dkv.kv.sharded.entries import Holding, Record
+from dkv.kv.sharded.entries import Record, ShardBlock
 
 FORMAT = 4
 """Rows may hold bytes and when their key was created, and changes follow: from feature level 2 on (``features``)."""
@@ -85,15 +85,6 @@ class LocksBlock(msgspec.Struct, frozen=True, array_like=True, tag=7, forbid_unk
 
     token: int
     locks: list[tuple[str, Lock]]
-
-
-class ShardBlock(msgspec.Struct, frozen=True, array_like=True, tag=8, forbid_unknown_fields=True):
-    """A part of what a group of a sharded cluster knows (``shard``). The first one has ``holding``."""
-
-    holding: Holding | None = None
-    floors: dict[str, int] = {}
-    records: list[Record] = []
-    journal: list[tuple[str, int]] = []
 
 
 Block = Meta | ShardBlock | DeletionsBlock | RowsBlock | IdsBlock | LocksBlock | HistoryBlock | End

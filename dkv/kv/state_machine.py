@@ -47,6 +47,7 @@ from dkv.kv.locks import Locks
 from dkv.kv.pages import read_page
 from dkv.kv.read_views import Hold
 from dkv.kv.rows import MERGE_STEP, Rows, hash_row, rehashed
+from dkv.kv.sharded.entries import ShardBlock
 from dkv.kv.sharded.state import REFUSED, Shard
 from dkv.kv.sharded.votes import slotted_fingerprint
 from dkv.kv.structs import Answer, Page, Query
@@ -420,7 +421,7 @@ class KeyValue:
         self._freezing = True
         content = chain(
             [blocks.encode(meta)],
-            [] if self.shard is None else self.shard.freeze(),
+            [] if self.shard is None else blocks.shard_blocks(*self.shard.freeze()),
             [blocks.encode(blocks.DeletionsBlock(waiting))] if waiting else [],
             blocks.rows_blocks(records),
             blocks.ids_blocks(groups),
@@ -452,7 +453,7 @@ class KeyValue:
                     records, difference = rehashed(records)
                     greater += difference
                 machine._restore_rows(records)
-            elif isinstance(block, blocks.ShardBlock):
+            elif isinstance(block, ShardBlock):
                 machine._own_shard().restore(block)
                 machine._begin_at(meta.index + machine._own_shard().handoff.holding.lift)
             elif isinstance(block, blocks.DeletionsBlock):

@@ -68,8 +68,7 @@ from dkv.raft.storage import Storage
 from dkv.runtime.clock import Clock, MonotonicClock
 from dkv.runtime.metrics import Metrics
 from dkv.slots import HOME
-from dkv.store.store import Gate
-from dkv.watch.feed import Feed
+from dkv.store.store import NotReadyStore, Store
 from dkv.watch.history_search import HistorySearch
 
 READY_PATIENCE_S = 2.0
@@ -113,7 +112,7 @@ class Node:
             )
         self._clock: Clock = MonotonicClock() if self._faults is None else self._faults.clock.monotonic
         self._metrics = Metrics(dkv.__version__)
-        self._gate = Gate(config.id)
+        self._store = Store(NotReadyStore(config.id))
         self._operations = NodeOperations(config, dkv.__version__, self._clock, self.stop_for_good)
         self._metrics.watch(self._operations.figures)
         self._credentials = Credentials(config)
@@ -126,7 +125,7 @@ class Node:
         )
         self._calls = PeerCalls(self._clock, egress)
         self._server = ApiServer(
-            self._gate,
+            self._store,
             self._operations,
             self._metrics,
             on_fatal=die,
@@ -342,12 +341,11 @@ class Node:
         components.host.after_turn.append(self._operations.follow)
         self._operations.open(components)
         self._operations.histories = HistorySearch(components.directory, self._calls.call, self._clock)
-        self._operations.backups = Backups(components)
-        self._gate.open(components.router, components.scans, components.locks, label)
-        feed = Feed(components.host, components.replica, components.router, components.cluster)
-        components.sharding.widen(feed)
-        self._gate.open_feed(feed)
-        components.sharding.when_sharded(lambda: self._gate.open_switch(components.sharding.switch))
+        self._operations.backups = Backups(components.sharding, components.cluster)
+        self._server.serve_watches(components.feed)
+        components.router.cluster = label
+        self._store.open(components.router)
+        components.sharding.when_sharded(lambda: self._store.open(components.sharding.switch))
 
     def _announce(self, components: Components, gossip_agent: GossipAgent) -> None:
         me, leader = components.directory.me, self._operations.leader()
@@ -395,7 +393,7 @@ class Node:
             if not membership.is_alone:
                 return
             await asyncio.sleep(RETRY_S)
-        self._gate.close("This node is a member of an older cluster, and joins it now.")
+        self._store.close("This node is a member of an older cluster, and joins it now.")
         await self._drain(components)
         plan = SetAside(
             node=me.name,
@@ -485,7 +483,7 @@ class Node:
         if self.damage is not None:
             return
         self.damage = Damaged(error.what)  # without its traceback, which holds on to the whole state
-        self._gate.close(DAMAGED)
+        self._store.close(DAMAGED)
         if self._components is not None:  # Before that, the files show it again at every start.
             self._components.host.halt()
             self._components.host.channels.clear()
@@ -500,7 +498,7 @@ class Node:
         former = former_self(config.id, config.data_dir, files)
         mending = Mending(found.what, former, hints, self._calls.call, self._clock)
         log.error("this node is damaged: %s. It joins anew once the other members can do without it", found.what)
-        self._gate.close(DAMAGED)
+        self._store.close(DAMAGED)
         self._operations.mend(mending)
         listeners = await self._listen()
         me = MemberInfo(identities.draw(config.id), config.id, str(listeners.rest), str(listeners.raft))

@@ -14,20 +14,23 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import to_builtins
 
 from dkv import FORM
 from dkv.api.connection import descriptors_for_clients
+from dkv.backup.take import Backups
 from dkv.cluster import set_aside
 from dkv.cluster.discovery import sighting, sightings
-from dkv.cluster.membership import Membership
+from dkv.cluster.gossip_agent import GossipAgent
+from dkv.cluster.membership import AutopilotRunner, Membership
 from dkv.config import Config
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, name_in
 from dkv.errors import DkvError, LeaderHint, MembershipRefused, NoLeader, NotReady, Timeout
 from dkv.gossip.agent.views import MemberView
 from dkv.kv.state_machine import KeyValue
+from dkv.net.peers import Peers
 from dkv.node.health import CODES, Certificate, Condition, Memory, Trouble, damaged, troubles
 from dkv.node.mending import Mending
 from dkv.node.scrubbing import Scrubber
@@ -36,8 +39,11 @@ from dkv.protocol.addresses import Address
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
+from dkv.raft.replica import Replica
+from dkv.raft.space import Disk
 from dkv.raft.status import ReplicaStatus
 from dkv.runtime import logs
+from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import Clock
 from dkv.runtime.metrics import Figures, GroupFigures
 from dkv.sharding import status as overview
@@ -45,19 +51,8 @@ from dkv.sharding.digests import Comparer
 from dkv.sharding.status import Totals, group_figures
 from dkv.sharding.wiring import Sharding
 from dkv.store.group import Router
-from dkv.store.locks import LockDesk
-from dkv.store.scans import Scans
-
-if TYPE_CHECKING:
-    from dkv.backup.take import Backups
-    from dkv.cluster.gossip_agent import GossipAgent
-    from dkv.cluster.membership import AutopilotRunner
-    from dkv.net.peers import Peers
-    from dkv.raft.replica import Replica
-    from dkv.raft.space import Disk
-    from dkv.runtime.certificates import Certificates
-    from dkv.watch.history_search import HistorySearch
-
+from dkv.watch.feed import Feed
+from dkv.watch.history_search import HistorySearch
 
 log = logging.getLogger(__name__)
 
@@ -75,8 +70,7 @@ class Components:
     host: Host
     replica: Replica[KeyValue]
     router: Router
-    scans: Scans
-    locks: LockDesk
+    feed: Feed
     directory: Directory
     membership: Membership
     pilot: AutopilotRunner
@@ -90,7 +84,7 @@ class Components:
 
 
 class NodeOperations:
-    """See ``dkv.store.contract.Operations``."""
+    """See ``dkv.api.operations.Operations``."""
 
     def __init__(self, config: Config, version: str, clock: Clock, stop: Callable[[str], None]) -> None:
         """``stop`` ends the node in order; it is told why."""

@@ -47,9 +47,8 @@ from dkv.sharding.digests import Comparer
 from dkv.sharding.wiring import Sharding, Surroundings
 from dkv.slots import HOME
 from dkv.store.group import Router
-from dkv.store.locks import LockDesk
 from dkv.store.quota import estimate_bytes
-from dkv.store.scans import Scans
+from dkv.watch.sharded_feed import feed_of, serve_other_nodes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,18 +81,8 @@ class Wiring:
         await asyncio.to_thread(check_replicas, storage, self.config.data_dir, identity.cluster)
         replica = await asyncio.to_thread(self._recover, storage, identity, host)
         host.after_turn.append(FileFormat(lambda: replica.machine, storage.raise_format, host.background).follow)
-        router = self._router(host, replica, directory)
-        scans = Scans(
-            router,
-            self.clock,
-            cluster=identity.cluster,
-            group=HOME,
-            node=directory.me.name,
-            first_number=self._wall_ms(),
-        )
-        host.after_turn.append(scans.follow)
-        locks = LockDesk(lambda: replica.machine, lambda: replica.is_leader, host.waiters)
-        host.after_turn.append(locks.follow)
+        router = self._router(identity, host, replica, directory)
+        host.after_turn.append(router.follow)
         membership = Membership(
             host,
             replica,
@@ -114,8 +103,19 @@ class Wiring:
         pilot = AutopilotRunner(
             membership, succession, replica, self._new_autopilot, clock=self.clock, wall_ms=self._wall_ms
         )
-        sharding = self._sharding(storage, identity, host, peers, directory, membership, (replica, router, scans))
-        parts = (host, replica, router, scans, locks, directory, membership, pilot, peers, sharding)
+        sharding = self._sharding(storage, identity, host, peers, directory, membership, (replica, router))
+        serve_other_nodes(sharding)
+        parts = (
+            host,
+            replica,
+            router,
+            feed_of(sharding, identity.cluster),
+            directory,
+            membership,
+            pilot,
+            peers,
+            sharding,
+        )
         checks = self._integrity(storage, identity, host, sharding)
         return Components(identity.cluster, *parts, self._wall_ms, storage, *checks, self.certificates)
 
@@ -128,11 +128,12 @@ class Wiring:
             Comparer(atlas, options.compare_interval_s),
         )
 
-    def _router(self, host: Host, replica: Replica[KeyValue], directory: Directory) -> Router:
+    def _router(self, identity: Identity, host: Host, replica: Replica[KeyValue], directory: Directory) -> Router:
         return Router(
             host,
             replica,
             directory,
+            cluster=identity.cluster,
             clock=self.clock,
             commit_duration=self.metrics.commit_duration,
             wall_ms=self._wall_ms,
@@ -146,7 +147,7 @@ class Wiring:
         peers: Peers,
         directory: Directory,
         membership: Membership,
-        home: tuple[Replica[KeyValue], Router, Scans],
+        home: tuple[Replica[KeyValue], Router],
     ) -> Sharding:
         quota, options = home[1].quota, self.config.raft_options
 
@@ -158,7 +159,7 @@ class Wiring:
                 replica = await asyncio.to_thread(self._recover, storage, identity, host, group, len(table.groups))
             except DiskFull as error:
                 raise NoSpace(f"No replica is opened now: {error}.") from None
-            router = self._router(host, replica, directory)
+            router = self._router(identity, host, replica, directory)
             router.quota = quota  # The memory is the node's.
             return replica, router
 

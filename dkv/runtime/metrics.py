@@ -11,7 +11,7 @@ from __future__ import annotations
 import platform
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final, Protocol
 
 from prometheus_client import CollectorRegistry, ProcessCollector, disable_created_metrics
 from prometheus_client.core import (
@@ -26,8 +26,15 @@ from prometheus_client.registry import Collector
 
 from dkv.runtime.counters import Distribution, RouteMeter
 
-if TYPE_CHECKING:
-    from dkv.gossip.agent.views import GossipFigures
+
+class GossipFigures(Protocol):
+    """The gossip agent's figures, with the fields that ``_GOSSIP_GAUGES`` and ``_GOSSIP_COUNTERS`` name."""
+
+    @property
+    def members(self) -> Mapping[Any, int]: ...
+
+    @property
+    def refused(self) -> Mapping[str, int]: ...
 
 
 @dataclass(frozen=True, slots=True)

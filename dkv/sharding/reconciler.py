@@ -44,7 +44,7 @@ from dkv.sharding.tasks import Bell, Tasks, outcomes, successes
 from dkv.sharding.two_phase_commit import INQUIRY_S, Commits
 from dkv.sharding.writes import Writes
 from dkv.slots import HOME
-from dkv.store.group import elsewhere
+from dkv.store.contract import elsewhere
 
 LOOK_S: Final = 0.25
 AGAIN_S: Final = 0.02

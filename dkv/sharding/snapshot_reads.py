@@ -31,7 +31,7 @@ from dkv.sharding.routing import Atlas, GroupRequest
 from dkv.sharding.tasks import outcomes, values
 from dkv.sharding.two_phase_commit import Commits
 from dkv.slots import SLOTS, slot_of, tag_of
-from dkv.store.group import elsewhere
+from dkv.store.contract import elsewhere
 
 FOLLOWER_PATIENCE_S: Final = 0.05
 """A reader waits so long for held keys at a follower. Then it goes to the leader, where it has a place in the line."""

@@ -6,7 +6,7 @@ else takes the long way: it is relayed, waits for its keys, follows a slot that 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import count
 from typing import Any, Final
@@ -34,6 +34,7 @@ from dkv.sharding.two_phase_commit import Commits
 from dkv.sharding.writes import Writes
 from dkv.slots import slot_of
 from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View
+from dkv.store.locks import LockDesk
 
 _SEVERAL: Final[GroupId] = 0
 _LOCK: Final = Op.LOCK
@@ -96,7 +97,7 @@ class _ShortRead:
 
 
 class Switch:
-    """The part of ``dkv.store.contract.Store`` that is about keys. Locks and dkv's own rows stay with home."""
+    """A ``dkv.store.contract.Keys``. Locks and dkv's own rows stay with home."""
 
     def __init__(
         self,
@@ -114,6 +115,22 @@ class Switch:
         self._rights, self._load, self.tasks, self._waiters = rights, load, tasks, waiters
         self._home = atlas.home
         self._homes_view = self._view = View("", None, 0, 0)
+
+    @property
+    def cluster(self) -> str:
+        return self._home.router.cluster
+
+    def system(self) -> Mapping[str, Row]:
+        return self._home.router.system()
+
+    def locks(self) -> LockDesk:
+        return self._home.router.locks()
+
+    def time_ms(self) -> int:
+        return self._home.router.time_ms()
+
+    def check_leader(self) -> None:
+        self._home.router.check_leader()
 
     def view(self) -> View:
         view = self._home.router.view()

@@ -24,7 +24,7 @@ from dkv.sharding.routing import ATTEMPT_S, Atlas
 from dkv.sharding.rpc import Request
 from dkv.sharding.tasks import Tasks, outcomes, successes, values
 from dkv.sharding.writes import Writes
-from dkv.store.group import elsewhere
+from dkv.store.contract import elsewhere
 
 FORGET_MAX: Final = 1024
 """Finished transactions that wait for a prepare to carry the news. A group's leader sees to older ones itself."""

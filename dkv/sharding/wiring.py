@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from dkv.directory import Directory
 from dkv.kv.state_machine import KeyValue
 from dkv.placement.table import Table
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.raft.host import Host
+from dkv.raft.replica import Replica
 from dkv.runtime.clock import Clock
 from dkv.sharding.balancer import Balancer, Enable
 from dkv.sharding.load import Load
@@ -26,13 +26,7 @@ from dkv.sharding.tasks import Tasks
 from dkv.sharding.two_phase_commit import Commits
 from dkv.sharding.writes import Writes
 from dkv.store.group import Router
-from dkv.store.scans import HeldStates, Scans
-from dkv.watch.feed import Feed
-from dkv.watch.mirrors import Originals
-from dkv.watch.sharded_feed import ShardedFeed, serve_surveys
-
-if TYPE_CHECKING:
-    from dkv.raft.replica import Replica
+from dkv.store.scans import HeldStates
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,10 +50,11 @@ class Surroundings:
 
 
 class Sharding:
-    """``replica``, ``router`` and ``scans`` are home's."""
+    """``replica`` and ``router`` are home's."""
 
-    def __init__(self, around: Surroundings, replica: Replica[KeyValue], router: Router, scans: Scans) -> None:
+    def __init__(self, around: Surroundings, replica: Replica[KeyValue], router: Router) -> None:
         self._around, host, clock = around, around.host, around.clock
+        self.host, self.wall_ms = host, around.wall_ms
         self.tasks = tasks = Tasks(around.die)
         self.calls = calls = Calls(replica.me, around.life, around.links, host.waiters, tasks, clock)
         self.atlas = atlas = Atlas(self._local(replica, router), around.directory, calls, clock)
@@ -68,9 +63,7 @@ class Sharding:
         self.commits = commits = Commits(atlas, writes, tasks, first_number=around.wall_ms() * 1000)
         self.cuts = cuts = Cuts(atlas, commits, load)
         self.rights = Rights(atlas, tasks, around.notice_s)
-        self._originals = Originals(atlas)
-        serve_surveys(atlas, cuts)
-        pages = ShardedScans(atlas, cuts, tasks, around.cluster, scans)
+        pages = ShardedScans(atlas, cuts, tasks, around.cluster, router.scans)
         self.switch = Switch(atlas, writes, commits, cuts, pages, self.rights, load, tasks, host.waiters)
         self.steward = Steward(atlas, host, Duties(atlas, host, writes, commits), load, tasks, self._open, around.zone)
         self.balancer = Balancer(atlas, around.enable, around.wall_ms, around.failed_after_s)
@@ -87,10 +80,6 @@ class Sharding:
         else:
             self._when_sharded.append(call)
 
-    def widen(self, feed: Feed) -> None:
-        """Home's feed tells of all groups once the cluster is sharded."""
-        self.when_sharded(lambda: feed.shard(ShardedFeed(feed, self.atlas, self.cuts, self.rights, self.tasks)))
-
     def groups(self) -> list[LocalGroup]:
         """This node's replicas, home first."""
         return [local for _, local in sorted(self.atlas.local.items())]
@@ -103,7 +92,6 @@ class Sharding:
         if self.atlas.table.move is not None:  # Writers of the moving slots wait for the next table.
             home.attend()
         self.rights.follow()
-        self._originals.follow()
         now = self._around.clock.now()
         for local in self.atlas.local.values():
             local.follow()

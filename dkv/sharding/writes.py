@@ -18,7 +18,7 @@ from dkv.raft.contracts import GroupId
 from dkv.sharding.load import Load
 from dkv.sharding.local_group import LocalGroup
 from dkv.sharding.routing import Atlas, GroupRequest
-from dkv.store.group import elsewhere
+from dkv.store.contract import elsewhere
 
 
 class Write(GroupRequest, frozen=True):

@@ -1,30 +1,24 @@
-"""What the HTTP edge asks of the node behind it, and of the group that a request is for.
+"""The protocol ``Keys``, by which the HTTP routes read and write, and the values that it takes and returns.
 
 Every method may raise the errors of ``dkv.errors``; no other exception is expected from them. A ``deadline`` is in the
-clock's time (``time.monotonic``); whoever is given one answers or raises ``Timeout`` by then.
+clock's time (``time.monotonic``); a method that is given one answers or raises ``Timeout`` by then.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Protocol
 
 import msgspec
 
-from dkv.directory import JoinAnswer, JoinRequest
-from dkv.errors import Compacted, LeaderHint
+from dkv.errors import Compacted, LeaderHint, SlotMoved
 from dkv.kv.commands import Command, Result, Row
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import Page
-from dkv.placement.orders import MoveOrder, SettingsOrder
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import Ticket
+from dkv.raft.waiters import Waiter
 from dkv.store.locks import LockDesk
-
-if TYPE_CHECKING:
-    from dkv.watch.feed import Feed
-
-# What the node's inside tells the HTTP edge: values that both sides name.
 
 
 class View(msgspec.Struct, frozen=True, gc=False):
@@ -100,17 +94,14 @@ class ScanReply(msgspec.Struct, frozen=True):
     prefix: str
 
 
-class Backup(msgspec.Struct, frozen=True):
-    """The state at ``index``, ready to be sent. Each of the ``chunks`` waits for the disk, and ``close`` is owed."""
-
-    index: int
-    size_bytes: int
-    chunks: AsyncIterator[bytes]
-    close: Callable[[], None]
+def elsewhere() -> SlotMoved:
+    """The error of a group that cannot serve a key just now. The node mostly tries again, and no client hears of it."""
+    text = "A key is on its way to another group, or a transaction holds it. Nothing was changed; try again."
+    return SlotMoved(text, retry_after_s=0.05)
 
 
-class Store(Protocol):
-    """Keys and values, wherever they live."""
+class Keys(Protocol):
+    """Keys, locks and dkv's own rows, wherever they live: ``NotReadyStore``, ``GroupStore`` or ``ShardedStore``."""
 
     @property
     def cluster(self) -> str:
@@ -166,12 +157,8 @@ class Store(Protocol):
         """Raises ``NotLeader`` if any write would be sent on at this moment."""
         ...
 
-    def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> object:
+    def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
         """``write`` without a coroutine: the ticket hears of the results. Raises what is refused at once."""
-        ...
-
-    def feed(self) -> Feed:
-        """The changes of this node's state, for those who watch them."""
         ...
 
     def begin_read(
@@ -183,42 +170,6 @@ class Store(Protocol):
         deadline: float,
         min_index: int = 0,
         freshness_s: float | None = None,
-    ) -> object:
+    ) -> Waiter | None:
         """``read`` without a coroutine; the ticket may hear before this returns. Raises what is refused at once."""
-        ...
-
-
-class Operations(Protocol):
-    """The node and its cluster, for people and their tools."""
-
-    def status(self) -> dict[str, Any]: ...
-    def nodes(self) -> dict[str, Any]: ...
-    def leader(self) -> LeaderHint | None: ...
-    def hashkv(self) -> dict[str, Any]:
-        """At least ``index`` and ``digest``: equal index must mean equal digest on all nodes."""
-        ...
-
-    async def readiness(self, deadline: float) -> dict[str, str]:
-        """Name of a check → "ok", or the reason why not."""
-        ...
-
-    async def transfer(self, target: str | None, deadline: float) -> LeaderHint: ...
-    async def join(self, request: JoinRequest, deadline: float) -> JoinAnswer: ...
-    async def leave(self, deadline: float) -> None:
-        """This node leaves the cluster."""
-        ...
-
-    async def remove(self, name: str, deadline: float) -> None: ...
-    async def shards(self, *, figures: bool) -> dict[str, Any]: ...
-
-    async def place(self, order: SettingsOrder | MoveOrder, deadline: float) -> None:
-        """Change the number of groups or replicas, or move something by hand."""
-        ...
-
-    async def backup(self, deadline: float) -> Backup:
-        """The whole state of the cluster, as of now or later. Writing it down may take beyond ``deadline``."""
-        ...
-
-    async def find_history(self, index: int, deadline: float) -> LeaderHint | None:
-        """Another node that still knows what came behind the entry at ``index``."""
         ...

@@ -7,14 +7,14 @@ log, or as ``unknown``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from dkv.directory import Directory
-from dkv.errors import Busy, DkvError, LeaderHint, NoLeader, NotLeader, Outcome, SlotMoved, Timeout, UpgradePending
+from dkv.errors import Busy, DkvError, LeaderHint, NoLeader, NotLeader, Outcome, Timeout, UpgradePending
 from dkv.kv import features
 from dkv.kv.batches import check_values, form_payloads, validate_request
-from dkv.kv.commands import SYSTEM_PREFIX, Batch, Code, Command, Op, Result, encode_batch
+from dkv.kv.commands import SYSTEM_PREFIX, Batch, Code, Command, Op, Result, Row, encode_batch
 from dkv.kv.log_clock import LogClock
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol.levels import Level
@@ -24,8 +24,10 @@ from dkv.raft.space import Room
 from dkv.raft.waiters import Waiter
 from dkv.runtime.clock import NEVER, Clock
 from dkv.store.batch_delay import Gathering
-from dkv.store.contract import Look, Looked, ReadReply, View
+from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View, elsewhere
+from dkv.store.locks import LockDesk
 from dkv.store.quota import KEY_OVERHEAD_BYTES, Quota, grows
+from dkv.store.scans import Scans
 
 if TYPE_CHECKING:
     from dkv.raft.replica import Replica
@@ -43,12 +45,6 @@ some milliseconds, and whoever asks it for something else is to have a turn in b
 
 CLOCK_RETRY_S: Final = 0.1
 """After a refused attempt to let keys expire: it must not be repeated in each turn."""
-
-
-def elsewhere() -> SlotMoved:
-    """In a sharded cluster this is mostly tried again within the node, and no client hears of it."""
-    text = "A key is on its way to another group, or a transaction holds it. Nothing was changed; try again."
-    return SlotMoved(text, retry_after_s=0.05)
 
 
 _ELSEWHERE: Final = Code.ELSEWHERE
@@ -271,7 +267,7 @@ ELECTION_PATIENCE_S: Final = 0.3
 
 
 class Router:
-    """One group's ``Store`` (``dkv.store.contract``), and the ``Source`` of its turn (``dkv.raft.host``)."""
+    """One group's ``Keys`` (``dkv.store.contract``), and the ``Source`` of its turn (``dkv.raft.host``)."""
 
     def __init__(
         self,
@@ -279,11 +275,19 @@ class Router:
         replica: Replica[KeyValue],
         directory: Directory,
         *,
+        cluster: str,
         clock: Clock,
         commit_duration: Distribution,
         wall_ms: Callable[[], int],
     ) -> None:
-        """``wall_ms``: milliseconds since the epoch, where a new cluster's time begins."""
+        """``cluster`` is the cluster's id. ``wall_ms``: milliseconds since the epoch, where a new cluster's time
+        begins."""
+        self.cluster = cluster
+        """The label that replies carry. The node adds the origin of a restored cluster to it."""
+        self.scans = Scans(
+            self, clock, cluster=cluster, group=replica.group, node=directory.me.name, first_number=wall_ms()
+        )
+        self._locks = LockDesk(lambda: replica.machine, lambda: replica.is_leader, host.waiters)
         self._host = host
         self._replica = replica
         self._directory = directory
@@ -353,7 +357,21 @@ class Router:
             return self.not_leader()
         return type(error)(error.message, outcome=error.outcome, leader=error.leader, retry_after_s=error.retry_after_s)
 
-    # ---- Store
+    # ---- Keys
+
+    def system(self) -> Mapping[str, Row]:
+        return self._replica.machine.system
+
+    def locks(self) -> LockDesk:
+        return self._locks
+
+    async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
+        return await self.scans.scan(scan, deadline=deadline)
+
+    def follow(self) -> None:
+        """After each turn; only home's store needs it."""
+        self.scans.follow()
+        self._locks.follow()
 
     def time_ms(self) -> int:
         """By which keys expire, carried on since the last entry."""

@@ -8,17 +8,17 @@ the last page was read, nobody has asked for a while, or it has grown too large.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Protocol
 
-from dkv.errors import BadRequest, Busy, Compacted
+from dkv.errors import BadRequest, Busy, Compacted, LeaderHint
 from dkv.kv.read_views import Hold
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import Page, Query
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId
 from dkv.runtime.clock import Clock
-from dkv.store.contract import HeldElsewhere, Scan, ScanReply
+from dkv.store.contract import HeldElsewhere, Look, Looked, Scan, ScanReply, elsewhere
 from dkv.store.cursors import Held, Position, Token, fingerprint, read_token, write_token
-from dkv.store.group import Router, elsewhere
 
 HOLDS_MAX = 8
 """States that a node keeps at once. Each may take ``holds.HELD_BYTES_MAX`` of memory."""
@@ -113,11 +113,26 @@ def _is_over(reader: _Reader, now: float) -> bool:
     return reader.hold.is_lost or reader.idle_at <= now
 
 
+class Group(Protocol):
+    """What scans need of their ``GroupStore``."""
+
+    @property
+    def machine(self) -> KeyValue: ...
+
+    def time_ms(self) -> int: ...
+
+    def member(self, name: str) -> LeaderHint | None: ...
+
+    async def look(
+        self, look: Look, level: Level, *, deadline: float, min_index: int = 0, freshness_s: float | None = None
+    ) -> Looked: ...
+
+
 class Scans:
-    """One group's ``Store.scan``."""
+    """One group's ``Keys.scan``."""
 
     def __init__(
-        self, router: Router, clock: Clock, *, cluster: str, group: GroupId, node: str, first_number: int
+        self, router: Group, clock: Clock, *, cluster: str, group: GroupId, node: str, first_number: int
     ) -> None:
         """``node``: this one's name. ``first_number``: see ``HeldStates``."""
         self._router = router

@@ -1,89 +1,100 @@
-"""The store before there is one: the HTTP edge is up while the node recovers, or waits to be let into a cluster.
+"""The one object by which the HTTP routes reach the node's keys, from the process's start to its end.
 
-Until it is opened every request is refused (503), and so certainly not applied; afterwards it is the router.
+The server listens before there are any keys: while the node recovers, or waits to be let into a cluster. So the node
+changes what is behind the object: a ``NotReadyStore``, then home's ``GroupStore``, and a ``ShardedStore`` once the
+cluster is sharded.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, NoReturn
+from collections.abc import Mapping, Sequence
+from typing import Final, NoReturn
 
 from dkv.errors import NotReady
-from dkv.kv.commands import Result, Row
-from dkv.store.contract import Looked, ReadReply, ScanReply, View
-from dkv.store.group import Router
+from dkv.kv.commands import Command, Result, Row
+from dkv.protocol.levels import Level
+from dkv.raft.contracts import Ticket
+from dkv.store.contract import Keys, Look, Looked, ReadReply, Scan, ScanReply, View
 from dkv.store.locks import LockDesk
-from dkv.store.scans import Scans
-from dkv.watch.feed import Feed
 
-if TYPE_CHECKING:
-    from dkv.sharding.store import Switch
+_NO_ROWS: Final[Mapping[str, Row]] = {}
 
 
-async def _refuse(*arguments: Any, **options: Any) -> NoReturn:
-    _refuse_at_once()
+class Store:
+    """The routes read ``keys`` anew for each request."""
 
+    def __init__(self, keys: Keys) -> None:
+        self.keys = keys
 
-def _refuse_at_once(*arguments: Any, **options: Any) -> NoReturn:
-    raise NotReady("This node is still starting. Nothing was done; ask again in a moment.", retry_after_s=1.0)
-
-
-class Gate:
-    """A ``dkv.store.contract.Store``. Its methods are attributes, so that an open gate costs nothing."""
-
-    def __init__(self, name: str) -> None:
-        """``name`` is the node's."""
-        closed = View(name, None, 0, 0)
-        self.write: Callable[..., Coroutine[Any, Any, list[Result]]] = _refuse
-        self.read: Callable[..., Coroutine[Any, Any, ReadReply]] = _refuse
-        self.look: Callable[..., Coroutine[Any, Any, Looked]] = _refuse
-        self.scan: Callable[..., Coroutine[Any, Any, ScanReply]] = _refuse
-        self.locks: Callable[[], LockDesk] = _refuse_at_once
-        self.check_leader: Callable[[], None] = _refuse_at_once
-        self.begin_write: Callable[..., object] = _refuse_at_once
-        self.begin_read: Callable[..., object] = _refuse_at_once
-        self.time_ms: Callable[[], int] = _refuse_at_once
-        self.feed: Callable[[], Feed] = _refuse_at_once
-        self._view: Callable[[], View] = lambda: closed
-        no_rows: Mapping[str, Row] = {}
-        self.system: Callable[[], Mapping[str, Row]] = lambda: no_rows
-        self.cluster = ""
-
-    def view(self) -> View:
-        return self._view()
+    def open(self, keys: Keys) -> None:
+        """Serve these from now on, unless the store was closed, which is for good."""
+        if not isinstance(self.keys, NotReadyStore) or not self.keys.why:
+            self.keys = keys
 
     def close(self, why: str) -> None:
-        """No request is taken any more; those that were taken are still answered. ``why``: a sentence."""
+        """Take no more requests; those that were taken are still answered. ``why`` is a sentence."""
+        self.keys = NotReadyStore(self.keys.view().node, why, self.keys)
 
-        def refuse_at_once(*arguments: Any, **options: Any) -> NoReturn:
-            raise NotReady(f"{why} Nothing was done; ask again in a moment, or another node.", retry_after_s=1.0)
+    def check_open(self) -> None:
+        """Raises ``NotReady``."""
+        if isinstance(self.keys, NotReadyStore):
+            self.keys.check_leader()
 
-        async def refuse(*arguments: Any, **options: Any) -> NoReturn:
-            refuse_at_once()
 
-        self.write = self.read = self.look = self.scan = refuse
-        self.check_leader = self.begin_write = self.begin_read = refuse_at_once
-        self.feed = refuse_at_once
+class NotReadyStore:
+    """The ``Keys`` of a node that is starting, or was closed: every request is refused, and so is not applied.
 
-    def open(self, router: Router, scans: Scans, locks: LockDesk, cluster: str = "") -> None:
-        """``cluster``: the label of the one that this node belongs to."""
-        self.cluster = cluster
-        self.system = lambda: router.machine.system
-        self.write, self.read, self._view = router.write, router.read, router.view
-        self.look, self.scan = router.look, scans.scan
-        self.locks = lambda: locks
-        self.time_ms = router.time_ms
-        self.check_leader, self.begin_write, self.begin_read = (
-            router.check_leader,
-            router.begin_write,
-            router.begin_read,
-        )
+    A closed node still has the keys from ``before``, for its tokens and for the replies that are under way.
+    """
 
-    def open_switch(self, switch: Switch) -> None:
-        """The cluster is sharded: home's router keeps the locks and dkv's own rows, and keys go by the switch."""
-        self.write, self.read, self.look, self.scan = switch.write, switch.read, switch.look, switch.scan
-        self.begin_write, self.begin_read, self._view = switch.begin_write, switch.begin_read, switch.view
+    def __init__(self, node: str, why: str = "", before: Keys | None = None) -> None:
+        self.why, self._before, self._view = why, before, View(node, None, 0, 0)
+        self.cluster = "" if before is None else before.cluster
 
-    def open_feed(self, feed: Feed) -> None:
-        """From now on changes can be watched."""
-        self.feed = lambda: feed
+    def system(self) -> Mapping[str, Row]:
+        return _NO_ROWS if self._before is None else self._before.system()
+
+    def view(self) -> View:
+        return self._view if self._before is None else self._before.view()
+
+    def time_ms(self) -> int:
+        return (self._before or self._refuse()).time_ms()
+
+    def locks(self) -> LockDesk:
+        return (self._before or self._refuse()).locks()
+
+    def check_leader(self) -> None:
+        self._refuse()
+
+    async def write(self, commands: Sequence[Command], *, deadline: float) -> list[Result]:
+        self._refuse()
+
+    async def read(
+        self,
+        keys: Sequence[str],
+        level: Level,
+        *,
+        deadline: float,
+        min_index: int = 0,
+        freshness_s: float | None = None,
+    ) -> ReadReply:
+        self._refuse()
+
+    async def look(
+        self, look: Look, level: Level, *, deadline: float, min_index: int = 0, freshness_s: float | None = None
+    ) -> Looked:
+        self._refuse()
+
+    async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
+        self._refuse()
+
+    def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> None:
+        self._refuse()
+
+    def begin_read(self, keys: Sequence[str], level: Level, ticket: Ticket, **options: float | None) -> None:
+        self._refuse()
+
+    def _refuse(self) -> NoReturn:
+        if self.why:
+            raise NotReady(f"{self.why} Nothing was done; ask again in a moment, or another node.", retry_after_s=1.0)
+        raise NotReady("This node is still starting. Nothing was done; ask again in a moment.", retry_after_s=1.0)

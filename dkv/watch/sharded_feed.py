@@ -12,16 +12,16 @@ from dkv.errors import BadRequest, Compacted, DkvError, NoLeader, Outcome, Timeo
 from dkv.kv.history import Place, whole
 from dkv.kv.sharded.key_sets import NO_DELETION
 from dkv.raft.contracts import GroupId, Ticket
-from dkv.sharding.revocation import Rights
-from dkv.sharding.routing import ATTEMPT_S, Atlas, GroupRequest
-from dkv.sharding.snapshot_reads import Cuts, Freshness, slots_under
-from dkv.sharding.tasks import Tasks, values
+from dkv.sharding.routing import ATTEMPT_S, GroupRequest
+from dkv.sharding.snapshot_reads import Freshness, slots_under
+from dkv.sharding.tasks import values
+from dkv.sharding.wiring import Sharding
 from dkv.slots import HOME, SLOTS
 from dkv.store.cursors import NO_CUT
 from dkv.watch.contact import DEAF_BEATS
 from dkv.watch.feed import Feed, ReplicaTrack, not_there_yet
 from dkv.watch.merge import START, Cursor
-from dkv.watch.mirrors import Mirror
+from dkv.watch.mirrors import Mirror, Originals
 from dkv.watch.resume import Outline, completed, outline_of
 
 LINGER_S: Final = 30.0
@@ -37,7 +37,11 @@ class Survey(GroupRequest, frozen=True):
     after: int | None = None
 
 
-def serve_surveys(atlas: Atlas, cuts: Cuts) -> None:
+def serve_other_nodes(sharding: Sharding) -> None:
+    """Answer the nodes at which somebody watches a group of this node."""
+    atlas, cuts = sharding.atlas, sharding.cuts
+    sharding.host.after_turn.append(Originals(atlas).follow)
+
     async def survey(request: Survey, deadline: float) -> Outline:
         local = await cuts.look(request.group, NO_DELETION, Freshness(), deadline)
         track = ReplicaTrack(local.replica)
@@ -46,19 +50,32 @@ def serve_surveys(atlas: Atlas, cuts: Cuts) -> None:
     atlas.calls.serve(Survey, survey)
 
 
+def feed_of(sharding: Sharding, cluster: str) -> Feed:
+    """A feed of home's changes, and of all groups' once the cluster is sharded. ``cluster`` is the cluster's id."""
+    home = sharding.atlas.home
+    feed = Feed(sharding.host, home.replica, home.router, cluster)
+    sharding.when_sharded(lambda: feed.shard(ShardedFeed(feed, sharding)))
+    return feed
+
+
 class ShardedFeed:
     """A ``dkv.watch.feed.Groups``."""
 
-    def __init__(self, feed: Feed, atlas: Atlas, cuts: Cuts, rights: Rights, tasks: Tasks) -> None:
+    def __init__(self, feed: Feed, sharding: Sharding) -> None:
         self._feed, self._merge = feed, feed.merge
-        self._atlas, self._cuts, self._rights, self._tasks = atlas, cuts, rights, tasks
+        self._atlas, self._cuts, self._rights, self._tasks = (
+            sharding.atlas,
+            sharding.cuts,
+            sharding.rights,
+            sharding.tasks,
+        )
         self._mirrors: dict[Mirror, asyncio.Task[None]] = {}
         self._is_awake = self._was_used = self._holds_back = False
         self._beginning = self._rounds = 0
         self._present: tuple[int, Cursor] = (0, ())
         self._round: asyncio.Event | None = None
         self._news = asyncio.Event()
-        atlas.on_table.append(self._add_mirrors)
+        self._atlas.on_table.append(self._add_mirrors)
         if feed.has_admitted:
             self._wake(from_start=True)
 

@@ -23,8 +23,6 @@ from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.counters import Distribution
 from dkv.runtime.metrics import Metrics
 from dkv.store.group import Router
-from dkv.store.locks import LockDesk
-from dkv.store.scans import Scans
 from tests.dkv.membership_stage import N2, N3, Cluster, member
 
 
@@ -201,14 +199,13 @@ class Inside:
             self.host,
             self.replica,  # type: ignore[arg-type]
             self.directory,
+            cluster="c1",
             clock=self.clock,
             commit_duration=Distribution(),
             wall_ms=lambda: self.wall_ms,
         )
-        self.scans = Scans(self.router, self.clock, cluster="c1", group=1, node="n1", first_number=1)
-        self.host.after_turn.append(self.scans.follow)
-        self.locks = LockDesk(lambda: self.replica.machine, lambda: self.replica.is_leader, self.host.waiters)
-        self.host.after_turn.append(self.locks.follow)
+        self.scans = self.router.scans
+        self.host.after_turn.append(self.router.follow)
         self.host.add(self.replica, self.router)  # type: ignore[arg-type]
 
     def soon(self, seconds: float = 10.0) -> float:

@@ -73,7 +73,6 @@ def operations(inside: Inside) -> NodeOperations:
             inside.replica,
             inside.router,
             nobody,
-            nobody,
             inside.directory,
             nobody,
             nobody,

@@ -240,6 +240,15 @@ class Holding(_Stored, frozen=True):
     """The number of the last deletion of a prefix that the group took part in."""
 
 
+class ShardBlock(msgspec.Struct, frozen=True, array_like=True, tag=8, forbid_unknown_fields=True):
+    """A block of a checkpoint, with a part of a group's ``state.Shard``. The first one has ``holding``."""
+
+    holding: Holding | None = None
+    floors: dict[str, int] = {}
+    records: list[Record] = []
+    journal: list[tuple[str, int]] = []
+
+
 TxnStep = Prepare | Resolve | Finish | Forget
 MoveStep = Leave | Arrive | Copy | Freeze | Drop
 Step = Begin | TxnStep | MoveStep

@@ -6,12 +6,13 @@ read is answered, so a stale table costs another attempt and never a wrong answe
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Protocol
 
+import msgspec
 from msgspec.structs import replace
 
-from dkv.kv import blocks, transactions
+from dkv.kv import transactions
 from dkv.kv.barriers import Cleared
 from dkv.kv.commands import FINGERPRINT_BYTES, Code, Command, Op, Result, Row, utf8_bytes
 from dkv.kv.deletions import DELETIONS_MAX, EXPIRED_KEYS_MAX
@@ -190,14 +191,14 @@ class Shard:
         handoff, prepared = self.handoff, self.prepared
         records = list(prepared.records.values())
         parts = (handoff.holding, prepared.floors, records, len(handoff.journal), handoff.last_change)
-        return hash_part(blocks.encode(parts))
+        return hash_part(msgspec.msgpack.encode(parts))
 
-    def freeze(self) -> Iterator[bytes]:
-        """As of this call."""
-        first = blocks.ShardBlock(self.handoff.holding, dict(self.prepared.floors))
-        return blocks.shard_blocks(first, list(self.prepared.records.values()), self.handoff.journal.copy())
+    def freeze(self) -> tuple[entries.ShardBlock, list[Record], dict[str, int]]:
+        """What ``blocks.shard_blocks`` takes, as of this call."""
+        first = entries.ShardBlock(self.handoff.holding, dict(self.prepared.floors))
+        return first, list(self.prepared.records.values()), self.handoff.journal.copy()
 
-    def restore(self, block: blocks.ShardBlock) -> None:
+    def restore(self, block: entries.ShardBlock) -> None:
         if block.holding is not None:
             self.handoff.hold(block.holding)
         self.handoff.journal.update(block.journal)

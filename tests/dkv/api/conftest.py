@@ -18,7 +18,7 @@ from dkv.api.handling import OnFollower
 from dkv.api.limits import Limits
 from dkv.api.server import ApiServer
 from dkv.directory import JoinAnswer, JoinRequest
-from dkv.errors import LeaderHint, NotReady
+from dkv.errors import LeaderHint
 from dkv.kv.batches import check_values
 from dkv.kv.commands import Batch, Command, Result, encode_batch
 from dkv.kv.state_machine import KeyValue
@@ -29,6 +29,7 @@ from dkv.runtime.metrics import Metrics
 from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View
 from dkv.store.locks import LockDesk
 from dkv.store.scans import Scans
+from dkv.store.store import Store
 
 
 @dataclass
@@ -112,9 +113,6 @@ class FakeStore:
     def check_leader(self) -> None:
         if self.fail is not None:
             raise self.fail
-
-    def feed(self) -> Any:
-        raise NotReady("Nobody watches here.")
 
     def begin_write(self, commands: Sequence[Command], ticket: Any, *, deadline: float) -> None:
         self._begin(self.write(commands, deadline=deadline), ticket)
@@ -253,8 +251,9 @@ def start_edge(request: pytest.FixtureRequest) -> StartEdge:
     ) -> AsyncIterator[Edge]:
         store, operations = store or FakeStore(), operations or FakeOperations()
         fatal: list[BaseException] = []
+        feed, served = (store.feed, store.store) if hasattr(store, "feed") else (None, Store(store))
         server = ApiServer(
-            store,
+            served,
             operations,
             Metrics("0.0.0"),
             on_fatal=fatal.append,
@@ -264,6 +263,8 @@ def start_edge(request: pytest.FixtureRequest) -> StartEdge:
             fast_lane=fast_lane,
             **more,
         )
+        if feed is not None:
+            server.serve_watches(feed)
         port = await server.start("127.0.0.1", 0)
         try:
             async with aiohttp.ClientSession(max_field_size=2**15) as session:

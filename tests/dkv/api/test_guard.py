@@ -207,7 +207,7 @@ async def test_a_node_that_is_told_to_forward_does_so_on_every_route(start_edge)
 @pytest.mark.parametrize(("change", "code"), [("DELETE", b"UNAUTHORIZED"), ("PATCH", b"FORBIDDEN")])
 async def test_a_watch_ends_with_its_right(start_edge, inside, change, code):
     watched = Watched(inside)
-    async with start_edge(watched.gate, policy=policy()) as edge:
+    async with start_edge(watched, policy=policy()) as edge:
         headers = await shop(edge)
         assert (await edge.ask("GET", "/v1/watch", **headers)).status == 403
         async with listening(edge, "?prefix=r/", **headers) as one, listening(edge, "?prefix=r/", **ROOT) as other:

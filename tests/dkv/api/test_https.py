@@ -34,7 +34,7 @@ async def test_values_of_all_sizes_and_their_events(start_edge, inside, pki, ver
     context = pki.trusting()
     context.maximum_version = version
     async with (
-        start_edge(Watched(inside).gate, certificates=pki.of("n1"), policy=STRICT) as edge,
+        start_edge(Watched(inside), certificates=pki.of("n1"), policy=STRICT) as edge,
         AsyncClient(edge.rest, 60, ca=context) as client,
         client.watch() as events,
     ):

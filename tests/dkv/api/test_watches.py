@@ -21,7 +21,7 @@ from dkv.errors import LeaderHint
 from dkv.kv import history as history_module
 from dkv.kv.commands import Command, Op
 from dkv.kv.history import Place
-from dkv.store.store import Gate
+from dkv.store.store import Store
 from dkv.watch import contact as contact_module
 from dkv.watch import watchers as watchers_module
 from dkv.watch.feed import Feed
@@ -34,10 +34,8 @@ class Watched:
 
     def __init__(self, inside: Inside) -> None:
         self.inside, self.operations = inside, FakeOperations()
-        self.gate = Gate("n1")
-        self.gate.open(inside.router, inside.scans, inside.locks)
+        self.store = Store(inside.router)
         self.feed = Feed(inside.host, inside.replica, inside.router, "c1")  # type: ignore[arg-type]
-        self.gate.open_feed(self.feed)
 
     async def set(self, *keys: str, value: str = "v") -> None:
         commands = [Command(Op.SET, key, value) for key in keys]
@@ -102,7 +100,7 @@ async def eventually(check: Callable[[], Any]) -> None:
 @pytest.mark.parametrize("before", ["", "/livez"])
 async def test_what_is_written_from_now_on_is_told(start_edge: StartEdge, watched: Watched, before: str) -> None:
     await watched.set("a0")
-    async with start_edge(watched.gate, watched.operations) as edge:
+    async with start_edge(watched, watched.operations) as edge:
         async with listening(edge, "?prefix=a", before) as listener:
             assert b"200 OK" in listener.head
             assert b"text/event-stream" in listener.head
@@ -129,7 +127,7 @@ async def test_what_a_token_may_be_refused_for(
     for number in range(10):
         await watched.set(f"k{number}")
     other = Feed(watched.inside.host, watched.inside.replica, watched.inside.router, "c2")  # type: ignore[arg-type]
-    async with start_edge(watched.gate, watched.operations) as edge:
+    async with start_edge(watched, watched.operations) as edge:
         answer = await edge.ask("GET", "/v1/watch?from=nonsense!")
         assert (answer.status, answer.body["code"]) == (400, "BAD_REQUEST")
         answer = await edge.ask("GET", f"/v1/watch?from={other.token((Place(9),))}")
@@ -156,7 +154,7 @@ async def test_what_a_token_may_be_refused_for(
 async def test_who_is_ahead_of_the_node_is_served_once_it_has_come_there(
     start_edge: StartEdge, watched: Watched
 ) -> None:
-    async with start_edge(watched.gate, watched.operations) as edge:
+    async with start_edge(watched, watched.operations) as edge:
         index = watched.inside.replica.last_index
         reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
         token = watched.feed.token((Place(index + 1),))
@@ -173,7 +171,7 @@ async def test_who_is_ahead_of_the_node_is_served_once_it_has_come_there(
 
 @pytest.mark.asyncio
 async def test_head_answers_without_a_stream(start_edge: StartEdge, watched: Watched) -> None:
-    async with start_edge(watched.gate, watched.operations) as edge:
+    async with start_edge(watched, watched.operations) as edge:
         answer = await edge.ask("HEAD", "/v1/watch")
         assert (answer.status, answer.headers["Content-Type"]) == (200, "text/event-stream")
         assert (await edge.ask("POST", "/v1/watch", {})).status == 405
@@ -183,7 +181,7 @@ async def test_head_answers_without_a_stream(start_edge: StartEdge, watched: Wat
 async def test_watchers_have_a_limit_of_their_own(start_edge: StartEdge, watched: Watched) -> None:
     limits = Limits(watchers_max=2, connections_max=3, drain_timeout_s=0.2)
     async with (
-        start_edge(watched.gate, watched.operations, limits) as edge,
+        start_edge(watched, watched.operations, limits) as edge,
         listening(edge),
         listening(edge),
     ):
@@ -198,7 +196,7 @@ async def test_who_does_not_read_costs_little_and_is_told_that_it_lost_its_place
 ) -> None:
     monkeypatch.setattr(history_module, "HISTORY_BYTES_MAX", 2_000_000)
     monkeypatch.setattr(watchers_module, "LOOK_BEATS", 1)
-    async with start_edge(watched.gate, watched.operations) as edge:
+    async with start_edge(watched, watched.operations) as edge:
         sock = socket.create_connection(("127.0.0.1", edge.port))
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         sock.sendall(b"GET /v1/watch HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -226,7 +224,7 @@ async def test_who_does_not_read_costs_little_and_is_told_that_it_lost_its_place
 
 @pytest.mark.asyncio
 async def test_a_node_that_stops_sends_all_away_at_once(start_edge: StartEdge, watched: Watched) -> None:
-    async with start_edge(watched.gate, watched.operations) as edge, listening(edge) as one, listening(edge) as two:
+    async with start_edge(watched, watched.operations) as edge, listening(edge) as one, listening(edge) as two:
         edge.server.drain()
         for listener in (one, two):
             assert await listener.hear(1) == []
@@ -237,7 +235,7 @@ async def test_a_node_that_stops_sends_all_away_at_once(start_edge: StartEdge, w
 
 @pytest.mark.asyncio
 async def test_a_node_that_stops_without_a_pause_says_so_too(start_edge: StartEdge, watched: Watched) -> None:
-    async with start_edge(watched.gate, watched.operations) as edge, AsyncExitStack() as stack:
+    async with start_edge(watched, watched.operations) as edge, AsyncExitStack() as stack:
         listeners = [await stack.enter_async_context(listening(edge)) for _ in range(watchers_module.SLICE_WRITES + 1)]
         await edge.server.stop()
         for listener in listeners:
@@ -253,7 +251,7 @@ async def test_a_node_whose_reads_do_not_end_sends_its_watchers_away_and_takes_n
     monkeypatch.setattr(contact_module, "PROBE_BEATS", 1)
     monkeypatch.setattr(contact_module, "DEAF_BEATS", 3)
     replica = watched.inside.replica
-    async with start_edge(watched.gate, watched.operations) as edge, listening(edge) as listener:
+    async with start_edge(watched, watched.operations) as edge, listening(edge) as listener:
         await eventually(lambda: replica.rounds > 2 * contact_module.DEAF_BEATS)
         await watched.set("a")
         assert await listener.hear(1) == ["a"], "a quiet cluster ends no watch"
@@ -280,12 +278,12 @@ async def test_an_event_source_is_put_off_by_a_stream_and_refused_by_a_status(
         assert found, "it has no id, so the browser keeps its own"
         return str(json.loads(found[1])["code"])
 
-    async with start_edge(watched.gate, watched.operations) as edge:
+    async with start_edge(watched, watched.operations) as edge:
         assert await put_off(f"?from={watched.feed.token((Place(10_000),))}", X_DKV_Timeout="50ms") == "TIMEOUT"
         other = Feed(watched.inside.host, watched.inside.replica, watched.inside.router, "c2")  # type: ignore[arg-type]
         answer = await edge.ask("GET", "/v1/watch", Accept=EVENTS, Last_Event_ID=other.token((Place(1),)))
         assert (answer.status, "was replaced" in answer.body["error"]) == (400, True)
-        watched.gate.close("This node is damaged.")
+        watched.store.close("This node is damaged.")
         assert await put_off() == "NOT_READY"
         assert (await edge.ask("GET", "/v1/watch")).status == 503
         assert (await edge.ask("GET", "/v1/kv/a", Accept=EVENTS)).status == 503
@@ -340,7 +338,7 @@ async def test_who_cannot_follow_a_redirect_gets_old_changes_by_way_of_this_node
     blocks, first = await forget(watched, monkeypatch), watched.feed.token((Place(1),))
     async with (
         elder(watched, b"HTTP/1.1 200 OK\r\n\r\n" + b"".join(blocks[:7]) + blocks[7][:20]) as heads,
-        start_edge(watched.gate, watched.operations, on_follower=on_follower, cors_origins=[PAGE]) as edge,
+        start_edge(watched, watched.operations, on_follower=on_follower, cors_origins=[PAGE]) as edge,
         listening(edge, "?prefix=k", Last_Event_ID=first, Authorization="Bearer t", **headers) as listener,
     ):
         assert b"200 OK" in listener.head
@@ -362,7 +360,7 @@ async def test_a_relay_that_breaks_ends_behind_a_whole_event(
     blocks = await forget(watched, monkeypatch)
     async with (
         elder(watched, b"HTTP/1.1 %d X\r\n\r\n%sevent: end\ndata: {}\n\n" % (status, blocks[0])),
-        start_edge(watched.gate, watched.operations) as edge,
+        start_edge(watched, watched.operations) as edge,
         listening(edge, f"?from={watched.feed.token((Place(1),))}", Accept=EVENTS) as listener,
     ):
         assert await listener.hear(2) == (["k0"] if status == 200 else [])

@@ -18,7 +18,6 @@ from dkv.errors import (
     LeaderHint,
     MembershipRefused,
     NotLeader,
-    NotReady,
     StartupError,
     UnknownOutcome,
     Unreachable,
@@ -29,9 +28,7 @@ from dkv.gossip.wire.particulars import Address as GossipAddress
 from dkv.node import join as residence_module
 from dkv.node.join import Joiner, awaited
 from dkv.protocol.addresses import Address
-from dkv.protocol.levels import Level
 from dkv.runtime.clock import MonotonicClock
-from dkv.store.store import Gate
 
 ME = MemberInfo("n2.0000000b", "n2", "127.0.0.1:30002", "127.0.0.1:50002")
 FOUNDER = MemberInfo("n1.0000000a", "n1", "127.0.0.1:30001", "127.0.0.1:50001")
@@ -176,25 +173,6 @@ def test_a_directory_of_an_older_version_may_have_let_others_in() -> None:
 def test_other_peoples_identities_are_refused(stored: bytes, says: str) -> None:
     with pytest.raises(StartupError, match=says):
         identities.decode(stored, "n1", "DIR")
-
-
-@pytest.mark.asyncio
-async def test_a_closed_gate_refuses_and_an_open_one_is_the_router(inside: Any) -> None:
-    gate = Gate("n1")
-    assert gate.view().leader is None
-    for request in (gate.write([], deadline=inside.soon()), gate.read([], Level.NONE, deadline=inside.soon())):
-        with pytest.raises(Exception, match="still starting"):
-            await request
-    gate.open(inside.router, inside.scans, inside.locks)
-    assert gate.view() == inside.router.view()
-    assert (await gate.read(["a"], Level.NONE, deadline=inside.soon())).rows == [None]
-    gate.close("This node is a member of an older cluster, and joins it now.")
-    for request in (gate.write([], deadline=inside.soon()), gate.read([], Level.NONE, deadline=inside.soon())):
-        with pytest.raises(NotReady, match="and joins it now"):
-            await request
-    for begin in (gate.begin_write, gate.begin_read, gate.check_leader):
-        with pytest.raises(NotReady):
-            begin()
 
 
 @pytest.mark.parametrize(

@@ -24,12 +24,12 @@ async def write(inside: Any, *commands: Command) -> Any:
 @pytest_asyncio.fixture
 async def desk(inside: Any) -> Any:
     await write(inside, Command(Op.SET, features.KEY, "2"))
-    return inside.locks
+    return inside.router.locks()
 
 
 async def waiting(inside: Any, id: str, seconds: float = 10) -> asyncio.Task[None]:
     await write(inside, lock("jobs", id, 1000, wait_ms=60_000))
-    task = asyncio.create_task(inside.locks.wait("jobs", id, inside.soon(seconds)))
+    task = asyncio.create_task(inside.router.locks().wait("jobs", id, inside.soon(seconds)))
     await asyncio.sleep(0)
     return task
 

@@ -141,7 +141,7 @@ class Clients:
             # During an upgrade some nodes add the token's name to an id and others do not yet.
             commands = [replace(command, id=("token", command.id)) for command in commands]
         try:
-            results = await self._ask(lambda at, deadline: at.store.write(commands, deadline=deadline))
+            results = await self._ask(lambda at, deadline: at.keys.write(commands, deadline=deadline))
         except DkvError as error:
             self._world.tell(request, "→", repr(error), error.outcome)
             request.attempts -= error.outcome is Outcome.NOT_APPLIED
@@ -211,7 +211,7 @@ class Clients:
 
     async def read(self, keys: Sequence[str], level: Level) -> dict[str, Row | None]:
         first = self._model.moment
-        reply = await self._ask(lambda at, deadline: at.store.read(keys, level, deadline=deadline))
+        reply = await self._ask(lambda at, deadline: at.keys.read(keys, level, deadline=deadline))
         rows = dict(zip(keys, reply.rows, strict=True))
         self._check(rows, level, first, self._model.moment)
         self._counts["reads of one key" if len(keys) == 1 else "reads of several keys"] += 1
@@ -250,7 +250,7 @@ class Clients:
 
 
 async def _page(scan: Scan, at: Process, deadline: float) -> ScanReply:
-    return await at.store.scan(scan, deadline=deadline)
+    return await at.keys.scan(scan, deadline=deadline)
 
 
 def _amount(row: Row) -> int:

@@ -24,10 +24,10 @@ from dkv.raft.options import staggered
 from dkv.raft.replica import Replica
 from dkv.sharding.wiring import Sharding, Surroundings
 from dkv.slots import HOME
+from dkv.store.contract import Keys
 from dkv.store.group import Router
-from dkv.store.scans import Scans
-from dkv.store.store import Gate
-from dkv.watch.feed import Feed
+from dkv.store.store import Store
+from dkv.watch.sharded_feed import feed_of, serve_other_nodes
 from tests.sim.disk import Disk
 from tests.sim.file_disk import GroupDisk
 from tests.sim.files import Crash
@@ -103,13 +103,12 @@ class Process:
         self.loop.call_soon(self._assemble)
 
     def _assemble(self) -> None:
-        world, name = self.world, name_in(self.me)
+        world = self.world
         metrics = SimpleNamespace(fsync_duration=_UNSEEN, eventloop_lag=_UNSEEN)
         self.host = host = Host(storage=self, send=self.send, clock=self.loop, metrics=metrics, die=self.die)
         host._threads = self
         self._directory = Directory(MEMBERS[self.me], MEMBERS.values())
         self.home, self.router = self._open(HOME, world.founders)
-        scans = Scans(self.router, self.loop, cluster=CLUSTER, group=HOME, node=name, first_number=self._wall_ms())
         around = Surroundings(
             cluster=CLUSTER,
             life=world.rng.getrandbits(63),
@@ -124,13 +123,16 @@ class Process:
             failed_after_s=world.profile.failed_after_s,
             notice_s=1.0,
         )
-        self.sharding = Sharding(around, self.home, self.router, scans)
+        self.sharding = Sharding(around, self.home, self.router)
         host.add(self.home, self.router)
-        self.feed = Feed(host, self.home, self.router, CLUSTER)
-        self.sharding.widen(self.feed)
-        self.store = Gate(name)
-        self.store.open(self.router, scans, None)
-        self.sharding.when_sharded(lambda: self.store.open_switch(self.sharding.switch))
+        serve_other_nodes(self.sharding)
+        self.feed = feed_of(self.sharding, CLUSTER)
+        self.served = Store(self.router)
+        self.sharding.when_sharded(lambda: self.served.open(self.sharding.switch))
+
+    @property
+    def keys(self) -> Keys:
+        return self.served.keys
 
     def disk(self, group: GroupId, founders: Sequence[NodeId]) -> Disk:
         if group not in self.disks:
@@ -142,7 +144,13 @@ class Process:
     def _open(self, group: GroupId, founders: Sequence[NodeId]) -> tuple[Replica[KeyValue], Router]:
         replica = WatchedReplica(self, group, founders)
         return replica, Router(
-            self.host, replica, self._directory, clock=self.loop, commit_duration=_UNSEEN, wall_ms=self._wall_ms
+            self.host,
+            replica,
+            self._directory,
+            cluster=CLUSTER,
+            clock=self.loop,
+            commit_duration=_UNSEEN,
+            wall_ms=self._wall_ms,
         )
 
     async def _recover(self, group: GroupId, table: Table) -> tuple[Replica[KeyValue], Router]:

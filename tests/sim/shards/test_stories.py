@@ -124,7 +124,7 @@ async def test_a_hold_that_fails_half_way_frees_its_keys_at_once(world: World, n
 @story
 async def test_a_page_is_read_while_its_keys_expire_steadily(world: World, node: str) -> None:
     sessions = [Command(Op.SET, f"s/{number}", "x", ttl_ms=10 * number) for number in range(1, 300)]
-    await world.call(node, lambda at, deadline: at.store.write(sessions, deadline=deadline), 1)
+    await world.call(node, lambda at, deadline: at.keys.write(sessions, deadline=deadline), 1)
     is_busy = True
 
     async def move_the_clock(at: Process, deadline: float) -> None:
@@ -135,7 +135,7 @@ async def test_a_page_is_read_while_its_keys_expire_steadily(world: World, node:
     world.spawn(world.call(world.leader(2).me, move_the_clock, 9))
     scan = Scan("s/", "", 1000, False, False, None, Level.LINEARIZABLE)
     for _ in range(3):
-        reply = await world.call(node, lambda at, deadline: at.store.scan(scan, deadline=deadline), 0.7)
+        reply = await world.call(node, lambda at, deadline: at.keys.scan(scan, deadline=deadline), 0.7)
         assert 0 < len(reply.page.rows) < len(sessions)
     is_busy = False
 
@@ -168,7 +168,7 @@ async def test_a_request_that_runs_out_of_time_leaves_no_keys_locked(world: Worl
         world.clients.request(commands, has_id=False).attempts += 1
         try:
             await world.call(
-                node, lambda at, until, each=commands: at.store.write(each, deadline=until), timeout_ms / 1000
+                node, lambda at, until, each=commands: at.keys.write(each, deadline=until), timeout_ms / 1000
             )
         except DkvError:
             late += 1

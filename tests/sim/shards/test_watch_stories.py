@@ -12,8 +12,8 @@ from dkv.kv.commands import Command, Op
 from dkv.protocol.auth import ROW_PREFIX
 from dkv.slots import HOME
 from dkv.watch import mirrors, sharded_feed
-from dkv.watch.feed import Feed
 from dkv.watch.merge import Cursor
+from dkv.watch.sharded_feed import feed_of
 from dkv.watch.watchers import BEAT_S
 from tests.sim.node import CLUSTER
 from tests.sim.shards.process import Process
@@ -28,8 +28,7 @@ class Reader:
 
     def __init__(self, world: World, node: str) -> None:
         self.world, self.node, at = world, node, world.processes[node]
-        self.feed = Feed(at.host, at.home, at.router, CLUSTER)
-        at.sharding.widen(self.feed)
+        self.feed = feed_of(at.sharding, CLUSTER)
         self.cursor: Cursor = ()
         self.keys: list[str] = []
 
@@ -53,7 +52,7 @@ class Reader:
 async def write(world: World, node: str, *keys: str) -> None:
     request = world.clients.request([world.clients.command(Op.SET, key) for key in keys], has_id=True)
     request.attempts += 1
-    await world.call(node, lambda at, deadline: at.store.write(request.commands, deadline=deadline), 2.0)
+    await world.call(node, lambda at, deadline: at.keys.write(request.commands, deadline=deadline), 2.0)
 
 
 def cut(world: World, node: str, others: list[str]) -> list[tuple[str, str]]:
@@ -124,12 +123,12 @@ async def test_a_silent_group_ends_the_watches_again_and_again_until_it_is_heard
 @story
 async def test_a_node_that_may_have_missed_a_revocation_tells_nothing_new(world: World, node: str) -> None:
     row = Command(Op.SET, f"{ROW_PREFIX}shop", "")
-    await world.operator.insist(lambda at, deadline: at.store.write([row], deadline=deadline))
+    await world.operator.insist(lambda at, deadline: at.keys.write([row], deadline=deadline))
     reader, leader = Reader(world, node), world.leader(HOME).me
     await reader.begin()
     links = cut(world, node, [leader])
     revocation = Command(Op.DELETE, row.key)
-    await world.call(leader, lambda at, deadline: at.store.write([revocation], deadline=deadline), 2.0)
+    await world.call(leader, lambda at, deadline: at.keys.write([revocation], deadline=deadline), 2.0)
     await write(world, leader, FIRST)
     await world.until(lambda: reader.feed.merge.tracks[1].revision > reader.cursor[1].index, 0.1)
     assert reader.heard() == []

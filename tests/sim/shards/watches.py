@@ -43,9 +43,7 @@ class Watch:
         if not self._token:
             self._heard = {key: [] for key in self._world.keys if key.startswith(prefix)}
         if not self._token and rng.random() < 0.6:
-            reply = await at.store.scan(
-                Scan(prefix, "", 100, False, False, None, rng.choice(LEVELS)), deadline=deadline
-            )
+            reply = await at.keys.scan(Scan(prefix, "", 100, False, False, None, rng.choice(LEVELS)), deadline=deadline)
             found = {key: row.value for key, row in reply.page.rows}
             self._token, self._since = reply.token, self._model.moment
             self._heard = {key: [found.get(key)] for key in self._heard}
