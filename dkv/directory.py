@@ -2,8 +2,8 @@ r"""Who is who: identity ↔ name, REST and Raft address.
 
 Who belongs is replicated state: rows ``\x00member/<identity>`` in the key-value store. Until this node has caught up
 with them it goes by gossip, and by *hints*, what it knew when it last ran (``members.json``), because without addresses
-no voter could be asked for the rows. Law: where a member is, gossip that has it alive knows best, then its row, then a
-hint; who is a member, the rows alone say once they are known to be complete.
+no voter could be asked for the rows. Invariant: where a member is, gossip that has it alive knows best, then its row,
+then a hint; who is a member, the rows alone say once they are known to be complete.
 """
 
 from __future__ import annotations
@@ -57,8 +57,8 @@ class JoinAnswer(msgspec.Struct, frozen=True):
 def recall_targets(path: Path, targets: Sequence[str], files: Files) -> tuple[str, ...]:
     """Whom a newcomer may ask: ``targets`` of its ``--join``, else those of an earlier start with the same directory.
 
-    Law: a directory that was begun by joining never founds a cluster, also if its node is started again without the
-    flag before it was let in. Raises ``StartupError`` if that cannot be kept, or cannot be read.
+    Invariant: a directory that was begun by joining never founds a cluster, also if its node is started again without
+    the flag before it was let in. Raises ``StartupError`` if that cannot be kept, or cannot be read.
     """
     try:
         if targets:

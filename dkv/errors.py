@@ -347,7 +347,7 @@ class VerbExit(ExitCode):
 
 
 class VerdictExit(ExitCode):
-    """Of what judges. Law: 1 says that the system is wrong, and nothing else ever does."""
+    """Of what judges. Invariant: 1 says that the system is wrong, and nothing else ever does."""
 
     VALID = 0, "valid"
     INVALID = 1, "invalid"

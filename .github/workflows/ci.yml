@@ -63,7 +63,7 @@ jobs:
       - run: python3 -m venv .venv && .venv/bin/python -m pip install --quiet -e '.[dev]'
       - name: Node, client, up and its verbs, Locust, the fixture and chaos
         run: >-
-          .venv/bin/python -m pytest tests/system/test_portable.py tests/dkv/test_linux.py tests/harness/test_signals.py
+          .venv/bin/python -m pytest tests/system/test_portable.py tests/dkv/runtime/test_linux.py tests/harness/test_signals.py
           tests/harness/test_processes.py tests/system/test_pytest_plugin.py tests/system/test_pytest_faults.py
           tests/system/test_chaos.py tests/loadtests
 

@@ -1,10 +1,10 @@
 """HTTP's own conditions (RFC 9110 §13) on keys: a key's revision is its entity tag. Pure.
 
 A write becomes the compare-and-set that means the same, and so is decided where the log is applied; what no single
-revision can express (a list of tags, ``If-Match: *`` for a PUT) is refused. Law: no condition on a write is ignored.
-Reads compare with the revision that they found. Keys have no dates, so a read ignores ``If-Modified-Since`` and
-``If-Unmodified-Since`` (§13.1.3, §13.1.4); whole values are all that is served, so ``Range`` and ``If-Range`` are too
-(§14.2).
+revision can express (a list of tags, ``If-Match: *`` for a PUT) is refused. Invariant: no condition on a write is
+ignored. Reads compare with the revision that they found. Keys have no dates, so a read ignores ``If-Modified-Since``
+and ``If-Unmodified-Since`` (§13.1.3, §13.1.4); whole values are all that is served, so ``Range`` and ``If-Range`` are
+too (§14.2).
 """
 
 from __future__ import annotations

@@ -68,8 +68,8 @@ class Cors:
     """The pages that one node lets in."""
 
     def __init__(self, origins: Collection[str], hosts: Collection[str] = ()) -> None:
-        """``origins``: as of ``dkv.protocol.addresses.parse_origin``. ``hosts``: the names under which the node may be asked, as
-        of ``dkv.protocol.addresses.host_in``; none: any name."""
+        """``origins``: as of ``dkv.protocol.addresses.parse_origin``. ``hosts``: the names under which the node may be
+        asked, as of ``dkv.protocol.addresses.host_in``; none: any name."""
         self._hosts = frozenset(hosts)
         self._good_host = ""
         """The last ``Host`` that passed. Nearly all requests have the same."""

@@ -1,9 +1,9 @@
 """Replies in their envelope: the headers that all of them carry, and the one border where errors become HTTP.
 
-Law: every status but 2xx and 304 has a JSON body with ``error``, ``code``, ``outcome``, ``retryable``, ``request_id``,
-and ``leader`` where it is known; no 2xx has an error in it, but for the last event of a watch. What did not mutate
-anything is never ``unknown``. No reply may be kept by a cache, which would answer linearizable reads with what once was
-so.
+Invariant: every status but 2xx and 304 has a JSON body with ``error``, ``code``, ``outcome``, ``retryable``,
+``request_id``, and ``leader`` where it is known; no 2xx has an error in it, but for the last event of a watch. What did
+not mutate anything is never ``unknown``. No reply may be kept by a cache, which would answer linearizable reads with
+what once was so.
 """
 
 from __future__ import annotations

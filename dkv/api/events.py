@@ -14,7 +14,7 @@ from dkv.api.replies import BASE64
 from dkv.api.response import EVENTS
 from dkv.errors import Compacted, DkvError
 from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, row_of
-from dkv.watch.merge import Cursor, Told
+from dkv.watch.merge import Offsets, Told
 
 CHUNK_BYTES: Final = 64 * 1024
 """Of events in one write; one event may be larger."""
@@ -51,10 +51,10 @@ class EventStream:
     """``dkv.watch.watchers.Wording`` in the format of HTML's ``EventSource``. An id without data is a place to go on
     from, and no event."""
 
-    def __init__(self, token: Callable[[Cursor], str]) -> None:
+    def __init__(self, token: Callable[[Offsets], str]) -> None:
         self._token = token
 
-    def beginning(self, place: Cursor) -> bytes:
+    def beginning(self, place: Offsets) -> bytes:
         return b"retry: %d\n%s" % (RETRY_MS, self.progress(place))
 
     def changes(self, changes: Sequence[Told]) -> tuple[bytes, int]:
@@ -67,17 +67,17 @@ class EventStream:
                 break
         return b"".join(parts), len(parts)
 
-    def progress(self, place: Cursor) -> bytes:
+    def progress(self, place: Offsets) -> bytes:
         return b": alive\nid: %s\n\n" % self._token(place).encode()
 
-    def behind(self, place: Cursor) -> bytes:
+    def behind(self, place: Offsets) -> bytes:
         text = (
             "This node does not keep any more what came next: you read too slowly, or it was given a newer state. Come "
             "back with the last id; a node that has it will go on, or else you are told that changes were missed."
         )
         return self.farewell(place, Compacted(text))
 
-    def farewell(self, place: Cursor | None, why: DkvError) -> bytes:
+    def farewell(self, place: Offsets | None, why: DkvError) -> bytes:
         return end_event(why) if place is None else self.progress(place) + end_event(why)
 
 

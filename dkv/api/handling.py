@@ -1,6 +1,7 @@
 """What happens around every request, whoever parsed it: its id, its place, its errors, its figures.
 
-Law: every request that was read gets one reply in its envelope, whatever happens; a broken invariant ends the process.
+Invariant: every request that was read gets one reply in its envelope, whatever happens; a broken invariant ends the
+process.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 A request is hot if its method and path are those of a key or a command, it says how long its body is, and no header in
 it changes how it must be read. Clients that keep a connection send the same bytes again and again, so heads without
-anything unique in them are kept, parsed. Law: None costs a client speed and nothing else; what is refused here is read
-again by the full parser, which says what is wrong with it.
+anything unique in them are kept, parsed. Invariant: None costs a client speed and nothing else; what is refused here is
+read again by the full parser, which says what is wrong with it.
 """
 
 from __future__ import annotations

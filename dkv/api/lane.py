@@ -1,8 +1,8 @@
 """The fast lane: a connection whose requests are served without aiohttp, as long as they are hot.
 
 One request at a time, in order; what comes meanwhile waits in the buffer. At the first request that is anything else
-the connection becomes aiohttp's, with every byte that was not answered yet. Law: a byte is served by one of the two,
-never by both: a request is handed over whole, before anything was done for it.
+the connection becomes aiohttp's, with every byte that was not answered yet. Invariant: a byte is served by one of the
+two, never by both: a request is handed over whole, before anything was done for it.
 """
 
 from __future__ import annotations

@@ -60,7 +60,7 @@ class Limits:
 
 # Who may come in: counts what is in flight, so that too much is refused early and cheaply. Pure.
 #
-# Law: each ``enter`` that returned is paired with one ``leave``; what is refused here was certainly not applied.
+# Invariant: each ``enter`` that returned is paired with one ``leave``; what is refused here was certainly not applied.
 
 
 class Admission:

@@ -208,15 +208,15 @@ class LockRoutes:
 
     async def _awaited(self, exchange: Exchange, name: str, id: str, until: float) -> Lock:
         """The lock, once it is that of ``id``. Raises ``Locked``."""
-        desk = self._store.keys.locks()
-        lock, now = desk.get(name), self._clock.now()
+        lock_waiters = self._store.keys.locks()
+        lock, now = lock_waiters.get(name), self._clock.now()
         if not _is_of(lock, id) and until > now and _place(lock, id):
             with self._admission.aside():
                 try:
-                    await desk.wait(name, id, until)
+                    await lock_waiters.wait(name, id, until)
                 finally:
                     exchange.waited_s = self._clock.now() - now
-            lock = desk.get(name)
+            lock = lock_waiters.get(name)
         if lock is None or not _is_of(lock, id):
             raise self._locked(name, lock, id)
         if lock.holder.is_revoked:

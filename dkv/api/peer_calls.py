@@ -1,7 +1,7 @@
 """A node's own requests to another node's REST API: to join, and to be let go.
 
-Law: an answer that is no success comes back as the error that it names; what may have been read and was not answered
-is ``unknown``.
+Invariant: an answer that is no success comes back as the error that it names; what may have been read and was not
+answered is ``unknown``.
 """
 
 from __future__ import annotations

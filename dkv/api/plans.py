@@ -1,7 +1,7 @@
 """Requests for keys and values → what the store is asked: one table for whatever parsed them. Pure.
 
-Law: a plan is checked to its last field, so that carrying it out can only fail in the store. All that it changes is the
-exchange's target, where that must say a condition in words that every version knows (``Exchange.name_cas``).
+Invariant: a plan is checked to its last field, so that carrying it out can only fail in the store. All that it changes
+is the exchange's target, where that must say a condition in words that every version knows (``Exchange.name_cas``).
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ from dkv.runtime.clock import Clock
 from dkv.slots import HOME
 from dkv.store.store import Store
 from dkv.watch.feed import Feed
-from dkv.watch.merge import Cursor
+from dkv.watch.merge import Offsets
 from dkv.watch.watchers import BEAT_S, HEARTBEAT_S, STUCK_S, Cohort, Watchers
 
 SEND_BUFFER_BYTES: Final = 64 * 1024
@@ -122,7 +122,7 @@ class Streams:
                 retry_after_s=1.0,
             )
 
-    def begin(self, feed: Feed, prefix: str, place: Cursor, authorization: str, transport: asyncio.Transport) -> None:
+    def begin(self, feed: Feed, prefix: str, place: Offsets, authorization: str, transport: asyncio.Transport) -> None:
         """The head was sent; what follows is a stream."""
         if (stream := self._take(prefix, authorization, transport)) is not None:
             self._serve(stream, feed, place)
@@ -132,7 +132,7 @@ class Streams:
         feed: Feed,
         prefix: str,
         relay: Relay,
-        locate: Callable[[str], Awaitable[Cursor]],
+        locate: Callable[[str], Awaitable[Offsets]],
         authorization: str,
         transport: asyncio.Transport,
     ) -> None:
@@ -141,7 +141,7 @@ class Streams:
             self._relayed[stream] = asyncio.create_task(self._relay(stream, feed, relay, locate)), asyncio.Event()
 
     async def _relay(
-        self, stream: Stream, feed: Feed, relay: Relay, locate: Callable[[str], Awaitable[Cursor]]
+        self, stream: Stream, feed: Feed, relay: Relay, locate: Callable[[str], Awaitable[Offsets]]
     ) -> None:
         try:
             async with aclosing(relay.blocks()) as pieces:
@@ -181,7 +181,7 @@ class Streams:
         transport.set_write_buffer_limits(high=0)
         return stream
 
-    def _serve(self, stream: Stream, feed: Feed, place: Cursor) -> None:
+    def _serve(self, stream: Stream, feed: Feed, place: Offsets) -> None:
         if self._watchers is None:
             self._feed, self._words = feed, EventStream(feed.token)
             self._watchers = Watchers(feed.merge, self._words)
@@ -316,7 +316,7 @@ class WatchRoutes:
         self.streams.check_room()
         self._open_feed().begin(plan.token, plan.prefix, ticket, deadline=exchange.deadline(self._timeout_s))
 
-    def respond(self, exchange: Exchange, plan: WatchPlan, place: Cursor) -> Response:
+    def respond(self, exchange: Exchange, plan: WatchPlan, place: Offsets) -> Response:
         """Raises ``Busy``, ``Unauthorized`` or ``Forbidden``."""
         self._guard.check_read(exchange, (plan.prefix,))
         self.streams.check_room()
@@ -369,8 +369,8 @@ class WatchRoutes:
             return False
         return self._forwards or ORIGIN in exchange.headers or is_event_source(exchange) or exchange.loses_token
 
-    async def _locate(self, prefix: str, token: str) -> Cursor:
+    async def _locate(self, prefix: str, token: str) -> Offsets:
         ticket = FutureTicket(asyncio.get_running_loop())
         self._open_feed().begin(token, prefix, ticket, deadline=self._clock.now() + self._timeout_s)
-        place: Cursor = await ticket.future
+        place: Offsets = await ticket.future
         return place

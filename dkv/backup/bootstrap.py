@@ -1,4 +1,5 @@
-"""The first checkpoint of a restored cluster, which holds the body of the backup as it is.
+"""The seed is the first checkpoint of a restored cluster, and holds the body of the backup as it is. ``restore`` writes
+the seed, and the node loads it at its first start.
 
 A backup has entries of the log, and only a whole state in memory can apply them. So ``dkv restore`` just copies them,
 and the node, which has to load the state anyway, does the rest. It then writes an ordinary checkpoint. Until that is
@@ -56,7 +57,7 @@ def load(data: Iterator[bytes], kind: type[KeyValue] = KeyValue) -> KeyValue:
     replicas = [unshard.Replica(part.group, _replayed(part, records, kind)) for part in seed.parts]
     if next(records, None) is not None:
         raise BadBlocks("The restored state goes on after its end.")
-    if not unshard.has_each_slot_once({replica.group: replica.holding for replica in replicas}):
+    if not unshard.has_each_slot_once({replica.group: replica.ownership for replica in replicas}):
         raise BadBlocks("The groups of the backup do not have all slots among them.")
     machine = replicas[0].machine
     if machine.shard is not None:

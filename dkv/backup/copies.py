@@ -1,4 +1,6 @@
-"""Looks into a frozen state, and copies it for another cluster, one block at a time and without loading it."""
+"""These functions inspect a frozen state and copy it for another cluster, block by block and without loading it.
+``restore`` uses them for backups of format 1.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""What a node gives of its replicas to a backup, whichever node makes that.
+"""``Excerpts`` serves this node's replicas as parts of a backup. The node that takes the backup (``take``) asks for
+them by RPC, also when that node is this one.
 
 An excerpt is *pinned* in one step of the loop and fetched afterwards, at the pace of the backup's reader.
 """
@@ -14,7 +15,7 @@ import msgspec
 
 from dkv.directory import name_in
 from dkv.errors import Busy, InternalError, NoSpace
-from dkv.kv.sharded.entries import Holding, TxnId
+from dkv.kv.sharded.entries import Ownership, TxnId
 from dkv.protocol.backup_format import CHUNK_BYTES, Part
 from dkv.protocol.levels import Level
 from dkv.raft.checkpoint import is_seed
@@ -22,7 +23,7 @@ from dkv.raft.contracts import GENESIS, CheckpointCorrupt, DiskFull, GroupId, No
 from dkv.raft.excerpt import Excerpt
 from dkv.raft.host import Host
 from dkv.sharding.local_group import LocalGroup
-from dkv.sharding.routing import Atlas, GroupRequest
+from dkv.sharding.routing import GroupRequest, Routing
 from dkv.sharding.rpc import Request
 from dkv.sharding.tasks import Tasks
 from dkv.store.contract import elsewhere
@@ -40,7 +41,7 @@ PINS_MAX: Final = 256
 ASK_ANOTHER: Final = "No backup was made; try again, or ask another node."
 
 BackupId = tuple[int, int]
-"""The life of the process that makes it (``Calls``), and a number."""
+"""The life of the process that makes it (``Rpc``), and a number."""
 
 
 class ReadyExcerpt(GroupRequest, frozen=True):
@@ -77,7 +78,7 @@ class Pinned(msgspec.Struct, frozen=True):
     part: Part
     checkpoint_bytes: int
     log_bytes: int
-    holding: Holding
+    ownership: Ownership
     revision: int
     term: int
     keys: int
@@ -106,17 +107,17 @@ class _Pin:
 class Excerpts:
     """Serves the requests above."""
 
-    def __init__(self, atlas: Atlas, host: Host, tasks: Tasks) -> None:
-        self._atlas, self._host, self._tasks, self._name = atlas, host, tasks, name_in(atlas.me)
+    def __init__(self, routing: Routing, host: Host, tasks: Tasks) -> None:
+        self._routing, self._host, self._tasks, self._name = routing, host, tasks, name_in(routing.me)
         self._pins: dict[tuple[BackupId, GroupId], _Pin] = {}
-        atlas.calls.serve(ReadyExcerpt, self._ready)
-        atlas.calls.serve(PinExcerpt, self._pin)
-        atlas.calls.serve(FetchExcerpt, self._fetch)
-        atlas.calls.serve(KeepExcerpts, self._keep)
+        routing.rpc.serve(ReadyExcerpt, self._ready)
+        routing.rpc.serve(PinExcerpt, self._pin)
+        routing.rpc.serve(FetchExcerpt, self._fetch)
+        routing.rpc.serve(KeepExcerpts, self._keep)
 
     def replace_seed(self) -> None:
         """A restored node writes an ordinary checkpoint as soon as it runs."""
-        replica = self._atlas.home.replica
+        replica = self._routing.home.replica
         if index := replica.status().checkpoint_index:
             with suppress(DiskFull), closing(replica.open_checkpoint()) as file:
                 if is_seed(file) and self._host.space.fits(replica.machine.size_bytes):
@@ -124,9 +125,9 @@ class Excerpts:
 
     async def _current(self, group: GroupId, deadline: float) -> LocalGroup:
         """This node's replica, once it has all that was acknowledged before this call."""
-        local = self._atlas.hosted(group)
-        await local.router.read((), Level.LINEARIZABLE, deadline=deadline)
-        if self._atlas.local.get(group) is not local:
+        local = self._routing.hosted(group)
+        await local.store.read((), Level.LINEARIZABLE, deadline=deadline)
+        if self._routing.local.get(group) is not local:
             raise elsewhere()
         return local
 
@@ -162,8 +163,8 @@ class Excerpts:
             Part(local.id, index, excerpt.block_count, excerpt.entry_count, machine.digest()),
             excerpt.checkpoint_bytes,
             excerpt.log_bytes,
-            local.holding,
-            revision=index + local.holding.lift,
+            local.ownership,
+            revision=index + local.ownership.revision_offset,
             term=local.replica.term,
             keys=machine.count,
             fencing_token=machine.locks.token,

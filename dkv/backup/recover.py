@@ -1,4 +1,5 @@
-"""Makes a survivor of a lost majority the only member of a new cluster, in its own data directory.
+"""Recovery makes a survivor of a lost majority the only member of a new cluster, in its own data directory. ``dkv
+recover`` calls it while the node is stopped.
 
 One commit of the log decides. Before it the old files are kept in a folder and the new checkpoint is written,
 which the old log ignores because it lies beyond its end (``dkv.raft.recovery``). So whenever the command is killed, the

@@ -1,4 +1,6 @@
-"""Writes the data directory of a new cluster with one member, from a backup or from the data of stopped nodes."""
+"""A restore writes the data directory of a new cluster with one member, from a backup or from the data of stopped
+nodes. ``dkv restore`` calls it.
+"""
 
 from __future__ import annotations
 

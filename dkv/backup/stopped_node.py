@@ -1,4 +1,4 @@
-"""Reads the data directory of a node that does not run."""
+"""``Stopped`` reads the data directory of a node that does not run, for ``dkv restore`` and ``dkv recover``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Puts the newest state together that the stopped nodes of one cluster have among them."""
+"""``Survivors`` puts together the newest state that the stopped nodes of one cluster have among them, for ``dkv
+restore`` and ``dkv recover``.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +71,10 @@ class Survivors:
         self._holders = [unshard.holder(self._replicas, slot) for slot in range(SLOTS)]
         self.gaps = self._gaps()
         self.revision = max(
-            max(self.newest[each.group].logs[each.group].last.index + each.holding.lift, each.holding.cursor.revision)
+            max(
+                self.newest[each.group].logs[each.group].last.index + each.ownership.revision_offset,
+                each.ownership.cursor.revision,
+            )
             for each in self._replicas
         )
         self.greatest = max(self.revision, self.home.locks.token)
@@ -119,7 +124,7 @@ class Survivors:
             if holder is None:
                 gaps.missing.append(slot)
                 continue
-            has_left = self.table.slots[slot] != holder.group and self.table.epochs[slot] >= holder.holding.epoch
+            has_left = self.table.slots[slot] != holder.group and self.table.epochs[slot] >= holder.ownership.epoch
             had_no_vote = holder.group != HOME and here.isdisjoint(self.voters(holder.group))
             if has_left or had_no_vote or holder in self._replicas[len(self.newest) :]:
                 gaps.outdated.append(slot)

@@ -1,4 +1,5 @@
-"""Makes a backup while the node runs: an excerpt of each group, from this node's replica where it has one.
+"""``Backups`` takes a backup while the cluster runs, for ``GET /v1/backup``. A backup has an excerpt of each group,
+from this node's replica where it has one.
 
 Each excerpt is pinned behind a linearizable read, so it holds all that was acknowledged before. Several groups are
 pinned while one transaction holds all of their keys, and each shows in its own state that the hold still stood. So no
@@ -65,10 +66,10 @@ class Backups:
     def __init__(self, sharding: Sharding, cluster: str) -> None:
         """``cluster`` is the cluster's id."""
         self._cluster, self._wall_ms = cluster, sharding.wall_ms
-        self._atlas, self._commits, self._tasks = sharding.atlas, sharding.commits, sharding.tasks
-        self._calls, self._clock = sharding.calls, sharding.atlas.clock
+        self._routing, self._coordinator, self._tasks = sharding.routing, sharding.coordinator, sharding.tasks
+        self._rpc, self._clock = sharding.rpc, sharding.routing.clock
         self._numbers = count()
-        Excerpts(self._atlas, sharding.host, self._tasks).replace_seed()
+        Excerpts(self._routing, sharding.host, self._tasks).replace_seed()
 
     async def begin(self, deadline: float) -> Backup:
         """Each step has as long as there is until ``deadline``, but a checkpoint takes what it needs."""
@@ -86,8 +87,8 @@ class Backups:
 
     async def _attempt(self, step_s: float) -> Backup:
         # All groups have answered before any is held, so one without a leader does not stall the writers of the others.
-        nodes = {group: await self._ready(group, step_s) for group in sorted(self._atlas.table.groups)}
-        backup, keepers = (self._calls.life, next(self._numbers)), set(nodes.values())
+        nodes = {group: await self._ready(group, step_s) for group in sorted(self._routing.table.groups)}
+        backup, keepers = (self._rpc.life, next(self._numbers)), set(nodes.values())
         with ExitStack() as stack:
             stack.callback(lambda: self._tasks.spawn(self._tell(keepers, KeepExcerpts(backup, is_needed=False))))
             stack.callback(self._tasks.spawn(self._renew(backup, keepers)).cancel)
@@ -101,14 +102,16 @@ class Backups:
         now, answer = self._clock.now, tuple[NodeId, int]
         give_up = now() + PREPARE_S_MAX
         if group == HOME:
-            node, index = await self._calls.ask(self._atlas.me, ReadyExcerpt(group), answer, now() + step_s)
+            node, index = await self._rpc.ask(self._routing.me, ReadyExcerpt(group), answer, now() + step_s)
         else:
-            node, index = await self._atlas.ask(ReadyExcerpt(group), answer, now() + step_s, repeats=True, nearby=True)
+            node, index = await self._routing.ask(
+                ReadyExcerpt(group), answer, now() + step_s, repeats=True, nearby=True
+            )
         while index:
             if now() > give_up:
                 raise Timeout(f"Group {group} was not written down within {PREPARE_S_MAX:g} s. {ASK_ANOTHER}")
             await asyncio.sleep(LOOK_S)
-            _, index = await self._calls.ask(node, ReadyExcerpt(group, index), answer, now() + step_s)
+            _, index = await self._rpc.ask(node, ReadyExcerpt(group, index), answer, now() + step_s)
         return node
 
     async def _cut(self, backup: BackupId, nodes: Mapping[GroupId, NodeId], deadline: float) -> dict[GroupId, Pinned]:
@@ -117,24 +120,24 @@ class Backups:
         async def pin(group: GroupId, hold: entries.TxnId | None) -> Pinned:
             with suppress(Timeout):
                 request = PinExcerpt(group, backup, hold)
-                return await self._calls.ask(nodes[group], request, Pinned, self._clock.now() + PIN_S)
+                return await self._rpc.ask(nodes[group], request, Pinned, self._clock.now() + PIN_S)
             raise elsewhere()
 
-        if not self._atlas.table.version:
+        if not self._routing.table.version:
             return {HOME: await pin(HOME, None)}
-        async with self._commits.holding(dict.fromkeys(nodes, entries.Part(held_prefix="")), deadline) as hold:
+        async with self._coordinator.read_lock(dict.fromkeys(nodes, entries.Part(held_prefix="")), deadline) as hold:
             pins = {HOME: await pin(HOME, hold)}
             pins |= values(await outcomes({group: pin(group, hold) for group in nodes if group != HOME}))
-        await self._atlas.confirm(deadline)  # A group that was founded meanwhile was not held.
-        holdings = {group: each.holding for group, each in pins.items()}
-        if self._atlas.table.groups.keys() != pins.keys() or not unshard.has_each_slot_once(holdings):
+        await self._routing.confirm(deadline)  # A group that was founded meanwhile was not held.
+        holdings = {group: each.ownership for group, each in pins.items()}
+        if self._routing.table.groups.keys() != pins.keys() or not unshard.has_each_slot_once(holdings):
             raise elsewhere()
         return pins
 
     def _describe(self, pins: Mapping[GroupId, Pinned]) -> Manifest:
         return Manifest(
             cluster=self._cluster,
-            node=self._atlas.directory.me.name,
+            node=self._routing.directory.me.name,
             version=dkv.__version__,
             created_ms=self._wall_ms(),
             revision=max(each.revision for each in pins.values()),
@@ -162,9 +165,9 @@ class Backups:
     async def _fetch(self, node: NodeId, request: FetchExcerpt) -> bytes:
         for timeout_s in FETCH_TIMEOUTS_S[:-1]:
             with suppress(Timeout, LeadershipLost, NoLeader):
-                return await self._calls.ask(node, request, bytes, self._clock.now() + timeout_s)
+                return await self._rpc.ask(node, request, bytes, self._clock.now() + timeout_s)
             await asyncio.sleep(timeout_s / 4)  # A link that has ended is dialled again meanwhile.
-        return await self._calls.ask(node, request, bytes, self._clock.now() + FETCH_TIMEOUTS_S[-1])
+        return await self._rpc.ask(node, request, bytes, self._clock.now() + FETCH_TIMEOUTS_S[-1])
 
     async def _renew(self, backup: BackupId, nodes: Collection[NodeId]) -> None:
         while True:
@@ -173,4 +176,4 @@ class Backups:
 
     async def _tell(self, nodes: Collection[NodeId], request: KeepExcerpts) -> None:
         deadline = self._clock.now() + RENEW_S
-        await outcomes({node: self._calls.ask(node, request, type(None), deadline) for node in nodes})
+        await outcomes({node: self._rpc.ask(node, request, type(None), deadline) for node in nodes})

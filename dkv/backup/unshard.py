@@ -1,4 +1,5 @@
-"""Makes one unsharded state of the states of several groups.
+"""This module merges the states of several groups into one unsharded state. ``bootstrap`` calls it for a backup, and
+``survivors`` for stopped nodes.
 
 Those of a backup are of one moment. Those that survivors have are not: a group may be missing, and a slot may be in two
 groups, or on its way. Each slot is taken from the group that owned it last, by the epochs of the moves.
@@ -19,7 +20,18 @@ from dkv.kv.digest import DIGEST_BYTES, digest_hex, hash_part, number
 from dkv.kv.idempotency import IDS_MAX
 from dkv.kv.rows import Rows
 from dkv.kv.sharded import votes
-from dkv.kv.sharded.entries import Branch, Finish, Holding, Phase, Placed, Record, Stand, TxnId, Verdict, command_of
+from dkv.kv.sharded.entries import (
+    Branch,
+    Finish,
+    Ownership,
+    Phase,
+    Placed,
+    Record,
+    TxnId,
+    Verdict,
+    VoteKind,
+    command_of,
+)
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import Group
 from dkv.slots import HOME, SLOTS, slot_of
@@ -38,10 +50,10 @@ class Replica(NamedTuple):
     machine: KeyValue
 
     @property
-    def holding(self) -> Holding:
+    def ownership(self) -> Ownership:
         if self.machine.shard is not None:
-            return self.machine.shard.handoff.holding
-        return Holding(b"\x01" * SLOTS) if self.group == HOME else Holding()
+            return self.machine.shard.migration.ownership
+        return Ownership(b"\x01" * SLOTS) if self.group == HOME else Ownership()
 
     @property
     def records(self) -> Mapping[TxnId, Record]:
@@ -56,29 +68,29 @@ class Endings(NamedTuple):
     doubtful: int = 0
 
 
-def recency(holding: Holding, slot: int) -> tuple[int, int] | None:
+def recency(ownership: Ownership, slot: int) -> tuple[int, int] | None:
     """Greater for a later owner of the slot. None if the group does not have all of its keys."""
-    if holding.phase is Phase.DONE or slot not in holding.slots:
-        return (holding.epoch, 2) if holding.owned[slot] else None
-    if holding.phase is Phase.ARRIVING or holding.is_dropping:
+    if ownership.phase is Phase.DONE or slot not in ownership.slots:
+        return (ownership.epoch, 2) if ownership.owned[slot] else None
+    if ownership.phase is Phase.ARRIVING or ownership.is_dropping:
         return None
-    return holding.epoch, holding.phase is Phase.FROZEN
+    return ownership.epoch, ownership.phase is Phase.FROZEN
 
 
 def holder(replicas: Sequence[Replica], slot: int) -> Replica | None:
     """Who has the newest whole copy of the slot. Of one group's replicas the newer ones come first."""
     found: dict[int, tuple[tuple[int, int], Replica]] = {}
     for replica in replicas:
-        if (rank := recency(replica.holding, slot)) is not None:
+        if (rank := recency(replica.ownership, slot)) is not None:
             found.setdefault(replica.group, (rank, replica))
     return max(found.values(), key=lambda each: each[0])[1] if found else None
 
 
-def has_each_slot_once(holdings: Mapping[int, Holding]) -> bool:
+def has_each_slot_once(holdings: Mapping[int, Ownership]) -> bool:
     """Whether each slot has one owner among these groups, or is frozen and whole while its target still waits."""
-    counts = [sum(column) for column in zip(*(holding.owned for holding in holdings.values()), strict=True)]
+    counts = [sum(column) for column in zip(*(ownership.owned for ownership in holdings.values()), strict=True)]
     for source in holdings.values():
-        target = holdings.get(source.partner, Holding())
+        target = holdings.get(source.partner, Ownership())
         is_awaited = (target.epoch, target.phase) == (source.epoch, Phase.ARRIVING)
         if source.phase is Phase.FROZEN and not source.is_dropping and is_awaited:
             for slot in source.slots:
@@ -86,10 +98,10 @@ def has_each_slot_once(holdings: Mapping[int, Holding]) -> bool:
     return set(counts) == {1}
 
 
-def _remains(replicas: Sequence[Replica], slot: int) -> list[Replica]:
+def _deferred_free(replicas: Sequence[Replica], slot: int) -> list[Replica]:
     """Who has some keys of a slot that nobody has whole, the newest first."""
-    moving = [each for each in replicas if each.holding.phase is not Phase.DONE and slot in each.holding.slots]
-    return sorted(moving, key=lambda each: (-each.holding.epoch, each.holding.phase is Phase.ARRIVING))
+    moving = [each for each in replicas if each.ownership.phase is not Phase.DONE and slot in each.ownership.slots]
+    return sorted(moving, key=lambda each: (-each.ownership.epoch, each.ownership.phase is Phase.ARRIVING))
 
 
 def end_transactions(replicas: Sequence[Replica]) -> Endings:
@@ -128,8 +140,8 @@ def _verdict(replicas: Sequence[Replica], txn: TxnId, groups: list[int]) -> tupl
         if txn in replica.records and (verdict := replica.records[txn].verdict) is not None:
             return verdict, verdict.branch is Branch.NONE or len(known) == len(groups)
     # A group that has forgotten the transaction may have committed it. One that never voted has not.
-    is_certain = shards.keys() >= set(groups) and all(vote.stand is not Stand.FORGOTTEN for vote in known)
-    is_refused = any(vote.stand in (Stand.BLOCKED, Stand.ELSEWHERE) for vote in known)
+    is_certain = shards.keys() >= set(groups) and all(vote.kind is not VoteKind.FORGOTTEN for vote in known)
+    is_refused = any(vote.kind in (VoteKind.BLOCKED, VoteKind.ELSEWHERE) for vote in known)
     return votes.verdict_of(known) if len(known) == len(groups) else Verdict(Branch.NONE), is_certain or is_refused
 
 
@@ -140,7 +152,8 @@ class Merge:
         assert replicas[0].group == HOME, f"group {replicas[0].group} stands in the place of home"
         self._replicas, self._home = replicas, replicas[0].machine
         self._sources = [
-            _remains(replicas, slot) if (whole := holder(replicas, slot)) is None else [whole] for slot in range(SLOTS)
+            _deferred_free(replicas, slot) if (whole := holder(replicas, slot)) is None else [whole]
+            for slot in range(SLOTS)
         ]
 
     def count(self) -> int:
@@ -149,7 +162,7 @@ class Merge:
 
     def _count(self, replica: Replica) -> int:
         taken = bytes(replica in sources for sources in self._sources)
-        if replica.holding.phase is Phase.DONE and taken == replica.holding.owned:
+        if replica.ownership.phase is Phase.DONE and taken == replica.ownership.owned:
             return replica.machine.count
         frozen = map(blocks.decode, replica.machine.freeze())
         return sum(len(self._taken(replica, each.records)) for each in frozen if isinstance(each, blocks.RowsBlock))

@@ -1,4 +1,5 @@
-"""A small certificate authority for one cluster, which signs with a key of its own making or of another tool's.
+"""``Authority`` is a small certificate authority for one cluster, which ``dkv certs`` uses. It signs with a key of its
+own making or of another tool's.
 
 The keys that it makes are ECDSA on P-256, which every TLS client knows and which signs fast.
 """

@@ -1,4 +1,4 @@
-"""The command ``dkv backup``: the whole state of a running cluster, in one file or through a pipe."""
+"""The command ``dkv backup`` saves the whole state of a running cluster in one file or pipe, or checks such a file."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Commands for many keys at once: ``dkv scan`` lists them, ``dkv export`` writes them down, ``dkv import`` sets them.
+"""The commands for many keys at once: ``dkv scan`` lists keys, ``dkv export`` writes them down, and ``dkv import`` sets
+them.
 
-An export is lines of JSON, a key each, all of one state. Laws: a line is written whole or not at all; an import stores
-lines in their order, so that whatever ends it, there is one line from which it can go on.
+An export is lines of JSON, a key each, all of one state. Invariants: a line is written whole or not at all; an import
+stores lines in their order, so that whatever ends it, there is one line from which it can go on.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The command ``dkv certs``: certificates to begin with, and their renewal."""
+"""The command ``dkv certs`` makes a cluster's first certificates, and renews them."""
 
 from __future__ import annotations
 

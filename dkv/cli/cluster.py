@@ -1,4 +1,5 @@
-"""The commands of ``dkv`` that look at the cluster or change its members."""
+"""These commands of ``dkv`` show the cluster or change its members: status, nodes, leader, leave, remove and
+transfer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""The ``dkv`` program as a client: one command an operation, over ``sync.Client``."""
+"""The commands for single keys, and what all client commands of ``dkv`` share: options, output, errors and exit
+codes."""
 
 from __future__ import annotations
 
@@ -38,7 +39,7 @@ from dkv.runtime.certificates import explain
 # What the commands print: answers of nodes as text for people, in tables that line up whatever fields a node of
 # another version adds; values as they are.
 #
-# Law: what users or nodes wrote never steers the terminal, and what was not written is never passed over in silence.
+# Invariant: what users or nodes wrote never steers the terminal, and a failed write of output is always reported.
 
 
 FIRST_COLUMNS = (

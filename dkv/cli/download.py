@@ -1,4 +1,4 @@
-"""Fetches a backup from a cluster into a file or to standard output.
+"""``Download`` fetches a backup from a cluster into a file or to standard output, for ``dkv backup``.
 
 A file gets its name only when it is whole, checked and on disk. Standard output gets the backup's last bytes only when
 all were checked, so whatever a failure leaves there is cut short, and every reader of backups refuses it.

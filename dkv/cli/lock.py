@@ -1,4 +1,5 @@
-"""``dkv lock``: run a command while holding a lock, as one would with flock on a single machine. And ``dkv unlock``.
+"""The command ``dkv lock`` runs a job while it holds a lock, as flock does on a single machine. ``dkv unlock`` takes a
+lock from its holder.
 
 Invariant: the command does not begin without the lock, and it and its descendants are dead before the lock can pass on
 for want of renewals. ``lock_watchdog`` sees to that, also when this process is killed. At a terminal the command is in

@@ -1,6 +1,6 @@
 """The watchdog of ``dkv lock``: a process that runs the job, and ends it before the lock can pass on.
 
-``lock_command`` starts it and tells it, after each renewal, until when the lock is held. It needs nothing more from
+``lock`` starts it and tells it, after each renewal, until when the lock is held. It needs nothing more from
 that process, which may be killed, stopped or cut off. It is the job's parent, in a process group of its own, and on
 Linux it adopts the job's orphans, so that it finds every descendant.
 

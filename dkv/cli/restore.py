@@ -1,4 +1,5 @@
-"""Commands for a data directory whose node does not run: ``dkv restore`` and ``dkv recover``.
+"""The commands ``dkv restore`` and ``dkv recover`` work on a data directory whose node does not run. ``dkv.backup``
+does the work.
 
 Every command of ``dkv`` imports this file, so what only a node needs is imported when one of these two runs.
 """

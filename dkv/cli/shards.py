@@ -1,4 +1,4 @@
-"""The commands ``dkv shards``: where keys live, and how to change that."""
+"""The commands ``dkv shards`` show where keys live, and change that."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands ``dkv token``: who may read and write what."""
+"""The commands ``dkv token`` make, list, change and revoke access tokens."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""How many more nodes the cluster can lose, for the commands that say so."""
+"""These functions say how many more nodes the cluster can lose, for ``dkv status``, ``dkv nodes`` and ``dkv
+shards``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``dkv txn``: a transaction on the command line."""
+"""The command ``dkv txn`` parses conditions and commands from its arguments, and sends them as one transaction."""
 
 from __future__ import annotations
 

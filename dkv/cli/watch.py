@@ -1,4 +1,5 @@
-"""``dkv watch``: changes as they happen, a line each, until it is interrupted or nobody reads them any more."""
+"""The command ``dkv watch`` prints changes as they happen, a line each, until it is interrupted or its reader
+leaves."""
 
 from __future__ import annotations
 

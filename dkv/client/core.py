@@ -1,7 +1,7 @@
 """One operation from its first request to its end: an explicit state machine that the two clients drive.
 
 Pure: ``now`` and ``random.Random`` come in, a ``Step`` goes out: send this there, wait so long, done, or
-raise. Laws: a mutation that may have been applied is sent again only under an idempotency id, and never ends
+raise. Invariants: a mutation that may have been applied is sent again only under an idempotency id, and never ends
 as ``not_applied`` unless the cluster itself gave the verdict under that id; one that was refused each time ends
 with the last refusal; nothing is begun that could hardly be answered before the deadline.
 """

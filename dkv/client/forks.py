@@ -1,7 +1,7 @@
 """A client that was made before ``fork`` and is used after it, as under gunicorn, uWSGI or ``multiprocessing``.
 
-Law: parent and child share nothing that could mix their answers or their deeds: no connection, no lock that a thread
-left behind may hold, no sequence of idempotency ids, no number in the history.
+Invariant: parent and child share nothing that could mix their answers or their deeds: no connection, no lock that a
+thread left behind may hold, no sequence of idempotency ids, no number in the history.
 """
 
 from __future__ import annotations

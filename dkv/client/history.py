@@ -1,7 +1,7 @@
 """What a client did, told to whoever checks it: invocations and their ends, in Jepsen's words.
 
 ``ok``: it happened, with this result. ``fail``: it certainly did not. ``info``: nobody knows. Reads have no
-effect, so a read never ends as ``info``. Law: every ``invoke`` has exactly one end, also when the caller is
+effect, so a read never ends as ``info``. Invariant: every ``invoke`` has exactly one end, also when the caller is
 cancelled.
 """
 

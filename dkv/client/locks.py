@@ -1,8 +1,8 @@
 """Locks and elections for programs: ``with client.lock("jobs", ttl=10) as lock:``.
 
-Laws: nobody enters without the lock. ``is_held`` turns false before the cluster can give the lock to somebody else: the
-time to live counts from before the request was sent, on a clock that runs on while the machine sleeps. A thread renews
-the lock, also for asyncio, whose own tasks would be late whenever something computes.
+Invariants: nobody enters without the lock. ``is_held`` turns false before the cluster can give the lock to somebody
+else: the time to live counts from before the request was sent, on a clock that runs on while the machine sleeps. A
+thread renews the lock, also for asyncio, whose own tasks would be late whenever something computes.
 
 What a paused process still sends no clock can stop. So hand ``lock.token`` to whatever the lock guards, and let that
 refuse a token that is lower than one it has seen.

@@ -1,7 +1,7 @@
 """Kept-alive HTTP connections to nodes, on blocking sockets.
 
-Laws: ``NOT_SENT`` is reported only when the whole request cannot have left, for a part of one takes no effect. The
-time of an exchange is bounded as a whole, also against a node that trickles its reply byte by byte. A socket
+Invariants: ``NOT_SENT`` is reported only when the whole request cannot have left, for a part of one takes no effect.
+The time of an exchange is bounded as a whole, also against a node that trickles its reply byte by byte. A socket
 belongs to the process that opened it. Works under gevent: no lock is held while waiting.
 """
 

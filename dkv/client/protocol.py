@@ -1,6 +1,6 @@
 """What travels between a client and a node: requests, replies, and refusals turned back into typed errors.
 
-Pure. Law: a reply that does not say ``not_applied`` in dkv's own words counts as ``unknown``. Garbage is
+Pure. Invariant: a reply that does not say ``not_applied`` in dkv's own words counts as ``unknown``. Garbage is
 never taken for an answer, whatever its status.
 """
 

@@ -1,7 +1,7 @@
 """What a client holds between its operations, whichever way it does its I/O: settings, nodes, the index it
 has seen.
 
-Pure but for the clock and the source of ids, which are given. Law: with ``read_your_writes``, an index once
+Pure but for the clock and the source of ids, which are given. Invariant: with ``read_your_writes``, an index once
 seen is asked of every later read.
 """
 

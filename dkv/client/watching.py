@@ -1,8 +1,8 @@
 """A watch on its way from node to node: what a stream says, where to ask next, and when to give up. Pure.
 
-Laws: a watch goes on from the token behind the last event that its reader took, so nothing is missed and nothing comes
-twice, whatever broke in between. What was missed all the same (``Compacted``) is said, never passed over, and
-so is a cluster that has taken the place of the watched one (``ClusterReplaced``).
+Invariants: a watch goes on from the token behind the last event that its reader took, so nothing is missed and nothing
+comes twice, whatever broke in between. What was missed all the same (``Compacted``) is said, never passed over, and so
+is a cluster that has taken the place of the watched one (``ClusterReplaced``).
 """
 
 from __future__ import annotations

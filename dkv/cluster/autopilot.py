@@ -2,9 +2,9 @@
 
 A node that stands in the directory is *promoted* (gets a vote) once gossip has had it alive for a while without a
 break. One that left is *removed* at once, one that failed after a long time, and a removal that would cost the quorum
-is not done, which is told as well. A leader whose disk is nearly full gives its office to a voter that has room. Law:
-at most one change at a time; nothing but waiting for whoever is of another cluster, or another incarnation; a voter
-that answers is never removed for what gossip thinks of it; never the leader.
+is not done, which is told as well. A leader whose disk is nearly full gives its office to a voter that has room.
+Invariant: at most one change at a time; nothing but waiting for whoever is of another cluster, or another incarnation;
+a voter that answers is never removed for what gossip thinks of it; never the leader.
 """
 
 from __future__ import annotations

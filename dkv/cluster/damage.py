@@ -1,4 +1,4 @@
-"""Finds out at a start whether the data directory still holds all that the node had flushed.
+"""This module finds out at a start whether the data directory still holds all that the node had flushed.
 
 ``Node`` and the offline commands open the log through here. What the log and the checkpoints can tell by themselves
 they tell as ``Damaged``. This module adds what only the directory as a whole shows: a log that is gone though other

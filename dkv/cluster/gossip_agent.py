@@ -1,6 +1,6 @@
 """The node in gossip: its agent's life. It says who we are and hears who the others are.
 
-Law: a node goes on without gossip. If the others know somebody else under its name (itself before it lost its
+Invariant: a node goes on without gossip. If the others know somebody else under its name (itself before it lost its
 data, until they have given that up), it is silent for a while and then tries anew.
 """
 

@@ -1,7 +1,7 @@
 """Who a node is, as its own disk has it: cluster, name, incarnation, and the founder with whom every log begins.
 
-Law: drawn once, for an empty directory; a wiped directory means another incarnation, so that no identity ever votes
-twice in a term.
+Invariant: drawn once, for an empty directory; a wiped directory means another incarnation, so that no identity ever
+votes twice in a term.
 
 The id of a cluster that began with another's data says so: ``OWN-from-MARK`` was restored, and ``OWN-after-MARK-…`` was
 recovered and replaces the clusters of these marks. A mark is the last eight digits of a cluster's own part. Whoever

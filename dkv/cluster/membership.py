@@ -1,9 +1,9 @@
 """Who belongs to the cluster: the directory and the voters, changed together and one at a time, by the leader.
 
 People (and joiners) ask for a change, or the autopilot decides on it (``pilot``); here it is carried out.
-Law: a member comes in by its directory row first and its vote last, and goes by its vote first and its row last; so a
-voter's address is always known. A removal never leaves fewer live voters than a majority of those that stay.
-A change that a crash interrupts is finished by whoever asks again: each step may be repeated.
+Invariant: a member comes in by its directory row first and its vote last, and goes by its vote first and its row last;
+so a voter's address is always known. A removal never leaves fewer live voters than a majority of those that stay. A
+change that a crash interrupts is finished by whoever asks again: each step may be repeated.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from dkv.raft.host import Host
 from dkv.raft.space import REFUSALS, Room
 from dkv.runtime.clock import Clock
 from dkv.runtime.logs import Reminders
-from dkv.store.group import Router
+from dkv.store.group import GroupStore
 
 if TYPE_CHECKING:
     from dkv.raft.replica import Replica
@@ -68,7 +68,7 @@ class Membership:
         self,
         host: Host,
         replica: Replica[KeyValue],
-        router: Router,
+        store: GroupStore,
         directory: Directory,
         links: Links,
         gossip: Gossip,
@@ -83,7 +83,7 @@ class Membership:
     ) -> None:
         """``remember`` keeps the members for the next start. ``grow``: this node is alone in the cluster that it
         founded, and has to write down that it is no more, before it lets anybody in; None: it is not."""
-        self._host, self._replica, self._router = host, replica, router
+        self._host, self._replica, self._store = host, replica, store
         self._directory, self._links, self._gossip = directory, links, gossip
         self._cluster, self._founder = cluster, founder
         self._clock, self._call, self._remember = clock, call, remember
@@ -257,12 +257,12 @@ class Membership:
         settings say of the whole cluster."""
         if self._value_bytes_max > self._replica.machine.value_bytes_max:
             setting = Command(Op.SET, settings.VALUE_BYTES_MAX_KEY, str(self._value_bytes_max))
-            await self._router.write([setting], deadline=deadline)
+            await self._store.write([setting], deadline=deadline)
         if self._next_level() is None:
             return
         async with self._one_change(deadline):  # or else an older node might just be let in
             if (level := self._next_level()) is not None:
-                await self._router.write([Command(Op.SET, features.KEY, str(level))], deadline=deadline)
+                await self._store.write([Command(Op.SET, features.KEY, str(level))], deadline=deadline)
                 log.info("the cluster goes on to feature level %s", level)
 
     def _next_level(self) -> int | None:
@@ -276,8 +276,8 @@ class Membership:
                 told = "; ".join(f"{name}: {why}" for name, why in behind.items())
                 raise UpgradePending(f"Sharding needs version 0.5 at every member ({told}). Nothing was changed.")
             if self._replica.machine.feature_level <= features.SHARDED:
-                await self._router.write([Command(Op.SET, features.KEY, str(features.SHARDED))], deadline=deadline)
-            await self._router.write(commands, deadline=deadline)
+                await self._store.write([Command(Op.SET, features.KEY, str(features.SHARDED))], deadline=deadline)
+            await self._store.write(commands, deadline=deadline)
             log.info("the cluster is sharded from now on")
 
     # ---- going
@@ -337,7 +337,7 @@ class Membership:
                 await self.evacuate(identity, deadline)
             await self._host.remove_voter(self._group, identity, deadline)
         if self._directory.row(identity) is not None:
-            await self._router.write([Command(Op.DELETE, key_of(identity))], deadline=deadline)
+            await self._store.write([Command(Op.DELETE, key_of(identity))], deadline=deadline)
         log.info("%s is no member any more", identity)
 
     def _bury(self, identities: set[NodeId]) -> None:
@@ -373,11 +373,11 @@ class Membership:
 
     async def _write_row(self, member: MemberInfo, deadline: float) -> None:
         row = Command(Op.SET, key_of(member.identity), encode(member))
-        await self._router.write([row], deadline=deadline)
+        await self._store.write([row], deadline=deadline)
 
     def _require_leader(self) -> None:
         if not self._replica.is_leader:
-            raise self._router.not_leader()
+            raise self._store.not_leader()
 
     @asynccontextmanager
     async def _one_change(self, deadline: float) -> AsyncIterator[None]:
@@ -395,7 +395,7 @@ class Membership:
 
 # The autopilot's hands: as long as this node leads, it looks, carries out what was decided, and writes it down.
 #
-# Law: no look while a change is under way, be it its own or somebody else's.
+# Invariant: no look while a change is under way, be it its own or somebody else's.
 
 
 LOOK_S: Final = 0.1

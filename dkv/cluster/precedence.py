@@ -1,9 +1,9 @@
 """Two clusters meet in which the same node should stand: does the one that it founded give way?
 
 It happens when a founder loses its disk and is started again as at first: it founds, while the others live on, or come
-back later. Law: only a cluster that has never had a second member gives way, and only to one that has others, a leader,
-and this very node in its directory, at the same address and from before. So of any two clusters at most one does, and
-never the one that several keep.
+back later. Invariant: only a cluster that has never had a second member gives way, and only to one that has others, a
+leader, and this very node in its directory, at the same address and from before. So of any two clusters at most one
+does, and never the one that several keep.
 """
 
 from __future__ import annotations

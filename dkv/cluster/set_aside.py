@@ -1,11 +1,11 @@
-"""Moves a node's data into a folder of their own, so that it can join a cluster anew and nothing is lost.
+"""This module moves a node's data into a folder of their own, so that the node can join a cluster anew and nothing is
+lost.
 
 ``Node`` does so when its cluster gives way to an older one (``founding``), and when its data are damaged (``mending``).
 
-The folder lies within the data directory, which may be a mounted disk that nobody can rename. Invariant:
-``begin`` writes
-down what will be done, and from then on every start ``finish``es it first; so the node is of one cluster or of the
-other, whenever it is killed.
+The folder lies within the data directory, which may be a mounted disk that nobody can rename. Invariant: ``begin``
+writes down what will be done, and from then on every start ``finish``es it first; so the node is of one cluster or of
+the other, whenever it is killed.
 """
 
 from __future__ import annotations

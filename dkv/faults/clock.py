@@ -1,9 +1,9 @@
 """The clocks of a node that lie: jumps and wrong rates, of the monotonic clock and of the wall's.
 
 Strategy: a lying clock is a straight line over a true one, and each change begins a new line where the old one stands.
-Law: the monotonic clock never goes backwards. A jump back stops it until the line has come up to it again; the wall
-clock just jumps, as wall clocks do. What was gained stays on the monotonic clock when the fault is healed (to take it
-back would be one more jump); the wall clock is right again at once.
+Invariant: the monotonic clock never goes backwards. A jump back stops it until the line has come up to it again; the
+wall clock just jumps, as wall clocks do. What was gained stays on the monotonic clock when the fault is healed (to take
+it back would be one more jump); the wall clock is right again at once.
 """
 
 from __future__ import annotations

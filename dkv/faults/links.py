@@ -4,9 +4,9 @@ A rule is for a peer's *name* (``n2``, whatever its incarnation) and a direction
 for every byte that goes that way: messages, signs of life, handshakes. ``messages`` in it is for some of them, by name:
 ``{"n2": {"send": {"delay_s": 0.1, "messages": {"Vote": {"duplicate": 1}}}}}`` (``sorter``). A *cut* is silence, as
 packets that vanish make it: nothing arrives, nobody is told, new connections do not come about, and what is closed
-meanwhile is closed without a word (``bury``). Law: rules are of this node alone. One that is at both ends of a link
-(``send`` here, ``receive`` there) holds even when a process dies meanwhile; one at one end cannot keep the kernel from
-reporting that.
+meanwhile is closed without a word (``bury``). Invariant: rules are of this node alone. One that is at both ends of a
+link (``send`` here, ``receive`` there) holds even when a process dies meanwhile; one at one end cannot keep the kernel
+from reporting that.
 """
 
 from __future__ import annotations

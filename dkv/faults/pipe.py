@@ -3,7 +3,7 @@
 Pure: things of a size, ``now`` and a ``random.Random`` in, things out. A pipe is one direction of one link. What is
 put in takes its turn on the line (``rate_bytes_s``), is under way for ``delay_s`` and up to ``jitter_s`` more, and
 comes out in order, but for messages that were drawn to be overtaken. A cut pipe holds everything, as TCP does while
-packets do not get through, and lets it out when it is healed. Law: with ``loss`` 0 nothing is ever lost; without
+packets do not get through, and lets it out when it is healed. Invariant: with ``loss`` 0 nothing is ever lost; without
 ``reorder`` the order is kept; a change of shape counts for what is under way as if it were put in at that moment.
 """
 

@@ -1,6 +1,7 @@
-"""Where the histories of several groups meet: slots that leave or arrive, and the deletion of a prefix.
+"""A barrier is a point at which the histories of several groups meet: slots leave or arrive, or a prefix is deleted.
+The state machine records barriers, and watches keep their order by them.
 
-A junction is the last thing that its entry adds to a history, and an entry has at most one, since moves and deletions
+A barrier is the last thing that its entry adds to a history, and an entry has at most one, since moves and deletions
 exclude each other. ``dkv.watch.merge`` orders the changes of different groups by them.
 """
 
@@ -39,8 +40,8 @@ class Cleared(_Stored, frozen=True, tag=3):
     had_keys: bool
 
 
-Junction = Left | Arrived | Cleared
+Barrier = Left | Arrived | Cleared
 
 encode: Final = msgspec.msgpack.Encoder().encode
-_decoder: Final[msgspec.msgpack.Decoder[Junction]] = msgspec.msgpack.Decoder(Junction)
+_decoder: Final[msgspec.msgpack.Decoder[Barrier]] = msgspec.msgpack.Decoder(Barrier)
 decode: Final = _decoder.decode

@@ -1,4 +1,4 @@
-"""Memory that is given back a little at a time.
+"""``DeferredFree`` gives the memory of removed rows back a little at a time. ``rows`` hands it what was removed.
 
 Python takes memory from the system in arenas of 1 MiB and returns one when nothing in it is used any more. Rows lie all
 over the arenas. So when many rows go, the last few hundred free nearly all of the memory, and dropping these together
@@ -21,7 +21,7 @@ SLOW_LISTS: Final = 4
 """How many lists of keys or records, which have a few thousand each, make about ``HELD_MAX`` objects."""
 
 
-class Remains:
+class DeferredFree:
     """The rows that were removed last, where many go at a time. They are no part of the replicated state."""
 
     __slots__ = ("_held",)

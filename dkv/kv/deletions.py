@@ -4,8 +4,8 @@ To remove a million rows in one entry would stall every node for seconds. So the
 its keys out of the order (``key_order``) and remembers prefix and index; from then on no read, write or comparison sees
 a row of that prefix that is older. Each later entry removes some of them, in the order of their keys.
 
-Law: which rows are hidden follows from the rows and the list of deletions alone, and what an entry removes from the
-hidden rows alone. So all nodes have the same state at the same index, also one that loaded a checkpoint in between.
+Invariant: which rows are hidden follows from the rows and the list of deletions alone, and what an entry removes from
+the hidden rows alone. So all nodes have the same state at the same index, also one that loaded a checkpoint in between.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 A node that meets an entry that it does not know must end, for to skip it would be to have another state than the rest.
 So new kinds wait for the *feature level*, a system row that the leader writes once every member speaks it
-(``dkv.cluster.upgrade``). It never falls. Law: only a node that has applied the row proposes what it allows; so whoever
-reads such an entry has read the row before it.
+(``dkv.cluster.upgrade``). It never falls. Invariant: only a node that has applied the row proposes what it allows; so
+whoever reads such an entry has read the row before it.
 
 Level 2: transactions, locks, renewals of keys, deletions of prefixes, bytes as values, the revision at which a key was
 created, and the checkpoints that hold these.

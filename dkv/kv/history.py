@@ -1,8 +1,8 @@
 """The newest changes of users' keys, in the order of the log: what a watcher reads, from wherever it stands.
 
-Laws: the changes of an entry, and their order, follow from the state and the entry alone, so a place means the same on
-every node. What is between ``oldest`` and the last closed entry is here without a gap. It is no part of the digest:
-nodes that remember more or less of it are equal all the same.
+Invariants: the changes of an entry, and their order, follow from the state and the entry alone, so a place means the
+same on every node. What is between ``oldest`` and the last closed entry is here without a gap. It is no part of the
+digest: nodes that remember more or less of it are equal all the same.
 
 A change is a key and the very bytes that its table holds, so a set costs two appends. Changes lie in segments that are
 packed while nobody reads them, and dropped whole, oldest first. In a sharded cluster an entry's index here is its
@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from dkv.kv import barriers
-from dkv.kv.barriers import Cleared, Junction
+from dkv.kv.barriers import Barrier, Cleared
 from dkv.kv.blocks import BLOCK_BYTES, BLOCK_ITEMS, BadBlocks, HistoryBlock
 from dkv.kv.commands import UNREADABLE, Row
 from dkv.kv.deferred_free import emptied
@@ -65,7 +65,7 @@ DELETED, EXPIRED, CLEARED = b"deleted", b"expired", b"cleared"
 went at once."""
 
 JUNCTION: Final = ""
-"""In the place of a key, which is never empty: the record is a ``Junction``, and no reader gets it as a change."""
+"""In the place of a key, which is never empty: the record is a ``Barrier``, and no reader gets it as a change."""
 
 
 class Place(NamedTuple):
@@ -81,11 +81,11 @@ def whole(place: Place) -> int:
 
 
 class Crossing(NamedTuple):
-    """A junction of the entry with this ``revision``. ``before`` is the place right before it."""
+    """A barrier of the entry with this ``revision``. ``before`` is the place right before it."""
 
     revision: int
     before: Place
-    junction: Junction
+    barrier: Barrier
 
 
 class Change(NamedTuple):
@@ -239,7 +239,7 @@ class History:
         self._open.size_bytes += size_bytes
 
     def withdraw_clear(self) -> bool:
-        """Take back a ``clear`` that was just made, because a junction will tell of it → whether there was one."""
+        """Take back a ``clear`` that was just made, because a barrier will tell of it → whether there was one."""
         segment = self._open
         if not segment.cleared or segment.cleared[-1] < (segment.ends[-1] if segment.ends else 0):
             return False
@@ -248,10 +248,10 @@ class History:
         del self.records[at]
         return True
 
-    def join(self, junction: Junction) -> None:
+    def join(self, barrier: Barrier) -> None:
         """The last thing that the entry adds."""
         self.keys.append(JUNCTION)
-        self.records.append(barriers.encode(junction))
+        self.records.append(barriers.encode(barrier))
         self.weigh(JUNCTION_BYTES + 2 * len(self.records[-1]))
 
     def close(self, index: int, size_bytes: int) -> None:
@@ -264,7 +264,7 @@ class History:
         if segment.keys[-1] == JUNCTION:
             place = Place(index, count - before - 1) if count - before > 1 else Place(index - 1)
             crossing = Crossing(index, place, barriers.decode(segment.records[-1]))
-            (self._deletions if isinstance(crossing.junction, Cleared) else self._moves).append(crossing)
+            (self._deletions if isinstance(crossing.barrier, Cleared) else self._moves).append(crossing)
         segment.entries.append(index)
         segment.ends.append(count)
         self.count += count - before
@@ -310,7 +310,7 @@ class History:
         return Excerpt(after, until, entries, ends, segment.keys[start:end], segment.records[start:end])
 
     def append(self, excerpt: Excerpt) -> None:
-        """Add what came next, in a group whose deletions are all junctions."""
+        """Add what came next, in a group whose deletions are all barriers."""
         start = 0
         for index, end in zip(excerpt.entries, excerpt.ends, strict=True):
             keys, records = excerpt.keys[start:end], excerpt.records[start:end]
@@ -363,7 +363,7 @@ class History:
                 if record == CLEARED:
                     self.clear(key)
                 elif key == JUNCTION:
-                    self.join(_junction_in(record))
+                    self.join(_barrier_in(record))
                 else:
                     self.note(key, record)
             self.close(index, sum(map(len, filter(None, block.records[start:end]))))
@@ -415,7 +415,7 @@ class History:
         return self._moves[_count_until(self._moves, whole(place)) :]
 
     def next_deletion(self, place: Place) -> Crossing | None:
-        """The first junction behind ``place`` that is a deletion."""
+        """The first barrier behind ``place`` that is a deletion."""
         return _first_behind(self._deletions, place)
 
     def next_crossing(self, place: Place, until: int) -> Crossing | None:
@@ -428,8 +428,8 @@ class History:
     def cleared_between(self, after: int, until: int) -> Iterator[str]:
         """The prefixes that went as a whole with the entries behind ``after``, up to ``until``."""
         for crossing in self._deletions[_count_until(self._deletions, after) : _count_until(self._deletions, until)]:
-            if isinstance(crossing.junction, Cleared):
-                yield crossing.junction.prefix
+            if isinstance(crossing.barrier, Cleared):
+                yield crossing.barrier.prefix
         for segment in (self._open, *reversed(self._closed)):
             if segment.entries and segment.entries[-1] <= after:
                 return
@@ -473,11 +473,11 @@ def _first_behind(crossings: list[Crossing], place: Place) -> Crossing | None:
     return crossings[_count_until(crossings, whole(place))]
 
 
-def _junction_in(record: bytes) -> Junction:
+def _barrier_in(record: bytes) -> Barrier:
     try:
         return barriers.decode(record)
     except UNREADABLE as error:
-        raise BadBlocks(f"A junction of the history cannot be read: {error}.") from None
+        raise BadBlocks(f"A barrier of the history cannot be read: {error}.") from None
 
 
 def _blocks(

@@ -1,4 +1,5 @@
-"""Exactly-once: which idempotency ids were answered, and how. Replicated state, the same on every node.
+"""The idempotency table remembers which ids were answered, and how, so that a write takes effect once. It is replicated
+state, which the state machine asks before each command that has an id.
 
 The ids of one entry are kept in *groups* of up to 64, each as the bytes that the digest hashes and a snapshot
 carries: one hash and one small object for many ids. Groups stand in the order of first use and are forgotten
@@ -43,7 +44,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Group).decode
 
 
-class AnsweredIds:
+class IdempotencyTable:
     """``recall`` and ``record`` while an entry is applied, ``close`` at its end; ``digest`` sums all groups."""
 
     __slots__ = ("_cached", "_first", "_fresh", "_groups", "_oldest", "_scopes", "_segments", "digest")

@@ -5,8 +5,8 @@ not into its place, for most keys are written far more often than anybody looks 
 tail that it comes to. So no call sorts more than one chunk, under a million new keys or while a state is loaded.
 
 A key that goes is only counted: its name stays until as many of a chunk are gone as it was made for. Readers pass over
-names without a row, and over one that stands twice because its key went and came back. Law: a chunk's names less those
-counted as gone are its keys, and where none is gone each name stands once.
+names without a row, and over one that stands twice because its key went and came back. Invariant: a chunk's names less
+those counted as gone are its keys, and where none is gone each name stands once.
 
 Python compares text by code points, and UTF-8 keeps their order: both orders are one. The cyclic collector looks at
 each name, a million in 70 ms; it does so once, when a node starts, and then leaves them alone.

@@ -1,8 +1,9 @@
 """Locks: who holds each one, who waits for it, and since which grant. Replicated state beside the keys.
 
-Laws: every grant has a greater *token* than all grants before it, whichever lock it is of; who waits is served in the
-order of coming, and whoever no longer waits is passed over; a time to live begins with the grant, and ends by an entry
-of the log and nothing else. So what is guarded by a lock need only refuse a token that is lower than one it has seen.
+Invariants: every grant has a greater *token* than all grants before it, whichever lock it is of; who waits is served in
+the order of coming, and whoever no longer waits is passed over; a time to live begins with the grant, and ends by an
+entry of the log and nothing else. So what is guarded by a lock need only refuse a token that is lower than one it has
+seen.
 
 Nobody knows whether a waiter still lives. So from feature level 5 on a lock that is passed on lasts ``UNCLAIMED_MS`` at
 most, until its new holder claims it by a renewal.

@@ -2,8 +2,8 @@
 
 Wall clocks are set, and no two machines agree on theirs; what counts for a time to live, and for how long an answered
 id is remembered, is how much time has passed. So a leader goes on from where the state's clock stood when this node
-last applied a batch. Law: time that nobody could measure does not count. While no node runs, or its machine sleeps, the
-state's clock rests: a key may live longer than it was given, and never shorter.
+last applied a batch. Invariant: time that nobody could measure does not count. While no node runs, or its machine
+sleeps, the state's clock rests: a key may live longer than it was given, and never shorter.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ import msgspec
 from dkv.kv.commands import Dates, Row
 from dkv.kv.digest import DIGEST_BYTES
 from dkv.kv.key_order import end_of
-from dkv.kv.read_views import Hold
+from dkv.kv.read_views import ReadView
 from dkv.kv.rows import Rows
 from dkv.kv.structs import Page, Query
 from dkv.slots import slot_of
@@ -40,7 +40,7 @@ _row = msgspec.msgpack.Decoder(Row).decode
 _dates = msgspec.msgpack.Decoder(Dates).decode
 
 
-def read_page(query: Query, rows: Rows, clock_ms: int, hold: Hold | None = None, visible: bytes = b"") -> Page:
+def read_page(query: Query, rows: Rows, clock_ms: int, hold: ReadView | None = None, visible: bytes = b"") -> Page:
     """Of the state as it is, or as it was when ``hold`` began. ``visible``: see ``Shard``."""
     if hold is not None:
         clock_ms, visible = hold.clock_ms, hold.visible
@@ -65,14 +65,14 @@ def read_page(query: Query, rows: Rows, clock_ms: int, hold: Hold | None = None,
     return Page(found, None, clock_ms)
 
 
-def _is_seen(key: str, row: Row, clock_ms: int, hold: Hold | None) -> bool:
+def _is_seen(key: str, row: Row, clock_ms: int, hold: ReadView | None) -> bool:
     """A row that a deleted prefix hides is not in the order; but a hold may have seen it go, or come before it."""
     if row.expires_ms and row.expires_ms <= clock_ms:
         return False
     return hold is None or not hold.hides(key, row.revision)
 
 
-def _names(query: Query, rows: Rows, hold: Hold | None) -> Iterator[str]:
+def _names(query: Query, rows: Rows, hold: ReadView | None) -> Iterator[str]:
     first, end = max(query.prefix, f"{query.after}\0" if query.after else ""), end_of(query.prefix)
     size = min(SLICE_NAMES, max(SLICE_NAMES_MIN, query.limit + 1))
     names = chain.from_iterable(rows.order.slices(first, end, size))

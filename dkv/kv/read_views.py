@@ -1,10 +1,11 @@
-"""The state of one moment, kept readable while writes go on: what a scan of several pages goes through.
+"""A read view keeps the state of one moment readable while writes go on. A scan with ``snapshot`` reads all its pages
+through one.
 
-Nothing is copied when a hold begins. While it lasts, the first change of a key notes the record that the key had, or
+Nothing is copied when a view begins. While it lasts, the first change of a key notes the record that the key had, or
 that it had none; a reader asks these notes first, and the tables for everything else. Several can be open at once, each
 with its own moment, and a checkpoint does not hear of them.
 
-Law: a hold either shows exactly the state of its moment or says that it is lost; it never shows a part.
+Invariant: a view either shows exactly the state of its moment or says that it is lost; it never shows a part.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from dkv.kv.deletions import Deletion, find
 from dkv.kv.key_order import KeyOrder
 
 HELD_BYTES_MAX = 64 * 1024 * 1024
-"""Of the notes of one hold. At 18,000 changes of 100 bytes a second it is reached after a quarter of a minute, in which
+"""Of the notes of one view. At 18,000 changes of 100 bytes a second it is reached after a quarter of a minute, in which
 two million keys are read."""
 
 NOTE_BYTES = 120
@@ -25,7 +26,7 @@ RELEASE_STEP = 2000
 """Notes dropped in a turn: some 0.2 ms."""
 
 
-class Hold:
+class ReadView:
     """``clock_ms``: the state's clock at its moment, by which keys had expired or not; ``deletions``: those that hid
     rows then; ``visible``: as ``Shard.visible`` was."""
 

@@ -25,13 +25,13 @@ import msgspec
 
 from dkv.kv import deletions
 from dkv.kv.commands import Dates, Row, Value, utf8_bytes
-from dkv.kv.deferred_free import Remains
+from dkv.kv.deferred_free import DeferredFree
 from dkv.kv.deletions import EXPIRED_KEYS_MAX, Deletion
 from dkv.kv.digest import DIGEST_BYTES, hash_row_bytes, number, sum_of
 from dkv.kv.expiries import Expiries
 from dkv.kv.history import DELETED, EXPIRED, History
 from dkv.kv.key_order import KeyOrder, end_of
-from dkv.kv.read_views import Hold
+from dkv.kv.read_views import ReadView
 
 TABLES = 127
 """With 1e6 rows 8,000 each: one that grows takes a quarter of a millisecond. With 4096 small ones a checkpoint of 1e6
@@ -119,13 +119,13 @@ class Rows:
         "_tables",
         "_went",
         "count",
+        "deferred_free",
         "deletions",
         "expiries",
         "history",
         "holds",
         "keeps_created",
         "order",
-        "remains",
         "size_bytes",
     )
 
@@ -145,9 +145,9 @@ class Rows:
         """Of users' keys that no deletion hides."""
         self.deletions: list[Deletion] = []
         """Of prefixes, those that are not cleared yet, oldest first."""
-        self.holds: list[Hold] = []
+        self.holds: list[ReadView] = []
         """Those that are open: each is told what a key had before it changes."""
-        self.remains = Remains()
+        self.deferred_free = DeferredFree()
         self._digest = 0
         self._came: list[bytes] = []
         self._went: list[bytes] = []
@@ -309,7 +309,7 @@ class Rows:
 
     def _sweep_away(self, key: str) -> Record:
         record = self._delete(key)
-        self.remains.keep(key, record)
+        self.deferred_free.keep(key, record)
         return record
 
     def _clear(self, key: str) -> Record:
@@ -379,7 +379,7 @@ class Rows:
         while self.deletions and count_max:
             deletion = self.deletions[0]
             for key in deletion.order.take(count_max, partial(self._all_hidden_by, deletion)):
-                self.remains.keep(key, self._clear(key))
+                self.deferred_free.keep(key, self._clear(key))
                 count_max -= 1
             if not deletion.order:
                 self.deletions.pop(0)

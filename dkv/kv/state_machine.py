@@ -1,6 +1,6 @@
 """The replicated state machine: keys, answered ids and a clock, changed by nothing but log entries.
 
-Law: the same entries give the same results and the same ``digest`` on every node, by whatever path a node
+Invariant: the same entries give the same results and the same ``digest`` on every node, by whatever path a node
 came there (all entries applied, or a snapshot loaded and the rest applied). It implements
 ``dkv.raft.contracts.StateMachine``.
 
@@ -41,11 +41,11 @@ from dkv.kv.commands import (
 from dkv.kv.deletions import CLEARED_ROWS_MAX, DELETIONS_MAX, Deletion
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, hash_part, number
 from dkv.kv.history import History
-from dkv.kv.idempotency import AnsweredIds
+from dkv.kv.idempotency import IdempotencyTable
 from dkv.kv.key_order import KeyOrder
 from dkv.kv.locks import Locks
 from dkv.kv.pages import read_page
-from dkv.kv.read_views import Hold
+from dkv.kv.read_views import ReadView
 from dkv.kv.rows import MERGE_STEP, Rows, hash_row, rehashed
 from dkv.kv.sharded.entries import ShardBlock
 from dkv.kv.sharded.state import REFUSED, Shard
@@ -110,7 +110,7 @@ class KeyValue:
         """None as long as the cluster is not sharded, or this group is new."""
         self.clock_ms = 0
         self._rows = Rows()
-        self._answered = AnsweredIds()
+        self._answered = IdempotencyTable()
         self.locks = Locks()
         """Changed by ``apply`` alone."""
         self.marks: dict[int, str] = {}
@@ -142,10 +142,10 @@ class KeyValue:
                 self.shard.pass_time(self.clock_ms, batch.time_ms)
             self.clock_ms = batch.time_ms
         rows, clock_ms, shard = self._rows, self.clock_ms, self.shard
-        self.revision = index if shard is None else index + shard.handoff.holding.lift
+        self.revision = index if shard is None else index + shard.migration.ownership.revision_offset
         known = len(rows.history.keys)
-        if shard is not None and shard.handoff.moving:
-            shard.handoff.sweep(clock_ms, SWEEP_ROWS_MAX)
+        if shard is not None and shard.migration.moving:
+            shard.migration.sweep(clock_ms, SWEEP_ROWS_MAX)
         else:
             rows.sweep(clock_ms, SWEEP_ROWS_MAX)
         if self.locks.count:
@@ -161,7 +161,7 @@ class KeyValue:
         rows.history.close(self.revision, len(payload))
         rows.settle()
         if shard is not None:
-            self.revision = index + shard.handoff.holding.lift
+            self.revision = index + shard.migration.ownership.revision_offset
         if self._system is not rows.system or shard is not self.shard:
             self._follow_system()
         if index % MARK_ENTRIES == 0:
@@ -285,7 +285,7 @@ class KeyValue:
             return Result(_CAS_MISMATCH, row.revision, True)
         self._rows.renew(command.key, self.clock_ms + command.ttl_ms)
         if self.shard is not None:
-            self.shard.handoff.note((command.key,))  # A renewal is in no history.
+            self.shard.migration.note((command.key,))  # A renewal is in no history.
         return Result(_OK, row.revision, True)
 
     def _delete(self, command: Command) -> Result:
@@ -319,17 +319,17 @@ class KeyValue:
         """Whether the command, which has an idempotency id, would only be told how the first one ended."""
         return self._answered.recall(command.id, fingerprint(command)) is not None
 
-    def page(self, query: Query, hold: Hold | None = None) -> Page:
+    def page(self, query: Query, hold: ReadView | None = None) -> Page:
         """Keys in order, of the state as it is, or as it was when ``hold`` began, which must not be lost."""
         return read_page(query, self._rows, self.clock_ms, hold, b"" if self.shard is None else self.shard.visible)
 
-    def hold(self) -> Hold:
+    def hold(self) -> ReadView:
         """Keep the state as of this call for readers, until ``let_go``; see ``holds``."""
-        hold = Hold(self.clock_ms, tuple(self._rows.deletions), b"" if self.shard is None else self.shard.visible)
+        hold = ReadView(self.clock_ms, tuple(self._rows.deletions), b"" if self.shard is None else self.shard.visible)
         self._rows.holds.append(hold)
         return hold
 
-    def let_go(self, hold: Hold) -> Iterator[None]:
+    def let_go(self, hold: ReadView) -> Iterator[None]:
         """Nobody reads it any more; its notes are dropped in steps."""
         if hold in self._rows.holds:
             self._rows.holds.remove(hold)
@@ -393,7 +393,7 @@ class KeyValue:
 
     def tidy(self) -> bool:
         """After each turn: give back some memory of what was removed; whether all of it is."""
-        return self._rows.remains.drop()
+        return self._rows.deferred_free.drop()
 
     # Snapshots
 
@@ -455,7 +455,7 @@ class KeyValue:
                 machine._restore_rows(records)
             elif isinstance(block, ShardBlock):
                 machine._own_shard().restore(block)
-                machine._begin_at(meta.index + machine._own_shard().handoff.holding.lift)
+                machine._begin_at(meta.index + machine._own_shard().migration.ownership.revision_offset)
             elif isinstance(block, blocks.DeletionsBlock):
                 machine._restore_deletions(block)
             elif isinstance(block, blocks.IdsBlock):

@@ -1,4 +1,6 @@
-"""What a page is asked for, and what it holds. Nodes decode both, so they cannot be in the compiled ``pages``."""
+"""The structs of the state machine that nodes decode: pages, answers to idempotency ids, excerpts of a history. A
+compiled module cannot hold such structs, so they stand here.
+"""
 
 from __future__ import annotations
 

@@ -2,8 +2,8 @@
 alone in its own.
 
 Others tell it of themselves: whoever takes this node for a member dials its Raft address, is told that it belongs
-elsewhere, and then calls it in gossip (``Membership.meet``). ``precedence`` judges. Law: gossip only says whom to ask.
-What counts is what the other cluster's leader answers, once it has proven on its Raft address that it is of that
+elsewhere, and then calls it in gossip (``Membership.meet``). ``precedence`` judges. Invariant: gossip only says whom to
+ask. What counts is what the other cluster's leader answers, once it has proven on its Raft address that it is of that
 cluster and knows our secret.
 """
 

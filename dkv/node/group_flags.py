@@ -30,14 +30,14 @@ def order_of(groups: int | None, replicas: int | None, table: Table) -> Settings
 
 async def apply_flags(config: Config, sharding: Sharding) -> None:
     """Returns once the table is as the flags say, by whichever leader."""
-    atlas, reminders = sharding.atlas, Reminders()
-    while order_of(config.groups, config.replicas, atlas.table) is not None:
+    routing, reminders = sharding.routing, Reminders()
+    while order_of(config.groups, config.replicas, routing.table) is not None:
         try:
-            if atlas.home.replica.can_serve_reads:
-                await atlas.confirm(atlas.clock.now() + WRITE_S)
-                if (order := order_of(config.groups, config.replicas, atlas.table)) is not None:
-                    await sharding.balancer.configure(order, atlas.clock.now() + WRITE_S)
+            if routing.home.replica.can_serve_reads:
+                await routing.confirm(routing.clock.now() + WRITE_S)
+                if (order := order_of(config.groups, config.replicas, routing.table)) is not None:
+                    await sharding.balancer.configure(order, routing.clock.now() + WRITE_S)
         except DkvError as error:
-            if reminders.is_due(error.message, atlas.clock.now()):
+            if reminders.is_due(error.message, routing.clock.now()):
                 log.warning("--groups has to wait: %s", error)
         await asyncio.sleep(LOOK_S)

@@ -1,4 +1,4 @@
-"""What is wrong with a node, in its own words: the one judgement behind ``/status``, ``/readyz`` and their readers.
+"""This module judges what is wrong with a node. ``/status``, ``/readyz`` and the metrics all show its troubles.
 
 Pure. A trouble that takes a service away names the check of ``/readyz`` that fails for it; with any other the node
 serves, and somebody should look all the same.

@@ -219,7 +219,7 @@ class Joiner:
 
     async def _settle(self, components: Components, settled: asyncio.Event, stop: Callable[[str], None]) -> None:
         deadline = self._clock.now() + CALL_S
-        await components.router.read([], Level.LINEARIZABLE, deadline=deadline)
+        await components.store.read([], Level.LINEARIZABLE, deadline=deadline)
         components.membership.caught_up()
         row = components.directory.row(self._me.identity)
         if components.replica.is_leader:

@@ -1,4 +1,5 @@
-"""A node takes its three ports, and finds out which addresses to tell the others.
+"""A node takes its three ports, and finds out which addresses to tell the others. A node that was given no ports
+listens again where it once did, so that all nodes can be started anew at once and still find each other.
 
 Names are told as they are, so that everybody looks them up at each dial. Only gossip needs an IP address. A node's own
 name often appears some seconds after its container, or leads to the previous container at first, so a start waits.

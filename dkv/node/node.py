@@ -3,7 +3,7 @@
 Order of start: the fault port (where one is asked for), storage, HTTP (``/livez`` answers from here on, the rest is
 refused), gossip, identity (from disk, by founding, or by joining), recovery, links, requests. Order of stop: refuse,
 finish what is in flight, hand the leadership over, close HTTP, gossip (with a farewell if we do not come back), links,
-turn, storage. Law: a data directory that names its cluster outweighs every flag.
+turn, storage. Invariant: a data directory that names its cluster outweighs every flag.
 
 Whatever finds the node ``Damaged`` ends this life, and the next ``Node`` waits to mend itself (``mending``).
 """
@@ -335,7 +335,7 @@ class Node:
         components.membership.follow()
         components.membership.hear()
         components.host.after_turn += [components.membership.follow, components.pilot.follow, self._follow_role]
-        components.host.add(components.replica, components.router)
+        components.host.add(components.replica, components.store)
 
     def _open(self, components: Components, label: str) -> None:
         components.host.after_turn.append(self._operations.follow)
@@ -343,9 +343,9 @@ class Node:
         self._operations.histories = HistorySearch(components.directory, self._calls.call, self._clock)
         self._operations.backups = Backups(components.sharding, components.cluster)
         self._server.serve_watches(components.feed)
-        components.router.cluster = label
-        self._store.open(components.router)
-        components.sharding.when_sharded(lambda: self._store.open(components.sharding.switch))
+        components.store.cluster = label
+        self._store.open(components.store)
+        components.sharding.when_sharded(lambda: self._store.open(components.sharding.store))
 
     def _announce(self, components: Components, gossip_agent: GossipAgent) -> None:
         me, leader = components.directory.me, self._operations.leader()
@@ -557,13 +557,13 @@ class Node:
 
     async def _drain(self, components: Components) -> None:
         give_up = self._clock.now() + DRAIN_S
-        routers = [local.router for local in components.sharding.groups()]
-        while any(router.pending for router in routers) and self._clock.now() < give_up:  # noqa: ASYNC110 - once
+        stores = [local.store for local in components.sharding.groups()]
+        while any(store.pending for store in stores) and self._clock.now() < give_up:  # noqa: ASYNC110 - once
             await asyncio.sleep(0.005)
 
     async def _hand_over(self, components: Components) -> None:
         await self._drain(components)
-        await components.sharding.steward.resign(self._clock.now() + TRANSFER_S)
+        await components.sharding.reconciler.resign(self._clock.now() + TRANSFER_S)
         if components.replica.is_leader and len(components.replica.voters) > 1:
             try:
                 await components.host.transfer(HOME, None, self._clock.now() + TRANSFER_S)

@@ -1,7 +1,7 @@
 """The node and its cluster, for people and their tools: the ``Operations`` that the HTTP edge serves.
 
-Law: it only looks, and passes on what changes something. Until the node is ``open``ed (it recovers, or waits to be
-let into a cluster) everything but ``status`` is refused.
+Invariant: it only looks, and passes on what changes something. Until the node is ``open``ed (it recovers, or waits to
+be let into a cluster) everything but ``status`` is refused.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from dkv.sharding import status as overview
 from dkv.sharding.digests import Comparer
 from dkv.sharding.status import Totals, group_figures
 from dkv.sharding.wiring import Sharding
-from dkv.store.group import Router
+from dkv.store.group import GroupStore
 from dkv.watch.feed import Feed
 from dkv.watch.history_search import HistorySearch
 
@@ -69,7 +69,7 @@ class Components:
     cluster: str
     host: Host
     replica: Replica[KeyValue]
-    router: Router
+    store: GroupStore
     feed: Feed
     directory: Directory
     membership: Membership
@@ -203,7 +203,7 @@ class NodeOperations:
             "learners": [name_in(learner) for learner in status.learners],
             "peers": self._peers(components, status),
             "turns": components.host.turns,
-            "writes_pending": components.router.pending,
+            "writes_pending": components.store.pending,
             "refused_frames": components.host.refused_frames,
             "refused_connections": components.peers.refused_connections,
         }
@@ -287,7 +287,7 @@ class NodeOperations:
             "members": [self._shown(components, status, member, seen.get(member.identity)) for member in shown],
             "others": [_other(view) for view in views if view.name not in named],
             "voters": [name_in(voter) for voter in status.voters],
-            "can_lose": overview.can_lose(components.sharding.atlas),
+            "can_lose": overview.can_lose(components.sharding.routing),
             "autopilot": components.pilot.decisions(),
         }
 
@@ -329,7 +329,7 @@ class NodeOperations:
             checks["read"] = "not tried: it takes a leader, and a disk that is not full"
             return checks
         try:
-            await components.router.read([], Level.LINEARIZABLE, deadline=min(deadline, self._clock.now() + READ_S))
+            await components.store.read([], Level.LINEARIZABLE, deadline=min(deadline, self._clock.now() + READ_S))
         except Timeout:
             checks["read"] = "no majority has confirmed who leads in time for a read"
         except DkvError as error:
@@ -345,7 +345,7 @@ class NodeOperations:
         groups = _groups(components)
         found = {trouble.code for trouble in self._troubles(components, status, groups)}
         memory, certificates = _memory(components), components.certificates
-        shards = overview.shards(components.sharding.atlas)
+        shards = overview.shards(components.sharding.routing)
         return Figures(
             has_leader=status.leader is not None,
             is_leader=status.leader == status.me,
@@ -389,7 +389,7 @@ class NodeOperations:
 
     async def shards(self, *, figures: bool) -> dict[str, Any]:
         sharding = self._inside().sharding
-        document = overview.shards(sharding.atlas)
+        document = overview.shards(sharding.routing)
         return overview.with_figures(document, await sharding.balancer.reports()) if figures else document
 
     # ---- changing
@@ -402,7 +402,7 @@ class NodeOperations:
         """Hand the leadership to the voter named ``target``, or to whoever is furthest."""
         components = self._inside()
         if not components.replica.is_leader:
-            raise components.router.not_leader()
+            raise components.store.not_leader()
         voters = [voter for voter in components.replica.status().voters if name_in(voter) == target]
         if target is not None and not voters:
             raise MembershipRefused(f"{target} is not a voter, so it cannot lead. Nothing was changed.")
@@ -425,7 +425,7 @@ class NodeOperations:
 
 
 def _groups(components: Components) -> list[GroupFigures]:
-    return group_figures(components.sharding.atlas, components.peers.is_up)
+    return group_figures(components.sharding.routing, components.peers.is_up)
 
 
 def _holdings(components: Components) -> dict[str, Any]:
@@ -450,7 +450,7 @@ def _integrity(components: Components) -> dict[str, Any]:
 
 
 def _memory(components: Components) -> Memory:
-    quota = components.router.quota
+    quota = components.store.quota
     return Memory(quota.used_bytes, quota.limit.size_bytes, quota.limit.node, quota.is_full)
 
 

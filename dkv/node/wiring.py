@@ -44,9 +44,9 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.linux import move_heap
 from dkv.runtime.metrics import Metrics
 from dkv.sharding.digests import Comparer
-from dkv.sharding.wiring import Sharding, Surroundings
+from dkv.sharding.wiring import Dependencies, Sharding
 from dkv.slots import HOME
-from dkv.store.group import Router
+from dkv.store.group import GroupStore
 from dkv.store.quota import estimate_bytes
 from dkv.watch.sharded_feed import feed_of, serve_other_nodes
 
@@ -81,12 +81,12 @@ class Wiring:
         await asyncio.to_thread(check_replicas, storage, self.config.data_dir, identity.cluster)
         replica = await asyncio.to_thread(self._recover, storage, identity, host)
         host.after_turn.append(FileFormat(lambda: replica.machine, storage.raise_format, host.background).follow)
-        router = self._router(identity, host, replica, directory)
-        host.after_turn.append(router.follow)
+        store = self._store(identity, host, replica, directory)
+        host.after_turn.append(store.follow)
         membership = Membership(
             host,
             replica,
-            router,
+            store,
             directory,
             peers,
             self.gossip,
@@ -103,12 +103,12 @@ class Wiring:
         pilot = AutopilotRunner(
             membership, succession, replica, self._new_autopilot, clock=self.clock, wall_ms=self._wall_ms
         )
-        sharding = self._sharding(storage, identity, host, peers, directory, membership, (replica, router))
+        sharding = self._sharding(storage, identity, host, peers, directory, membership, (replica, store))
         serve_other_nodes(sharding)
         parts = (
             host,
             replica,
-            router,
+            store,
             feed_of(sharding, identity.cluster),
             directory,
             membership,
@@ -122,14 +122,14 @@ class Wiring:
     def _integrity(
         self, storage: Storage, identity: Identity, host: Host, sharding: Sharding
     ) -> tuple[Scrubber, Comparer]:
-        options, atlas = self.config.integrity, sharding.atlas
+        options, routing = self.config.integrity, sharding.routing
         return (
-            Scrubber(storage, self.config.data_dir, identity.cluster, atlas.local, host, options),
-            Comparer(atlas, options.compare_interval_s),
+            Scrubber(storage, self.config.data_dir, identity.cluster, routing.local, host, options),
+            Comparer(routing, options.compare_interval_s),
         )
 
-    def _router(self, identity: Identity, host: Host, replica: Replica[KeyValue], directory: Directory) -> Router:
-        return Router(
+    def _store(self, identity: Identity, host: Host, replica: Replica[KeyValue], directory: Directory) -> GroupStore:
+        return GroupStore(
             host,
             replica,
             directory,
@@ -147,11 +147,11 @@ class Wiring:
         peers: Peers,
         directory: Directory,
         membership: Membership,
-        home: tuple[Replica[KeyValue], Router],
+        home: tuple[Replica[KeyValue], GroupStore],
     ) -> Sharding:
         quota, options = home[1].quota, self.config.raft_options
 
-        async def recover(group: GroupId, table: Table) -> tuple[Replica[KeyValue], Router]:
+        async def recover(group: GroupId, table: Table) -> tuple[Replica[KeyValue], GroupStore]:
             await host.between_turns()
             try:
                 if group not in storage.groups:
@@ -159,11 +159,11 @@ class Wiring:
                 replica = await asyncio.to_thread(self._recover, storage, identity, host, group, len(table.groups))
             except DiskFull as error:
                 raise NoSpace(f"No replica is opened now: {error}.") from None
-            router = self._router(identity, host, replica, directory)
-            router.quota = quota  # The memory is the node's.
-            return replica, router
+            store = self._store(identity, host, replica, directory)
+            store.quota = quota  # The memory is the node's.
+            return replica, store
 
-        around = Surroundings(
+        around = Dependencies(
             cluster=identity.cluster,
             life=self.rng.getrandbits(63),
             host=host,
@@ -180,7 +180,7 @@ class Wiring:
         )
         sharding = Sharding(around, *home)
         membership.evacuate = sharding.balancer.evacuate
-        groups = sharding.atlas.local.values()
+        groups = sharding.routing.local.values()
 
         def used_bytes() -> int:
             return sum([estimate_bytes(local.replica.machine) for local in groups])

@@ -1,4 +1,6 @@
-"""What an operator may ask of the placement: the bodies of ``/v1/shards``, and whether they can be carried out."""
+"""An order is what an operator asks of the placement, as a body of ``/v1/shards``. The balancer checks here whether it
+can be carried out.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +10,7 @@ import msgspec
 
 from dkv.errors import BadRequest, MembershipRefused
 from dkv.placement.replicas import Shift
-from dkv.placement.reports import Picture
+from dkv.placement.reports import ClusterReport
 from dkv.placement.table import GROUPS_MAX, REPLICAS_MAX, Settings, Table
 from dkv.slots import HOME, SLOTS
 
@@ -58,7 +60,7 @@ def check(table: Table, order: MoveOrder) -> None:
         raise BadRequest(f"Every node has a replica of group {HOME}. Nothing was changed.")
 
 
-def shift_of(table: Table, picture: Picture, order: MoveOrder) -> Shift:
+def shift_of(table: Table, picture: ClusterReport, order: MoveOrder) -> Shift:
     """Of a replica or a leadership. Raises ``BadRequest`` or ``MembershipRefused``."""
     group, placement = order.group, table.groups[order.group]
     name = order.leader or order.target
@@ -77,7 +79,7 @@ def shift_of(table: Table, picture: Picture, order: MoveOrder) -> Shift:
     raise MembershipRefused(f"{why}. Nothing was changed; dkv shards shows where the replicas are.")
 
 
-def _member(picture: Picture, name: str) -> str:
+def _member(picture: ClusterReport, name: str) -> str:
     for node in picture.members:
         if node.partition(".")[0] == name:
             return node

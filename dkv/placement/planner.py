@@ -1,7 +1,7 @@
-"""From the table and a picture of the cluster to the next table.
+"""The planner makes the next table from the present one and the nodes' reports. The balancer at home's leader calls it.
 
-Laws: one move of slots at a time, and one change of replicas in each group. A node stays in the table until its group's
-leader, knowing of the change, has reported committed voters without it.
+Invariants: one move of slots at a time, and one change of replicas in each group. A node stays in the table until its
+group's leader, knowing of the change, has reported committed voters without it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from dkv.placement import replicas
 from dkv.placement import slots as shares
 from dkv.placement.replicas import Shift
-from dkv.placement.reports import Picture
+from dkv.placement.reports import ClusterReport
 from dkv.placement.table import Decision, Move, Placement, Table
 from dkv.slots import HOME
 
@@ -29,7 +29,7 @@ class Plan(NamedTuple):
 
 
 def plan(
-    table: Table, picture: Picture, *, minds_load: bool = False, moves: bool = True, hands_over: bool = True
+    table: Table, picture: ClusterReport, *, minds_load: bool = False, moves: bool = True, hands_over: bool = True
 ) -> Plan:
     """The flags say whether it is time to look for hot slots, and whether slots and leaderships may move now."""
     was_moving = table.move is not None or not moves  # Between two moves, deletions of prefixes get their turn.
@@ -57,7 +57,7 @@ def _is_changing(table: Table) -> bool:
     return any(placement.is_changing for placement in table.groups.values())
 
 
-def _observe(table: Table, picture: Picture) -> Table:
+def _observe(table: Table, picture: ClusterReport) -> Table:
     groups = {group: _observed(table, group, picture) for group in table.groups}
     table, move = replace(table, groups=groups), table.move
     if move is None:
@@ -71,7 +71,7 @@ def _observe(table: Table, picture: Picture) -> Table:
     return replace(table, slots=tuple(slots), epochs=tuple(epochs), move=None if move.source in ended else move)
 
 
-def _observed(table: Table, group: int, picture: Picture) -> Placement:
+def _observed(table: Table, group: int, picture: ClusterReport) -> Placement:
     placement, report = table.groups[group], picture.groups.get(group)
     if report is None:
         return placement if placement.leader in picture.late else replace(placement, leader=None)
@@ -89,7 +89,7 @@ def _observed(table: Table, group: int, picture: Picture) -> Placement:
     return placement
 
 
-def _found(table: Table, picture: Picture) -> Table:
+def _found(table: Table, picture: ClusterReport) -> Table:
     wanted = table.settings.groups_for(len(picture.members))
     if len(table.groups) >= wanted or not (picture.able and picture.is_calm):
         return table
@@ -99,7 +99,7 @@ def _found(table: Table, picture: Picture) -> Table:
     return _noted(table, f"grow to {wanted} groups", "the cluster's settings say so", picture)
 
 
-def with_shift(table: Table, shift: Shift, picture: Picture) -> Table:
+def with_shift(table: Table, shift: Shift, picture: ClusterReport) -> Table:
     before = table.groups[shift.group]
     assert not before.is_changing, f"a second change of group {shift.group}"
     adding, removing = ((node,) if node else () for node in (shift.target, shift.source))
@@ -110,13 +110,13 @@ def with_shift(table: Table, shift: Shift, picture: Picture) -> Table:
     return _noted(table, f"{verb} a replica of group {shift.group}{_way(shift)}", shift.reason, picture)
 
 
-def with_handover(table: Table, shift: Shift, picture: Picture) -> Table:
+def with_handover(table: Table, shift: Shift, picture: ClusterReport) -> Table:
     after = replace(table.groups[shift.group], version=table.version + 1)
     table = replace(table, groups=table.groups | {shift.group: after})
     return _noted(table, f"move the leadership of group {shift.group}{_way(shift)}", shift.reason, picture)
 
 
-def with_move(table: Table, move: Move, picture: Picture) -> Table:
+def with_move(table: Table, move: Move, picture: ClusterReport) -> Table:
     assert table.move is None, f"move {move.epoch} while {table.move} goes on"
     what = f"slot {move.slots[0]}" if len(move.slots) == 1 else f"{len(move.slots)} slots"
     decision = f"move {what} from group {move.source} to group {move.target}"
@@ -128,6 +128,6 @@ def _way(shift: Shift) -> str:
     return "".join(f" {word} {node.partition('.')[0]}" for word, node in ends if node)
 
 
-def _noted(table: Table, decision: str, reason: str, picture: Picture) -> Table:
+def _noted(table: Table, decision: str, reason: str, picture: ClusterReport) -> Table:
     decisions = (*table.decisions, Decision(picture.wall_ms, decision, reason))
     return replace(table, decisions=decisions[-DECISIONS_MAX:], settled_for=())

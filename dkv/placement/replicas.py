@@ -1,4 +1,5 @@
-"""Which nodes should hold and lead which group: the next step towards an even cluster.
+"""These functions choose which nodes should hold and lead which group. The planner asks them for the next step towards
+an even cluster.
 
 Whoever has a replica keeps it, unless another node has two fewer. So a node that joins gets its share, and nothing else
 moves. Home is left alone here: every node votes in it, and its leader is whom Raft or an operator chose.
@@ -10,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from dkv.placement.reports import Picture
+from dkv.placement.reports import ClusterReport
 from dkv.placement.table import Table
 from dkv.slots import HOME
 
@@ -24,7 +25,7 @@ class Shift(NamedTuple):
     reason: str
 
 
-def founders(table: Table, picture: Picture) -> tuple[str, ...]:
+def founders(table: Table, picture: ClusterReport) -> tuple[str, ...]:
     """For a new group."""
     chosen: list[str] = []
     while len(chosen) < table.settings.replicas and (node := _newcomer(table, picture, chosen, chosen)):
@@ -32,7 +33,7 @@ def founders(table: Table, picture: Picture) -> tuple[str, ...]:
     return tuple(chosen)
 
 
-def repair(table: Table, picture: Picture, group: int) -> Shift | None:
+def repair(table: Table, picture: ClusterReport, group: int) -> Shift | None:
     """What a group needs to have the right number of living replicas."""
     replicas, wanted = table.groups[group].replicas, table.settings.replicas
     for node in replicas:
@@ -50,7 +51,7 @@ def repair(table: Table, picture: Picture, group: int) -> Shift | None:
     return None if heir is None else Shift(group, None, heir, reason)
 
 
-def spread(table: Table, picture: Picture) -> Shift | None:
+def spread(table: Table, picture: ClusterReport) -> Shift | None:
     """A replica that would be better off elsewhere: in another zone first, then at an emptier node."""
     shifts: list[Shift] = []
     for group in sorted(table.groups.keys() - {HOME}, key=lambda each: (table.groups[each].version, each)):
@@ -74,7 +75,7 @@ def spread(table: Table, picture: Picture) -> Shift | None:
     return _evening(picture.able, _replica_counts(table).__getitem__, shifts) or _for_leading(table, picture, shifts)
 
 
-def _for_leading(table: Table, picture: Picture, shifts: Sequence[Shift]) -> Shift | None:
+def _for_leading(table: Table, picture: ClusterReport, shifts: Sequence[Shift]) -> Shift | None:
     """Where no handovers can even the leaderships out, a node that leads too little needs a replica of another group.
     It takes that from a node with more, so the replicas stay even."""
     led, held = Counter(report.leader for report in picture.groups.values()), _replica_counts(table)
@@ -87,7 +88,7 @@ def _for_leading(table: Table, picture: Picture, shifts: Sequence[Shift]) -> Shi
     return None
 
 
-def handover(table: Table, picture: Picture) -> Shift | None:
+def handover(table: Table, picture: ClusterReport) -> Shift | None:
     """A leadership that should go to another node."""
     led = Counter(report.leader for report in picture.groups.values())
     shifts: list[Shift] = []
@@ -120,11 +121,11 @@ def _replica_counts(table: Table) -> Counter[str]:
     return Counter(node for group, each in table.groups.items() if group != HOME for node in each.replicas)
 
 
-def _crowd(picture: Picture, node: str, others: Iterable[str]) -> int:
+def _crowd(picture: ClusterReport, node: str, others: Iterable[str]) -> int:
     return sum(picture.zone(other) == picture.zone(node) for other in others)
 
 
-def _newcomer(table: Table, picture: Picture, staying: Sequence[str], taken: Sequence[str]) -> str | None:
+def _newcomer(table: Table, picture: ClusterReport, staying: Sequence[str], taken: Sequence[str]) -> str | None:
     held = _replica_counts(table)
     free = [node for node in picture.able if node not in taken]
     return min(free, key=lambda node: (_crowd(picture, node, staying), held[node], node), default=None)

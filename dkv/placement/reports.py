@@ -1,4 +1,6 @@
-"""What the nodes report of themselves and of the groups that they lead, and what home's leader makes of it."""
+"""A report says how a node and the groups that it leads stand. The balancer collects the reports into a
+``ClusterReport`` for the planner.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +42,7 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Picture:
+class ClusterReport:
     """``members`` are home's voters. Of them, the ``able`` can be given replicas and leaderships, the ``failed`` have
     been silent for too long, and the ``leaving`` are to be removed."""
 
@@ -99,12 +101,14 @@ class Roll:
     def drain(self, node: str, now: float) -> None:
         self._leaving_until[node] = now + DRAIN_S
 
-    def picture(self, members: Sequence[str], reports: Mapping[str, NodeReport], now: float, wall_ms: int) -> Picture:
+    def picture(
+        self, members: Sequence[str], reports: Mapping[str, NodeReport], now: float, wall_ms: int
+    ) -> ClusterReport:
         known = self._heard | {node: (now, report) for node, report in reports.items()}
         self._heard = {node: known.get(node, (now, None)) for node in sorted(members)}
         self._leaving_until = leaving = {node: until for node, until in self._leaving_until.items() if until > now}
         fit = [node for node, (at, report) in self._heard.items() if report and report.is_fit and now - at < SILENT_S]
-        return Picture(
+        return ClusterReport(
             members=tuple(self._heard),
             able=[node for node in fit if node not in leaving],
             late=[node for node in fit if node not in reports],

@@ -1,11 +1,13 @@
-"""Which slots should go to which group: equal numbers first, then equal load."""
+"""These functions choose which slots should go to which group: equal numbers first, then equal load. The planner calls
+them.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Final
 
-from dkv.placement.reports import Picture
+from dkv.placement.reports import ClusterReport
 from dkv.placement.table import Move, Table
 from dkv.slots import SLOTS
 
@@ -24,7 +26,7 @@ CHANCE_RATE: Final = 3.0
 more than others is always hot, and must not trade slots that only chance has made differ."""
 
 
-def move_of(table: Table, picture: Picture, slots: Sequence[int], target: int, reason: str) -> Move:
+def move_of(table: Table, picture: ClusterReport, slots: Sequence[int], target: int, reason: str) -> Move:
     """The next move: the first of ``slots``, and as many more of the same group as go together."""
     source = table.slots[slots[0]]
     keys = picture.groups[source].keys if source in picture.groups else 0
@@ -33,7 +35,7 @@ def move_of(table: Table, picture: Picture, slots: Sequence[int], target: int, r
     return Move(max(table.epochs) + 1, tuple(sorted(together)), source, target, reason)
 
 
-def even(table: Table, picture: Picture) -> Move | None:
+def even(table: Table, picture: ClusterReport) -> Move | None:
     """From the fullest group to the emptiest, no more than makes one of them right."""
     groups = sorted(table.groups, key=lambda group: (-table.slots.count(group), group))
     share, extra = divmod(SLOTS, len(groups))
@@ -48,7 +50,7 @@ def even(table: Table, picture: Picture) -> Move | None:
     return move_of(table, picture, owned[: min(surplus[source], -surplus[target])], target, "slots are evened out")
 
 
-def cool(table: Table, picture: Picture) -> Move | None:
+def cool(table: Table, picture: ClusterReport) -> Move | None:
     """Warm slots of a hot leader go to the coldest one; ``even`` then gives cold ones back."""
     load, leaders = picture.load, {group: picture.groups[group].leader for group in sorted(table.groups)}
     if sum(load) < HOT_RATE_MIN:

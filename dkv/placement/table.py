@@ -1,4 +1,6 @@
-"""The table of a sharded cluster: slot → group → nodes. It is one system row of home, which home's leader writes."""
+"""The table of a sharded cluster maps slots to groups, and groups to nodes. It is one system row of home, which the
+balancer writes and every node routes by.
+"""
 
 from __future__ import annotations
 

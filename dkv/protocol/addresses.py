@@ -1,4 +1,6 @@
-"""``host:port``, the only way in which dkv writes down where something listens; and the origins of web pages."""
+"""Addresses as ``host:port``, names in ``Host``, and the origins of web pages. Settings, links and the HTTP server
+parse them here.
+"""
 
 from __future__ import annotations
 

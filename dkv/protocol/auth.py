@@ -1,4 +1,4 @@
-"""Who may do what: tokens and their rights. Pure.
+"""Access tokens and their rights. Nodes check requests by them, and clients read and make tokens. Pure.
 
 The cluster keeps only the SHA-256 of a token. Tokens are drawn at random, so a slow hash would add nothing.
 """

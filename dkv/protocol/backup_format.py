@@ -1,4 +1,4 @@
-"""The bytes of a backup, which nodes write and clients check. Pure.
+"""The format of a backup, which nodes write and clients check. Pure.
 
     "dkv-back" | format:u32 | length:u32 | CRC-32 of these 16 bytes | manifest (JSON) | ...
     format 1:  ... checkpoint | SHA-256 of all before

@@ -1,4 +1,4 @@
-"""How fresh a read must be: the names that users type, and their order."""
+"""A read level says how fresh a read must be. These are the names that users type, in their order of strength."""
 
 from __future__ import annotations
 

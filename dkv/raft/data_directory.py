@@ -1,7 +1,7 @@
 """The node's data directory: one process at a time, and what a failed write means.
 
-Law: a full disk is a state to live with (``DiskFull``: nothing happened, try again later), and so is a lack of file
-descriptors; any other failure of a write or an fsync leaves unknown bytes on the disk and ends the process
+Invariant: a full disk is a state to live with (``DiskFull``: nothing happened, try again later), and so is a lack of
+file descriptors; any other failure of a write or an fsync leaves unknown bytes on the disk and ends the process
 (``FatalError``).
 """
 

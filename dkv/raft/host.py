@@ -1,10 +1,10 @@
 """The turn: everything that Raft does on this node, for those of its groups that have work, in one order.
 
 deliver what came in → take what the sources hold → tick → send what promises nothing → *one* commit → send the rest →
-settle → again if need be. Law: no promise leaves before the commit returned; a leader's appends promise nothing, so all
-disks write at once. Turns are driven by events (``wake``) and by the replicas' own timers; at most one is scheduled, so
-frames and proposals that arrive before it share it, and its fsync. A full disk *stalls* the node: nothing is sent or
-answered until the very same commit succeeds. A broken invariant ends it.
+settle → again if need be. Invariant: no promise leaves before the commit returned; a leader's appends promise nothing,
+so all disks write at once. Turns are driven by events (``wake``) and by the replicas' own timers; at most one is
+scheduled, so frames and proposals that arrive before it share it, and its fsync. A full disk *stalls* the node: nothing
+is sent or answered until the very same commit succeeds. A broken invariant ends it.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Durable(Disk, Protocol):
 
 
 class Source(Protocol):
-    """Who brings a group's proposals and reads (the router)."""
+    """Who brings a group's proposals and reads (the store)."""
 
     def hand_over(self, replica: Replica[Any]) -> None:
         """Propose and read what was collected since the last turn."""

@@ -18,7 +18,7 @@ from dkv.raft.options import Options
 from dkv.raft.outbox import Outbox
 from dkv.raft.pysyncobj_engine import FAIL_REASON
 from dkv.raft.status import PeerProgress
-from dkv.raft.thrifty_quorum import Thrift
+from dkv.raft.thrifty_quorum import ThriftyQuorum
 from dkv.runtime.clock import Clock
 
 EARLY_SHARE: Final = 0.3
@@ -43,7 +43,7 @@ class Leader:
         self._log, self._library, self._guard, self._learners = log, library, guard, learners
         self._outbox, self._clock, self._up = outbox, clock, up
         self._early_s = options.heartbeat_s * EARLY_SHARE
-        self._thrift = Thrift(options)
+        self._thrifty_quorum = ThriftyQuorum(options)
         self._patient: list[NodeId] = []
         self._term_start = 0
         self._sent_index = self._told_commit_index = 0
@@ -61,7 +61,7 @@ class Leader:
         self._term_start = self._sent_index = self._log.last_index + 1
         self._outbox.forget_sent()
         self._patient = []
-        self._thrift.addressed(self._clock.now(), everybody=True)
+        self._thrifty_quorum.addressed(self._clock.now(), everybody=True)
         self._replied_at = dict.fromkeys(self._log.voters, self._clock.now())
 
     def replicate(self, now: float, *, hurries: bool) -> None:
@@ -71,43 +71,43 @@ class Leader:
         ``hurries`` leaves nobody out.
         """
         last_index, commit_index = self._log.last_index, self._library.commit_index
-        thrift = self._thrift
+        thrifty_quorum = self._thrifty_quorum
         if hurries:
             self._hurry_all()
         spared: list[NodeId] = []
         if last_index != self._sent_index:
-            needed = thrift.begin(self._log.voters, now)
+            needed = thrifty_quorum.begin(self._log.voters, now)
             if needed is not None:
                 spared = [node for node in self._patient if node not in needed]
-        elif now < thrift.due and now < self._library.heartbeat_due - self._early_s:
+        elif now < thrifty_quorum.due and now < self._library.heartbeat_due - self._early_s:
             if not self.owes_news and commit_index == self._told_commit_index:
                 return
-            if thrift.is_busy:
+            if thrifty_quorum.is_busy:
                 spared = self._patient
             if spared and len(spared) == len(self._log.voters) - 1:  # Nobody waits for the news.
-                thrift.addressed(now, everybody=False)
+                thrifty_quorum.addressed(now, everybody=False)
                 self.owes_news = False
                 return
             if not self.owes_news:
                 self.owes_news = True
                 return
         self._sent_index, self._told_commit_index, self.owes_news = last_index, commit_index, False
-        thrift.addressed(now, everybody=not spared)
+        thrifty_quorum.addressed(now, everybody=not spared)
         self._library.replicate(spared)
 
     def next_timer(self) -> float:
         """For the next heartbeat, or for those who were left out."""
-        return min(self._library.heartbeat_due, self._thrift.due)
+        return min(self._library.heartbeat_due, self._thrifty_quorum.due)
 
     def hurry(self, node: NodeId) -> None:
         """Somebody waits at ``node``: it gets what it lacks with this turn."""
         if node in self._patient:
             self._patient.remove(node)
-            self.owes_news = self.owes_news or (self._thrift.is_owing and self._library.is_leader)
+            self.owes_news = self.owes_news or (self._thrifty_quorum.is_owing and self._library.is_leader)
 
     def lost(self, node: NodeId) -> None:
         """Our link to ``node`` is gone, so the others may be needed."""
-        self._thrift.lost(node)
+        self._thrifty_quorum.lost(node)
         self._hurry_all()
 
     def _hurry_all(self) -> None:
@@ -131,7 +131,7 @@ class Leader:
         if reply.success:
             self._outbox.confirmed(sender, reply.next_index - 1)
         if reply.success and reply.next_index > self._library.commit_index + 1:
-            self._thrift.answered(sender)
+            self._thrifty_quorum.answered(sender)
         if self._outbox.replied(sender, lost=reply.reset):
             self._library.connected(sender, learner=sender in self._learners)
         if reply.success and reply.next_index > self._log.last_index:

@@ -44,7 +44,7 @@ class AppendEntries(_Message, frozen=True, tag=1):
 class AppendReply(_Message, frozen=True, tag=2):
     """``success``: the log equals the leader's before ``next_index``. ``reset``: send from ``next_index`` on.
 
-    ``patient``: nobody reads or watches at this replica, so it may be left out of rounds (``thrift``).
+    ``patient``: nobody reads or watches at this replica, so it may be left out of rounds (``thrifty_quorum``).
     """
 
     next_index: Number

@@ -252,7 +252,7 @@ def _configuration(
         raftMaxTimeout=2 * NEVER_S,
         connectionTimeout=2 * NEVER_S,
         commandsWaitLeader=False,
-        commandsQueueSize=0,  # unbounded: the router bounds what is pending
+        commandsQueueSize=0,  # unbounded: the store bounds what is pending
         logCompactionMinEntries=2**62,
         logCompactionMinTime=NEVER_S,
         dynamicMembershipChange=True,

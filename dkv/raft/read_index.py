@@ -16,7 +16,7 @@ from dkv.raft.contracts import NodeId, Ticket
 from dkv.raft.election import is_majority
 from dkv.raft.messages import Message, ReadIndexReply, ReadIndexRequest, ReadProbe
 from dkv.raft.options import Options
-from dkv.raft.thrifty_quorum import Thrift
+from dkv.raft.thrifty_quorum import ThriftyQuorum
 from dkv.runtime.clock import NEVER
 
 # ReadIndex: who waits for which index, confirmed by whom (Raft §8, thesis §6.4).
@@ -175,7 +175,7 @@ class Readers:
         self._rounds: ReadRounds[Ticket | RemoteReader] = ReadRounds(me)
         self._remote: RemoteReads[Ticket] = RemoteReads(first_ticket)
         self._awaiting: list[tuple[int, int, Ticket]] = []
-        self._thrift = Thrift(options)
+        self._thrifty_quorum = ThriftyQuorum(options)
         self._sequence = 0
         self._leader: NodeId | None = None
 
@@ -193,12 +193,12 @@ class Readers:
     def confirmed(self, node: NodeId, number: int) -> None:
         """A voter stands by our term."""
         if self._rounds.awaits(number):
-            self._thrift.answered(node)
+            self._thrifty_quorum.answered(node)
         self._rounds.confirm(node, number)
 
     def next_timer(self) -> float:
         """When the round under way goes to those who were left out of it."""
-        return NEVER if self._rounds.idle else self._thrift.due
+        return NEVER if self._rounds.idle else self._thrifty_quorum.due
 
     def is_late(self, number: int) -> bool:
         """Whether this round has had its majority already."""
@@ -222,11 +222,11 @@ class Readers:
         needed: list[NodeId] | None = None
         number = self._rounds.next_round(commit_index, now)
         if number is not None:
-            needed = self._thrift.begin(voters, now)
+            needed = self._thrifty_quorum.begin(voters, now)
         else:
-            number = self._rounds.resend(now, 0.0 if now >= self._thrift.due else 2 * self._options.heartbeat_s)
+            number = self._rounds.resend(now, 0.0 if now >= self._thrifty_quorum.due else 2 * self._options.heartbeat_s)
         if number is not None:
-            self._thrift.addressed(now, everybody=needed is None)
+            self._thrifty_quorum.addressed(now, everybody=needed is None)
             for voter in [voter for voter in voters if voter != me] if needed is None else needed:
                 self._send(voter, ReadProbe(term, number))
             self._serve(term, voters)  # a lone voter is its own majority

@@ -2,8 +2,8 @@
 
 Driven from outside and deterministic: messages, proposals and link events in; after ``tick`` and the caller's durable
 commit, messages and completed tickets out. It has no thread, socket or clock of its own, so the simulator runs this
-very class. Law: nothing that ``tick`` or ``receive`` produced leaves before the commit (``take_messages``, ``settle``),
-but for what promises nothing (``take_early_messages``).
+very class. Invariant: nothing that ``tick`` or ``receive`` produced leaves before the commit (``take_messages``,
+``settle``), but for what promises nothing (``take_early_messages``).
 """
 
 from __future__ import annotations

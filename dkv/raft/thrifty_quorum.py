@@ -1,11 +1,11 @@
-"""Whom a busy leader leaves out of a round. Pure.
+"""A thrifty quorum leaves the slower followers out of a busy leader's rounds. The leader asks it whom to address. Pure.
 
 A commit or a read needs a majority, and a round costs each follower far more than the commands in it. So a leader that
 makes round after round addresses only those who completed the last ones, and everybody once every ``spare_s``. Paxos
 calls that being thrifty. To the others it looks like a link with that delay, so no promise rests on this file.
 
-Law: who was left out is addressed by ``due``. A follower that stalls therefore holds a round up once, for ``spare_s``
-at most, and whoever answers in its place takes its place.
+Invariant: who was left out is addressed by ``due``. A follower that stalls therefore holds a round up once, for
+``spare_s`` at most, and whoever answers in its place takes its place.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ RIDING_SHARE: Final = 0.75
 """A round this far into ``spare_s`` goes to everybody, which saves the others a round of their own."""
 
 
-class Thrift:
+class ThriftyQuorum:
     """For one kind of round: appends, or read probes."""
 
     def __init__(self, options: Options) -> None:

@@ -1,7 +1,7 @@
 """Those who wait for an outcome: a ``Ticket`` in front of another, which adds a deadline.
 
 Strategy: a timer per request costs more than the request's own bookkeeping, so one sweep every ``SWEEP_S``
-looks at all who wait. Law: a deadline that passes before the operation was handed to the log means "not applied";
+looks at all who wait. Invariant: a deadline that passes before the operation was handed to the log means "not applied";
 after that, "unknown". Whoever waits hears once.
 """
 

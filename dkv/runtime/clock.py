@@ -1,4 +1,5 @@
-"""Time as an argument: kernels take ``now``; shells take a ``Clock``."""
+"""``Clock`` is the source of time for code that does input and output. Pure code takes ``now`` as an argument
+instead."""
 
 import time
 from typing import Final, Protocol

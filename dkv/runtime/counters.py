@@ -1,4 +1,4 @@
-"""What is counted with each request, in plain numbers. ``dkv.runtime.metrics`` shows them to Prometheus."""
+"""The counters and histograms that each request updates, as plain numbers. ``metrics`` shows them to Prometheus."""
 
 from __future__ import annotations
 

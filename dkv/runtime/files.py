@@ -1,8 +1,9 @@
-"""The file operations that durability rests on, as one seam.
+"""``Files`` is the protocol of the file operations that durability rests on. The log, the checkpoints and the small
+files of a node are written through it.
 
 ``OS_FILES`` calls the operating system; ``dkv.faults.disk`` stands in its place where a disk is to lose power,
-fill up or fail. Law: bytes are durable after ``sync``, names (new, renamed) after ``fsync_directory``, and nothing
-else is.
+fill up or fail. Invariant: bytes are durable after ``sync``, names (new, renamed) after ``fsync_directory``, and
+nothing else is.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""How much memory this process may have, and sizes as people write and read them."""
+"""These functions tell how much memory this process may have, and parse and print sizes. The settings and the store's
+quota use them.
+"""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 Strategy: what happens is counted in plain numbers (0.5 µs an observation; the library's own histogram and counter with
 their locks cost 3 µs a request), what *is* (term, indices, pending proposals) is asked for as one ``Figures``; both are
 turned into the library's families only when somebody scrapes.
-Law: one thread observes a ``Distribution``. About 20 of them in all: each is 17 lines of every scrape.
+Invariant: one thread observes a ``Distribution``. About 20 of them in all: each is 17 lines of every scrape.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""TLS between a socket's transport and a protocol, on OpenSSL's memory buffers.
+"""``TlsLayer`` puts TLS between a socket's transport and a protocol, on OpenSSL's memory buffers. The HTTP server and
+the links between nodes use it.
 
 The event loop has such a layer too. A node needs four things that it lacks: one port for TLS and plain connections, a
 reason for each failed handshake at both ends, the newest certificate for each connection, and a bound on the handshakes
@@ -51,8 +52,8 @@ class NoTls(TlsRefused):
 
 
 class Buffers:
-    """OpenSSL's way in and out. Law: a connection leaves both empty before it calls anything but OpenSSL, so that any
-    number of connections in one thread may share them."""
+    """OpenSSL's way in and out. Invariant: a connection leaves both empty before it calls anything but OpenSSL, so that
+    any number of connections in one thread may share them."""
 
     def __init__(self) -> None:
         self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()

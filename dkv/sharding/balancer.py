@@ -1,6 +1,7 @@
-"""The hands of ``dkv.placement.planner``: home's leader asks the nodes how they are, and writes the next table.
+"""The balancer runs at home's leader. It collects the nodes' reports, asks ``dkv.placement.planner`` for the next
+table, and writes that table.
 
-Law: the table is written on the condition that it is still the one that the decision was made from.
+Invariant: the table is written on the condition that it is still the one that the decision was made from.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ from dkv.placement import slots as shares
 from dkv.placement import table as tables
 from dkv.placement.orders import MoveOrder, SettingsOrder
 from dkv.placement.replicas import Shift
-from dkv.placement.reports import NodeReport, Picture, Roll
+from dkv.placement.reports import ClusterReport, NodeReport, Roll
 from dkv.placement.table import Table
 from dkv.raft.contracts import NodeId
 from dkv.sharding.reconciler import STEP_S, HandOver, Report
-from dkv.sharding.routing import Atlas
+from dkv.sharding.routing import Routing
 from dkv.sharding.tasks import Bell, outcomes, successes
 
 LOOK_S, BUSY_LOOK_S = 0.5, 0.05
@@ -47,9 +48,9 @@ log = logging.getLogger(__name__)
 class Balancer:
     """``run`` it on every node; only that of home's leader does anything."""
 
-    def __init__(self, atlas: Atlas, enable: Enable, wall_ms: Callable[[], int], failed_after_s: float) -> None:
-        self._atlas, self._enable, self._wall_ms, self._failed_after_s = atlas, enable, wall_ms, failed_after_s
-        self._clock, self._home = atlas.clock, atlas.home
+    def __init__(self, routing: Routing, enable: Enable, wall_ms: Callable[[], int], failed_after_s: float) -> None:
+        self._routing, self._enable, self._wall_ms, self._failed_after_s = routing, enable, wall_ms, failed_after_s
+        self._clock, self._home = routing.clock, routing.home
         self._bell, self._editing = Bell(), asyncio.Lock()
         self._roll, self._term = Roll(failed_after_s), 0
         self._busy_until = self._hand_over_at = float("-inf")
@@ -70,24 +71,24 @@ class Balancer:
             await asyncio.sleep(BUSY_LOOK_S)
             if not self._home.replica.is_leader:  # The bell rings when that changes.
                 await self._bell.wait(BUSY_S)
-            elif self._atlas.table.settled_for or self._clock.now() > self._busy_until:
+            elif self._routing.table.settled_for or self._clock.now() > self._busy_until:
                 await self._bell.wait(LOOK_S)
 
     async def reports(self) -> dict[NodeId, NodeReport]:
         """Of the members that answer in time."""
-        ask, deadline = self._atlas.calls.ask, self._clock.now() + REPORT_S
+        ask, deadline = self._routing.rpc.ask, self._clock.now() + REPORT_S
         return successes(
             await outcomes({node: ask(node, Report(), NodeReport, deadline) for node in self._home.replica.voters})
         )
 
     def _current_roll(self) -> Roll:
         """Raises ``NotLeader`` or ``NoLeader``."""
-        term = self._atlas.led(self._home.id).replica.term
+        term = self._routing.led(self._home.id).replica.term
         if term != self._term:
             self._roll, self._term = Roll(self._failed_after_s), term
         return self._roll
 
-    async def _picture(self) -> Picture:
+    async def _picture(self) -> ClusterReport:
         reports = await self.reports()
         return self._current_roll().picture(self._home.replica.voters, reports, self._clock.now(), self._wall_ms())
 
@@ -98,7 +99,7 @@ class Balancer:
             if minds_load := now >= self._load_at:
                 self._load_at = now + LOAD_LOOK_S
             plan = planner.plan(
-                self._atlas.table,
+                self._routing.table,
                 picture,
                 minds_load=minds_load,
                 moves=not self._slot_orders,
@@ -112,16 +113,16 @@ class Balancer:
 
     async def _hand_over(self, shift: Shift, deadline: float) -> None:
         assert shift.target is not None, "a leadership goes to somebody"
-        await self._atlas.ask(HandOver(shift.group, shift.target), type(None), deadline)
+        await self._routing.ask(HandOver(shift.group, shift.target), type(None), deadline)
 
     async def _write(self, table: Table, deadline: float) -> None:
-        before = self._atlas.table
+        before = self._routing.table
         if table == before:
             return
-        (result,) = await self._home.router.write([self._row(table)], deadline=deadline)
+        (result,) = await self._home.store.write([self._row(table)], deadline=deadline)
         if result.code is not Code.OK:
             raise LeadershipLost("The table was changed meanwhile. Try again.", outcome=Outcome.NOT_APPLIED)
-        self._atlas.follow()
+        self._routing.follow()
         self.wake()
         for each in table.decisions:
             if each not in before.decisions:
@@ -129,16 +130,16 @@ class Balancer:
 
     def _row(self, table: Table) -> Command:
         value = tables.encode(replace(table, version=table.version + 1))
-        return Command(Op.SET, tables.KEY, value, cas=self._atlas.table_revision)
+        return Command(Op.SET, tables.KEY, value, cas=self._routing.table_revision)
 
     # ---- what others ask for
 
     async def configure(self, order: SettingsOrder, deadline: float) -> None:
         """A cluster of one group is sharded by this."""
-        replica = self._atlas.led(self._home.id).replica
-        await self._atlas.confirm(deadline)
+        replica = self._routing.led(self._home.id).replica
+        await self._routing.confirm(deadline)
         async with self._editing:
-            table = self._atlas.table if self._atlas.table.version else tables.unsharded(replica.voters, replica.me)
+            table = self._routing.table if self._routing.table.version else tables.unsharded(replica.voters, replica.me)
             settings = orders.settings_after(table, order)
             if settings == table.settings:
                 return
@@ -147,42 +148,45 @@ class Balancer:
                 await self._write(table, deadline)
             else:
                 await self._enable([self._row(table), entries.command_of(entries.Begin())], deadline)
-                self._atlas.follow()
+                self._routing.follow()
 
     async def move(self, order: MoveOrder, deadline: float) -> None:
         """Returns when it is done."""
-        atlas, group = self._atlas, order.group
+        routing, group = self._routing, order.group
         self._current_roll()
-        await atlas.confirm(deadline)
-        orders.check(atlas.table, order)
+        await routing.confirm(deadline)
+        orders.check(routing.table, order)
         if order.slots:
             await self._move_slots(sorted(set(order.slots)), group, deadline)
             return
         picture = await self._picture()
         async with self._editing:
-            shift = orders.shift_of(atlas.table, picture, order)
+            shift = orders.shift_of(routing.table, picture, order)
             edit = planner.with_handover if order.leader else planner.with_shift
-            await self._write(edit(atlas.table, shift, picture), deadline)
+            await self._write(edit(routing.table, shift, picture), deadline)
         if order.leader:
             await self._hand_over(shift, deadline)
             return
-        await self._until(lambda: shift.target not in atlas.table.groups[group].adding, "The replica", deadline)
-        if shift.target not in atlas.table.groups[group].hosts or shift.source in atlas.table.groups[group].replicas:
+        await self._until(lambda: shift.target not in routing.table.groups[group].adding, "The replica", deadline)
+        if (
+            shift.target not in routing.table.groups[group].hosts
+            or shift.source in routing.table.groups[group].replicas
+        ):
             raise MembershipRefused(f"The replica has not stayed at {order.target}; dkv shards says why.")
 
     async def _move_slots(self, slots: list[int], group: int, deadline: float) -> None:
-        atlas = self._atlas
+        routing = self._routing
         self._slot_orders += 1
         try:
             while True:
-                await self._until(lambda: atlas.table.move is None, "A slot", deadline)
-                if not (slots := [slot for slot in slots if atlas.table.slots[slot] != group]):
+                await self._until(lambda: routing.table.move is None, "A slot", deadline)
+                if not (slots := [slot for slot in slots if routing.table.slots[slot] != group]):
                     return
                 picture = await self._picture()
                 async with self._editing:
-                    if atlas.table.move is None and atlas.table.slots[slots[0]] != group:
-                        move = shares.move_of(atlas.table, picture, slots, group, orders.BY_HAND)
-                        await self._write(planner.with_move(atlas.table, move, picture), deadline)
+                    if routing.table.move is None and routing.table.slots[slots[0]] != group:
+                        move = shares.move_of(routing.table, picture, slots, group, orders.BY_HAND)
+                        await self._write(planner.with_move(routing.table, move, picture), deadline)
         finally:
             self._slot_orders -= 1
 
@@ -191,10 +195,10 @@ class Balancer:
 
         def is_empty() -> bool:
             self._current_roll().drain(node, self._clock.now())
-            others = [each for group, each in self._atlas.table.groups.items() if group != self._home.id]
+            others = [each for group, each in self._routing.table.groups.items() if group != self._home.id]
             return not self._editing.locked() and all(node not in each.hosts for each in others)
 
-        if self._atlas.table.version:
+        if self._routing.table.version:
             self.wake()
             await self._until(is_empty, f"A replica of {name_in(node)}", deadline)
 

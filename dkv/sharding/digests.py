@@ -17,7 +17,7 @@ from dkv.directory import name_in
 from dkv.kv import features
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import Damaged, GroupId, NodeId
-from dkv.sharding.routing import Atlas
+from dkv.sharding.routing import Routing
 from dkv.sharding.rpc import Request
 from dkv.sharding.tasks import outcomes, successes
 
@@ -67,17 +67,17 @@ def marks_of(machine: KeyValue) -> dict[int, str]:
 class Comparer:
     """One node's part in it. ``compared``: how many digests of other replicas it has held against its own."""
 
-    def __init__(self, atlas: Atlas, interval_s: float) -> None:
-        self._atlas, self._interval_s = atlas, interval_s
+    def __init__(self, routing: Routing, interval_s: float) -> None:
+        self._routing, self._interval_s = routing, interval_s
         self.compared = 0
         self._dissenting: dict[GroupId, frozenset[NodeId]] = {}
-        atlas.calls.serve(Digests, self._answer)
+        routing.rpc.serve(Digests, self._answer)
 
     def dissenters(self) -> dict[GroupId, list[str]]:
         """By name, the voters that differed the last time that they could be compared."""
         found = {
             group: [name_in(node) for node in local.replica.voters if node in self._dissenting.get(group, ())]
-            for group, local in self._atlas.local.items()
+            for group, local in self._routing.local.items()
         }
         return {group: names for group, names in sorted(found.items()) if names}
 
@@ -85,17 +85,17 @@ class Comparer:
         """For ever. Raises ``Damaged``."""
         while True:
             await asyncio.sleep(self._interval_s)
-            if self._atlas.home.replica.machine.feature_level >= features.JOURNAL:
+            if self._routing.home.replica.machine.feature_level >= features.JOURNAL:
                 await self._compare_all()
 
     async def _compare_all(self) -> None:
-        atlas, before = self._atlas, self._marks()
-        voters = {node for local in atlas.local.values() for node in local.replica.voters} - {atlas.me}
-        deadline, answer = atlas.clock.now() + ASK_S, dict[GroupId, dict[int, str]]
-        told = successes(await outcomes({node: atlas.calls.ask(node, Digests(), answer, deadline) for node in voters}))
+        routing, before = self._routing, self._marks()
+        voters = {node for local in routing.local.values() for node in local.replica.voters} - {routing.me}
+        deadline, answer = routing.clock.now() + ASK_S, dict[GroupId, dict[int, str]]
+        told = successes(await outcomes({node: routing.rpc.ask(node, Digests(), answer, deadline) for node in voters}))
         for group, marks in self._marks().items():
             others = {node: groups.get(group, {}) for node, groups in told.items()}
-            self._judge(group, compare(before.get(group, {}) | marks, others, atlas.local[group].replica.voters))
+            self._judge(group, compare(before.get(group, {}) | marks, others, routing.local[group].replica.voters))
 
     def _judge(self, group: GroupId, found: Comparison) -> None:
         self.compared += len(found.agreeing) + len(found.dissenting)
@@ -109,7 +109,7 @@ class Comparer:
         self._dissenting[group] = (known - found.agreeing) | found.dissenting
 
     def _marks(self) -> dict[GroupId, dict[int, str]]:
-        return {group: marks_of(local.replica.machine) for group, local in self._atlas.local.items()}
+        return {group: marks_of(local.replica.machine) for group, local in self._routing.local.items()}
 
     async def _answer(self, request: Digests, deadline: float) -> dict[GroupId, dict[int, str]]:
         return self._marks()

@@ -1,4 +1,4 @@
-"""How many keys of each slot this node reads and writes in a second."""
+"""``Load`` counts how many keys of each slot this node reads and writes in a second, for its report to the balancer."""
 
 from __future__ import annotations
 

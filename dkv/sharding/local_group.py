@@ -1,7 +1,8 @@
-"""A group of which this node has a replica, and the line in which requests wait there for their keys.
+"""A ``LocalGroup`` is a group of which this node has a replica, with the queue in which requests wait there for their
+keys. Writes and reads join that queue before they go to the group's store.
 
-The line is for fairness alone: what is allowed is decided by the state (``dkv.kv.sharded.state``). Without it, a stream of
-small transactions would keep a scan, a freeze or a single write waiting for ever.
+The queue is for fairness alone: what is allowed is decided by the state (``dkv.kv.sharded.state``). Without it, a
+stream of small transactions would keep a scan, a freeze or a single write waiting for ever.
 """
 
 from __future__ import annotations
@@ -13,13 +14,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dkv.errors import Busy, DkvError
-from dkv.kv.sharded.entries import Holding, Phase
-from dkv.kv.sharded.key_sets import Footprint
+from dkv.kv.sharded.entries import Ownership, Phase
+from dkv.kv.sharded.key_sets import KeySet
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import Waiter, Waiters
 from dkv.slots import slot_of
-from dkv.store.group import Router
+from dkv.store.group import GroupStore
 from dkv.store.scans import HeldStates
 
 if TYPE_CHECKING:
@@ -27,14 +28,14 @@ if TYPE_CHECKING:
 
 LINE_MAX: Final = 1024
 """Requests in the line of one group: as many as a node takes from its clients."""
-_NOTHING: Final = Holding()
+_NOTHING: Final = Ownership()
 
 
 @dataclass(slots=True, eq=False)
 class Place:
     """``locks``: it takes its keys for longer than an entry."""
 
-    footprint: Footprint
+    key_set: KeySet
     locks: bool
     waiter: Waiter | None = None
 
@@ -42,8 +43,8 @@ class Place:
 class LocalGroup:
     """``held``: the states that it keeps for scans over several groups."""
 
-    def __init__(self, replica: Replica[KeyValue], router: Router, waiters: Waiters, held: HeldStates) -> None:
-        self.id, self.replica, self.router, self.held = replica.group, replica, router, held
+    def __init__(self, replica: Replica[KeyValue], store: GroupStore, waiters: Waiters, held: HeldStates) -> None:
+        self.id, self.replica, self.store, self.held = replica.group, replica, store, held
         self._waiters = waiters
         self._line: dict[Place, None] = {}
         self._is_due = False
@@ -51,17 +52,17 @@ class LocalGroup:
         self._bytes_before_moves = 0
 
     @property
-    def holding(self) -> Holding:
+    def ownership(self) -> Ownership:
         shard = self.replica.machine.shard
-        return _NOTHING if shard is None else shard.handoff.holding
+        return _NOTHING if shard is None else shard.migration.ownership
 
     @contextmanager
-    def in_line(self, footprint: Footprint, *, locks: bool = False) -> Iterator[Place]:
+    def in_line(self, key_set: KeySet, *, locks: bool = False) -> Iterator[Place]:
         """Raises ``Busy``."""
         if len(self._line) >= LINE_MAX:
             text = f"{LINE_MAX} requests wait for keys of group {self.id} already. Nothing was changed; try again."
             raise Busy(text, retry_after_s=0.1)
-        place = Place(footprint, locks)
+        place = Place(key_set, locks)
         self._line[place] = None
         try:
             yield place
@@ -81,18 +82,18 @@ class LocalGroup:
             await self._waiters.outcome(begin)
 
     def must_wait(self, place: Place) -> bool:
-        shard, footprint = self.replica.machine.shard, place.footprint
+        shard, key_set = self.replica.machine.shard, place.key_set
         if shard is None:
             return False
-        if shard.prepared.blocks(footprint):
+        if shard.prepared.blocks(key_set):
             return True
-        if self.holding.phase is Phase.ARRIVING and not shard.handoff.moving.isdisjoint(map(slot_of, footprint.keys)):
+        if self.ownership.phase is Phase.ARRIVING and not shard.migration.moving.isdisjoint(map(slot_of, key_set.keys)):
             return True
         # Only who would lock lets earlier ones go first. A reader must not: they may be waiting for its own hold.
         for other in self._line if place.locks else ():
             if other is place:
                 break
-            if other.footprint.meets(footprint):
+            if other.key_set.meets(key_set):
                 return True
         return False
 
@@ -100,14 +101,14 @@ class LocalGroup:
         """After each turn."""
         (index, led), self._followed = self._followed, (self.replica.applied_index, self.replica.is_leader)
         if led and not self.replica.is_leader:
-            self.send_away(self.router.not_leader)
+            self.send_away(self.store.not_leader)
         elif index != self.replica.applied_index:
             self._soon()
             self._mind_checkpoint()
 
     def _mind_checkpoint(self) -> None:
         """Slots leave with little log. Without this, each start and each new replica would go on loading them."""
-        phase, size_bytes = self.holding.phase, self.replica.machine.size_bytes
+        phase, size_bytes = self.ownership.phase, self.replica.machine.size_bytes
         if phase is Phase.LEAVING:
             self._bytes_before_moves = max(self._bytes_before_moves, size_bytes)
         elif phase is Phase.DONE and size_bytes < self._bytes_before_moves // 2:

@@ -1,7 +1,10 @@
-"""Keeps this node in step with the table: opens and closes its replicas, begins its duties, and reports.
+"""The reconciler keeps this node in step with the table, and runs at every node of a sharded cluster. It opens and
+closes replicas, and reports to the balancer. For each group that this node leads, ``LeaderDuties`` changes the voters,
+sends slots away, and ends the transactions that coordinators left. Each duty reads where things stand and goes on from
+there, so a new leader takes over at any point.
 
-Law: a replica is closed only when a table that home has confirmed does not name this node. Its files stay. A node that
-forgot its log could later vote for a candidate that lacks committed entries.
+Invariant: a replica is closed only when a table that home has confirmed does not name this node. Its files stay. A node
+that forgot its log could later vote for a candidate that lacks committed entries.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from dkv.errors import DkvError
 from dkv.kv.sharded.entries import (
     Arrive,
     Branch,
-    Cursor,
+    CopyProgress,
     Drop,
     Finish,
     Forget,
@@ -29,7 +32,7 @@ from dkv.kv.sharded.entries import (
     TxnId,
     Verdict,
 )
-from dkv.kv.sharded.migration import Handoff
+from dkv.kv.sharded.migration import Migration
 from dkv.placement.reports import GroupReport, NodeReport
 from dkv.placement.table import Move
 from dkv.protocol.levels import Level
@@ -38,10 +41,10 @@ from dkv.raft.host import Host
 from dkv.raft.space import Room
 from dkv.sharding.load import Load
 from dkv.sharding.local_group import LocalGroup
-from dkv.sharding.routing import Atlas, GroupRequest
+from dkv.sharding.routing import GroupRequest, Routing
 from dkv.sharding.rpc import Request
 from dkv.sharding.tasks import Bell, Tasks, outcomes, successes
-from dkv.sharding.two_phase_commit import INQUIRY_S, Commits
+from dkv.sharding.two_phase_commit import INQUIRY_S, Coordinator
 from dkv.sharding.writes import Writes
 from dkv.slots import HOME
 from dkv.store.contract import elsewhere
@@ -69,46 +72,46 @@ class HandOver(GroupRequest, frozen=True):
     target: NodeId
 
 
-class Steward:
+class Reconciler:
     """``open_group`` recovers a replica, or founds it as the table says, and takes it into the host's turn."""
 
     def __init__(
         self,
-        atlas: Atlas,
+        routing: Routing,
         host: Host,
-        duties: Duties,
+        duties: LeaderDuties,
         load: Load,
         tasks: Tasks,
         open_group: Callable[[GroupId], Awaitable[LocalGroup]],
         zone: str,
     ) -> None:
-        self._atlas, self._host, self._duties, self._load, self._tasks = atlas, host, duties, load, tasks
+        self._routing, self._host, self._duties, self._load, self._tasks = routing, host, duties, load, tasks
         self._open_group, self._zone = open_group, zone
         self._bell = Bell()
         self._running: set[tuple[GroupId, str]] = set()
         self._seen: dict[GroupId, dict[TxnId, float]] = {}
         self._is_stopping = False
-        atlas.on_table.append(self._bell.ring)
-        atlas.calls.serve(Report, self._report)
-        atlas.calls.serve(HandOver, self._hand_over)
+        routing.on_table.append(self._bell.ring)
+        routing.rpc.serve(Report, self._report)
+        routing.rpc.serve(HandOver, self._hand_over)
 
     async def run(self) -> None:
         while True:
-            self._look(self._atlas.clock.now())
+            self._look(self._routing.clock.now())
             await self._bell.wait(LOOK_S)
 
     def _look(self, now: float) -> None:
-        atlas = self._atlas
+        routing = self._routing
         self._load.follow(now)
-        for group, placement in atlas.table.groups.items():
-            if group != HOME and (atlas.me in placement.hosts) != (group in atlas.local):
-                self._begin(group, "replica", partial(self._close if group in atlas.local else self._open, group))
-        for local in atlas.local.values():
+        for group, placement in routing.table.groups.items():
+            if group != HOME and (routing.me in placement.hosts) != (group in routing.local):
+                self._begin(group, "replica", partial(self._close if group in routing.local else self._open, group))
+        for local in routing.local.values():
             if local.replica.can_serve_reads:
                 self._lead(local, now)
 
     def _lead(self, local: LocalGroup, now: float) -> None:
-        group, table, replica = local.id, self._atlas.table, local.replica
+        group, table, replica = local.id, self._routing.table, local.replica
         if group != HOME and (set(replica.voters) != set(table.groups[group].replicas) or replica.changing):
             self._begin(group, "voters", partial(self._duties.change_voters, local))
         if table.move is not None and table.move.source == group and _ended_epoch(local) < table.move.epoch:
@@ -140,28 +143,28 @@ class Steward:
             self._tasks.spawn(carry_out())
 
     async def _open(self, group: GroupId) -> None:
-        self._atlas.local[group] = await self._open_group(group)
+        self._routing.local[group] = await self._open_group(group)
         log.info("this node has a replica of group %d", group)
 
     async def _close(self, group: GroupId) -> None:
-        atlas = self._atlas
-        await atlas.confirm(atlas.clock.now() + STEP_S)
-        if atlas.me not in atlas.table.groups[group].hosts:
-            atlas.local.pop(group).send_away(elsewhere)
+        routing = self._routing
+        await routing.confirm(routing.clock.now() + STEP_S)
+        if routing.me not in routing.table.groups[group].hosts:
+            routing.local.pop(group).send_away(elsewhere)
             log.info("this node closes its replica of group %d", group)
             await self._host.remove(group, elsewhere())
 
     async def resign(self, deadline: float) -> None:
         """The node stops: all its leaderships but home's go to others."""
         self._is_stopping = True
-        led = [local for local in self._atlas.local.values() if local.id != HOME and heirs_of(local)]
+        led = [local for local in self._routing.local.values() if local.id != HOME and heirs_of(local)]
         await outcomes({local.id: self._host.transfer(local.id, None, deadline) for local in led})
 
     async def _hand_over(self, request: HandOver, deadline: float) -> None:
-        await self._host.transfer(self._atlas.led(request.group).id, request.target, deadline)
+        await self._host.transfer(self._routing.led(request.group).id, request.target, deadline)
 
     async def _report(self, request: Report, deadline: float) -> NodeReport:
-        led = {group: self._of(local) for group, local in self._atlas.local.items() if local.replica.can_serve_reads}
+        led = {group: self._of(local) for group, local in self._routing.local.items() if local.replica.can_serve_reads}
         return NodeReport(
             self._zone, self._host.space.room() is Room.ALL and not self._is_stopping, led, self._load.rates
         )
@@ -173,15 +176,15 @@ class Steward:
             term=replica.term,
             voters=replica.voters,
             is_steady=replica.changing is None and (local.id, "voters") not in self._running,
-            heirs=tuple(filter(self._atlas.calls.reaches, heirs_of(local))),
-            version=self._atlas.table.version,
+            heirs=tuple(filter(self._routing.rpc.reaches, heirs_of(local))),
+            version=self._routing.table.version,
             epoch=_ended_epoch(local),
             keys=replica.machine.count,
         )
 
 
 def _ended_epoch(local: LocalGroup) -> int:
-    return local.holding.epoch - (local.holding.phase is not Phase.DONE)
+    return local.ownership.epoch - (local.ownership.phase is not Phase.DONE)
 
 
 STEP_S: Final = 5.0
@@ -191,7 +194,7 @@ HEIR_LAG_ENTRIES: Final = 256
 """A voter that is so near the leader is level with it within a moment, when writes are held back for a handover."""
 CHASES_MAX: Final = 200
 """Copies of changes after which slots are frozen although writers are still ahead: some seconds."""
-_CURSOR: Final = Cursor | None
+_CURSOR: Final = CopyProgress | None
 
 
 def heirs_of(local: LocalGroup) -> tuple[NodeId, ...]:
@@ -206,20 +209,20 @@ def heirs_of(local: LocalGroup) -> tuple[NodeId, ...]:
     return tuple(node for node in status.voters if node in near)
 
 
-class Duties:
+class LeaderDuties:
     """All of them raise ``DkvError`` when a step fails, and are begun again."""
 
-    def __init__(self, atlas: Atlas, host: Host, writes: Writes, commits: Commits) -> None:
-        self._atlas, self._host, self._writes, self._commits = atlas, host, writes, commits
+    def __init__(self, routing: Routing, host: Host, writes: Writes, coordinator: Coordinator) -> None:
+        self._routing, self._host, self._writes, self._coordinator = routing, host, writes, coordinator
 
     def _deadline(self) -> float:
-        return self._atlas.clock.now() + STEP_S
+        return self._routing.clock.now() + STEP_S
 
     async def change_voters(self, local: LocalGroup) -> None:
         """One step towards the table. New voters come before old ones go."""
-        await self._atlas.confirm(self._deadline())
-        group, replica = local.id, self._atlas.led(local.id).replica
-        wanted, voters, heirs = self._atlas.table.groups[group].replicas, replica.voters, heirs_of(local)
+        await self._routing.confirm(self._deadline())
+        group, replica = local.id, self._routing.led(local.id).replica
+        wanted, voters, heirs = self._routing.table.groups[group].replicas, replica.voters, heirs_of(local)
         missing, spare = (
             [node for node in wanted if node not in voters],
             [node for node in voters if node not in wanted],
@@ -237,17 +240,17 @@ class Duties:
 
     async def free(self, local: LocalGroup, record: Record, *, inquires: bool) -> None:
         """End a transaction that holds keys here. If it ``inquires``, one whose coordinator is at work is spared."""
-        if inquires and await self._commits.is_attended(record.txn):
+        if inquires and await self._coordinator.is_attended(record.txn):
             await asyncio.sleep(INQUIRY_S)
         elif record.part is not None and record.part.is_hold:  # It changes nothing, so no other group has a say.
             await self._writes.step(local.id, Finish(record.txn, Verdict(Branch.NONE)), object, self._deadline())
         else:
-            await self._commits.settle(record.txn, record.groups, self._deadline())
+            await self._coordinator.settle(record.txn, record.groups, self._deadline())
 
     async def forget(self, local: LocalGroup, records: list[Record]) -> None:
         """These have finished here. Their votes are needed until they have in all groups."""
         ends = await outcomes(
-            {each.txn: self._commits.settle(each.txn, each.groups, self._deadline()) for each in records}
+            {each.txn: self._coordinator.settle(each.txn, each.groups, self._deadline()) for each in records}
         )
         if txns := list(successes(ends)):
             await self._writes.step(local.id, Forget(txns), None, self._deadline())
@@ -259,25 +262,29 @@ class Duties:
         chases = 0
         while cursor is not None:
             if local.replica.machine.revision < cursor.revision:
-                await local.router.read((), Level.LINEARIZABLE, deadline=self._deadline())
-            if (handoff := self._handoff(move)) is None:
+                await local.store.read((), Level.LINEARIZABLE, deadline=self._deadline())
+            if (migration := self._migration(move)) is None:
                 return
             machine = local.replica.machine
-            copy, is_level = handoff.next_copy(cursor, machine.revision, machine.clock_ms)
+            copy, is_level = migration.next_copy(cursor, machine.revision, machine.clock_ms)
             cursor = await self._step(move.target, copy)
             chases += copy.since.after is None
-            if (is_level or chases >= CHASES_MAX) and local.holding.phase is Phase.LEAVING:
+            if (is_level or chases >= CHASES_MAX) and local.ownership.phase is Phase.LEAVING:
                 await self._step(move.source, Freeze(epoch, slots))
         after: str | None = ""
-        while after is not None and (handoff := self._handoff(move)) and handoff.holding.phase is Phase.FROZEN:
-            keys, after = handoff.leaving_keys(after)
+        while after is not None and (migration := self._migration(move)) and migration.ownership.phase is Phase.FROZEN:
+            keys, after = migration.leaving_keys(after)
             await self._step(move.source, Drop(epoch, keys, after is None))
 
-    def _handoff(self, move: Move) -> Handoff | None:
+    def _migration(self, move: Move) -> Migration | None:
         """None: this node's replica is not in that move, or no more."""
-        shard = self._atlas.led(move.source).replica.machine.shard
-        return shard.handoff if shard and shard.handoff.moving and shard.handoff.holding.epoch == move.epoch else None
+        shard = self._routing.led(move.source).replica.machine.shard
+        return (
+            shard.migration
+            if shard and shard.migration.moving and shard.migration.ownership.epoch == move.epoch
+            else None
+        )
 
-    async def _step(self, group: GroupId, step: MoveStep) -> Cursor | None:
-        cursor: Cursor | None = await self._writes.step(group, step, _CURSOR, self._deadline())
+    async def _step(self, group: GroupId, step: MoveStep) -> CopyProgress | None:
+        cursor: CopyProgress | None = await self._writes.step(group, step, _CURSOR, self._deadline())
         return cursor

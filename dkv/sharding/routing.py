@@ -1,4 +1,6 @@
-"""Where each slot and each group is, as far as this node knows, and the way of a request to a group's leader."""
+"""``Routing`` knows where each slot and each group is, as far as this node has heard, and sends a request to a group's
+leader. All of ``sharding`` reaches other groups through it.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.runtime.clock import Clock
 from dkv.sharding.local_group import LocalGroup
-from dkv.sharding.rpc import Calls, Request
+from dkv.sharding.rpc import Request, Rpc
 from dkv.slots import HOME
 
 PAUSE_S, PAUSE_S_MAX = 0.002, 0.05
@@ -41,12 +43,12 @@ class HasFrozen(GroupRequest, frozen=True):
     epoch: int
 
 
-class Atlas:
+class Routing:
     """``local``: the replicas of this node. ``owners``: slot → group, which is ahead of the table while a move ends.
     ``on_table`` are called when the table has changed."""
 
-    def __init__(self, home: LocalGroup, directory: Directory, calls: Calls, clock: Clock) -> None:
-        self.home, self.directory, self.calls, self.clock = home, directory, calls, clock
+    def __init__(self, home: LocalGroup, directory: Directory, rpc: Rpc, clock: Clock) -> None:
+        self.home, self.directory, self.rpc, self.clock = home, directory, rpc, clock
         self.me = home.replica.me
         self.local = {HOME: home}
         self.table = tables.unsharded((), None)
@@ -55,7 +57,7 @@ class Atlas:
         self.on_table: list[Callable[[], None]] = []
         self._frozen_epoch = 0
         self._guesses: dict[GroupId, NodeId] = {}
-        calls.serve(HasFrozen, self._has_frozen)
+        rpc.serve(HasFrozen, self._has_frozen)
 
     def follow(self) -> None:
         """Take the table over as home has applied it here."""
@@ -69,7 +71,7 @@ class Atlas:
 
     async def confirm(self, deadline: float) -> None:
         """Afterwards the table is at least as new as this call."""
-        await self.home.router.read((), Level.LINEARIZABLE, deadline=deadline)
+        await self.home.store.read((), Level.LINEARIZABLE, deadline=deadline)
         self.follow()
 
     # ---- slots
@@ -96,8 +98,10 @@ class Atlas:
         return False
 
     async def _has_frozen(self, request: HasFrozen, deadline: float) -> bool:
-        holding = self.hosted(request.group).holding
-        return holding.epoch > request.epoch or (holding.epoch == request.epoch and holding.phase is not Phase.LEAVING)
+        ownership = self.hosted(request.group).ownership
+        return ownership.epoch > request.epoch or (
+            ownership.epoch == request.epoch and ownership.phase is not Phase.LEAVING
+        )
 
     async def pause(self, attempt: int, deadline: float) -> None:
         pause_s = min(PAUSE_S_MAX, PAUSE_S * 2 ** min(attempt, 8))
@@ -121,7 +125,7 @@ class Atlas:
         """Raises ``NotLeader`` or ``NoLeader``."""
         local = self.hosted(group)
         if not local.replica.is_leader:
-            raise local.router.not_leader()
+            raise local.store.not_leader()
         return local
 
     def serving(self, group: GroupId) -> LocalGroup | None:
@@ -148,7 +152,7 @@ class Atlas:
                 node = hosts[attempt % len(hosts)]
             try:
                 until = min(deadline, self.clock.now() + ATTEMPT_S) if repeats else deadline
-                return await self.calls.ask(node, request, answer, until)
+                return await self.rpc.ask(node, request, answer, until)
             except (NotLeader, NoLeader, ShuttingDown, LeadershipLost, Timeout) as error:
                 is_late = isinstance(error, Timeout)
                 if (error.outcome is Outcome.UNKNOWN and not repeats) or (is_late and until == deadline):

@@ -1,7 +1,8 @@
-"""Requests from one node to another, over the links that Raft uses.
+"""``Rpc`` carries requests from one node to another over the links that Raft uses. Sharding, watches and backups
+register their handlers with it.
 
-Law: a request is served at most once, even if a link repeats its frame. A process remembers what it has served and its
-successor does not, so a request names the process that it is for. One that was refused before it left is "not
+Invariant: a request is served at most once, even if a link repeats its frame. A process remembers what it has served
+and its successor does not, so a request names the process that it is for. One that was refused before it left is "not
 applied"; after that, silence means "unknown". A request is known by the name of its class, which therefore stays.
 """
 
@@ -119,7 +120,7 @@ class _Seen:
         return True
 
 
-class Calls:
+class Rpc:
     """One node's, in both directions. ``life`` is a random number that tells this process from all others."""
 
     def __init__(self, me: NodeId, life: int, links: Links, waiters: Waiters, tasks: Tasks, clock: Clock) -> None:

@@ -1,4 +1,6 @@
-"""Scans of a sharded cluster: each group gives a page, and they are merged up to where the first of them ends."""
+"""``ShardedScans`` serves the scans of the sharded store. Each group gives a page, and the pages are merged up to where
+the first of them ends.
+"""
 
 from __future__ import annotations
 
@@ -11,17 +13,17 @@ from msgspec.structs import replace
 
 from dkv.errors import Compacted, NoLeader
 from dkv.kv.pages import PAGE_BYTES_MAX
-from dkv.kv.sharded.key_sets import Footprint
+from dkv.kv.sharded.key_sets import KeySet
 from dkv.kv.sharded.migration import with_time_left
 from dkv.kv.structs import Page, Query
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId
-from dkv.sharding.routing import ATTEMPT_S, Atlas, GroupRequest
-from dkv.sharding.snapshot_reads import Cuts, Freshness, Mark, Span, slots_under
+from dkv.sharding.routing import ATTEMPT_S, GroupRequest, Routing
+from dkv.sharding.snapshot_reads import Freshness, Mark, SnapshotReads, Span, slots_under
 from dkv.sharding.tasks import Tasks, outcomes, successes, values
 from dkv.slots import SLOTS
 from dkv.store.contract import Scan, ScanReply
-from dkv.store.cursors import NO_CUT, Held, Position, Token, fingerprint, read_token, write_token
+from dkv.store.cursors import NO_CUT, Cursor, Held, Position, decode_cursor, encode_cursor, fingerprint
 from dkv.store.scans import AGAIN, Scans, query_of
 
 SPARE_KEYS: Final = 12
@@ -70,14 +72,22 @@ def merged(pages: Collection[Page], limit: int) -> Page:
 class ShardedScans:
     """``Store.scan``. ``unsharded`` goes on with scans whose state was held before the cluster was sharded."""
 
-    def __init__(self, atlas: Atlas, cuts: Cuts, tasks: Tasks, cluster: str, unsharded: Scans) -> None:
-        self._atlas, self._cuts, self._tasks, self._cluster, self._unsharded = atlas, cuts, tasks, cluster, unsharded
-        atlas.calls.serve(ReadPage, self._read_page)
-        atlas.calls.serve(ReadHeld, self._read_held)
-        atlas.calls.serve(LetGo, self._let_go)
+    def __init__(
+        self, routing: Routing, snapshot_reads: SnapshotReads, tasks: Tasks, cluster: str, unsharded: Scans
+    ) -> None:
+        self._routing, self._snapshot_reads, self._tasks, self._cluster, self._unsharded = (
+            routing,
+            snapshot_reads,
+            tasks,
+            cluster,
+            unsharded,
+        )
+        routing.rpc.serve(ReadPage, self._read_page)
+        routing.rpc.serve(ReadHeld, self._read_held)
+        routing.rpc.serve(LetGo, self._let_go)
 
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
-        token = None if scan.token is None else read_token(scan.token, self._cluster)
+        token = None if scan.token is None else decode_cursor(scan.token, self._cluster)
         if token is not None and isinstance(token.held, Held):
             return await self._unsharded.scan(scan, deadline=deadline)
         query, level = query_of(scan, token), effective(scan.level, scan.min_index)
@@ -91,15 +101,17 @@ class ShardedScans:
             holds = _holds_in(seen)
         if page.last is None or scan.closes:
             self._release(holds)
-        start = Token(fingerprint(self._cluster), positions)
-        more = page.last and write_token(
+        start = Cursor(fingerprint(self._cluster), positions)
+        more = page.last and encode_cursor(
             replace(start, after=page.last, prefix_chars=len(query.prefix), held=holds or None)
         )
-        return ScanReply(page, more, write_token(start), 0, self._atlas.home.replica.applied_index, level, query.prefix)
+        return ScanReply(
+            page, more, encode_cursor(start), 0, self._routing.home.replica.applied_index, level, query.prefix
+        )
 
     def _positions(self, seen: dict[GroupId, Paged], prefix: str, level: Level) -> tuple[Position, ...]:
         positions, slots = [Position(group, each.mark.revision) for group, each in seen.items()], slots_under(prefix)
-        if level is Level.NONE or len(seen) < len(self._atlas.table.groups):
+        if level is Level.NONE or len(seen) < len(self._routing.table.groups):
             positions.append(Position(NO_CUT, slots[0] if len(slots) == 1 else SLOTS))
         return tuple(positions)
 
@@ -116,7 +128,7 @@ class ShardedScans:
                 nonlocal seen
                 self._release(_holds_in(seen))
                 requests = [ReadPage(group, share, fresh.get(group, asked.freshness), asked.holds) for group in spans]
-                ends = await self._cuts.ask_all(requests, Paged, deadline)
+                ends = await self._snapshot_reads.ask_all(requests, Paged, deadline)
                 seen = successes(ends)
                 return [each.page for each in values(ends).values()]
 
@@ -124,17 +136,17 @@ class ShardedScans:
                 page = await _filled(read, query, len(spans))
                 span = replace(spans[min(spans)], after=query.after, last=None if asked.holds else page.last)
                 marks = {group: each.mark for group, each in seen.items()}
-                await self._cuts.verify(dict.fromkeys(spans, span), marks, level, deadline)
+                await self._snapshot_reads.verify(dict.fromkeys(spans, span), marks, level, deadline)
             except BaseException:
                 self._release(_holds_in(seen))
                 raise
             return page, seen
 
-        return await self._cuts.take(Span(prefix=query.prefix), collect, level, deadline)
+        return await self._snapshot_reads.take(Span(prefix=query.prefix), collect, level, deadline)
 
     async def _held_page(self, query: Query, holds: Holds, deadline: float) -> Page:
         async def read(share: Query) -> list[Page]:
-            ask = self._atlas.calls.ask
+            ask = self._routing.rpc.ask
             asked = {
                 group: ask(held.node, ReadHeld(group, held.number, share), Page, deadline)
                 for group, held in holds.items()
@@ -148,28 +160,28 @@ class ShardedScans:
 
     def _release(self, holds: Holds) -> None:
         for group, held in holds.items():
-            deadline = self._atlas.clock.now() + ATTEMPT_S
-            self._tasks.spawn(self._atlas.calls.ask(held.node, LetGo(group, held.number), type(None), deadline))
+            deadline = self._routing.clock.now() + ATTEMPT_S
+            self._tasks.spawn(self._routing.rpc.ask(held.node, LetGo(group, held.number), type(None), deadline))
 
     # ---- who is asked
 
     async def _read_page(self, request: ReadPage, deadline: float) -> Paged:
-        local = await self._cuts.look(
-            request.group, Footprint(prefix=request.query.prefix), request.freshness, deadline
+        local = await self._snapshot_reads.look(
+            request.group, KeySet(prefix=request.query.prefix), request.freshness, deadline
         )
         machine = local.replica.machine
         page = machine.page(request.query)
-        number = local.held.begin(machine, self._atlas.clock.now()) if request.holds else 0
-        mark = self._cuts.mark(local, [row for _, row in page.rows])
-        return Paged(_with_time_left(page, page.clock_ms if number else local.router.time_ms()), mark, number)
+        number = local.held.begin(machine, self._routing.clock.now()) if request.holds else 0
+        mark = self._snapshot_reads.mark(local, [row for _, row in page.rows])
+        return Paged(_with_time_left(page, page.clock_ms if number else local.store.time_ms()), mark, number)
 
     async def _read_held(self, request: ReadHeld, deadline: float) -> Page:
-        local = self._atlas.hosted(request.group)
-        page = local.held.read_part(request.number, request.query, local.replica.machine, self._atlas.clock.now())
+        local = self._routing.hosted(request.group)
+        page = local.held.read_part(request.number, request.query, local.replica.machine, self._routing.clock.now())
         return _with_time_left(page, page.clock_ms)
 
     async def _let_go(self, request: LetGo, deadline: float) -> None:
-        self._atlas.hosted(request.group).held.finish(request.number, self._atlas.clock.now())
+        self._routing.hosted(request.group).held.finish(request.number, self._routing.clock.now())
 
 
 def effective(level: Level, min_index: int) -> Level:

@@ -1,4 +1,5 @@
-"""Reads of several groups as of one moment.
+"""A snapshot read sees several groups as of one moment, by optimistic validation. The sharded store uses it for batches
+of gets and for scans.
 
 Each group is read, and then asked whether what was read still stands. If all say so, everything stood at once between
 the two rounds. If not, the same is done again while the keys are held. Then it is also enough that the hold
@@ -20,16 +21,16 @@ from dkv.errors import DkvError, SlotMoved, Timeout
 from dkv.kv.commands import Row
 from dkv.kv.history import Place
 from dkv.kv.sharded.entries import Part, TxnId
-from dkv.kv.sharded.key_sets import Footprint
+from dkv.kv.sharded.key_sets import KeySet
 from dkv.kv.sharded.migration import with_time_left
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.sharding.load import Load
 from dkv.sharding.local_group import LocalGroup
-from dkv.sharding.routing import Atlas, GroupRequest
+from dkv.sharding.routing import GroupRequest, Routing
 from dkv.sharding.tasks import outcomes, values
-from dkv.sharding.two_phase_commit import Commits
+from dkv.sharding.two_phase_commit import Coordinator
 from dkv.slots import SLOTS, slot_of, tag_of
 from dkv.store.contract import elsewhere
 
@@ -49,8 +50,8 @@ class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
     last: str | None = None
     hold: TxnId | None = None
 
-    def footprint(self) -> Footprint:
-        return Footprint(frozenset(self.keys), prefix=self.prefix)
+    def key_set(self) -> KeySet:
+        return KeySet(frozenset(self.keys), prefix=self.prefix)
 
     def test(self) -> Callable[[str], bool]:
         prefix, after, last = self.prefix, self.after, self.last
@@ -93,22 +94,22 @@ class StillStands(GroupRequest, frozen=True):
     mark: Mark
 
 
-class Cuts:
+class SnapshotReads:
     """Both ends. Whoever reads something else than keys builds on ``take``, ``look`` and ``verify``."""
 
-    def __init__(self, atlas: Atlas, commits: Commits, load: Load) -> None:
-        self._atlas, self._commits, self._load = atlas, commits, load
-        atlas.calls.serve(ReadKeys, self._read_keys)
-        atlas.calls.serve(StillStands, self._still_stands)
+    def __init__(self, routing: Routing, coordinator: Coordinator, load: Load) -> None:
+        self._routing, self._coordinator, self._load = routing, coordinator, load
+        routing.rpc.serve(ReadKeys, self._read_keys)
+        routing.rpc.serve(StillStands, self._still_stands)
 
     # ---- who asks
 
     def spans(self, span: Span) -> dict[GroupId, Span]:
         """Each group's share of it."""
-        owners = self._atlas.owners
+        owners = self._routing.owners
         if span.prefix is not None:
             slots = slots_under(span.prefix)
-            return dict.fromkeys([owners[slots[0]]] if len(slots) == 1 else self._atlas.table.owners(), span)
+            return dict.fromkeys([owners[slots[0]]] if len(slots) == 1 else self._routing.table.owners(), span)
         keys: dict[GroupId, list[str]] = defaultdict(list)
         for key in span.keys:
             keys[owners[slot_of(key)]].append(key)
@@ -127,10 +128,10 @@ class Cuts:
                 parts = {
                     group: Part(held_keys=list(each.keys), held_prefix=each.prefix) for group, each in spans.items()
                 }
-                async with self._commits.holding(parts, deadline) as hold:
+                async with self._coordinator.read_lock(parts, deadline) as hold:
                     return await collect({group: replace(each, hold=hold) for group, each in spans.items()})
             except SlotMoved:
-                await self._atlas.catch_up(attempt, deadline)
+                await self._routing.catch_up(attempt, deadline)
 
     async def verify(
         self, spans: Mapping[GroupId, Span], marks: Mapping[GroupId, Mark], level: Level, deadline: float
@@ -151,7 +152,7 @@ class Cuts:
         self, requests: Sequence[GroupRequest], answer: type[T], deadline: float
     ) -> dict[GroupId, T | DkvError]:
         """At this node's replicas where it has some."""
-        ask = self._atlas.ask
+        ask = self._routing.ask
         return await outcomes({each.group: ask(each, answer, deadline, repeats=True, nearby=True) for each in requests})
 
     async def read(self, keys: Sequence[str], freshness: Freshness, deadline: float) -> list[Row | None]:
@@ -170,50 +171,56 @@ class Cuts:
 
     # ---- who is asked
 
-    async def look(self, group: GroupId, footprint: Footprint, freshness: Freshness, deadline: float) -> LocalGroup:
+    async def look(self, group: GroupId, key_set: KeySet, freshness: Freshness, deadline: float) -> LocalGroup:
         """Until the caller awaits anything, the group's state here is new enough, and nobody holds what is read."""
-        local = self._atlas.hosted(group)
+        local = self._routing.hosted(group)
         if freshness.level is Level.NONE and local.replica.machine.revision >= freshness.revision:
-            await local.router.read((), Level.NONE, deadline=deadline, freshness_s=freshness.age_s)
+            await local.store.read((), Level.NONE, deadline=deadline, freshness_s=freshness.age_s)
             return self._open(local)
         if freshness.level is Level.STRONG:
-            await local.router.look(lambda machine: None, Level.STRONG, deadline=deadline)
+            await local.store.look(lambda machine: None, Level.STRONG, deadline=deadline)
         else:
-            await local.router.read((), Level.LINEARIZABLE, deadline=deadline)
-        with local.in_line(footprint) as place:
+            await local.store.read((), Level.LINEARIZABLE, deadline=deadline)
+        with local.in_line(key_set) as place:
             if local.replica.is_leader:
                 await local.wait(place, deadline)
                 return self._open(local)
             try:
-                await local.wait(place, min(deadline, self._atlas.clock.now() + FOLLOWER_PATIENCE_S))
+                await local.wait(place, min(deadline, self._routing.clock.now() + FOLLOWER_PATIENCE_S))
             except Timeout:
-                raise local.router.not_leader() from None
+                raise local.store.not_leader() from None
         return self._open(local)
 
     def _open(self, local: LocalGroup) -> LocalGroup:
         """The state of a replica that was closed meanwhile is being taken apart."""
-        if self._atlas.hosted(local.id) is not local:
+        if self._routing.hosted(local.id) is not local:
             raise elsewhere()
         return local
 
     def mark(self, local: LocalGroup, rows: Sequence[Row | None] = ()) -> Mark:
-        replica, machine, holding = local.replica, local.replica.machine, local.holding
+        replica, machine, ownership = local.replica, local.replica.machine, local.ownership
         ends_ms = min([row.expires_ms for row in rows if row is not None and row.expires_ms], default=0)
         return Mark(
-            replica.me, replica.applied_index, machine.revision, holding.epoch, holding.owned, machine.clock_ms, ends_ms
+            replica.me,
+            replica.applied_index,
+            machine.revision,
+            ownership.epoch,
+            ownership.owned,
+            machine.clock_ms,
+            ends_ms,
         )
 
     async def _read_keys(self, request: ReadKeys, deadline: float) -> tuple[Mark, list[Row | None]]:
-        local = await self.look(request.group, Footprint(frozenset(request.keys)), request.freshness, deadline)
+        local = await self.look(request.group, KeySet(frozenset(request.keys)), request.freshness, deadline)
         machine = local.replica.machine
         if machine.shard is None or not machine.shard.owns(request.keys):
             raise elsewhere()
         self._load.count(request.keys)
-        rows, time_ms = [machine.get(key) for key in request.keys], local.router.time_ms()
+        rows, time_ms = [machine.get(key) for key in request.keys], local.store.time_ms()
         return self.mark(local, rows), [row and with_time_left(row, time_ms) for row in rows]
 
     async def _still_stands(self, request: StillStands, deadline: float) -> tuple[bool, bool]:
-        local = await self.look(request.group, request.span.footprint(), Freshness(), deadline)
+        local = await self.look(request.group, request.span.key_set(), Freshness(), deadline)
         machine, then, now = local.replica.machine, request.mark, self.mark(local)
         if (now.epoch, now.owned) != (then.epoch, then.owned):
             return False, False

@@ -1,4 +1,4 @@
-"""The groups as people and their tools see them: ``GET /v1/shards``, and their part of ``/status``."""
+"""These functions describe the groups for ``GET /v1/shards``, ``/status`` and the metrics."""
 
 from __future__ import annotations
 
@@ -15,35 +15,35 @@ from dkv.placement.table import Table, unsharded
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.runtime.metrics import GroupFigures
 from dkv.sharding.local_group import LocalGroup
-from dkv.sharding.routing import Atlas
+from dkv.sharding.routing import Routing
 from dkv.slots import HOME, SLOTS
 
 
-def table_of(atlas: Atlas) -> Table:
+def table_of(routing: Routing) -> Table:
     """With home's voters as they are, which the table follows a moment later."""
-    alone = unsharded(atlas.home.replica.voters, atlas.home.replica.leader)
-    return replace(atlas.table, groups=atlas.table.groups | alone.groups) if atlas.table.version else alone
+    alone = unsharded(routing.home.replica.voters, routing.home.replica.leader)
+    return replace(routing.table, groups=routing.table.groups | alone.groups) if routing.table.version else alone
 
 
-def can_lose(atlas: Atlas) -> int:
+def can_lose(routing: Routing) -> int:
     """How many nodes may fail, whichever they are, while all keys are served."""
-    table = table_of(atlas)
+    table = table_of(routing)
     return min(table.groups[group].can_lose for group in (HOME, *table.owners()))
 
 
-def shards(atlas: Atlas) -> dict[str, Any]:
-    table = table_of(atlas)
+def shards(routing: Routing) -> dict[str, Any]:
+    table = table_of(routing)
     move = table.move
     return {
-        "node": name_in(atlas.me),
+        "node": name_in(routing.me),
         "version": table.version,
         "settled": table.settled_for == table.groups[HOME].replicas,
         "balance": table.settings.balance,
         "replicas": table.settings.replicas,
-        "can_lose": can_lose(atlas),
+        "can_lose": can_lose(routing),
         "slots": table.slots,
         "epochs": table.epochs,
-        "groups": [_group(atlas, table, group) for group in sorted(table.groups)],
+        "groups": [_group(routing, table, group) for group in sorted(table.groups)],
         "move": move
         and {"slots": move.slots, "from": move.source, "to": move.target, "epoch": move.epoch, "reason": move.reason},
         "decisions": [
@@ -78,15 +78,15 @@ def replica_status(local: LocalGroup) -> dict[str, Any]:
         "applied_index": status.applied_index,
         "last_index": status.last_index,
         "voters": _names(status.voters),
-        "slots": SLOTS if local.id == HOME and machine.shard is None else sum(local.holding.owned),
+        "slots": SLOTS if local.id == HOME and machine.shard is None else sum(local.ownership.owned),
         "keys": machine.count,
         "state_bytes": machine.size_bytes,
         "prepared": 0 if machine.shard is None else len(machine.shard.prepared.taken),
     }
 
 
-def _group(atlas: Atlas, table: Table, group: GroupId) -> dict[str, Any]:
-    placement, leader = table.groups[group], atlas.directory.hint(atlas.leader(group))
+def _group(routing: Routing, table: Table, group: GroupId) -> dict[str, Any]:
+    placement, leader = table.groups[group], routing.directory.hint(routing.leader(group))
     return {
         "id": group,
         "leader": leader and {"id": leader.id, "rest": leader.rest},
@@ -105,13 +105,13 @@ def _time(at_ms: int) -> str:
     return datetime.fromtimestamp(at_ms / 1000, UTC).isoformat(timespec="milliseconds")
 
 
-def group_figures(atlas: Atlas, is_up: Callable[[NodeId], bool]) -> list[GroupFigures]:
+def group_figures(routing: Routing, is_up: Callable[[NodeId], bool]) -> list[GroupFigures]:
     """Of all groups of the table, so that one is still told of when every node that has it is down."""
-    table, found = table_of(atlas), []
+    table, found = table_of(routing), []
     for group, placement in sorted(table.groups.items()):
-        local = atlas.serving(group)
+        local = routing.serving(group)
         voters = local.replica.voters if local else [node for node in placement.hosts if node not in placement.adding]
-        reachable = sum(node == atlas.me or is_up(node) for node in voters)
+        reachable = sum(node == routing.me or is_up(node) for node in voters)
         figures = GroupFigures(group, table.slots.count(group), len(voters), reachable)
         if local is not None:
             status, shown = local.replica.status(), replica_status(local)
@@ -127,9 +127,9 @@ def group_figures(atlas: Atlas, is_up: Callable[[NodeId], bool]) -> list[GroupFi
                 keys=shown["keys"],
                 state_bytes=shown["state_bytes"],
                 prepared=shown["prepared"],
-                proposals_pending=local.router.pending,
-                proposals_committed=local.router.committed_count,
-                proposals_failed=local.router.failed_count,
+                proposals_pending=local.store.pending,
+                proposals_committed=local.store.committed_count,
+                proposals_failed=local.store.failed_count,
                 proposals_applied=status.applied_count,
             )
         found.append(figures)

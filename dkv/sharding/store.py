@@ -1,6 +1,6 @@
-"""The store of a sharded cluster, before the routers of its groups.
+"""``ShardedStore`` serves the HTTP routes once the cluster is sharded, by way of the groups' own stores.
 
-A request for one group goes straight to that group's router if this node can serve it, with no task in between. All
+A request for one group goes straight to that group's store if this node can serve it, with no task in between. All
 else takes the long way: it is relayed, waits for its keys, follows a slot that has moved, or spans several groups.
 """
 
@@ -19,22 +19,22 @@ from dkv.kv.batches import check_values, validate_request
 from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, Result, Row
 from dkv.kv.sharded import votes
 from dkv.kv.sharded.entries import Branch
-from dkv.kv.sharded.key_sets import footprint_of
+from dkv.kv.sharded.key_sets import key_set_of
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.waiters import Waiter, Waiters
 from dkv.sharding.load import Load
 from dkv.sharding.local_group import LocalGroup
-from dkv.sharding.revocation import Rights
-from dkv.sharding.routing import Atlas
+from dkv.sharding.revocation import Revocation
+from dkv.sharding.routing import Routing
 from dkv.sharding.scans import ShardedScans, effective
-from dkv.sharding.snapshot_reads import Cuts, Freshness
+from dkv.sharding.snapshot_reads import Freshness, SnapshotReads
 from dkv.sharding.tasks import Tasks
-from dkv.sharding.two_phase_commit import Commits
+from dkv.sharding.two_phase_commit import Coordinator
 from dkv.sharding.writes import Writes
 from dkv.slots import slot_of
 from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View
-from dkv.store.locks import LockDesk
+from dkv.store.locks import LockWaiters
 
 _SEVERAL: Final[GroupId] = 0
 _LOCK: Final = Op.LOCK
@@ -50,17 +50,17 @@ def _goes_on(error: DkvError) -> bool:
 class _ShortWrite:
     """The ticket of a write at this node's replica."""
 
-    __slots__ = ("_commands", "_deadline", "_switch", "_ticket")
+    __slots__ = ("_commands", "_deadline", "_store", "_ticket")
 
-    def __init__(self, switch: Switch, commands: Sequence[Command], ticket: Ticket, deadline: float) -> None:
-        self._switch, self._commands, self._ticket, self._deadline = switch, commands, ticket, deadline
+    def __init__(self, store: ShardedStore, commands: Sequence[Command], ticket: Ticket, deadline: float) -> None:
+        self._store, self._commands, self._ticket, self._deadline = store, commands, ticket, deadline
 
     def complete(self, value: Any) -> None:
         self._ticket.complete(value)
 
     def fail(self, error: DkvError) -> None:
         if _goes_on(error):
-            self._switch.tasks.spawn(self._switch.long_write(self._commands, self._deadline), self._ticket)
+            self._store.tasks.spawn(self._store.long_write(self._commands, self._deadline), self._ticket)
         else:
             self._ticket.fail(error)
 
@@ -68,74 +68,80 @@ class _ShortWrite:
 class _ShortRead:
     """The ticket of a read at this node's replica."""
 
-    __slots__ = ("_deadline", "_freshness", "_keys", "_local", "_switch", "_ticket")
+    __slots__ = ("_deadline", "_freshness", "_keys", "_local", "_store", "_ticket")
 
     def __init__(
         self,
-        switch: Switch,
+        store: ShardedStore,
         local: LocalGroup,
         keys: Sequence[str],
         freshness: Freshness,
         ticket: Ticket,
         deadline: float,
     ) -> None:
-        self._switch, self._local, self._keys, self._freshness = switch, local, keys, freshness
+        self._store, self._local, self._keys, self._freshness = store, local, keys, freshness
         self._ticket, self._deadline = ticket, deadline
 
     def complete(self, value: ReadReply) -> None:
         for row in value.rows:
             if row is not None and row.expires_ms:
-                value = replace(value, rows=self._switch.by_home_clock(value.rows, self._local.router.time_ms()))
+                value = replace(value, rows=self._store.by_home_clock(value.rows, self._local.store.time_ms()))
                 break
         self._ticket.complete(value)
 
     def fail(self, error: DkvError) -> None:
         if _goes_on(error) and not isinstance(error, NoLeader):  # A read has waited for a leader already.
-            self._switch.tasks.spawn(self._switch.long_read(self._keys, self._freshness, self._deadline), self._ticket)
+            self._store.tasks.spawn(self._store.long_read(self._keys, self._freshness, self._deadline), self._ticket)
         else:
             self._ticket.fail(error)
 
 
-class Switch:
+class ShardedStore:
     """A ``dkv.store.contract.Keys``. Locks and dkv's own rows stay with home."""
 
     def __init__(
         self,
-        atlas: Atlas,
+        routing: Routing,
         writes: Writes,
-        commits: Commits,
-        cuts: Cuts,
+        coordinator: Coordinator,
+        snapshot_reads: SnapshotReads,
         scans: ShardedScans,
-        rights: Rights,
+        revocation: Revocation,
         load: Load,
         tasks: Tasks,
         waiters: Waiters,
     ) -> None:
-        self._atlas, self._writes, self._commits, self._cuts, self._scans = atlas, writes, commits, cuts, scans
-        self._rights, self._load, self.tasks, self._waiters = rights, load, tasks, waiters
-        self._home = atlas.home
+        self._routing, self._writes, self._coordinator, self._snapshot_reads, self._scans = (
+            routing,
+            writes,
+            coordinator,
+            snapshot_reads,
+            scans,
+        )
+        self._revocation, self._load, self.tasks, self._waiters = revocation, load, tasks, waiters
+        self._home = routing.home
         self._homes_view = self._view = View("", None, 0, 0)
 
     @property
     def cluster(self) -> str:
-        return self._home.router.cluster
+        return self._home.store.cluster
 
     def system(self) -> Mapping[str, Row]:
-        return self._home.router.system()
+        return self._home.store.system()
 
-    def locks(self) -> LockDesk:
-        return self._home.router.locks()
+    def locks(self) -> LockWaiters:
+        return self._home.store.locks()
 
     def time_ms(self) -> int:
-        return self._home.router.time_ms()
+        return self._home.store.time_ms()
 
     def check_leader(self) -> None:
-        self._home.router.check_leader()
+        self._home.store.check_leader()
 
     def view(self) -> View:
-        view = self._home.router.view()
-        if view is not self._homes_view or self._view.shards != self._atlas.table.version:
-            self._homes_view, self._view = view, replace(view, shards=self._atlas.table.version)
+        view = self._home.store.view()
+        if view is not self._homes_view or self._view.shards != self._routing.table.version:
+            self._homes_view, self._view = view, replace(view, shards=self._routing.table.version)
         return self._view
 
     # ---- writes
@@ -145,22 +151,22 @@ class Switch:
             lambda ticket: self.begin_write(commands, ticket, deadline=deadline)
         )
         if commands[0].key.startswith(SYSTEM_PREFIX):
-            await self._rights.spread()
+            await self._revocation.spread()
         return results
 
     def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
         first = commands[0]
         if first.op >= _LOCK or first.key.startswith(SYSTEM_PREFIX):
-            return self._home.router.begin_write(commands, ticket, deadline=deadline)
-        self._rights.check()
+            return self._home.store.begin_write(commands, ticket, deadline=deadline)
+        self._revocation.check()
         limit = self._home.replica.machine.value_bytes_max
         if (len(commands) > 1 or 4 * len(first.value) > limit) and validate_request(commands) > limit:
             check_values(commands, limit)
         slots = _slots_of(commands)
         group = self._group_of(slots)
-        local = self._atlas.local.get(group)
+        local = self._routing.local.get(group)
         if local is not None and local.replica.is_leader and self._count(local, slots):
-            return local.router.take_write(commands, _ShortWrite(self, commands, ticket, deadline), deadline)
+            return local.store.take_write(commands, _ShortWrite(self, commands, ticket, deadline), deadline)
         self._redirect(group, slots)
         self.tasks.spawn(self.long_write(commands, deadline), ticket)
         return None
@@ -175,13 +181,13 @@ class Switch:
                 return await self._commit(commands, deadline, is_patient=attempt > 0)
             except SlotMoved:
                 pass
-            await self._atlas.catch_up(attempt, deadline)
+            await self._routing.catch_up(attempt, deadline)
 
     async def _commit(self, commands: Sequence[Command], deadline: float, *, is_patient: bool) -> list[Result]:
         first = commands[0]
-        parts = votes.divide(commands, self._atlas.owners.__getitem__, self._atlas.table.owners())
+        parts = votes.divide(commands, self._routing.owners.__getitem__, self._routing.table.owners())
         try:
-            verdict, placed = await self._commits.commit(parts, deadline, is_patient=is_patient)
+            verdict, placed = await self._coordinator.commit(parts, deadline, is_patient=is_patient)
         except NoSpace as error:
             if any(command.id for command in commands):  # A full group cannot tell whether this is a repetition.
                 error.outcome = Outcome.UNKNOWN
@@ -191,7 +197,7 @@ class Switch:
         result = votes.whole(verdict, placed, clears=first.op is _DELETE_PREFIX)
         if verdict.branch is Branch.NONE and isinstance(result.value, list):
             keys = [each.key for each in transactions.commands_in(first) if each.op is Op.GET]
-            rows = dict(zip(keys, await self._cuts.read(keys, Freshness(), deadline), strict=True))
+            rows = dict(zip(keys, await self._snapshot_reads.read(keys, Freshness(), deadline), strict=True))
             result = transactions.repeated(result, first, rows.get)
         return [result]
 
@@ -224,44 +230,44 @@ class Switch:
         freshness_s: float | None = None,
     ) -> Waiter | None:
         if not keys:
-            return self._home.router.begin_read(keys, level, ticket, deadline=deadline)
-        self._rights.check()
+            return self._home.store.begin_read(keys, level, ticket, deadline=deadline)
+        self._revocation.check()
         level = effective(level, min_index) if min_index else level
         slots, freshness = [slot_of(key) for key in keys], Freshness(level, freshness_s)
         group, needs_leader = self._group_of(slots), level is Level.WEAK or level is Level.STRONG
-        local = None if group == _SEVERAL else self._atlas.serving(group)
+        local = None if group == _SEVERAL else self._routing.serving(group)
         if local is not None and (local.replica.is_leader or not needs_leader) and self._count(local, slots):
             short = _ShortRead(self, local, keys, freshness, ticket, deadline)
             with suppress(SlotMoved):
-                return local.router.begin_read(keys, level, short, deadline=deadline, freshness_s=freshness_s)
+                return local.store.begin_read(keys, level, short, deadline=deadline, freshness_s=freshness_s)
         elif needs_leader:
             self._redirect(group, slots)
         self.tasks.spawn(self.long_read(keys, freshness, deadline), ticket)
         return None
 
     async def long_read(self, keys: Sequence[str], freshness: Freshness, deadline: float) -> ReadReply:
-        rows = await self._cuts.read(keys, freshness, deadline)
+        rows = await self._snapshot_reads.read(keys, freshness, deadline)
         return ReadReply(self.by_home_clock(rows, 0), self._home.replica.applied_index, freshness.level)
 
     def by_home_clock(self, rows: list[Row | None], time_ms: int) -> list[Row | None]:
         """The HTTP edge counts times to live by home's clock; that of these rows stands at ``time_ms``."""
-        ahead_ms = self._home.router.time_ms() - time_ms
+        ahead_ms = self._home.store.time_ms() - time_ms
         return [replace(row, expires_ms=row.expires_ms + ahead_ms) if row and row.expires_ms else row for row in rows]
 
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
-        self._rights.check()
+        self._revocation.check()
         return await self._scans.scan(scan, deadline=deadline)
 
     async def look(
         self, look: Look, level: Level, *, deadline: float, min_index: int = 0, freshness_s: float | None = None
     ) -> Looked:
         level = effective(level, min_index) if min_index else level
-        return await self._home.router.look(look, level, deadline=deadline, freshness_s=freshness_s)
+        return await self._home.store.look(look, level, deadline=deadline, freshness_s=freshness_s)
 
     # ---- where to
 
     def _group_of(self, slots: list[int]) -> GroupId:
-        owners = self._atlas.owners
+        owners = self._routing.owners
         group = owners[slots[0]] if slots else _SEVERAL
         for slot in slots:
             if owners[slot] != group:
@@ -270,7 +276,7 @@ class Switch:
 
     def _count(self, local: LocalGroup, slots: list[int]) -> bool:
         """Count the request as this node's, if its replica has come far enough to own the first slot."""
-        if not local.holding.owned[slots[0]]:
+        if not local.ownership.owned[slots[0]]:
             return False
         for slot in slots:
             self._load.counts[slot] += 1
@@ -279,11 +285,16 @@ class Switch:
     def _redirect(self, group: GroupId, slots: list[int]) -> None:
         """Home's leader relays instead, since programs that know one group take it for the leader of all keys. So does
         any node while the slot moves, when two tables could send a client back and forth."""
-        atlas, move = self._atlas, self._atlas.table.move
+        routing, move = self._routing, self._routing.table.move
         if group == _SEVERAL or self._home.replica.is_leader or (move is not None and slots[0] in move.slots):
             return
-        node = atlas.leader(group)
-        if node is not None and node != atlas.me and atlas.calls.reaches(node) and (hint := atlas.directory.hint(node)):
+        node = routing.leader(group)
+        if (
+            node is not None
+            and node != routing.me
+            and routing.rpc.reaches(node)
+            and (hint := routing.directory.hint(node))
+        ):
             text = f"This node is not the leader of group {group}; {hint.id} at {hint.rest} is. Nothing was changed."
             raise NotLeader(text, leader=hint)
 
@@ -291,5 +302,5 @@ class Switch:
 def _slots_of(commands: Sequence[Command]) -> list[int]:
     """None for the deletion of a prefix, which is for all groups."""
     if commands[0].op is _TXN or commands[0].op is _DELETE_PREFIX:
-        return sorted(map(slot_of, footprint_of(commands).keys))
+        return sorted(map(slot_of, key_set_of(commands).keys))
     return [slot_of(command.key) for command in commands]

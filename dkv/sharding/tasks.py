@@ -1,4 +1,6 @@
-"""Work that runs beside a node's turns, and how it waits."""
+"""``Tasks`` runs the asynchronous work of sharding beside a node's turns, and ends the node if that work breaks an
+invariant.
+"""
 
 from __future__ import annotations
 

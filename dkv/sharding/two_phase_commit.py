@@ -1,4 +1,5 @@
-"""Requests over several groups, from the side of the node that was asked: prepare in all, then finish in all.
+"""The coordinator of two-phase commit runs a request over several groups: it prepares in all, then finishes in all. The
+sharded store of the node that was asked calls it.
 
 The first attempt asks all groups at once and waits in none. If keys are taken, the next one asks the groups in their
 order and waits in each, which cannot deadlock; so does the first, for keys that were just found taken. This node keeps
@@ -16,11 +17,11 @@ from typing import Final, NamedTuple, cast
 
 from dkv.directory import name_in
 from dkv.errors import DkvError, LeadershipLost, Outcome, TooLarge
-from dkv.kv.sharded.entries import Branch, Finish, Part, Placed, Prepare, Resolve, Stand, TxnId, Verdict, Vote
-from dkv.kv.sharded.key_sets import Footprint
+from dkv.kv.sharded.entries import Branch, Finish, Part, Placed, Prepare, Resolve, TxnId, Verdict, Vote, VoteKind
+from dkv.kv.sharded.key_sets import KeySet
 from dkv.kv.sharded.votes import verdict_of, without_values
 from dkv.raft.contracts import GroupId
-from dkv.sharding.routing import ATTEMPT_S, Atlas
+from dkv.sharding.routing import ATTEMPT_S, Routing
 from dkv.sharding.rpc import Request
 from dkv.sharding.tasks import Tasks, outcomes, successes, values
 from dkv.sharding.writes import Writes
@@ -30,7 +31,7 @@ FORGET_MAX: Final = 1024
 """Finished transactions that wait for a prepare to carry the news. A group's leader sees to older ones itself."""
 INQUIRY_S: Final = 0.5
 """For a coordinator to say that it is still at work. Keys stay locked meanwhile."""
-_AGAINST: Final = Vote(Stand.BLOCKED)
+_AGAINST: Final = Vote(VoteKind.BLOCKED)
 
 
 class Ended(NamedTuple):
@@ -55,26 +56,26 @@ class StillAtWork(Request, frozen=True):
     txn: TxnId
 
 
-class Commits:
+class Coordinator:
     """``first_number`` should be above those of this node's earlier lives; where it is not, the groups say so."""
 
-    def __init__(self, atlas: Atlas, writes: Writes, tasks: Tasks, first_number: int) -> None:
-        self._atlas, self._writes, self._tasks = atlas, writes, tasks
+    def __init__(self, routing: Routing, writes: Writes, tasks: Tasks, first_number: int) -> None:
+        self._routing, self._writes, self._tasks = routing, writes, tasks
         self._number = first_number
         self._preparing: dict[int, None] = {}
         self._finished: dict[GroupId, deque[TxnId]] = defaultdict(lambda: deque(maxlen=FORGET_MAX))
         self._at_work: set[TxnId] = set()
         self._contention = Contention()
-        atlas.calls.serve(StillAtWork, self._still_at_work)
+        routing.rpc.serve(StillAtWork, self._still_at_work)
 
     async def commit(self, parts: Mapping[GroupId, Part], deadline: float, *, is_patient: bool) -> Ended:
         """One attempt. Raises ``SlotMoved`` if it certainly had no effect and another one may succeed."""
-        clock, contention = self._atlas.clock, self._contention
-        is_patient = is_patient or contention.is_likely(map(Part.footprint, parts.values()), clock.now())
+        clock, contention = self._routing.clock, self._contention
+        is_patient = is_patient or contention.is_likely(map(Part.key_set, parts.values()), clock.now())
         with self._attempt() as txn:
             ballot = await self._prepare(txn, parts, deadline, is_patient)
-            if taken := [parts[group] for group, vote in ballot.votes.items() if vote.stand is Stand.BLOCKED]:
-                contention.note(map(Part.footprint, taken), clock.now())
+            if taken := [parts[group] for group, vote in ballot.votes.items() if vote.kind is VoteKind.BLOCKED]:
+                contention.note(map(Part.key_set, taken), clock.now())
             return await self._conclude(ballot, deadline)
 
     async def _conclude(self, ballot: _Ballot, deadline: float) -> Ended:
@@ -97,7 +98,7 @@ class Commits:
         return Ended(verdict, placed)
 
     @asynccontextmanager
-    async def holding(self, parts: Mapping[GroupId, Part], deadline: float) -> AsyncIterator[TxnId]:
+    async def read_lock(self, parts: Mapping[GroupId, Part], deadline: float) -> AsyncIterator[TxnId]:
         """Writers of the parts' held keys wait meanwhile. That is no promise: a hold that lasts long is taken away."""
         with self._attempt() as txn:
             ballot = await self._prepare(txn, parts, deadline, is_patient=True)
@@ -111,7 +112,7 @@ class Commits:
     @contextmanager
     def _attempt(self) -> Iterator[TxnId]:
         self._number += 1
-        txn = TxnId(name_in(self._atlas.me), self._number, self._atlas.calls.life)
+        txn = TxnId(name_in(self._routing.me), self._number, self._routing.rpc.life)
         self._at_work.add(txn)
         try:
             yield txn
@@ -122,10 +123,10 @@ class Commits:
 
     async def is_attended(self, txn: TxnId) -> bool:
         """Whether its coordinator says that it is still at work."""
-        atlas = self._atlas
-        for member in atlas.directory.named(txn.node):
+        routing = self._routing
+        for member in routing.directory.named(txn.node):
             with suppress(DkvError):
-                return await atlas.calls.ask(member.identity, StillAtWork(txn), bool, atlas.clock.now() + INQUIRY_S)
+                return await routing.rpc.ask(member.identity, StillAtWork(txn), bool, routing.clock.now() + INQUIRY_S)
         return False
 
     async def _still_at_work(self, request: StillAtWork, deadline: float) -> bool:
@@ -138,7 +139,7 @@ class Commits:
             {group: self._writes.step(group, resolve, Vote, deadline - ATTEMPT_S) for group in groups}
         )
         votes: dict[GroupId, Vote] = successes(ends)
-        if len(votes) == len(groups) or any(vote.stand is not Stand.READY for vote in votes.values()):
+        if len(votes) == len(groups) or any(vote.kind is not VoteKind.READY for vote in votes.values()):
             await self._finish(txn, votes, verdict_of(votes.values()), deadline)
         values(ends)
 
@@ -154,7 +155,7 @@ class Commits:
                     group: Prepare(txn, groups, parts[group], is_patient, self._to_forget(group)) for group in wave
                 }
                 ends |= await outcomes({group: self._vote(group, step, deadline) for group, step in steps.items()})
-                if not all(isinstance(end, Vote) and end.stand is Stand.READY for end in ends.values()):
+                if not all(isinstance(end, Vote) and end.kind is VoteKind.READY for end in ends.values()):
                     break
         except asyncio.CancelledError:
             self._settle_soon(txn, groups)
@@ -165,7 +166,7 @@ class Commits:
         self._number = max([self._number, *(vote.floor for vote in votes.values())])
         errors = [end for end in ends.values() if isinstance(end, DkvError)]
         refusal = next((error for error in errors if error.outcome is Outcome.NOT_APPLIED), None)
-        may_commit = len(ends) == len(groups) and all(vote.stand is Stand.READY for vote in votes.values())
+        may_commit = len(ends) == len(groups) and all(vote.kind is VoteKind.READY for vote in votes.values())
         if any(error.outcome is Outcome.UNKNOWN for error in errors):
             self._settle_soon(txn, groups)
         if errors and refusal is None and may_commit and not parts[groups[0]].is_hold:
@@ -180,7 +181,7 @@ class Commits:
                 raise
         with suppress(DkvError):
             vote = cast(Vote, await self._writes.step(group, Resolve(step.txn, step.groups), Vote, deadline))
-            if vote.stand is not Stand.FORGOTTEN:
+            if vote.kind is not VoteKind.FORGOTTEN:
                 return vote
         raise _unknown()
 
@@ -188,7 +189,7 @@ class Commits:
         self, txn: TxnId, votes: Mapping[GroupId, Vote], verdict: Verdict, deadline: float
     ) -> Placed | None:
         """None: a group has forgotten its results. No group does before all have finished, the anchor too."""
-        ready = [group for group, vote in votes.items() if vote.stand is Stand.READY]
+        ready = [group for group, vote in votes.items() if vote.kind is VoteKind.READY]
         last = [group for group in ready if votes[group].is_anchor and verdict.branch is not Branch.NONE]
         placed: Placed = []
         for wave in ([group for group in ready if group not in last], last):
@@ -202,13 +203,15 @@ class Commits:
 
     def _settle_soon(self, txn: TxnId, groups: list[GroupId]) -> None:
         """Keys that a late request left to the stewards would make those who wait for them late too, and so on."""
-        self._tasks.spawn(self.settle(txn, groups, self._atlas.clock.now() + 3 * ATTEMPT_S))
+        self._tasks.spawn(self.settle(txn, groups, self._routing.clock.now() + 3 * ATTEMPT_S))
 
     def _release(self, ballot: _Ballot) -> None:
         """Nobody waits for this, and it has time of its own, since the request may have none left."""
 
         async def release() -> None:
-            await self._finish(ballot.txn, ballot.votes, Verdict(Branch.NONE), self._atlas.clock.now() + 2 * ATTEMPT_S)
+            await self._finish(
+                ballot.txn, ballot.votes, Verdict(Branch.NONE), self._routing.clock.now() + 2 * ATTEMPT_S
+            )
             self._forget(ballot)
 
         self._tasks.spawn(release())
@@ -243,29 +246,33 @@ NAMES_MAX: Final = 4096
 
 
 class Contention:
-    """``now`` is in clock seconds."""
+    """The keys that this node has lately found locked. Pure; ``now`` is in clock seconds.
+
+    An attempt that asks all groups at once and finds a key locked has cost each group two entries, and has kept others
+    from the keys that it did get. So the next request for such a key queues from the start. No promise rests on this.
+    """
 
     def __init__(self) -> None:
         self._names: set[str] = set()
         self._since = 0.0
 
-    def note(self, footprints: Iterable[Footprint], now: float) -> None:
+    def note(self, key_sets: Iterable[KeySet], now: float) -> None:
         """Some key of each of these was taken."""
         self._forget(now)
         if not self._names:
             self._since = now
-        for footprint in footprints:
+        for key_set in key_sets:
             if len(self._names) < NAMES_MAX:
-                self._names |= _names_in(footprint)
+                self._names |= _names_in(key_set)
 
-    def is_likely(self, footprints: Iterable[Footprint], now: float) -> bool:
+    def is_likely(self, key_sets: Iterable[KeySet], now: float) -> bool:
         self._forget(now)
-        return bool(self._names) and any(not self._names.isdisjoint(_names_in(each)) for each in footprints)
+        return bool(self._names) and any(not self._names.isdisjoint(_names_in(each)) for each in key_sets)
 
     def _forget(self, now: float) -> None:
         if not 0 <= now - self._since < REMEMBERED_S:
             self._names.clear()
 
 
-def _names_in(footprint: Footprint) -> frozenset[str]:
-    return footprint.keys if footprint.prefix is None else frozenset((footprint.prefix,))
+def _names_in(key_set: KeySet) -> frozenset[str]:
+    return key_set.keys if key_set.prefix is None else frozenset((key_set.prefix,))

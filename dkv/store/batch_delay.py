@@ -1,6 +1,7 @@
-"""How long a leader's writes wait for the entry that is on its way. Pure.
+"""The batch delay decides how long a leader's writes wait while an entry is on its way. ``GroupStore`` asks it before
+it proposes. Pure.
 
-While one is, writes gather for the next, so that a busy node makes few entries and fsyncs, and an idle one waits for
+Meanwhile writes gather for the next, so that a busy node makes few entries and fsyncs, and an idle one waits for
 nothing (Nagle's rule). An entry may take long for two reasons. If the majority is far away, several should be under
 way. If it is near, the entry waits for a processor or a disk, and more entries would only make that queue longer. The
 quickest of the recent entries tells which it is.
@@ -13,7 +14,7 @@ from typing import Final
 from dkv.runtime.clock import NEVER
 
 FAR_PATIENCE_S = 0.002
-"""All that gathering adds to a write's latency over a long distance."""
+"""All that the delay adds to a write's latency over a long distance."""
 NEAR_PATIENCE_S = 0.01
 """About the longest way of an entry on saturated cores. Twice as much gained nothing."""
 NEAR_S: Final = 0.003
@@ -22,7 +23,7 @@ MEMORY_S: Final = 10.0
 """Under full load thousands of entries pass in this time, and some of them meet no queue."""
 
 
-class Gathering:
+class BatchDelay:
     """``until``: when those who gather go in any case. Times are the clock's seconds."""
 
     __slots__ = ("_near_until", "_under_way", "until")

@@ -18,7 +18,7 @@ from dkv.kv.structs import Page
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import Waiter
-from dkv.store.locks import LockDesk
+from dkv.store.locks import LockWaiters
 
 
 class View(msgspec.Struct, frozen=True, gc=False):
@@ -145,7 +145,7 @@ class Keys(Protocol):
         """As ``read``, for whatever can be learnt from the state at once."""
         ...
 
-    def locks(self) -> LockDesk:
+    def locks(self) -> LockWaiters:
         """Who waits for locks at this node."""
         ...
 

@@ -1,8 +1,7 @@
-"""Where somebody stands who reads page after page, or change after change: an opaque word that clients hand back.
+"""A cursor says where a scan or a watch stands. Clients get it as an opaque ``token`` and hand it back.
 
-One form serves pages and watches, so that a watch goes on from where a page was read. It holds a position for each Raft
-group. Clients promise nothing of what is in it but that they send it back as it came; the cluster's fingerprint tells
-a word of another cluster, where the same positions mean something else.
+One form serves pages and watches, so that a watch goes on from where a page was read. A cursor has a position for each
+Raft group. The cluster's fingerprint tells the cursor of another cluster, where the same positions mean something else.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ class Held(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknow
     number: Natural
 
 
-class Token(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown_fields=True):
+class Cursor(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown_fields=True):
     """``after``: the last key that a page came to, None where no page is meant; it begins with the scan's prefix, of
     ``prefix_chars`` characters. ``held``: where all pages are of one state; by group in a sharded cluster."""
 
@@ -53,7 +52,7 @@ class Token(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown_
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Token).decode
+_decode = msgspec.msgpack.Decoder(Cursor).decode
 
 
 def fingerprint(cluster: str) -> int:
@@ -61,12 +60,12 @@ def fingerprint(cluster: str) -> int:
     return crc32(cluster.encode())
 
 
-def write_token(token: Token) -> str:
+def encode_cursor(token: Cursor) -> str:
     """Letters, digits, ``-`` and ``_``: fit for a query, a header and a line of a stream."""
     return urlsafe_b64encode(_encode(token)).rstrip(b"=").decode()
 
 
-def read_token(text: str, cluster: str) -> Token:
+def decode_cursor(text: str, cluster: str) -> Cursor:
     """Raises ``BadRequest`` for a word that is none of ours, or of another cluster than ``cluster``."""
     if len(text) > TOKEN_CHARS_MAX:
         raise BadRequest(f"The token has {len(text)} characters; none of ours has more than {TOKEN_CHARS_MAX}.")

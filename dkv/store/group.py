@@ -1,8 +1,9 @@
-"""Requests on their way to a Raft group and back: the ``Store`` that the HTTP edge sees.
+"""``GroupStore`` serves the reads and writes of one Raft group. The HTTP routes call it, or in a sharded cluster the
+``ShardedStore``.
 
 Writes and reads are collected and handed over once a turn, so a turn's writes share one log entry and its reads one
-quorum round. Law: a request that was refused here was never appended; what was handed over ends with the word of the
-log, or as ``unknown``.
+quorum round. Invariant: a request that was refused here was never appended; what was handed over ends with the log's
+result, or as ``unknown``.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ from dkv.raft.host import Host, Phase
 from dkv.raft.space import Room
 from dkv.raft.waiters import Waiter
 from dkv.runtime.clock import NEVER, Clock
-from dkv.store.batch_delay import Gathering
+from dkv.store.batch_delay import BatchDelay
 from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View, elsewhere
-from dkv.store.locks import LockDesk
+from dkv.store.locks import LockWaiters
 from dkv.store.quota import KEY_OVERHEAD_BYTES, Quota, grows
 from dkv.store.scans import Scans
 
@@ -34,9 +35,9 @@ if TYPE_CHECKING:
     from dkv.runtime.counters import Distribution
 
 
-# Requests under way in a router, as the tickets that they are: each is told of the next stage, or of its failure.
+# Requests under way in a store, as the tickets that they are: each is told of the next stage, or of its failure.
 #
-# Law: every ticket ends its request once, in the word of the log or in an error that says what became of it.
+# Invariant: every ticket ends its request once, in the word of the log or in an error that says what became of it.
 
 
 CLOCK_PAUSE_S: Final = 0.005
@@ -65,14 +66,14 @@ class Write(Waiter):
 class PostponedWrite:
     """A write that waits for a leader: tried again once there is one, or patience is at its end."""
 
-    __slots__ = ("_commands", "_deadline", "_router", "_ticket")
+    __slots__ = ("_commands", "_deadline", "_store", "_ticket")
 
-    def __init__(self, router: Router, commands: Sequence[Command], deadline: float, ticket: Ticket) -> None:
-        self._router, self._commands, self._deadline, self._ticket = router, commands, deadline, ticket
+    def __init__(self, store: GroupStore, commands: Sequence[Command], deadline: float, ticket: Ticket) -> None:
+        self._store, self._commands, self._deadline, self._ticket = store, commands, deadline, ticket
 
     def complete(self, value: Any) -> None:
         try:
-            self._router.take_write(self._commands, self._ticket, self._deadline)
+            self._store.take_write(self._commands, self._ticket, self._deadline)
         except DkvError as error:
             self._ticket.fail(error)
 
@@ -88,15 +89,15 @@ class DoubtedWrite:
     log of the last leader, and then "not applied" would be false. So it is judged behind an entry that changes nothing.
     """
 
-    __slots__ = ("_commands", "_refusal", "_retry", "_router", "_ticket")
+    __slots__ = ("_commands", "_refusal", "_retry", "_store", "_ticket")
 
-    def __init__(self, router: Router, commands: Sequence[Command], deadline: float, ticket: Ticket) -> None:
-        self._router, self._commands, self._ticket = router, commands, ticket
-        self._refusal = router.quota.refusal()
-        self._retry = PostponedWrite(router, commands, deadline, ticket)
+    def __init__(self, store: GroupStore, commands: Sequence[Command], deadline: float, ticket: Ticket) -> None:
+        self._store, self._commands, self._ticket = store, commands, ticket
+        self._refusal = store.quota.refusal()
+        self._retry = PostponedWrite(store, commands, deadline, ticket)
 
     def complete(self, value: Any) -> None:
-        if any(grows(command, self._router.machine) for command in self._commands):
+        if any(grows(command, self._store.machine) for command in self._commands):
             self._ticket.fail(self._refusal)
         else:
             self._retry.complete(None)
@@ -108,11 +109,11 @@ class DoubtedWrite:
 class Read:
     """One request's keys, on their way to a state that is new enough: ``complete`` is called at each stage of it."""
 
-    __slots__ = ("_router", "deadline", "freshness_s", "keys", "level", "min_index", "ticket")
+    __slots__ = ("_store", "deadline", "freshness_s", "keys", "level", "min_index", "ticket")
 
     def __init__(
         self,
-        router: Router,
+        store: GroupStore,
         keys: Sequence[str],
         level: Level,
         ticket: Ticket,
@@ -120,13 +121,13 @@ class Read:
         min_index: int,
         freshness_s: float | None,
     ) -> None:
-        self._router = router
+        self._store = store
         self.keys, self.level, self.ticket, self.deadline = keys, level, ticket, deadline
         self.min_index, self.freshness_s = min_index, freshness_s
 
     def complete(self, value: Any) -> None:
         try:
-            self._router.go_on(self)
+            self._store.go_on(self)
         except DkvError as error:
             self.ticket.fail(error)
 
@@ -148,7 +149,7 @@ class StateRead(Read):
 
     def __init__(
         self,
-        router: Router,
+        store: GroupStore,
         look: Look,
         level: Level,
         ticket: Ticket,
@@ -156,7 +157,7 @@ class StateRead(Read):
         min_index: int,
         freshness_s: float | None,
     ) -> None:
-        super().__init__(router, (), level, ticket, deadline, min_index, freshness_s)
+        super().__init__(store, (), level, ticket, deadline, min_index, freshness_s)
         self._look = look
 
     def answer(self, machine: KeyValue, index: int) -> None:
@@ -166,18 +167,18 @@ class StateRead(Read):
 class LogRead:
     """A read that went through the log as commands: it reads what its entry left."""
 
-    __slots__ = ("_keys", "_router", "_ticket")
+    __slots__ = ("_keys", "_store", "_ticket")
 
-    def __init__(self, router: Router, keys: Sequence[str], ticket: Ticket) -> None:
-        self._router, self._keys, self._ticket = router, keys, ticket
+    def __init__(self, store: GroupStore, keys: Sequence[str], ticket: Ticket) -> None:
+        self._store, self._keys, self._ticket = store, keys, ticket
 
     def complete(self, value: list[Result]) -> None:
-        shard = self._router.machine.shard
+        shard = self._store.machine.shard
         if shard is not None and not shard.shows(self._keys):
             self._ticket.fail(elsewhere())
             return
-        rows = [self._router.machine.get(key) for key in self._keys]
-        self._ticket.complete(ReadReply(rows, self._router.applied_index, Level.STRONG))
+        rows = [self._store.machine.get(key) for key in self._keys]
+        self._ticket.complete(ReadReply(rows, self._store.applied_index, Level.STRONG))
 
     def fail(self, error: DkvError) -> None:
         self._ticket.fail(error)
@@ -186,10 +187,10 @@ class LogRead:
 class EntryTicket:
     """One log entry: its results go back to the requests that share it."""
 
-    __slots__ = ("_began", "_router", "_writes")
+    __slots__ = ("_began", "_store", "_writes")
 
-    def __init__(self, router: Router, writes: list[Write], began: float) -> None:
-        self._router = router
+    def __init__(self, store: GroupStore, writes: list[Write], began: float) -> None:
+        self._store = store
         self._writes = writes
         self._began = began
 
@@ -203,21 +204,21 @@ class EntryTicket:
                 write.complete(value[start:end])
             start = end
         assert start == len(value), f"{len(value)} results for {start} commands of one entry"
-        self._router.committed(self._writes, self._began)
-        self._router.entry_ended()
+        self._store.committed(self._writes, self._began)
+        self._store.entry_ended()
 
     def fail(self, error: DkvError) -> None:
-        self._router.failed(self._writes, error)
-        self._router.entry_ended()
+        self._store.failed(self._writes, error)
+        self._store.entry_ended()
 
 
 class RoundTicket:
     """The reads of one turn, served by one read index."""
 
-    __slots__ = ("_readers", "_router")
+    __slots__ = ("_readers", "_store")
 
-    def __init__(self, router: Router, readers: list[Waiter]) -> None:
-        self._router = router
+    def __init__(self, store: GroupStore, readers: list[Waiter]) -> None:
+        self._store = store
         self._readers = readers
 
     def complete(self, value: int) -> None:
@@ -226,22 +227,23 @@ class RoundTicket:
 
     def fail(self, error: DkvError) -> None:
         for reader in self._readers:
-            reader.fail(self._router.explained(error))
+            reader.fail(self._store.explained(error))
 
 
 class ClockTicket:
-    """Nobody waits for time; but one attempt at a time is enough."""
+    """The ticket of an entry that only moves the state's clock on. No request waits for it; the store proposes the
+    next such entry only when this one has ended."""
 
-    __slots__ = ("_router",)
+    __slots__ = ("_store",)
 
-    def __init__(self, router: Router) -> None:
-        self._router = router
+    def __init__(self, store: GroupStore) -> None:
+        self._store = store
 
     def complete(self, value: Any) -> None:
-        self._router.clock_moved(CLOCK_PAUSE_S)
+        self._store.clock_moved(CLOCK_PAUSE_S)
 
     def fail(self, error: DkvError) -> None:
-        self._router.clock_moved(CLOCK_RETRY_S)
+        self._store.clock_moved(CLOCK_RETRY_S)
 
 
 REQUESTS_MAX = 4096
@@ -266,7 +268,7 @@ ELECTION_PATIENCE_S: Final = 0.3
 50 ms: whoever is told who it is goes there at once; whoever is told to come back loses ``RETRY_AFTER_S``."""
 
 
-class Router:
+class GroupStore:
     """One group's ``Keys`` (``dkv.store.contract``), and the ``Source`` of its turn (``dkv.raft.host``)."""
 
     def __init__(
@@ -287,7 +289,7 @@ class Router:
         self.scans = Scans(
             self, clock, cluster=cluster, group=replica.group, node=directory.me.name, first_number=wall_ms()
         )
-        self._locks = LockDesk(lambda: replica.machine, lambda: replica.is_leader, host.waiters)
+        self._locks = LockWaiters(lambda: replica.machine, lambda: replica.is_leader, host.waiters)
         self._host = host
         self._replica = replica
         self._directory = directory
@@ -307,7 +309,7 @@ class Router:
         self._writing = 0
         self._writing_bytes = 0
         self._writing_commands = 0
-        self._gathering = Gathering()
+        self._batch_delay = BatchDelay()
         self._clock_asked = False
         self._clock_due = float("-inf")
 
@@ -362,7 +364,7 @@ class Router:
     def system(self) -> Mapping[str, Row]:
         return self._replica.machine.system
 
-    def locks(self) -> LockDesk:
+    def locks(self) -> LockWaiters:
         return self._locks
 
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
@@ -439,8 +441,8 @@ class Router:
         self._writing_bytes += size_bytes
         self._writes.append(write)
         self._host.waiters.add(write)
-        if self._gathering.holds(self._clock.now()):
-            self._host.wake_by(self._gathering.until, self._group)
+        if self._batch_delay.holds(self._clock.now()):
+            self._host.wake_by(self._batch_delay.until, self._group)
         else:
             self._host.wake(self._group)
             if len(self._writes) > 1:
@@ -548,7 +550,7 @@ class Router:
         self._log_clock.follow(machine.applied_index, machine.clock_ms, self._clock.now(), leads=replica.is_leader)
         if self._leaderless:
             self._release_leaderless()
-        if self._writes and not self._gathering.holds(self._clock.now()):
+        if self._writes and not self._batch_delay.holds(self._clock.now()):
             self._hand_over_writes(replica)
         if self._readers:
             readers = [reader for reader in self._readers if not reader.done]
@@ -585,7 +587,7 @@ class Router:
             start += len(sharing)
             for write in sharing:
                 write.appended = True
-            self._gathering.proposed(now)
+            self._batch_delay.proposed(now)
             lengths = None if replica.machine.shard is None else payload.lengths
             batch = Batch(self._time_ms(replica, now), payload.commands, lengths)
             replica.propose(encode_batch(batch), EntryTicket(self, sharing, now))
@@ -599,7 +601,7 @@ class Router:
 
     def entry_ended(self) -> None:
         """One of those under way was applied, or is lost to us: whoever gathered meanwhile may go."""
-        self._gathering.ended()
+        self._batch_delay.ended()
         if self._writes:
             self._host.wake(self._group)
             self._host.linger()  # The replies have yet to leave.
@@ -609,7 +611,7 @@ class Router:
         self.committed_count += len(writes)
         now = self._clock.now()
         self._commit_duration.observe(now - began)
-        self._gathering.applied(now - began, now)
+        self._batch_delay.applied(now - began, now)
         self._ended(writes)
 
     def failed(self, writes: list[Write], error: DkvError) -> None:
@@ -628,7 +630,7 @@ class Router:
     def next_timer(self, replica: Replica[KeyValue]) -> float:
         """When a turn is due though nothing arrives: for writes that gathered, or keys that expire. Clock seconds."""
         due = self._expiry_due(replica)
-        return min(due, self._gathering.until) if self._writes else due
+        return min(due, self._batch_delay.until) if self._writes else due
 
     # ---- time to live
 

@@ -31,7 +31,7 @@ class _Waiter(Waiter):
         self.complete(None)
 
 
-class LockDesk:
+class LockWaiters:
     """One group's. ``machine`` is the state as it is; ``leads``: whether it can be believed to be the newest."""
 
     def __init__(self, machine: Callable[[], KeyValue], leads: Callable[[], bool], waiters: Waiters) -> None:

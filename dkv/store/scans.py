@@ -1,8 +1,8 @@
 """Scans of one group: pages with tokens between them, and the states that are held for those who want one throughout.
 
 A plain scan reads each page from the newest state: a page is one state, and the next one is never older than the first.
-A held scan reads all its pages from the state of its first one, which this node keeps for it (``dkv.kv.read_views``) until
-the last page was read, nobody has asked for a while, or it has grown too large.
+A held scan reads all its pages from the state of its first one, which this node keeps for it (``dkv.kv.read_views``)
+until the last page was read, nobody has asked for a while, or it has grown too large.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from collections.abc import Iterator
 from typing import Protocol
 
 from dkv.errors import BadRequest, Busy, Compacted, LeaderHint
-from dkv.kv.read_views import Hold
+from dkv.kv.read_views import ReadView
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import Page, Query
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId
 from dkv.runtime.clock import Clock
 from dkv.store.contract import HeldElsewhere, Look, Looked, Scan, ScanReply, elsewhere
-from dkv.store.cursors import Held, Position, Token, fingerprint, read_token, write_token
+from dkv.store.cursors import Cursor, Held, Position, decode_cursor, encode_cursor, fingerprint
 
 HOLDS_MAX = 8
 """States that a node keeps at once. Each may take ``holds.HELD_BYTES_MAX`` of memory."""
@@ -37,7 +37,7 @@ class _Reader:
 
     __slots__ = ("has_all", "hold", "idle_at", "machine")
 
-    def __init__(self, hold: Hold, machine: KeyValue, idle_at: float) -> None:
+    def __init__(self, hold: ReadView, machine: KeyValue, idle_at: float) -> None:
         self.hold, self.machine, self.idle_at = hold, machine, idle_at
         self.has_all = False
 
@@ -132,10 +132,10 @@ class Scans:
     """One group's ``Keys.scan``."""
 
     def __init__(
-        self, router: Group, clock: Clock, *, cluster: str, group: GroupId, node: str, first_number: int
+        self, store: Group, clock: Clock, *, cluster: str, group: GroupId, node: str, first_number: int
     ) -> None:
         """``node``: this one's name. ``first_number``: see ``HeldStates``."""
-        self._router = router
+        self._store = store
         self._clock = clock
         self._cluster = cluster
         self._group = group
@@ -148,7 +148,7 @@ class Scans:
 
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
         """As the store's."""
-        token = None if scan.token is None else read_token(scan.token, self._cluster)
+        token = None if scan.token is None else decode_cursor(scan.token, self._cluster)
         query = query_of(scan, token)
         if token is not None and token.held is not None:
             if not isinstance(token.held, Held):
@@ -165,20 +165,20 @@ class Scans:
                 begun.append(self._held.begin(machine, self._clock.now()))
             return page
 
-        looked = await self._router.look(
+        looked = await self._store.look(
             look, scan.level, deadline=deadline, min_index=floor, freshness_s=scan.freshness_s
         )
         positions = token.positions if token else (Position(self._group, looked.index),)
         held = Held(self._node, begun[0]) if begun else None
         return self._reply(looked.value, query, positions, held, looked.index, looked.level)
 
-    def _go_on(self, scan: Scan, query: Query, token: Token, held: Held) -> ScanReply:
+    def _go_on(self, scan: Scan, query: Query, token: Cursor, held: Held) -> ScanReply:
         """A later page of a state that is here, or nowhere."""
         if held.node != self._node:
             text = f"The state that this scan reads is kept by the node {held.node}, and this is {self._node}. {AGAIN}"
-            holder = self._router.member(held.node)
+            holder = self._store.member(held.node)
             raise Compacted(text) if holder is None else HeldElsewhere(text, holder)
-        page = self._held.read(held.number, query, self._router.machine, self._clock.now())
+        page = self._held.read(held.number, query, self._store.machine, self._clock.now())
         if scan.closes:
             self._held.finish(held.number, self._clock.now())
         return self._reply(page, query, token.positions, held, token.positions[0].index, scan.level)
@@ -189,13 +189,13 @@ class Scans:
         cluster = fingerprint(self._cluster)
         more = None
         if page.last is not None:
-            more = write_token(Token(cluster, positions, page.last, len(query.prefix), held))
+            more = encode_cursor(Cursor(cluster, positions, page.last, len(query.prefix), held))
         # What is held stands still, its clock as well.
-        time_ms = self._router.time_ms() if held is None else page.clock_ms
-        return ScanReply(page, more, write_token(Token(cluster, positions)), time_ms, index, level, query.prefix)
+        time_ms = self._store.time_ms() if held is None else page.clock_ms
+        return ScanReply(page, more, encode_cursor(Cursor(cluster, positions)), time_ms, index, level, query.prefix)
 
 
-def query_of(scan: Scan, token: Token | None) -> Query:
+def query_of(scan: Scan, token: Cursor | None) -> Query:
     if token is None:
         return Query(scan.prefix or "", scan.after, scan.limit, scan.keys_only)
     if token.after is None:

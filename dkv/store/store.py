@@ -15,7 +15,7 @@ from dkv.kv.commands import Command, Result, Row
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import Ticket
 from dkv.store.contract import Keys, Look, Looked, ReadReply, Scan, ScanReply, View
-from dkv.store.locks import LockDesk
+from dkv.store.locks import LockWaiters
 
 _NO_ROWS: Final[Mapping[str, Row]] = {}
 
@@ -60,7 +60,7 @@ class NotReadyStore:
     def time_ms(self) -> int:
         return (self._before or self._refuse()).time_ms()
 
-    def locks(self) -> LockDesk:
+    def locks(self) -> LockWaiters:
         return (self._before or self._refuse()).locks()
 
     def check_leader(self) -> None:

@@ -1,7 +1,8 @@
-"""A node's changes for those who watch them: from where they may begin, and how far they may hear.
+"""The feed gives a node's changes to its watchers. The watch routes ask it where a watch begins or resumes, and it says
+how far watchers may hear.
 
-Laws: nothing is told that a turn has not made durable. A cursor is good on every node of the cluster, and a token is a
-cursor with the cluster's fingerprint, so a watcher may go on anywhere. A node that may be missing changes takes no
+Invariants: nothing is told that a turn has not made durable. Offsets are good on every node of the cluster, and a token
+has them with the cluster's fingerprint, so a watcher may go on anywhere. A node that may be missing changes takes no
 new watch, and has the open ones ended.
 """
 
@@ -17,10 +18,10 @@ from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.host import Host
 from dkv.slots import HOME
-from dkv.store.cursors import NO_CUT, Position, Token, fingerprint, read_token, write_token
-from dkv.store.group import Router
+from dkv.store.cursors import NO_CUT, Cursor, Position, decode_cursor, encode_cursor, fingerprint
+from dkv.store.group import GroupStore
 from dkv.watch.contact import DEAF_S, Contact, Probe
-from dkv.watch.merge import Cursor, Merge
+from dkv.watch.merge import Merge, Offsets
 
 if TYPE_CHECKING:
     from dkv.raft.replica import Replica
@@ -59,12 +60,12 @@ class ReplicaTrack:
     @property
     def revision(self) -> int:
         shard = self._replica.machine.shard
-        return self._replica.applied_index + (0 if shard is None else shard.handoff.holding.lift)
+        return self._replica.applied_index + (0 if shard is None else shard.migration.ownership.revision_offset)
 
     @property
     def cleared(self) -> int:
         shard = self._replica.machine.shard
-        return 0 if shard is None else shard.handoff.holding.cleared
+        return 0 if shard is None else shard.migration.ownership.cleared
 
 
 def not_there_yet() -> Timeout:
@@ -108,9 +109,9 @@ class Beginning:
 class Feed:
     """``merge`` is what watchers read, and ``audience`` tells how many they are."""
 
-    def __init__(self, host: Host, replica: Replica[KeyValue], router: Router, cluster: str) -> None:
-        """``replica`` and ``router`` are home's; ``cluster`` is the cluster's id."""
-        self._host, self._replica, self._router, self._cluster = host, replica, router, cluster
+    def __init__(self, host: Host, replica: Replica[KeyValue], store: GroupStore, cluster: str) -> None:
+        """``replica`` and ``store`` are home's; ``cluster`` is the cluster's id."""
+        self._host, self._replica, self._store, self._cluster = host, replica, store, cluster
         self._fingerprint = fingerprint(cluster)
         self._applied = replica.applied_index
         self.home = ReplicaTrack(replica)
@@ -157,20 +158,20 @@ class Feed:
         """Called every ``BEAT_S`` while somebody watches. Returns why all watches must end, if they must."""
         if (probe := self._contact.beat()) is not None:
             with suppress(Busy):
-                self._router.begin_index(probe, deadline=now + DEAF_S)
+                self._store.begin_index(probe, deadline=now + DEAF_S)
         if self._contact.is_deaf:
             return _deaf("a leader")
         group = None if self._groups is None else self._groups.beat()
         return None if group is None else _deaf(f"a leader of group {group}")
 
-    def token(self, cursor: Cursor) -> str:
+    def token(self, cursor: Offsets) -> str:
         """What a client gives back to go on from there."""
         positions = [Position(group, index, count) for group, (index, count) in enumerate(cursor, HOME)]
-        return write_token(Token(self._fingerprint, tuple(positions)))
+        return encode_cursor(Cursor(self._fingerprint, tuple(positions)))
 
     def places(self, token: str) -> dict[GroupId, Place]:
         """Raises ``BadRequest`` for what is no token of this cluster."""
-        places = {each.group: Place(each.index, each.place) for each in read_token(token, self._cluster).positions}
+        places = {each.group: Place(each.index, each.place) for each in decode_cursor(token, self._cluster).positions}
         if not places.keys() - {NO_CUT}:
             raise _no_place()
         return places
@@ -189,7 +190,7 @@ class Feed:
         is_doubtful = self._replica.leader is None or self._contact.is_doubtful
         if needs_index or (is_doubtful and (not token or self.keeps(token))):
             beginning.probe = self._contact.probe()
-            self._router.begin_index(beginning, deadline=deadline)
+            self._store.begin_index(beginning, deadline=deadline)
         else:
             self.admit(beginning, 0)
 
@@ -217,7 +218,7 @@ class Feed:
         index = self._replica.applied_index if self._replica.is_leader else index
         return Place(max(index, self.home.history.oldest))
 
-    def checked(self, cursor: Cursor) -> Cursor:
+    def checked(self, cursor: Offsets) -> Offsets:
         """``cursor``, if all that came behind it is known here. Raises ``Compacted``."""
         if self.merge.reaches(cursor):
             return cursor

@@ -1,4 +1,5 @@
-"""Which other node still knows the changes that this one has forgotten, or never had.
+"""``HistorySearch`` finds another node that still has the changes which this one has forgotten, or never had. The watch
+routes ask it before they refuse a watch as compacted.
 
 Histories differ where a node was given a snapshot, or was started by a version that kept none. After such an event
 thousands of watchers may ask at once, so the others are asked once for all of them, and not again for a moment.

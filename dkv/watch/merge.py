@@ -1,8 +1,9 @@
-"""The histories of all groups as one stream, in which the changes of each key are in order. Pure.
+"""``Merge`` reads the histories of all groups as one stream, in which the changes of each key are in order. The
+watchers read from it. Pure.
 
-A reader's *cursor* has a place in each history. Groups are read independently, except at junctions: a reader passes an
+A reader's *offsets* are a place in each history. Groups are read independently, except at barriers: a reader passes an
 arrival only when it has read the source up to the move, and passes the deletion of a prefix in all groups at once. So
-a group that stands still holds up only what depends on it. A cluster of one group has one track and no junctions.
+a group that stands still holds up only what depends on it. A cluster of one group has one track and no barriers.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Final, NamedTuple, Protocol
 from dkv.kv.barriers import Arrived, Cleared, Left
 from dkv.kv.history import CLEARED, Change, Crossing, History, Place, whole
 
-Cursor = tuple[Place, ...]
+Offsets = tuple[Place, ...]
 """The place in group 1, in group 2 and so on. Groups beyond its end are younger, and are read from ``START``."""
 
 START: Final = Place(0)
@@ -23,7 +24,7 @@ class Told(NamedTuple):
     """A change, and the cursor behind it."""
 
     change: Change
-    cursor: Cursor
+    cursor: Offsets
 
 
 class Track(Protocol):
@@ -50,18 +51,18 @@ class Merge:
     def begin(self, tracks: Sequence[Track]) -> None:
         """Go on from where these stand. The tracks of new groups are appended to ``tracks``."""
         self.tracks = list(tracks)
-        self.published: Cursor = tuple(Place(track.revision) for track in tracks)
+        self.published: Offsets = tuple(Place(track.revision) for track in tracks)
         self.jumps += 1
 
-    def padded(self, cursor: Cursor) -> Cursor:
+    def padded(self, cursor: Offsets) -> Offsets:
         return cursor + (START,) * (len(self.tracks) - len(cursor))
 
-    def reaches(self, cursor: Cursor) -> bool:
+    def reaches(self, cursor: Offsets) -> bool:
         """Whether all that came behind ``cursor`` is kept here, or has not come here yet."""
         return all(track.history.reaches(place) for track, place in zip(self.tracks, self.padded(cursor), strict=False))
 
-    def first_kept(self, cursor: Cursor) -> Cursor:
-        """The first cursor from ``cursor`` on that is reached, and has passed no junction in one of its groups only."""
+    def first_kept(self, cursor: Offsets) -> Offsets:
+        """The first cursor from ``cursor`` on that is reached, and has passed no barrier in one of its groups only."""
         pairs = zip(self.tracks, self.padded(cursor), strict=False)
         places = [place if track.history.reaches(place) else Place(track.history.oldest) for track, place in pairs]
         before: list[Place] = []
@@ -73,9 +74,9 @@ class Merge:
 
     def _skip_torn_moves(self, places: list[Place]) -> None:
         moves = [(at, each) for at, track in enumerate(self.tracks) for each in track.history.moves_behind(places[at])]
-        arriving = {each.junction.epoch for _, each in moves if isinstance(each.junction, Arrived)}
-        for at, (revision, _, junction) in moves:
-            if isinstance(junction, Left) and junction.epoch not in arriving:
+        arriving = {each.barrier.epoch for _, each in moves if isinstance(each.barrier, Arrived)}
+        for at, (revision, _, barrier) in moves:
+            if isinstance(barrier, Left) and barrier.epoch not in arriving:
                 places[at] = Place(revision)
 
     def _skip_torn_deletions(self, places: list[Place]) -> None:
@@ -106,7 +107,7 @@ class Merge:
         self.published = tuple([Place(whole(place)) for place in places])
         return self.published != before
 
-    def read(self, cursor: Cursor, prefix: str, count_max: int) -> tuple[list[Told], Cursor]:
+    def read(self, cursor: Offsets, prefix: str, count_max: int) -> tuple[list[Told], Offsets]:
         """Up to ``count_max`` changes under ``prefix``, and the cursor from which to go on. That stays the same once
         nothing is left to read."""
         places, groups = list(self.padded(cursor)), len(self.published)
@@ -119,7 +120,7 @@ class Merge:
         return told, tuple(places)
 
     def _read_track(self, places: list[Place], at: int, prefix: str, told: list[Told], count_max: int) -> bool:
-        """Up to its next junction, and across it if that is possible. False: one read has done enough."""
+        """Up to its next barrier, and across it if that is possible. False: one read has done enough."""
         place, history, until = places[at], self.tracks[at].history, self.published[at].index
         if whole(place) >= until:
             return True
@@ -138,13 +139,13 @@ class Merge:
         return True
 
     def _cross(self, places: list[Place], at: int, crossing: Crossing) -> list[Crossing]:
-        """Move ``places`` across the junction → what was crossed; nothing if other groups must be read first."""
-        junction, crossed = crossing.junction, {at: crossing}
-        if isinstance(junction, Arrived):
-            if junction.source > len(self.tracks) or whole(places[junction.source - 1]) < junction.revision:
+        """Move ``places`` across the barrier → what was crossed; nothing if other groups must be read first."""
+        barrier, crossed = crossing.barrier, {at: crossing}
+        if isinstance(barrier, Arrived):
+            if barrier.source > len(self.tracks) or whole(places[barrier.source - 1]) < barrier.revision:
                 return []
-        elif isinstance(junction, Cleared):
-            crossed = self._parts(places, junction)
+        elif isinstance(barrier, Cleared):
+            crossed = self._parts(places, barrier)
         for other, each in crossed.items():
             places[other] = Place(each.revision)
         return list(crossed.values())
@@ -164,7 +165,7 @@ class Merge:
             parts[at] = crossing
         return parts
 
-    def changed_behind(self, cursor: Cursor) -> tuple[list[str], set[str]]:
+    def changed_behind(self, cursor: Offsets) -> tuple[list[str], set[str]]:
         """What was published since ``published`` was ``cursor``: all keys and prefixes, and the prefixes alone."""
         keys: list[str] = []
         cleared: set[str] = set()
@@ -179,14 +180,14 @@ class Merge:
 def next_deletion(track: Track, place: Place) -> tuple[int, Crossing | None]:
     """The group's first deletion behind ``place``. If it has not come yet, the least number that it can have."""
     crossing = track.history.next_deletion(place)
-    if crossing is not None and crossing.revision <= track.revision and isinstance(crossing.junction, Cleared):
-        return crossing.junction.number, crossing
+    if crossing is not None and crossing.revision <= track.revision and isinstance(crossing.barrier, Cleared):
+        return crossing.barrier.number, crossing
     return track.cleared + 1, None
 
 
 def groups_of(deletion: Crossing) -> list[int]:
-    assert isinstance(deletion.junction, Cleared), f"{deletion} is no deletion"
-    return deletion.junction.groups
+    assert isinstance(deletion.barrier, Cleared), f"{deletion} is no deletion"
+    return deletion.barrier.groups
 
 
 def _deletion_in(crossed: list[Crossing], prefix: str) -> Change | None:

@@ -1,4 +1,5 @@
-"""Copies of the groups' histories at a node where somebody watches.
+"""A mirror is a copy of a group's history at a node where somebody watches. The sharded feed keeps one for each group
+but home.
 
 A mirror is pulled from any replica: this node's if it has one, else the leader's. Watchers read the mirror alone, so
 they do not notice when a replica opens, closes or is given a snapshot. It has the limits of every history, and shares
@@ -20,7 +21,7 @@ from dkv.errors import Compacted, DkvError, NoLeader
 from dkv.kv.history import History, Place
 from dkv.kv.structs import Excerpt
 from dkv.raft.contracts import GroupId, NodeId
-from dkv.sharding.routing import ATTEMPT_S, Atlas, GroupRequest
+from dkv.sharding.routing import ATTEMPT_S, GroupRequest, Routing
 from dkv.watch.feed import ReplicaTrack
 
 POLL_S: Final = 0.5
@@ -53,13 +54,13 @@ class Pulled(msgspec.Struct, frozen=True, array_like=True):
     leader: NodeId | None
 
 
-class Originals:
+class HistoryServer:
     """Answers pulls from the histories of this node's replicas."""
 
-    def __init__(self, atlas: Atlas) -> None:
-        self._atlas = atlas
+    def __init__(self, routing: Routing) -> None:
+        self._routing = routing
         self._polls: dict[asyncio.Event, tuple[ReplicaTrack, int]] = {}
-        atlas.calls.serve(Pull, self._pull)
+        routing.rpc.serve(Pull, self._pull)
 
     def follow(self) -> None:
         """After each turn."""
@@ -70,8 +71,8 @@ class Originals:
     async def _pull(self, pull: Pull, deadline: float) -> Pulled:
         after, until = pull.after, pull.until
         if after is not None and until is None:
-            await self._poll(ReplicaTrack(self._atlas.hosted(pull.group).replica), after)
-        local = self._atlas.hosted(pull.group)
+            await self._poll(ReplicaTrack(self._routing.hosted(pull.group).replica), after)
+        local = self._routing.hosted(pull.group)
         local.replica.attend()
         track = ReplicaTrack(local.replica)
         history, revision = track.history, track.revision
@@ -112,20 +113,20 @@ class Mirror:
     begins where the first replica that answers stands. ``on_news`` is called when it has gone on. Its owner counts
     ``silent_beats`` up, and each answer of a replica that hears a leader sets them back."""
 
-    def __init__(self, atlas: Atlas, group: GroupId, on_news: Callable[[], None], *, is_placed: bool) -> None:
-        self._atlas, self.group, self._on_news, self.is_placed = atlas, group, on_news, is_placed
+    def __init__(self, routing: Routing, group: GroupId, on_news: Callable[[], None], *, is_placed: bool) -> None:
+        self._routing, self.group, self._on_news, self.is_placed = routing, group, on_news, is_placed
         self.history = History()
         self.revision = self.cleared = self.silent_beats = 0
         self._reaching = asyncio.Lock()
         self._exhausted_until = float("-inf")
 
     async def run(self) -> None:
-        leader, turns = self._atlas.leader(self.group), count()
+        leader, turns = self._routing.leader(self.group), count()
         while True:
             hosts = self._hosts()
             node = leader or hosts[next(turns) % len(hosts)]
-            if (local := self._atlas.serving(self.group)) is not None and local.replica.leader is not None:
-                node = self._atlas.me
+            if (local := self._routing.serving(self.group)) is not None and local.replica.leader is not None:
+                node = self._routing.me
             try:
                 pulled = await self._next(node)
             except DkvError:
@@ -164,12 +165,12 @@ class Mirror:
         while not self.history.reaches(place):
             async with self._reaching:
                 history = self.history
-                if history.reaches(place) or history.is_trimmed or self._atlas.clock.now() < self._exhausted_until:
+                if history.reaches(place) or history.is_trimmed or self._routing.clock.now() < self._exhausted_until:
                     return
                 try:
                     pulled = await self._fetch_anywhere(Pull(self.group, until=history.oldest))
                 except Compacted:
-                    self._exhausted_until = self._atlas.clock.now() + KNOWN_S
+                    self._exhausted_until = self._routing.clock.now() + KNOWN_S
                     return
                 if pulled.excerpt.until == history.oldest:
                     history.prepend(pulled.excerpt)
@@ -177,8 +178,8 @@ class Mirror:
 
     def _hosts(self) -> list[NodeId]:
         """The best source comes first."""
-        me, leader = self._atlas.me, self._atlas.leader(self.group)
-        return sorted(self._atlas.table.groups[self.group].hosts, key=lambda node: (node != me, node != leader))
+        me, leader = self._routing.me, self._routing.leader(self.group)
+        return sorted(self._routing.table.groups[self.group].hosts, key=lambda node: (node != me, node != leader))
 
     async def _fetch_anywhere(self, pull: Pull) -> Pulled:
         """Raises ``Compacted`` if all replicas that answer have forgotten it, and ``NoLeader`` if none answers."""
@@ -208,4 +209,4 @@ class Mirror:
         return pulled
 
     async def _ask(self, node: NodeId, pull: Pull) -> Pulled:
-        return await self._atlas.calls.ask(node, pull, Pulled, self._atlas.clock.now() + POLL_S + ATTEMPT_S)
+        return await self._routing.rpc.ask(node, pull, Pulled, self._routing.clock.now() + POLL_S + ATTEMPT_S)

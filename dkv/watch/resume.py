@@ -1,7 +1,8 @@
-"""From the token of a scan that was no cut through all groups, to the cursor from which a watch goes on. Pure.
+"""These functions find the offsets from which a watch resumes after a scan that was no snapshot of all groups. The
+sharded feed calls them. Pure.
 
 Such a scan has left out the groups that had none of its slots, or has read each group as it happened to be
-(``level=none``). The junctions that came after it tell where the others begin, and whether its states fit together.
+(``level=none``). The barriers that came after it tell where the others begin, and whether its states fit together.
 """
 
 from __future__ import annotations
@@ -12,8 +13,8 @@ import msgspec
 
 from dkv.kv.barriers import Arrived, Left
 from dkv.kv.history import Place
-from dkv.kv.sharded.entries import Holding, Phase
-from dkv.watch.merge import Cursor, Track, groups_of, next_deletion
+from dkv.kv.sharded.entries import Ownership, Phase
+from dkv.watch.merge import Offsets, Track, groups_of, next_deletion
 
 
 class Onset(msgspec.Struct, frozen=True, array_like=True):
@@ -25,8 +26,8 @@ class Onset(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Outline(msgspec.Struct, frozen=True, array_like=True):
-    """A group's junctions behind ``onset``, up to its ``revision``. For each epoch ``moves`` has the other group, and
-    the onset right before the move. ``epoch`` is the last move that has its junction here."""
+    """A group's barriers behind ``onset``, up to its ``revision``. For each epoch ``moves`` has the other group, and
+    the onset right before the move. ``epoch`` is the last move that has its barrier here."""
 
     revision: int
     epoch: int
@@ -34,12 +35,12 @@ class Outline(msgspec.Struct, frozen=True, array_like=True):
     moves: dict[int, tuple[int, Onset]]
 
 
-def outline_of(track: Track, holding: Holding, place: Place) -> Outline:
+def outline_of(track: Track, ownership: Ownership, place: Place) -> Outline:
     moves: dict[int, tuple[int, Onset]] = {}
     for _, before, move in track.history.moves_behind(place):
         if isinstance(move, Left | Arrived):
             moves[move.epoch] = (move.target if isinstance(move, Left) else move.source, _onset(track, before))
-    epoch = holding.epoch - (holding.phase in (Phase.LEAVING, Phase.ARRIVING))
+    epoch = ownership.epoch - (ownership.phase in (Phase.LEAVING, Phase.ARRIVING))
     return Outline(track.revision, epoch, _onset(track, place), moves)
 
 
@@ -48,7 +49,7 @@ def _onset(track: Track, place: Place) -> Onset:
     return Onset(place, number, groups_of(crossing) if crossing else [])
 
 
-def completed(read: Collection[int], outlines: Mapping[int, Outline]) -> Cursor | None:
+def completed(read: Collection[int], outlines: Mapping[int, Outline]) -> Offsets | None:
     """None: the scan saw a move or a deletion in one group and not in another, or a history has forgotten a move.
 
     ``outlines`` are of all groups: behind the place where a group was ``read``, else behind its start. The latter must

@@ -1,4 +1,4 @@
-"""A node's feed in a sharded cluster: it keeps mirrors of all groups while somebody watches, and finds where a new
+"""``ShardedFeed`` extends a node's feed to all groups. It keeps mirrors while somebody watches, and finds where a new
 watch begins. Home needs no mirror, because every node has a replica of it.
 """
 
@@ -20,8 +20,8 @@ from dkv.slots import HOME, SLOTS
 from dkv.store.cursors import NO_CUT
 from dkv.watch.contact import DEAF_BEATS
 from dkv.watch.feed import Feed, ReplicaTrack, not_there_yet
-from dkv.watch.merge import START, Cursor
-from dkv.watch.mirrors import Mirror, Originals
+from dkv.watch.merge import START, Offsets
+from dkv.watch.mirrors import HistoryServer, Mirror
 from dkv.watch.resume import Outline, completed, outline_of
 
 LINGER_S: Final = 30.0
@@ -39,21 +39,21 @@ class Survey(GroupRequest, frozen=True):
 
 def serve_other_nodes(sharding: Sharding) -> None:
     """Answer the nodes at which somebody watches a group of this node."""
-    atlas, cuts = sharding.atlas, sharding.cuts
-    sharding.host.after_turn.append(Originals(atlas).follow)
+    routing, snapshot_reads = sharding.routing, sharding.snapshot_reads
+    sharding.host.after_turn.append(HistoryServer(routing).follow)
 
     async def survey(request: Survey, deadline: float) -> Outline:
-        local = await cuts.look(request.group, NO_DELETION, Freshness(), deadline)
+        local = await snapshot_reads.look(request.group, NO_DELETION, Freshness(), deadline)
         track = ReplicaTrack(local.replica)
-        return outline_of(track, local.holding, Place(track.revision if request.after is None else request.after))
+        return outline_of(track, local.ownership, Place(track.revision if request.after is None else request.after))
 
-    atlas.calls.serve(Survey, survey)
+    routing.rpc.serve(Survey, survey)
 
 
 def feed_of(sharding: Sharding, cluster: str) -> Feed:
     """A feed of home's changes, and of all groups' once the cluster is sharded. ``cluster`` is the cluster's id."""
-    home = sharding.atlas.home
-    feed = Feed(sharding.host, home.replica, home.router, cluster)
+    home = sharding.routing.home
+    feed = Feed(sharding.host, home.replica, home.store, cluster)
     sharding.when_sharded(lambda: feed.shard(ShardedFeed(feed, sharding)))
     return feed
 
@@ -63,19 +63,19 @@ class ShardedFeed:
 
     def __init__(self, feed: Feed, sharding: Sharding) -> None:
         self._feed, self._merge = feed, feed.merge
-        self._atlas, self._cuts, self._rights, self._tasks = (
-            sharding.atlas,
-            sharding.cuts,
-            sharding.rights,
+        self._routing, self._snapshot_reads, self._revocation, self._tasks = (
+            sharding.routing,
+            sharding.snapshot_reads,
+            sharding.revocation,
             sharding.tasks,
         )
         self._mirrors: dict[Mirror, asyncio.Task[None]] = {}
         self._is_awake = self._was_used = self._holds_back = False
         self._beginning = self._rounds = 0
-        self._present: tuple[int, Cursor] = (0, ())
+        self._present: tuple[int, Offsets] = (0, ())
         self._round: asyncio.Event | None = None
         self._news = asyncio.Event()
-        self._atlas.on_table.append(self._add_mirrors)
+        self._routing.on_table.append(self._add_mirrors)
         if feed.has_admitted:
             self._wake(from_start=True)
 
@@ -87,8 +87,8 @@ class ShardedFeed:
         self._tasks.spawn(self._linger())
 
     def _add_mirrors(self, *, from_start: bool = True) -> None:
-        while self._is_awake and (group := len(self._merge.tracks) + 1) in self._atlas.table.groups:
-            mirror = Mirror(self._atlas, group, self.publish, is_placed=from_start)
+        while self._is_awake and (group := len(self._merge.tracks) + 1) in self._routing.table.groups:
+            mirror = Mirror(self._routing, group, self.publish, is_placed=from_start)
             self._merge.tracks.append(mirror)
             self._mirrors[mirror] = self._tasks.spawn(mirror.run())
         self.publish()
@@ -127,7 +127,7 @@ class ShardedFeed:
         if not self._is_awake:
             return
         try:
-            self._rights.check()
+            self._revocation.check()
         except NoLeader:
             self._holds_back = True
         else:
@@ -139,7 +139,7 @@ class ShardedFeed:
     # ---- where a watch begins
 
     def begin(self, places: Mapping[GroupId, Place], prefix: str, ticket: Ticket, deadline: float) -> None:
-        self._rights.check()
+        self._revocation.check()
         if NO_CUT in places and (slot := places[NO_CUT].index) != SLOTS and slots_under(prefix) != [slot]:
             raise BadRequest(
                 "The token is from a scan of the keys with one {tag}, and says nothing of other keys. Watch the "
@@ -147,13 +147,13 @@ class ShardedFeed:
             )
         self._tasks.spawn(self._begin(dict(places), deadline), ticket)
 
-    async def _begin(self, places: dict[GroupId, Place], deadline: float) -> Cursor:
+    async def _begin(self, places: dict[GroupId, Place], deadline: float) -> Offsets:
         if not self._is_awake:
             self._merge.begin([self._feed.home])
             self._wake(from_start=False)
         self._beginning += 1
         try:
-            async with asyncio.timeout(self._atlas.clock.until(deadline)):
+            async with asyncio.timeout(self._routing.clock.until(deadline)):
                 return await (self._resume(places, deadline) if places else self._now(deadline))
         except TimeoutError:
             text = "Not all groups have answered this node in time. No watch was begun; ask another node, or again."
@@ -162,7 +162,7 @@ class ShardedFeed:
             self._beginning -= 1
             self._was_used = True
 
-    async def _now(self, deadline: float) -> Cursor:
+    async def _now(self, deadline: float) -> Offsets:
         """All who have asked before a round begins share its answer. A lock would let only one of them go on with
         each pass of the loop."""
         asked = self._rounds
@@ -180,22 +180,22 @@ class ShardedFeed:
 
     async def _find_present(self, deadline: float) -> None:
         self._rounds += 1
-        await self._atlas.confirm(deadline)
+        await self._routing.confirm(deadline)
         jumps = self._merge.jumps
-        outlines = await self._survey(dict.fromkeys(self._atlas.table.groups), deadline)
+        outlines = await self._survey(dict.fromkeys(self._routing.table.groups), deadline)
         await self._come_to({group: Place(each.revision) for group, each in outlines.items()})
         if jumps == self._merge.jumps:  # A jump may have ended in the middle of a move or a deletion.
             self._present = (self._rounds, self._merge.published)
 
-    async def _resume(self, places: dict[GroupId, Place], deadline: float) -> Cursor:
+    async def _resume(self, places: dict[GroupId, Place], deadline: float) -> Offsets:
         is_cut = places.pop(NO_CUT, None) is None
-        if not is_cut or not places.keys() <= self._atlas.table.groups.keys():
-            await self._atlas.confirm(deadline)
-            if not places.keys() <= self._atlas.table.groups.keys():
+        if not is_cut or not places.keys() <= self._routing.table.groups.keys():
+            await self._routing.confirm(deadline)
+            if not places.keys() <= self._routing.table.groups.keys():
                 raise BadRequest("The token names a group that this cluster does not have; begin again without one.")
         if not is_cut:
             places = dict(enumerate(await self._completed(places, deadline), HOME))
-        places = {group: places.get(group, START) for group in sorted(self._atlas.table.groups)}
+        places = {group: places.get(group, START) for group in sorted(self._routing.table.groups)}
         try:
             async with asyncio.timeout(LAG_S):
                 await self._come_to(places)
@@ -205,8 +205,8 @@ class ShardedFeed:
             await mirror.reach_back(places.get(mirror.group, START))
         return self._feed.checked(tuple(places.values()))
 
-    async def _completed(self, read: dict[GroupId, Place], deadline: float) -> Cursor:
-        outlines = await self._survey({group: 0 for group in self._atlas.table.groups if group not in read}, deadline)
+    async def _completed(self, read: dict[GroupId, Place], deadline: float) -> Offsets:
+        outlines = await self._survey({group: 0 for group in self._routing.table.groups if group not in read}, deadline)
         outlines |= await self._survey({group: place.index for group, place in read.items()}, deadline)
         if (cursor := completed(read, outlines)) is None:
             error = Compacted(
@@ -221,14 +221,14 @@ class ShardedFeed:
         """Without the groups that do not answer: their changes follow when they are back. If that is so of home, this
         node is more likely cut off itself, and the watcher is better off elsewhere."""
         lagging = self._lagging(places)
-        until = min(deadline, self._atlas.clock.now() + ATTEMPT_S)
-        ends = await self._cuts.ask_all([Survey(group) for group in {HOME, *lagging}], Outline, until)
+        until = min(deadline, self._routing.clock.now() + ATTEMPT_S)
+        ends = await self._snapshot_reads.ask_all([Survey(group) for group in {HOME, *lagging}], Outline, until)
         if isinstance(ends[HOME], DkvError):
             return places
         return {group: places[group] for group in lagging if not isinstance(ends[group], DkvError)}
 
     async def _survey(self, afters: Mapping[GroupId, int | None], deadline: float) -> dict[GroupId, Outline]:
-        return values(await self._cuts.ask_all([Survey(*each) for each in afters.items()], Outline, deadline))
+        return values(await self._snapshot_reads.ask_all([Survey(*each) for each in afters.items()], Outline, deadline))
 
     def _lagging(self, places: Mapping[GroupId, Place]) -> list[GroupId]:
         published = self._merge.padded(self._merge.published)

@@ -1,12 +1,14 @@
-"""Who watches, where each of them stands in the shared history, and what is written to whom next. Pure.
+"""``Watchers`` knows where each watcher stands in the shared history, and decides what is written to which one next.
+The watch routes drive it. Pure.
 
 Watchers of one prefix who stand at the same place are a *cohort*: what comes next is made once, and the same bytes are
 written to each. A cohort that has heard everything is idle, and found again by its prefix: a change costs one look for
 each length that prefixes have, however many watch. Nobody has a queue: who does not read is left at its place, goes on
 from the history when it reads again, and is sent away if the history has gone on without it.
 
-Law: whoever watches gets each change of its prefix behind its place once, in its key's order, or is sent away with
-the place to which it heard all. Everything is done in slices, so that neither a turn nor a write waits for watchers.
+Invariant: whoever watches gets each change of its prefix behind its place once, in its key's order, or is sent away
+with the place to which it heard all. Everything is done in slices, so that neither a turn nor a write waits for
+watchers.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from typing import Final, Protocol
 
 from dkv.errors import DkvError
 from dkv.kv.history import CHANGES_MAX
-from dkv.watch.merge import Cursor, Merge, Told
+from dkv.watch.merge import Merge, Offsets, Told
 
 SLICE_WRITES = 32
 """Writes, or looks at the history, between two passes of the event loop: half a millisecond."""
@@ -69,15 +71,15 @@ class Wording(Protocol):
         """Some of them, from the first on, and how many these are: one at least."""
         ...
 
-    def progress(self, place: Cursor) -> bytes:
+    def progress(self, place: Offsets) -> bytes:
         """Everything up to ``place`` was told."""
         ...
 
-    def behind(self, place: Cursor) -> bytes:
+    def behind(self, place: Offsets) -> bytes:
         """What comes behind ``place``, to which all was told, is not known here any more."""
         ...
 
-    def farewell(self, place: Cursor | None, why: DkvError) -> bytes:
+    def farewell(self, place: Offsets | None, why: DkvError) -> bytes:
         """This node serves the watch no longer. None: the last change that was told says where to go on."""
         ...
 
@@ -87,7 +89,7 @@ class Cohort:
 
     __slots__ = ("chunk", "ends", "is_idle", "left", "place", "prefix", "until", "watchers")
 
-    def __init__(self, prefix: str, place: Cursor, watcher: Watcher) -> None:
+    def __init__(self, prefix: str, place: Offsets, watcher: Watcher) -> None:
         self.prefix, self.place = prefix, place
         self.watchers = {watcher}
         self.left: list[Watcher] = []
@@ -116,7 +118,7 @@ class Watchers:
         self._lengths: dict[int, int] = {}
         """Of the prefixes of idle cohorts → how many have it."""
         self._ready: deque[Cohort] = deque()
-        self._early: dict[tuple[str, Cursor], Cohort] = {}
+        self._early: dict[tuple[str, Offsets], Cohort] = {}
         """They have heard everything, and in some group more than is published here."""
         self._halted: dict[Watcher, int] = {}
         """Who does not read → since which beat."""
@@ -127,7 +129,7 @@ class Watchers:
         """How many of them should have heard by now."""
         self._leaving: list[tuple[Watcher, DkvError]] = []
         self._heard = source.published
-        self._progress: tuple[Cursor, bytes] = ((), b"")
+        self._progress: tuple[Offsets, bytes] = ((), b"")
         self._beats = self._budget = 0
         self._counted = {at: track.history.count for at, track in enumerate(source.tracks)}
 
@@ -136,7 +138,7 @@ class Watchers:
 
     # Coming and going
 
-    def add(self, watcher: Watcher, prefix: str, place: Cursor) -> None:
+    def add(self, watcher: Watcher, prefix: str, place: Offsets) -> None:
         """It hears everything behind ``place``, which the history reaches."""
         if not self._all:
             self._heard = self._source.published
@@ -199,7 +201,7 @@ class Watchers:
                         self._wake(cohort_or_none, heard)
         return bool(self._ready)
 
-    def _wake(self, cohort: Cohort, place: Cursor) -> None:
+    def _wake(self, cohort: Cohort, place: Offsets) -> None:
         self._rouse(cohort)
         cohort.place = place
         self._ready.append(cohort)
@@ -289,7 +291,7 @@ class Watchers:
             place = self._heard if cohort.is_idle else cohort.place
             self._write(watcher, self._progress_at(place), place)
 
-    def _write(self, watcher: Watcher, data: bytes, until: Cursor) -> None:
+    def _write(self, watcher: Watcher, data: bytes, until: Offsets) -> None:
         self._budget -= 1
         if not watcher.write(data) and watcher.cohort is not None:
             prefix = watcher.cohort.prefix
@@ -309,7 +311,7 @@ class Watchers:
         if cohort is not None:
             self.end(watcher, self._wording.farewell(self._heard if cohort.is_idle else None, why))
 
-    def _progress_at(self, place: Cursor) -> bytes:
+    def _progress_at(self, place: Offsets) -> bytes:
         if self._progress[0] != place:
             self._progress = (place, self._wording.progress(place))
         return self._progress[1]

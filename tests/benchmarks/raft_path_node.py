@@ -1,4 +1,4 @@
-"""One node of ``raft_path``: everything of dkv below HTTP (router, turn, log with fsync, links), and a closed loop of
+"""One node of ``raft_path``: everything of dkv below HTTP (store, turn, log with fsync, links), and a closed loop of
 clients within the same process.
 
 Commands come as JSON lines on the standard input, each is answered by one line. It imports whatever ``dkv`` PYTHONPATH
@@ -39,7 +39,7 @@ from dkv.raft.storage import Storage
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.metrics import Metrics
 from dkv.slots import HOME
-from dkv.store.group import Router
+from dkv.store.group import GroupStore
 
 DEADLINE_S = 30.0
 PRELOAD_COMMANDS = 500
@@ -93,7 +93,7 @@ class BenchNode:
         """→ the address of its Raft port."""
         self.components = await self._wiring.assemble(self._storage, self._identity, self._directory)
         self.components.host.after_turn += [self.components.membership.follow]
-        self.components.host.add(self.components.replica, self.components.router)
+        self.components.host.add(self.components.replica, self.components.store)
         await self.components.peers.start(bind("127.0.0.1", 0))
         gc.collect()
         gc.freeze()
@@ -117,13 +117,13 @@ class BenchNode:
             for first in starts:
                 last = min(keys, first + PRELOAD_COMMANDS)
                 rows = [Command(Op.SET, f"key{number:07d}", value) for number in range(first, last)]
-                await self.components.router.write(rows, deadline=time.monotonic() + DEADLINE_S)
+                await self.components.store.write(rows, deadline=time.monotonic() + DEADLINE_S)
 
         await asyncio.gather(*(load() for _ in range(PRELOAD_UNDER_WAY)))
 
     async def load(self, what: str, outstanding: int, seconds: float, keys: int, size: int) -> dict[str, Any]:
         """A closed loop of ``outstanding`` clients; ``what``: set, get, or batch (of ``BATCH`` sets)."""
-        crowd = Crowd(self.components.router, what, outstanding, seconds, keys, "v" * size)
+        crowd = Crowd(self.components.store, what, outstanding, seconds, keys, "v" * size)
         host = self.components.host
         cpu_s, turns, applied = own_cpu_s(), host.turns, self.components.replica.applied_index
         await crowd.run()
@@ -147,8 +147,8 @@ class BenchNode:
 class Crowd:
     """Clients with one request under way each. They ask as the HTTP lane does, by tickets: no task, no future."""
 
-    def __init__(self, router: Router, what: str, outstanding: int, seconds: float, keys: int, value: str) -> None:
-        self.router, self.value = router, value
+    def __init__(self, store: GroupStore, what: str, outstanding: int, seconds: float, keys: int, value: str) -> None:
+        self.store, self.value = store, value
         self.ask = {"get": self._get, "set": self._set, "batch": self._set_many}[what]
         # In turn, in strides, as the peers' figures were taken: none twice in one batch, and not beside each other.
         self.keys_in_turn = (f"key{number * STRIDE % keys:07d}" for number in count())
@@ -177,15 +177,15 @@ class Crowd:
             self._done.set_exception(error)
 
     def _get(self, client: Client, now: float) -> None:
-        self.router.begin_read((next(self.keys_in_turn),), Level.LINEARIZABLE, client, deadline=now + DEADLINE_S)
+        self.store.begin_read((next(self.keys_in_turn),), Level.LINEARIZABLE, client, deadline=now + DEADLINE_S)
 
     def _set(self, client: Client, now: float) -> None:
         command = Command(Op.SET, next(self.keys_in_turn), self.value)
-        self.router.begin_write((command,), client, deadline=now + DEADLINE_S)
+        self.store.begin_write((command,), client, deadline=now + DEADLINE_S)
 
     def _set_many(self, client: Client, now: float) -> None:
         sets = [Command(Op.SET, key, self.value) for key in islice(self.keys_in_turn, BATCH)]
-        self.router.begin_write(sets, client, deadline=now + DEADLINE_S)
+        self.store.begin_write(sets, client, deadline=now + DEADLINE_S)
 
 
 class Client:

@@ -1,4 +1,4 @@
-"""A node's inside with one group in memory: the real host, router and state machine over a replica that is none."""
+"""A node's inside with one group in memory: the real host, store and state machine over a replica that is none."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from dkv.raft.status import PeerProgress, ReplicaStatus, Role
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.counters import Distribution
 from dkv.runtime.metrics import Metrics
-from dkv.store.group import Router
+from dkv.store.group import GroupStore
 from tests.dkv.membership_stage import N2, N3, Cluster, member
 
 
@@ -178,7 +178,7 @@ class MemoryStorage:
 
 
 class Inside:
-    """Host, router and directory of ``n1``; the wall clock is a number, and the monotonic one can be set forward."""
+    """Host, store and directory of ``n1``; the wall clock is a number, and the monotonic one can be set forward."""
 
     def __init__(self) -> None:
         self.deaths: list[BaseException] = []
@@ -195,7 +195,7 @@ class Inside:
         self.directory = Directory(member(1))
         self.directory.follow([member(1), member(2), member(3)], complete=True)
         self.replica = MemoryReplica(member(1).identity)
-        self.router = Router(
+        self.store = GroupStore(
             self.host,
             self.replica,  # type: ignore[arg-type]
             self.directory,
@@ -204,9 +204,9 @@ class Inside:
             commit_duration=Distribution(),
             wall_ms=lambda: self.wall_ms,
         )
-        self.scans = self.router.scans
-        self.host.after_turn.append(self.router.follow)
-        self.host.add(self.replica, self.router)  # type: ignore[arg-type]
+        self.scans = self.store.scans
+        self.host.after_turn.append(self.store.follow)
+        self.host.add(self.replica, self.store)  # type: ignore[arg-type]
 
     def soon(self, seconds: float = 10.0) -> float:
         return self.clock.now() + seconds

@@ -110,7 +110,7 @@ class Cluster:
         return Membership(
             inside.host,
             inside.replica,
-            inside.router,
+            inside.store,
             inside.directory,
             self.links,
             self.gossip,

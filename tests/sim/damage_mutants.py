@@ -27,7 +27,7 @@ from dkv.raft.journal import Journal
 from dkv.raft.log_files import JOURNAL, LogFiles
 from dkv.raft.storage import Storage
 from tests.dkv.cluster import test_readmission
-from tests.dkv.groups import test_digests
+from tests.dkv.sharding import test_digests
 from tests.sim import damage_stories, sweep
 from tests.sim.crashes import Lives
 from tests.sim.damages import Damages

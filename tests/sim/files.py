@@ -1,4 +1,5 @@
-"""One directory in memory, as ``dkv.runtime.files.Files``: it knows what was flushed, and can lose power, fill up and go bad.
+"""One directory in memory, as ``dkv.runtime.files.Files``: it knows what was flushed, and can lose power, fill up and
+go bad.
 
 The product's ``Storage`` and ``FileCheckpoints`` run over it unchanged. A power loss keeps any subset of the sectors
 and of the names that were not flushed, and may leave a sector that was being written with other contents.

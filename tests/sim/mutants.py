@@ -21,7 +21,7 @@ from dkv.client.locks import Tenure, Told
 from dkv.kv import deletions, transactions
 from dkv.kv.commands import Op
 from dkv.kv.history import History
-from dkv.kv.read_views import Hold
+from dkv.kv.read_views import ReadView
 from dkv.kv.state_machine import KeyValue
 from dkv.raft import outbox, pysyncobj_engine, recovery, replica
 from dkv.raft.configuration import decode_change, encode_change
@@ -146,7 +146,7 @@ MUTANTS = (
         "members",
         ((pysyncobj_engine._NoDumps, "deserialize", _voters_of_the_start),),
     ),
-    Mutant("what a key had is noted for a held scan", "tcp", ((Hold, "note", lambda self, key, record: None),)),
+    Mutant("what a key had is noted for a held scan", "tcp", ((ReadView, "note", lambda self, key, record: None),)),
     Mutant("who began from a snapshot knows no changes before it", "any", ((History, "begin_behind", _know_all),)),
     Mutant(
         "a checkpoint tells which prefixes are being cleared",

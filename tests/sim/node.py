@@ -86,7 +86,7 @@ class Node:
         return int((self.world.clock.time + self.world.walls.get(self.me, 0.0)) * 1000)
 
     def time_ms(self) -> int:
-        """As the router tells it to an entry."""
+        """As the store tells it to an entry."""
         return self._log_clock.time_ms(self.replica.machine.clock_ms or self.wall_ms(), self.world.clock.time)
 
     def _turn(self) -> None:

@@ -15,7 +15,7 @@ from dkv.client import Client, WatchEvent
 from dkv.errors import BadRequest, Compacted
 from dkv.kv.history import HISTORY_BYTES_MAX
 from dkv.slots import slot_of
-from dkv.store.cursors import Position, Token, fingerprint, write_token
+from dkv.store.cursors import Cursor, Position, encode_cursor, fingerprint
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
 from tests.system.test_watch import gathering, rest
 
@@ -147,4 +147,4 @@ def test_tokens_that_are_too_old_too_new_or_of_no_group(start: Start) -> None:
             assert next(events).revision in revisions[:6]
     mine = fingerprint(node.ready["cluster"])
     for position, status in ((Position(3, 0), 400), (Position(0, 0), 400), (Position(2, 10**9), 504)):
-        assert node.ask("GET", f"/v1/watch?from={write_token(Token(mine, (position,)))}").status == status
+        assert node.ask("GET", f"/v1/watch?from={encode_cursor(Cursor(mine, (position,)))}").status == status

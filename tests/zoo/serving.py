@@ -9,17 +9,17 @@ from unittest import mock
 from dkv.errors import DkvError
 from dkv.kv import transactions
 from dkv.kv.commands import Command, Op, Result, Row
-from dkv.kv.idempotency import AnsweredIds
+from dkv.kv.idempotency import IdempotencyTable
 from dkv.kv.locks import Locks
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import Ticket
 from dkv.raft.read_index import Readers
 from dkv.raft.waiters import Waiter
 from dkv.store.contract import Looked, ReadReply
-from dkv.store.group import Read, Router, Write
+from dkv.store.group import GroupStore, Read, Write
 from tests.zoo.mutant import Mutant, edit, wrap
 
-GoOn = Callable[[Router, Read], None]
+GoOn = Callable[[GroupStore, Read], None]
 Transact = Callable[[KeyValue, Command], Result]
 TakeServed = Callable[[Readers, int], list[tuple[Ticket, int]]]
 
@@ -30,14 +30,14 @@ JOINED_INDEX = 30
 class _Dirty:
     """In front of a read's ticket: what is in the log already counts as written."""
 
-    def __init__(self, router: Router, read: Read) -> None:
-        self._router, self._keys, self._ticket = router, read.keys, read.ticket
+    def __init__(self, store: GroupStore, read: Read) -> None:
+        self._store, self._keys, self._ticket = store, read.keys, read.ticket
 
     def complete(self, reply: ReadReply | Looked) -> None:
         if isinstance(reply, Looked):  # a page, which this bug leaves alone
             self._ticket.complete(reply)
             return
-        waiting = self._router._host.waiters._waiting
+        waiting = self._store._host.waiters._waiting
         writes = [w for w in waiting if isinstance(w, Write) and w.appended and not w.done]
         pending = {command.key: command for write in writes for command in write.commands if command.op is Op.SET}
         rows = [
@@ -51,7 +51,7 @@ class _Dirty:
 
 
 def _with_uncommitted(go_on: GoOn) -> GoOn:
-    def dirty(self: Router, read: Read) -> None:
+    def dirty(self: GroupStore, read: Read) -> None:
         if not isinstance(read.ticket, _Dirty):
             read.ticket = _Dirty(self, read)
         go_on(self, read)
@@ -62,7 +62,7 @@ def _with_uncommitted(go_on: GoOn) -> GoOn:
 def _without_ids(freeze: Callable[[KeyValue], Iterator[bytes]]) -> Callable[[KeyValue], Iterator[bytes]]:
     def frozen(self: KeyValue) -> Iterator[bytes]:
         # The blocks and their digest are fixed in this call, whenever they are written.
-        answered, self._answered = self._answered, AnsweredIds()
+        answered, self._answered = self._answered, IdempotencyTable()
         try:
             return freeze(self)
         finally:
@@ -100,7 +100,7 @@ READS = (
         "not know it yet shows old values.",
         (
             edit(
-                Router,
+                GroupStore,
                 "_begin",
                 ("is Level.LINEARIZABLE:", "is Level.LINEARIZABLE and not self._replica.is_leader:"),
             ),
@@ -110,12 +110,12 @@ READS = (
     Mutant(
         "stale-follower-read",
         "Every node answers linearizable reads from its own state: a follower that is behind shows old values.",
-        (edit(Router, "_begin", ("is Level.LINEARIZABLE:", "is Level.LINEARIZABLE and not read.keys:")),),
+        (edit(GroupStore, "_begin", ("is Level.LINEARIZABLE:", "is Level.LINEARIZABLE and not read.keys:")),),
     ),
     Mutant(
         "stale-page",
         "A page of a scan shows the state of the node that was asked, however old.",
-        (edit(Router, "look", ("return self._begin(read)", "return self.go_on(read)")),),
+        (edit(GroupStore, "look", ("return self._begin(read)", "return self.go_on(read)")),),
         workload="txn",
     ),
     Mutant(
@@ -151,7 +151,7 @@ READS = (
     Mutant(
         "dirty-read",
         "The leader shows writes that are not committed yet: what was read may never have happened.",
-        (wrap(Router, "go_on", _with_uncommitted),),
+        (wrap(GroupStore, "go_on", _with_uncommitted),),
     ),
 )
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from functools import partial
 
 from dkv.kv.sharded.entries import Part
-from dkv.kv.sharded.migration import Handoff
+from dkv.kv.sharded.migration import Migration
 from dkv.placement import slots
 from dkv.sharding import reconciler
-from dkv.sharding.reconciler import Steward
-from dkv.sharding.snapshot_reads import Cuts
-from dkv.sharding.two_phase_commit import Commits
+from dkv.sharding.reconciler import Reconciler
+from dkv.sharding.snapshot_reads import SnapshotReads
+from dkv.sharding.two_phase_commit import Coordinator
 from tests.zoo.mutant import Mutant, edit, put
 
 _sharded = partial(Mutant, groups=3, faults="move-slots")
@@ -19,22 +19,22 @@ SHARDS = (
     _sharded(
         "two-owners",
         "A group goes on serving the slots that it has given away: whoever has an old table reads and writes there.",
-        (edit(Handoff, "_freeze", ("owned=self._owning(False), ", "")),),
+        (edit(Migration, "_freeze", ("owned=self._owning(False), ", "")),),
     ),
     _sharded(
         "move-loses-writes",
         "What is written while a slot is copied does not follow it: acknowledged writes are gone after the move.",
-        (edit(Handoff, "note", ("if slot_of(key) in self.moving:", "if False:")),),
+        (edit(Migration, "note", ("if slot_of(key) in self.moving:", "if False:")),),
     ),
     _sharded(
         "revision-falls",
         "A group goes on counting as before when a slot arrives: a key's revision falls, and an old cas may succeed.",
-        (edit(Handoff, "close", ("lift=lift, ", "")),),
+        (edit(Migration, "close", ("revision_offset=revision_offset, ", "")),),
     ),
     _sharded(
         "replica-closed-early",
         "A node closes a replica that is to move while it still votes: the group may lose its majority for good.",
-        (edit(Steward, "_look", (".hosts", ".replicas")), edit(Steward, "_close", (".hosts", ".replicas"))),
+        (edit(Reconciler, "_look", (".hosts", ".replicas")), edit(Reconciler, "_close", (".hosts", ".replicas"))),
         faults="move-replica",
         replicas=2,
         time_s_max=5.0,
@@ -42,7 +42,7 @@ SHARDS = (
     _sharded(
         "orphan-aborted",
         "A transaction without its coordinator is given up, although some groups have committed it: money is lost.",
-        (edit(Commits, "settle", ("verdict_of(votes.values())", "Verdict(Branch.NONE)")),),
+        (edit(Coordinator, "settle", ("verdict_of(votes.values())", "Verdict(Branch.NONE)")),),
         faults="kill-group-leader,pause-group-leader",
         workload="bank",
     ),
@@ -57,25 +57,25 @@ SHARDS = (
     _sharded(
         "attempts-overlap",
         "Two attempts of a transaction do not exclude each other in the group that keeps its id: both are applied.",
-        (edit(Part, "footprint", ('self.anchor.id if self.anchor else ""', '""')),),
+        (edit(Part, "key_set", ('text_of(self.anchor.id) if self.anchor else ""', '""')),),
         faults="move-leader",
     ),
     _sharded(
         "torn-cut",
         "The groups are read one by one and not asked again: a page or a batch shows half of a transaction.",
-        (edit(Cuts, "verify", ("len(marks) > 1", "False")),),
+        (edit(SnapshotReads, "verify", ("len(marks) > 1", "False")),),
         faults="delay",
         workload="bank",
     ),
     _sharded(
         "ids-stay-behind",
         "Idempotency ids do not move with their slot: a write that is sent again after a move is applied twice.",
-        (edit(Handoff, "_take_copy", ("in copy.answers:", "in ():")),),
+        (edit(Migration, "_take_copy", ("in copy.answers:", "in ():")),),
     ),
     _sharded(
         "moved-key-never-expires",
         "A key loses its time to live when its slot moves: a lease or a session stays for ever.",
-        (edit(Handoff, "_take_copy", ("clock_ms + row.expires_ms", "0")),),
+        (edit(Migration, "_take_copy", ("clock_ms + row.expires_ms", "0")),),
         time_s_max=15.0,
     ),
     _sharded(

@@ -1,4 +1,5 @@
-"""What the groups of a sharded cluster tell each other through their logs, and what they remember of it.
+"""The steps of two-phase commit and of migrations, as the groups of a sharded cluster write them into their logs, and
+what a group remembers of them. ``dkv.sharding`` proposes the steps, and ``state`` applies them.
 
 A step travels as the value of one command (``Op.SHARD``). Each may be repeated and may come late, so anybody can finish
 what a node that died had begun.
@@ -12,7 +13,7 @@ from typing import Final
 import msgspec
 
 from dkv.kv.commands import SYSTEM_PREFIX, UNREADABLE, BadBatch, Command, Id, Op, Result, Row, text_of
-from dkv.kv.sharded.key_sets import NO_DELETION, Footprint, footprint_of
+from dkv.kv.sharded.key_sets import NO_DELETION, KeySet, key_set_of
 from dkv.kv.structs import Answer
 from dkv.kv.transactions import Compare
 from dkv.slots import SLOTS
@@ -64,14 +65,14 @@ class Part(_Stored, frozen=True):
     def is_hold(self) -> bool:
         return bool(self.held_keys) or self.held_prefix is not None
 
-    def footprint(self) -> Footprint:
+    def key_set(self) -> KeySet:
         if self.is_hold:
-            return Footprint(frozenset(self.held_keys), prefix=self.held_prefix)
+            return KeySet(frozenset(self.held_keys), prefix=self.held_prefix)
         compares = [compare for _, compare in self.compares]
-        return footprint_of(self.commands(), compares, text_of(self.anchor.id) if self.anchor else "")
+        return key_set_of(self.commands(), compares, text_of(self.anchor.id) if self.anchor else "")
 
 
-class Stand(IntEnum):
+class VoteKind(IntEnum):
     """A group's word on a transaction. It never changes, except that it is forgotten once all groups have finished."""
 
     READY = 0
@@ -86,7 +87,7 @@ class Vote(_Stored, frozen=True):
     """``failure``: of the first comparison that does not hold here, which ``is_final`` without an else. ``earlier``:
     what its id was answered before. ``slots``: how many a deletion covers here. ``floor``: see ``Prepared``."""
 
-    stand: Stand
+    kind: VoteKind
     failure: Result | None = None
     is_final: bool = False
     is_anchor: bool = False
@@ -161,7 +162,7 @@ class Record(_Stored, frozen=True):
 # Slots that move. Moves are numbered by their epoch, and a cluster makes one at a time.
 
 
-class Cursor(_Stored, frozen=True):
+class CopyProgress(_Stored, frozen=True):
     """How far the target has come: behind which key (None: all), which entry's ids and which change of the journal.
     ``revision`` is that of the source's state which the last copy was made from."""
 
@@ -192,8 +193,8 @@ class Copy(_Stored, frozen=True, tag=8):
     that it has left, and None is a key that has gone. With the last copy the target owns the slots."""
 
     epoch: int
-    since: Cursor
-    until: Cursor
+    since: CopyProgress
+    until: CopyProgress
     rows: list[tuple[str, Row | None]]
     answers: list[Answer]
     is_last: bool
@@ -223,17 +224,17 @@ class Phase(IntEnum):
     ARRIVING = 3
 
 
-class Holding(_Stored, frozen=True):
-    """``owned`` has a byte for each slot. A revision is an entry's index plus ``lift``. The rest is about the last move
-    that the group took part in, together with the group ``partner``."""
+class Ownership(_Stored, frozen=True):
+    """``owned`` has a byte for each slot. A revision is an entry's index plus ``revision_offset``. The rest is about
+    the last move that the group took part in, together with the group ``partner``."""
 
     owned: bytes = bytes(SLOTS)
-    lift: int = 0
+    revision_offset: int = 0
     epoch: int = 0
     phase: Phase = Phase.DONE
     slots: list[int] = []
     partner: int = 0
-    cursor: Cursor = Cursor()
+    cursor: CopyProgress = CopyProgress()
     is_dropping: bool = False
     """A frozen source has all rows of the slots until then."""
     cleared: int = 0
@@ -241,9 +242,9 @@ class Holding(_Stored, frozen=True):
 
 
 class ShardBlock(msgspec.Struct, frozen=True, array_like=True, tag=8, forbid_unknown_fields=True):
-    """A block of a checkpoint, with a part of a group's ``state.Shard``. The first one has ``holding``."""
+    """A block of a checkpoint, with a part of a group's ``state.Shard``. The first one has ``ownership``."""
 
-    holding: Holding | None = None
+    ownership: Ownership | None = None
     floors: dict[str, int] = {}
     records: list[Record] = []
     journal: list[tuple[str, int]] = []
@@ -273,10 +274,10 @@ def step_of(command: Command) -> Step:
         raise BadBatch(f"a step between groups that cannot be read: {error}") from None
 
 
-def needs(step: Step) -> Footprint | None:
+def needs(step: Step) -> KeySet | None:
     """What no prepared transaction may hold when the step is applied."""
     if isinstance(step, Prepare):
-        return step.part.footprint()
+        return step.part.key_set()
     if isinstance(step, Freeze):
-        return Footprint(slots=frozenset(step.slots))
+        return KeySet(slots=frozenset(step.slots))
     return NO_DELETION if isinstance(step, Leave | Arrive) else None

@@ -1,4 +1,6 @@
-"""What a request reads and writes, and which two requests therefore cannot overlap."""
+"""A key set says what a request reads and writes. Prepared transactions and the queue of a group use it to tell which
+two requests conflict.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,7 @@ KEYED = frozenset({Op.SET, Op.DELETE, Op.GET, Op.RENEW})
 """The commands that are about one key."""
 
 
-class Footprint(msgspec.Struct, frozen=True, gc=False):
+class KeySet(msgspec.Struct, frozen=True, gc=False):
     """All keys that begin with ``prefix`` are read, or deleted if it ``clears``. ``slots`` are about to leave.
     ``id``: of a transaction, so that a second attempt waits until the answer to the first is remembered."""
 
@@ -29,10 +31,10 @@ class Footprint(msgspec.Struct, frozen=True, gc=False):
     def keys(self) -> frozenset[str]:
         return self.reads | self.writes
 
-    def meets(self, other: Footprint) -> bool:
+    def meets(self, other: KeySet) -> bool:
         return self._disturbs(other) or other._disturbs(self) or self.id == other.id != ""
 
-    def _disturbs(self, other: Footprint) -> bool:
+    def _disturbs(self, other: KeySet) -> bool:
         if not (self.writes.isdisjoint(other.writes) and self.writes.isdisjoint(other.reads)):
             return True
         if self.prefix is not None:
@@ -43,11 +45,11 @@ class Footprint(msgspec.Struct, frozen=True, gc=False):
         return bool(self.slots) and not self.slots.isdisjoint(map(slot_of, other.keys))
 
 
-NO_DELETION = Footprint(prefix=SYSTEM_PREFIX)
+NO_DELETION = KeySet(prefix=SYSTEM_PREFIX)
 """It covers no key of a user, so only the deletion of a prefix meets it."""
 
 
-def footprint_of(commands: Iterable[Command], compares: Sequence[Compare] = (), id: str = "") -> Footprint:
+def key_set_of(commands: Iterable[Command], compares: Sequence[Compare] = (), id: str = "") -> KeySet:
     """dkv's own keys and the names of locks belong to no slot, and are left out."""
     reads, writes = {compare.key for compare in compares}, set()
     for command in commands:
@@ -55,16 +57,16 @@ def footprint_of(commands: Iterable[Command], compares: Sequence[Compare] = (), 
             if not command.key.startswith(SYSTEM_PREFIX):
                 writes.add(command.key) if command.op is not Op.GET else reads.add(command.key)
         elif command.op is Op.DELETE_PREFIX:
-            return Footprint(prefix=command.key, clears=True)
+            return KeySet(prefix=command.key, clears=True)
         elif command.op is Op.TXN:
             transaction = transaction_of(command)
-            inner = footprint_of([*transaction.then, *(transaction.otherwise or ())], transaction.compares)
+            inner = key_set_of([*transaction.then, *(transaction.otherwise or ())], transaction.compares)
             reads |= inner.reads
             writes |= inner.writes
             id = text_of(command.id)
-    return Footprint(frozenset(reads), frozenset(writes), id=id)
+    return KeySet(frozenset(reads), frozenset(writes), id=id)
 
 
 def anchor_slot(command: Command) -> int:
     """The slot with which the command's idempotency id is kept, and travels."""
-    return slot_of(min(footprint_of((command,)).keys, default="") if command.op is Op.TXN else command.key)
+    return slot_of(min(key_set_of((command,)).keys, default="") if command.op is Op.TXN else command.key)

@@ -1,8 +1,9 @@
-"""Which slots a group owns, and its side of a move.
+"""``Migration`` knows which slots a group owns, and applies the group's side of a move of slots. ``state`` calls it for
+each step of a move.
 
 Rows are copied while the source serves, and its *journal* notes which keys change meanwhile. The source then freezes,
-the last changes follow, and the target owns the slots. Law: a slot has at most one owner, since only a frozen source
-makes the last copy. Rows of a slot that a group does not own are seen by no reader and no watcher.
+the last changes follow, and the target owns the slots. Invariant: a slot has at most one owner, since only a frozen
+source makes the last copy. Rows of a slot that a group does not own are seen by no reader and no watcher.
 """
 
 from __future__ import annotations
@@ -13,11 +14,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dkv.kv.barriers import Arrived, Junction, Left
+from dkv.kv.barriers import Arrived, Barrier, Left
 from dkv.kv.commands import FINGERPRINT_BYTES, REVISION_MAX, Row, utf8_bytes
-from dkv.kv.idempotency import AnsweredIds
+from dkv.kv.idempotency import IdempotencyTable
 from dkv.kv.rows import Rows
-from dkv.kv.sharded.entries import Arrive, Copy, Cursor, Drop, Freeze, Holding, Leave, MoveStep, Phase
+from dkv.kv.sharded.entries import Arrive, Copy, CopyProgress, Drop, Freeze, Leave, MoveStep, Ownership, Phase
 from dkv.kv.structs import Answer
 from dkv.slots import slot_of
 
@@ -30,20 +31,20 @@ REPRIEVE_MS: Final = 1000
 """Only its owner lets a key expire. A row whose time ends while it is on its way lives so much longer."""
 
 
-class Handoff:
-    """``holding`` and ``journal`` (key → number of its last change, oldest first) are replicated state."""
+class Migration:
+    """``ownership`` and ``journal`` (key → number of its last change, oldest first) are replicated state."""
 
-    def __init__(self, rows: Rows, answered: AnsweredIds, holding: Holding) -> None:
+    def __init__(self, rows: Rows, answered: IdempotencyTable, ownership: Ownership) -> None:
         self._rows, self._answered = rows, answered
         self.journal: dict[str, int] = {}
         self._has_arrived = False
-        self.junction: Junction | None = None
+        self.barrier: Barrier | None = None
         """For the history, when the entry ends."""
-        self.hold(holding)
+        self.hold(ownership)
 
-    def hold(self, holding: Holding) -> None:
-        self.holding = holding
-        self.moving = frozenset(() if holding.phase is Phase.DONE else holding.slots)
+    def hold(self, ownership: Ownership) -> None:
+        self.ownership = ownership
+        self.moving = frozenset(() if ownership.phase is Phase.DONE else ownership.slots)
 
     @property
     def last_change(self) -> int:
@@ -52,7 +53,7 @@ class Handoff:
     # ---- with each entry
 
     def sweep(self, clock_ms: int, count_max: int) -> None:
-        rows, owned = self._rows, self.holding.owned
+        rows, owned = self._rows, self.ownership.owned
         due = rows.expiries.take(clock_ms, count_max)
         rows.expire([key for key in due if owned[slot_of(key)]])
         for key in due:
@@ -71,9 +72,11 @@ class Handoff:
         """Slots that have arrived are served from the next entry on, whose revision is above all of theirs."""
         if self._has_arrived:
             self._has_arrived = False
-            self.junction = Arrived(self.holding.epoch, self.holding.partner, self.holding.cursor.revision)
-            lift = max(self.holding.lift, self.holding.cursor.revision - index)
-            self.hold(replace(self.holding, owned=self._owning(True), lift=lift, phase=Phase.DONE))
+            self.barrier = Arrived(self.ownership.epoch, self.ownership.partner, self.ownership.cursor.revision)
+            revision_offset = max(self.ownership.revision_offset, self.ownership.cursor.revision - index)
+            self.hold(
+                replace(self.ownership, owned=self._owning(True), revision_offset=revision_offset, phase=Phase.DONE)
+            )
 
     # ---- steps
 
@@ -84,28 +87,38 @@ class Handoff:
         due_ms = self._rows.expiries.next_ms()
         return not isinstance(step, Freeze) or due_ms is None or due_ms > clock_ms
 
-    def take(self, step: MoveStep, clock_ms: int) -> Cursor | None:
+    def take(self, step: MoveStep, clock_ms: int) -> CopyProgress | None:
         """A step that was taken before, or is of an earlier move, changes nothing."""
-        if isinstance(step, Leave | Arrive) and step.epoch > self.holding.epoch:
+        if isinstance(step, Leave | Arrive) and step.epoch > self.ownership.epoch:
             self._begin(step)
-        if step.epoch != self.holding.epoch or self._has_arrived:
+        if step.epoch != self.ownership.epoch or self._has_arrived:
             return None
-        phase = self.holding.phase
-        if isinstance(step, Copy) and phase is Phase.ARRIVING and step.since == self.holding.cursor:
+        phase = self.ownership.phase
+        if isinstance(step, Copy) and phase is Phase.ARRIVING and step.since == self.ownership.cursor:
             self._take_copy(step, clock_ms)
         elif isinstance(step, Freeze) and phase is Phase.LEAVING:
             self._freeze(clock_ms)
         elif isinstance(step, Drop) and phase is Phase.FROZEN:
             self._drop(step)
-        return self.holding.cursor if phase is Phase.ARRIVING and not self._has_arrived else None
+        return self.ownership.cursor if phase is Phase.ARRIVING and not self._has_arrived else None
 
     def _begin(self, step: Leave | Arrive) -> None:
-        holding = self.holding
-        assert holding.phase is Phase.DONE, f"move {step.epoch} begins while move {holding.epoch} goes on"
+        ownership = self.ownership
+        assert ownership.phase is Phase.DONE, f"move {step.epoch} begins while move {ownership.epoch} goes on"
         phase, partner = (Phase.LEAVING, step.target) if isinstance(step, Leave) else (Phase.ARRIVING, step.source)
-        wrong = [slot for slot in step.slots if bool(holding.owned[slot]) != (phase is Phase.LEAVING)]
+        wrong = [slot for slot in step.slots if bool(ownership.owned[slot]) != (phase is Phase.LEAVING)]
         assert not wrong, f"move {step.epoch} is wrong about who owns the slots {wrong}"
-        self.hold(Holding(holding.owned, holding.lift, step.epoch, phase, step.slots, partner, cleared=holding.cleared))
+        self.hold(
+            Ownership(
+                ownership.owned,
+                ownership.revision_offset,
+                step.epoch,
+                phase,
+                step.slots,
+                partner,
+                cleared=ownership.cleared,
+            )
+        )
 
     def _take_copy(self, copy: Copy, clock_ms: int) -> None:
         for key, row in copy.rows:
@@ -116,7 +129,7 @@ class Handoff:
         for answer in copy.answers:
             if self._answered.find(answer.id) is None:
                 self._answered.record(answer)
-        self.holding = replace(self.holding, cursor=copy.until)
+        self.ownership = replace(self.ownership, cursor=copy.until)
         self._has_arrived = copy.is_last
 
     def _freeze(self, clock_ms: int) -> None:
@@ -126,39 +139,39 @@ class Handoff:
             if row is not None and row.expires_ms <= clock_ms and slot_of(key) in self.moving:
                 self._rows.expiries.discard(key, row.expires_ms)
                 self._rows.expire([key])
-        self.hold(replace(self.holding, owned=self._owning(False), phase=Phase.FROZEN))
-        self.junction = Left(self.holding.epoch, self.holding.partner)
+        self.hold(replace(self.ownership, owned=self._owning(False), phase=Phase.FROZEN))
+        self.barrier = Left(self.ownership.epoch, self.ownership.partner)
 
     def _drop(self, drop: Drop) -> None:
         for key in drop.keys:
             assert slot_of(key) in self.moving, f"move {drop.epoch} would drop {key!r}, which did not leave with it"
             self._rows.disown(key)
-        self.holding = replace(self.holding, is_dropping=not drop.is_last)
+        self.ownership = replace(self.ownership, is_dropping=not drop.is_last)
         if drop.is_last:
             self.journal = {}
-            self.hold(replace(self.holding, phase=Phase.DONE))
+            self.hold(replace(self.ownership, phase=Phase.DONE))
 
     def _owning(self, owns: bool) -> bytes:
-        return bytes(owns if slot in self.moving else had for slot, had in enumerate(self.holding.owned))
+        return bytes(owns if slot in self.moving else had for slot, had in enumerate(self.ownership.owned))
 
     # ---- what the source's leader reads
 
-    def next_copy(self, since: Cursor, revision: int, clock_ms: int) -> tuple[Copy, bool]:
+    def next_copy(self, since: CopyProgress, revision: int, clock_ms: int) -> tuple[Copy, bool]:
         """For a target that stands at ``since`` → the copy, and whether the target has everything with it."""
         assert revision >= since.revision, f"a copy at {revision} would undo one at {since.revision}"
         if since.after is not None:
             keys, after = self.leaving_keys(since.after)
             rows = self._packed(keys, clock_ms)
             until = replace(since, after=after if len(rows) == len(keys) else rows[-1][0], revision=revision)
-            return Copy(self.holding.epoch, since, until, rows, [], False), False
+            return Copy(self.ownership.epoch, since, until, rows, [], False), False
         answers, ids_index, has_all_ids = self._leaving_answers(since.ids_index)
         newer = list(takewhile(lambda key: self.journal[key] > since.change, reversed(self.journal)))
         # The ids of one entry and the largest value would not fit into an entry together.
         rows = self._packed(newer[: -COPY_ROWS_MAX - 1 : -1], clock_ms) if has_all_ids else []
-        until = Cursor(None, ids_index, self.journal[rows[-1][0]] if rows else since.change, revision)
+        until = CopyProgress(None, ids_index, self.journal[rows[-1][0]] if rows else since.change, revision)
         is_level = has_all_ids and len(rows) == len(newer)
-        is_last = is_level and self.holding.phase is Phase.FROZEN
-        return Copy(self.holding.epoch, since, until, rows, answers, is_last), is_level
+        is_last = is_level and self.ownership.phase is Phase.FROZEN
+        return Copy(self.ownership.epoch, since, until, rows, answers, is_last), is_level
 
     def leaving_keys(self, after: str) -> tuple[list[str], str | None]:
         """Some keys of the moving slots behind ``after``, and behind which name to go on; None at the end."""

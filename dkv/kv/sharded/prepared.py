@@ -1,7 +1,8 @@
-"""One group's side of transactions over several groups: its votes, and the keys that it holds until they finish.
+"""``Prepared`` is one participant's side of two-phase commit: the group's votes, and the keys that it locks until those
+transactions finish. ``state`` keeps it.
 
-Law: a group votes once on a transaction. When it forgets one it raises that node's *floor*, and takes no transaction
-with a number up to the floor any more. So a prepare that comes late does no harm, and no clock is asked.
+Invariant: a group votes once on a transaction. When it forgets one it raises that node's *floor*, and takes no
+transaction with a number up to the floor any more. So a prepare that comes late does no harm, and no clock is asked.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dkv.kv.sharded.entries import Placed, Record, Stand, TxnId, Verdict, Vote
-from dkv.kv.sharded.key_sets import Footprint
+from dkv.kv.sharded.entries import Placed, Record, TxnId, Verdict, Vote, VoteKind
+from dkv.kv.sharded.key_sets import KeySet
 
 KEPT_VALUE_BYTES_MAX: Final = 64 * 1024
 """Of the values that a part has read, for a coordinator that missed the answer. Larger ones are told as lost."""
@@ -24,24 +25,24 @@ class Prepared:
     def __init__(self) -> None:
         self.records: dict[TxnId, Record] = {}
         self.floors: dict[str, int] = {}
-        self.taken: dict[TxnId, Footprint] = {}
+        self.taken: dict[TxnId, KeySet] = {}
         self._finished: list[TxnId] = []
 
-    def blocks(self, footprint: Footprint) -> bool:
-        return any(map(footprint.meets, self.taken.values()))
+    def blocks(self, key_set: KeySet) -> bool:
+        return any(map(key_set.meets, self.taken.values()))
 
     def vote_on(self, txn: TxnId) -> Vote | None:
         """None: this group has not voted, and still may."""
         if (record := self.records.get(txn)) is not None:
             return record.vote
         floor = self.floors.get(txn.node, -1)
-        return Vote(Stand.FORGOTTEN, floor=floor) if txn.number <= floor else None
+        return Vote(VoteKind.FORGOTTEN, floor=floor) if txn.number <= floor else None
 
-    def add(self, record: Record, footprint: Footprint | None = None) -> Vote:
+    def add(self, record: Record, key_set: KeySet | None = None) -> Vote:
         assert record.txn not in self.records, f"a second vote on {record.txn}"
         self.records[record.txn] = record
         if record.part is not None:
-            self.taken[record.txn] = footprint or record.part.footprint()
+            self.taken[record.txn] = key_set or record.part.key_set()
         return record.vote
 
     def finish(self, record: Record, verdict: Verdict, results: Placed) -> None:

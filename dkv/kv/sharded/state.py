@@ -1,7 +1,8 @@
-"""What a group's state machine has in addition once the cluster is sharded.
+"""``Shard`` is what a group's state machine has in addition once the cluster is sharded. ``KeyValue`` asks it whether a
+request may run, and hands it the steps of ``entries``.
 
-Law: the table of slots only routes. Whether a group serves a key is decided here, when an entry is applied and when a
-read is answered, so a stale table costs another attempt and never a wrong answer.
+Invariant: the table of slots only routes. Whether a group serves a key is decided here, when an entry is applied and
+when a read is answered, so a stale table costs another attempt and never a wrong answer.
 """
 
 from __future__ import annotations
@@ -18,12 +19,12 @@ from dkv.kv.commands import FINGERPRINT_BYTES, Code, Command, Op, Result, Row, u
 from dkv.kv.deletions import DELETIONS_MAX, EXPIRED_KEYS_MAX
 from dkv.kv.digest import hash_part
 from dkv.kv.expiries import SLOT_MS
-from dkv.kv.idempotency import AnsweredIds
+from dkv.kv.idempotency import IdempotencyTable
 from dkv.kv.rows import Rows
 from dkv.kv.sharded import entries, votes
-from dkv.kv.sharded.entries import Branch, Finish, Holding, Part, Placed, Prepare, Record, Stand, Vote
-from dkv.kv.sharded.key_sets import Footprint, footprint_of
-from dkv.kv.sharded.migration import Handoff
+from dkv.kv.sharded.entries import Branch, Finish, Ownership, Part, Placed, Prepare, Record, Vote, VoteKind
+from dkv.kv.sharded.key_sets import KeySet, key_set_of
+from dkv.kv.sharded.migration import Migration
 from dkv.kv.sharded.prepared import Prepared
 from dkv.kv.structs import Answer
 from dkv.slots import SLOTS, slot_of
@@ -46,15 +47,15 @@ class Machine(Protocol):
 class Shard:
     """The slots that one group owns, and the keys that transactions hold in it."""
 
-    def __init__(self, rows: Rows, answered: AnsweredIds) -> None:
+    def __init__(self, rows: Rows, answered: IdempotencyTable) -> None:
         self._rows, self._answered = rows, answered
-        self.handoff = Handoff(rows, answered, Holding())
+        self.migration = Migration(rows, answered, Ownership())
         self.prepared = Prepared()
 
     # ---- what may be served
 
     def owns(self, keys: Sequence[str] | frozenset[str]) -> bool:
-        owned = self.handoff.holding.owned
+        owned = self.migration.ownership.owned
         return all([owned[slot_of(key)] or key < "\x01" for key in keys])  # noqa: C419 - faster for a single key
 
     def admits_all(self, commands: Sequence[Command]) -> bool:
@@ -66,32 +67,32 @@ class Shard:
         """Whether a request can be applied now, as a whole. No group deletes a prefix by itself."""
         if any(command.op is Op.SHARD for command in commands):
             return len(commands) == 1  # A step changes what the commands behind it may do.
-        footprint = footprint_of(commands)
-        return not footprint.clears and self.owns(footprint.keys) and not self.prepared.blocks(footprint)
+        key_set = key_set_of(commands)
+        return not key_set.clears and self.owns(key_set.keys) and not self.prepared.blocks(key_set)
 
     def shows(self, keys: Sequence[str]) -> bool:
         """A key that a prepared transaction writes cannot be read: another group may show that transaction already."""
-        return self.owns(keys) and not (self.prepared.taken and self.prepared.blocks(Footprint(frozenset(keys))))
+        return self.owns(keys) and not (self.prepared.taken and self.prepared.blocks(KeySet(frozenset(keys))))
 
     @property
     def visible(self) -> bytes:
         """The slots whose rows a page may show; empty as long as there are no other rows."""
-        return self.handoff.holding.owned if self.handoff.moving else b""
+        return self.migration.ownership.owned if self.migration.moving else b""
 
     # ---- time
 
     def pass_time(self, before_ms: int, clock_ms: int) -> None:
         """A key that a transaction holds does not expire, since the vote has counted on it."""
-        for footprint in self.prepared.taken.values():
-            for key in self._ending(footprint, before_ms, clock_ms):
+        for key_set in self.prepared.taken.values():
+            for key in self._ending(key_set, before_ms, clock_ms):
                 self._rows.renew(key, clock_ms + 1)
-                self.handoff.note((key,))
+                self.migration.note((key,))
 
-    def _ending(self, footprint: Footprint, after_ms: int, until_ms: int) -> list[str]:
+    def _ending(self, key_set: KeySet, after_ms: int, until_ms: int) -> list[str]:
         first_ms = self._rows.expiries.next_ms()
         if first_ms is None or first_ms > until_ms + SLOT_MS:
             return []
-        return self._expiring(sorted(footprint.keys), after_ms, until_ms)
+        return self._expiring(sorted(key_set.keys), after_ms, until_ms)
 
     def has_expired(self, is_meant: Callable[[str], bool], after_ms: int, until_ms: int) -> bool:
         """Whether such a key has expired in that time, and is in no history yet because its row is still there."""
@@ -109,14 +110,14 @@ class Shard:
         answer: object = None
         match step := entries.step_of(command):
             case entries.Begin():
-                if self.handoff.holding == Holding():
-                    self.handoff.hold(Holding(b"\x01" * SLOTS))
+                if self.migration.ownership == Ownership():
+                    self.migration.hold(Ownership(b"\x01" * SLOTS))
             case Prepare():
                 self.prepared.forget(step.forget)
                 if (answer := self.prepared.vote_on(step.txn) or self._prepare(step, machine)) is None:
                     return REFUSED
             case entries.Resolve():
-                against = Record(step.txn, step.groups, Vote(Stand.BLOCKED))
+                against = Record(step.txn, step.groups, Vote(VoteKind.BLOCKED))
                 answer = self.prepared.vote_on(step.txn) or self.prepared.add(against)
             case Finish():
                 answer = self._finish(step, machine)
@@ -124,29 +125,29 @@ class Shard:
                 self.prepared.forget(step.txns)
             case _:
                 needed = entries.needs(step)
-                if (needed and self.prepared.blocks(needed)) or not self.handoff.can_take(step, machine.clock_ms):
+                if (needed and self.prepared.blocks(needed)) or not self.migration.can_take(step, machine.clock_ms):
                     return REFUSED
-                answer = self.handoff.take(step, machine.clock_ms)
+                answer = self.migration.take(step, machine.clock_ms)
         return Result(Code.OK, 0, False, answer)
 
     def _prepare(self, step: Prepare, machine: Machine) -> Vote | None:
-        footprint = step.part.footprint()
-        cannot_clear = self.handoff.moving or len(self._rows.deletions) >= DELETIONS_MAX
-        if not self.owns(footprint.keys) or (footprint.clears and cannot_clear):
-            return self.prepared.add(Record(step.txn, step.groups, Vote(Stand.ELSEWHERE)))
+        key_set = step.part.key_set()
+        cannot_clear = self.migration.moving or len(self._rows.deletions) >= DELETIONS_MAX
+        if not self.owns(key_set.keys) or (key_set.clears and cannot_clear):
+            return self.prepared.add(Record(step.txn, step.groups, Vote(VoteKind.ELSEWHERE)))
         # A key that is only kept alive for others is not given to one more, or it might never expire.
-        if self.prepared.blocks(footprint) or self._ending(footprint, machine.clock_ms, machine.clock_ms + 1):
-            return None if step.is_patient else self.prepared.add(Record(step.txn, step.groups, Vote(Stand.BLOCKED)))
+        if self.prepared.blocks(key_set) or self._ending(key_set, machine.clock_ms, machine.clock_ms + 1):
+            return None if step.is_patient else self.prepared.add(Record(step.txn, step.groups, Vote(VoteKind.BLOCKED)))
         vote = Vote(
-            Stand.READY,
+            VoteKind.READY,
             failure=_first_failure(step.part, machine),
             is_final=step.part.otherwise is None,
             is_anchor=step.part.anchor is not None,
             earlier=self._earlier(step.part),
-            slots=sum(self.handoff.holding.owned) if footprint.clears else None,
-            cleared=self.handoff.holding.cleared,
+            slots=sum(self.migration.ownership.owned) if key_set.clears else None,
+            cleared=self.migration.ownership.cleared,
         )
-        return self.prepared.add(Record(step.txn, step.groups, vote, step.part), footprint)
+        return self.prepared.add(Record(step.txn, step.groups, vote, step.part), key_set)
 
     def _earlier(self, part: Part) -> Result | None:
         if part.anchor is None or (answer := self._answered.recall(part.anchor.id, part.anchor.fingerprint)) is None:
@@ -158,7 +159,7 @@ class Shard:
         record, branch = self.prepared.records.get(step.txn), step.verdict.branch
         if record is None:
             return None
-        assert branch is Branch.NONE or record.vote.stand is Stand.READY, f"{step.txn} commits against a vote"
+        assert branch is Branch.NONE or record.vote.kind is VoteKind.READY, f"{step.txn} commits against a vote"
         if (part := record.part) is None:
             return record.results
         commands = {Branch.NONE: [], Branch.THEN: part.then, Branch.OTHERWISE: part.otherwise or []}[branch]
@@ -166,8 +167,8 @@ class Shard:
         history, number = self._rows.history, step.verdict.cleared
         history.weigh(sum([utf8_bytes(command.key) + utf8_bytes(command.value) for _, command in commands]))
         if number:
-            self.handoff.junction = Cleared(number, record.groups, commands[0][1].key, history.withdraw_clear())
-            self.handoff.hold(replace(self.handoff.holding, cleared=number))
+            self.migration.barrier = Cleared(number, record.groups, commands[0][1].key, history.withdraw_clear())
+            self.migration.hold(replace(self.migration.ownership, cleared=number))
         self.prepared.finish(record, step.verdict, results)
         if part.anchor is not None and branch is not Branch.NONE and self._answered.find(part.anchor.id) is None:
             whole = votes.whole(step.verdict, results + step.others, clears=record.vote.slots is not None)
@@ -176,32 +177,32 @@ class Shard:
 
     def close(self, index: int, changed: Sequence[str]) -> None:
         """The entry at ``index`` was applied, and has ``changed`` these keys."""
-        if self.handoff.moving:
-            self.handoff.note(changed)
-            self.handoff.close(index)
-        if self.handoff.junction is not None:
-            self._rows.history.join(self.handoff.junction)
-            self.handoff.junction = None
+        if self.migration.moving:
+            self.migration.note(changed)
+            self.migration.close(index)
+        if self.migration.barrier is not None:
+            self._rows.history.join(self.migration.barrier)
+            self.migration.barrier = None
         self.prepared.close()
 
     # ---- checkpoints
 
     def digest(self) -> int:
         """The journal may be long, so only its size and its last number count."""
-        handoff, prepared = self.handoff, self.prepared
+        migration, prepared = self.migration, self.prepared
         records = list(prepared.records.values())
-        parts = (handoff.holding, prepared.floors, records, len(handoff.journal), handoff.last_change)
+        parts = (migration.ownership, prepared.floors, records, len(migration.journal), migration.last_change)
         return hash_part(msgspec.msgpack.encode(parts))
 
     def freeze(self) -> tuple[entries.ShardBlock, list[Record], dict[str, int]]:
         """What ``blocks.shard_blocks`` takes, as of this call."""
-        first = entries.ShardBlock(self.handoff.holding, dict(self.prepared.floors))
-        return first, list(self.prepared.records.values()), self.handoff.journal.copy()
+        first = entries.ShardBlock(self.migration.ownership, dict(self.prepared.floors))
+        return first, list(self.prepared.records.values()), self.migration.journal.copy()
 
     def restore(self, block: entries.ShardBlock) -> None:
-        if block.holding is not None:
-            self.handoff.hold(block.holding)
-        self.handoff.journal.update(block.journal)
+        if block.ownership is not None:
+            self.migration.hold(block.ownership)
+        self.migration.journal.update(block.journal)
         self.prepared.floors.update(block.floors)
         for record in block.records:
             self.prepared.add(record)

@@ -1,4 +1,5 @@
-"""How a request is divided among groups, and what their votes and results add up to.
+"""These functions divide a request among groups, and add their votes and results up. The coordinator of two-phase
+commit calls them, and so does a recovery. Pure.
 
 A transaction over several groups is committed as soon as all of them have voted for it. Nobody decides: the verdict
 follows from the votes, so whoever collects them comes to the same one.
@@ -13,7 +14,7 @@ from operator import itemgetter
 from msgspec.structs import replace
 
 from dkv.kv.commands import Code, Command, Op, Result, fingerprint
-from dkv.kv.sharded.entries import Anchor, Branch, Part, Placed, Stand, Verdict, Vote
+from dkv.kv.sharded.entries import Anchor, Branch, Part, Placed, Verdict, Vote, VoteKind
 from dkv.kv.sharded.key_sets import anchor_slot
 from dkv.kv.transactions import Transaction, transaction_of
 from dkv.slots import HOME, SLOTS, slot_of
@@ -54,7 +55,7 @@ def slotted_fingerprint(command: Command) -> bytes:
 
 def verdict_of(votes: Collection[Vote]) -> Verdict:
     """``votes``: of all groups, or of some, if one of these is against."""
-    if any(vote.stand is not Stand.READY for vote in votes):
+    if any(vote.kind is not VoteKind.READY for vote in votes):
         return Verdict(Branch.NONE)
     for vote in votes:
         if vote.earlier is not None:

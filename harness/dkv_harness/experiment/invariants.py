@@ -36,8 +36,9 @@ DIGESTS_MAX = 200_000
 
 @dataclass
 class Safety:
-    """``violations``: the first of each kind. ``exact_terms``: see ``dkv_harness.experiment.target``; without it neither
-    elections nor leaders' logs nor disks are judged. Without ``log_indexes`` nothing is, and leaders are only noted."""
+    """``violations``: the first of each kind. ``exact_terms``: see ``dkv_harness.experiment.target``; without it
+    neither elections nor leaders' logs nor disks are judged. Without ``log_indexes`` nothing is, and leaders are only
+    noted."""
 
     exact_terms: bool = True
     log_indexes: bool = True

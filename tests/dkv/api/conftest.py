@@ -27,7 +27,7 @@ from dkv.raft.waiters import Waiters
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.metrics import Metrics
 from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View
-from dkv.store.locks import LockDesk
+from dkv.store.locks import LockWaiters
 from dkv.store.scans import Scans
 from dkv.store.store import Store
 
@@ -49,7 +49,7 @@ class FakeStore:
     deadlines: list[float] = field(default_factory=list)
     tasks: set[asyncio.Task[Any]] = field(default_factory=set)
     scans: Scans | None = None
-    desk: LockDesk | None = None
+    lock_waiters: LockWaiters | None = None
     members: dict[str, LeaderHint] = field(default_factory=dict)
 
     def system(self) -> Mapping[str, Any]:
@@ -101,11 +101,11 @@ class FakeStore:
     def member(self, name: str) -> LeaderHint | None:
         return self.members.get(name)
 
-    def locks(self) -> LockDesk:
-        if self.desk is None:
+    def locks(self) -> LockWaiters:
+        if self.lock_waiters is None:
             waiters = Waiters(MonotonicClock(), asyncio.get_running_loop())
-            self.desk = LockDesk(lambda: self.machine, lambda: self.fail is None, waiters)
-        return self.desk
+            self.lock_waiters = LockWaiters(lambda: self.machine, lambda: self.fail is None, waiters)
+        return self.lock_waiters
 
     def time_ms(self) -> int:
         return 1
@@ -121,7 +121,7 @@ class FakeStore:
         self._begin(self.read(keys, level, **options), ticket)
 
     def _begin(self, call: Any, ticket: Any) -> None:
-        """Like a router: refused at once, answered at once, or answered later."""
+        """Like a store: refused at once, answered at once, or answered later."""
         task = asyncio.ensure_future(call)
         self.tasks.add(task)
         task.add_done_callback(lambda done: self._end(done, ticket))

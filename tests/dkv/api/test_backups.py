@@ -8,7 +8,7 @@ import pytest
 from dkv.api.backups import Download
 from dkv.protocol.backup_format import CHUNK_BYTES
 from dkv.store.contract import Backup
-from tests.dkv.test_backup_format import one_by_one
+from tests.dkv.protocol.test_backup_format import one_by_one
 
 pytestmark = pytest.mark.asyncio
 

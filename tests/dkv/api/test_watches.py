@@ -1,4 +1,4 @@
-"""``GET /v1/watch`` on a real socket over a real router: what a watcher is told, and what it is refused."""
+"""``GET /v1/watch`` on a real socket over a real store: what a watcher is told, and what it is refused."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ class Watched:
 
     def __init__(self, inside: Inside) -> None:
         self.inside, self.operations = inside, FakeOperations()
-        self.store = Store(inside.router)
-        self.feed = Feed(inside.host, inside.replica, inside.router, "c1")  # type: ignore[arg-type]
+        self.store = Store(inside.store)
+        self.feed = Feed(inside.host, inside.replica, inside.store, "c1")  # type: ignore[arg-type]
 
     async def set(self, *keys: str, value: str = "v") -> None:
         commands = [Command(Op.SET, key, value) for key in keys]
-        await self.inside.router.write(commands, deadline=self.inside.soon())
+        await self.inside.store.write(commands, deadline=self.inside.soon())
 
 
 @pytest_asyncio.fixture
@@ -126,7 +126,7 @@ async def test_what_a_token_may_be_refused_for(
     monkeypatch.setattr(history_module, "CHANGES_MAX", 5)
     for number in range(10):
         await watched.set(f"k{number}")
-    other = Feed(watched.inside.host, watched.inside.replica, watched.inside.router, "c2")  # type: ignore[arg-type]
+    other = Feed(watched.inside.host, watched.inside.replica, watched.inside.store, "c2")  # type: ignore[arg-type]
     async with start_edge(watched, watched.operations) as edge:
         answer = await edge.ask("GET", "/v1/watch?from=nonsense!")
         assert (answer.status, answer.body["code"]) == (400, "BAD_REQUEST")
@@ -280,7 +280,7 @@ async def test_an_event_source_is_put_off_by_a_stream_and_refused_by_a_status(
 
     async with start_edge(watched, watched.operations) as edge:
         assert await put_off(f"?from={watched.feed.token((Place(10_000),))}", X_DKV_Timeout="50ms") == "TIMEOUT"
-        other = Feed(watched.inside.host, watched.inside.replica, watched.inside.router, "c2")  # type: ignore[arg-type]
+        other = Feed(watched.inside.host, watched.inside.replica, watched.inside.store, "c2")  # type: ignore[arg-type]
         answer = await edge.ask("GET", "/v1/watch", Accept=EVENTS, Last_Event_ID=other.token((Place(1),)))
         assert (answer.status, "was replaced" in answer.body["error"]) == (400, True)
         watched.store.close("This node is damaged.")

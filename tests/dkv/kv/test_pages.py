@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from dkv.kv import key_order, pages, read_views, rows, state_machine
 from dkv.kv.commands import Batch, Command, Op, Row, encode_batch
-from dkv.kv.read_views import Hold
+from dkv.kv.read_views import ReadView
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import Page, Query
 
@@ -30,7 +30,7 @@ def live(machine: KeyValue) -> dict[str, Row]:
     return {key: row for key in sorted(KEYS) if (row := machine.get(key)) is not None}
 
 
-def read_pages(machine: KeyValue, query: Query, hold: Hold | None = None) -> Iterator[Page]:
+def read_pages(machine: KeyValue, query: Query, hold: ReadView | None = None) -> Iterator[Page]:
     while True:
         page = machine.page(query, hold)
         yield page
@@ -40,7 +40,7 @@ def read_pages(machine: KeyValue, query: Query, hold: Hold | None = None) -> Ite
         query = Query(query.prefix, page.last, query.limit, query.keys_only)
 
 
-def read_all(machine: KeyValue, query: Query, hold: Hold | None = None) -> dict[str, Row]:
+def read_all(machine: KeyValue, query: Query, hold: ReadView | None = None) -> dict[str, Row]:
     found = [row for page in read_pages(machine, query, hold) for row in page.rows]
     assert len(dict(found)) == len(found)
     return dict(found)
@@ -97,7 +97,7 @@ def test_any_script(steps: list[Batch | Query | str]) -> None:
 
 def run_script(steps: list[Batch | Query | str]) -> None:
     machine = KeyValue()
-    held: list[tuple[Hold, dict[str, Row]]] = []
+    held: list[tuple[ReadView, dict[str, Row]]] = []
     checkpoint: Iterator[bytes] = iter(())
     for step in steps:
         if isinstance(step, Batch):

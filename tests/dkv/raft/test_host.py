@@ -127,7 +127,7 @@ class FakeStorage:
 
 
 class FakeSource:
-    """A router with nothing of its own."""
+    """A store with nothing of its own."""
 
     def __init__(self) -> None:
         self.refused: list[DkvError] = []

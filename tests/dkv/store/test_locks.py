@@ -18,42 +18,42 @@ pytestmark = pytest.mark.asyncio
 
 
 async def write(inside: Any, *commands: Command) -> Any:
-    return await inside.router.write(commands, deadline=inside.soon())
+    return await inside.store.write(commands, deadline=inside.soon())
 
 
 @pytest_asyncio.fixture
-async def desk(inside: Any) -> Any:
+async def lock_waiters(inside: Any) -> Any:
     await write(inside, Command(Op.SET, features.KEY, "2"))
-    return inside.router.locks()
+    return inside.store.locks()
 
 
 async def waiting(inside: Any, id: str, seconds: float = 10) -> asyncio.Task[None]:
     await write(inside, lock("jobs", id, 1000, wait_ms=60_000))
-    task = asyncio.create_task(inside.router.locks().wait("jobs", id, inside.soon(seconds)))
+    task = asyncio.create_task(inside.store.locks().wait("jobs", id, inside.soon(seconds)))
     await asyncio.sleep(0)
     return task
 
 
-async def test_a_grant_wakes_whose_it_is(inside: Any, desk: Any) -> None:
+async def test_a_grant_wakes_whose_it_is(inside: Any, lock_waiters: Any) -> None:
     await write(inside, lock("jobs", "a", 1000))
     tasks = [await waiting(inside, id) for id in ("b", "c")]
     await write(inside, unlock("jobs", "a"))
     await tasks[0]
-    assert desk.get("jobs").holder.id == "b"
-    assert (tasks[1].done(), len(desk)) == (False, 1)
+    assert lock_waiters.get("jobs").holder.id == "b"
+    assert (tasks[1].done(), len(lock_waiters)) == (False, 1)
     inside.pass_time(2)  # the holder is dead, and nobody writes: the log hears of the time all the same
     await asyncio.wait_for(tasks[1], 10)
-    assert desk.get("jobs").holder.id == "c"
+    assert lock_waiters.get("jobs").holder.id == "c"
 
 
-async def test_patience_ends_without_an_error(inside: Any, desk: Any) -> None:
+async def test_patience_ends_without_an_error(inside: Any, lock_waiters: Any) -> None:
     await write(inside, lock("jobs", "a", 100_000))
     await (await waiting(inside, "b", 0.01))
-    assert desk.get("jobs").holder.id == "a"
-    assert (len(desk), desk.is_awaited("jobs", "b")) == (0, False)
+    assert lock_waiters.get("jobs").holder.id == "a"
+    assert (len(lock_waiters), lock_waiters.is_awaited("jobs", "b")) == (0, False)
 
 
-async def test_a_deposed_leader_sends_them_on(inside: Any, desk: Any) -> None:
+async def test_a_deposed_leader_sends_them_on(inside: Any, lock_waiters: Any) -> None:
     await write(inside, lock("jobs", "a", 100_000))
     task = await waiting(inside, "b")
     inside.replica.follow(member(2).identity)
@@ -68,7 +68,7 @@ async def test_not_before_all_members_know_locks(inside: Any) -> None:
             await write(inside, command)
 
 
-async def test_a_nearly_full_disk_costs_no_holder_the_lock(inside: Any, desk: Any) -> None:
+async def test_a_nearly_full_disk_costs_no_holder_the_lock(inside: Any, lock_waiters: Any) -> None:
     (held,) = await write(inside, lock("jobs", "a", 1000))
     inside.storage.free = 500
     inside.pass_time(60)

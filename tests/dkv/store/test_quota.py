@@ -22,7 +22,7 @@ HOLD, WAIT = locks.lock("l", "holder", 9000), locks.lock("l", "waiter", 9000, wa
 
 
 async def write(inside: Inside, *commands: Command) -> Any:
-    return await inside.router.write(commands, deadline=inside.soon(60))
+    return await inside.store.write(commands, deadline=inside.soon(60))
 
 
 @pytest.mark.parametrize(
@@ -77,13 +77,13 @@ def test_it_resumes_a_little_below_the_limit_or_when_that_is_raised() -> None:
 @pytest.mark.asyncio
 async def test_a_batch_is_refused_whole(inside: Inside, growing: Command) -> None:
     await write(inside, Command(Op.SET, "old", "v"))
-    inside.router.quota.follow(1000, LIMIT)
+    inside.store.quota.follow(1000, LIMIT)
     with pytest.raises(NoSpace, match="n2 allows 1000 B") as caught:
         await write(inside, Command(Op.DELETE, "old"), growing)
     assert (caught.value.outcome, caught.value.retryable) == (Outcome.NOT_APPLIED, False)
     assert inside.replica.machine.get("k") is None
     assert (await write(inside, Command(Op.DELETE, "old")))[0].found
-    assert inside.router.pending == 0
+    assert inside.store.pending == 0
 
 
 @pytest.mark.parametrize("command", [ONCE, HOLD])
@@ -93,7 +93,7 @@ async def test_a_repetition_gets_the_first_answer_even_before_that_is_known(insi
     inside.replica.hold = True
     first = asyncio.ensure_future(write(inside, command))
     await inside.turn()
-    inside.router.quota.follow(1000, LIMIT)
+    inside.store.quota.follow(1000, LIMIT)
     early = asyncio.ensure_future(write(inside, command))
     await inside.turn()
     inside.replica.hold = False
@@ -103,7 +103,7 @@ async def test_a_repetition_gets_the_first_answer_even_before_that_is_known(insi
 
 @pytest.mark.asyncio
 async def test_a_burst_cannot_run_far_beyond_the_limit(inside: Inside) -> None:
-    inside.router.quota.follow(999, LIMIT)
+    inside.store.quota.follow(999, LIMIT)
     burst = [write(inside, Command(Op.SET, f"k{number}", "v" * 2**20)) for number in range(8)]
     outcomes = await asyncio.gather(*burst, write(inside, DELETE), return_exceptions=True)
     assert [type(outcome) for outcome in outcomes] == [list] * 4 + [Busy] * 4 + [list]

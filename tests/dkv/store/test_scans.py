@@ -1,4 +1,4 @@
-"""Scans through the router: how new a page is, and how long a state is held."""
+"""Scans through the store: how new a page is, and how long a state is held."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dkv.kv.state_machine import KeyValue
 from dkv.protocol.levels import Level
 from dkv.store import scans as module
 from dkv.store.contract import Scan, ScanReply
-from dkv.store.cursors import read_token
+from dkv.store.cursors import decode_cursor
 from dkv.store.scans import Scans
 from tests.dkv.membership_stage import member
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.asyncio
 
 
 async def fill(inside: Any, *keys: str) -> None:
-    await inside.router.write([Command(Op.SET, key, "v") for key in keys], deadline=inside.soon())
+    await inside.store.write([Command(Op.SET, key, "v") for key in keys], deadline=inside.soon())
 
 
 async def scan(inside: Any, token: str | None = None, *, held: bool = False, **more: Any) -> ScanReply:
@@ -41,7 +41,7 @@ async def test_a_page_at_any_level(inside: Any, level: Level) -> None:
     reply = await scan(inside, level=level)
     assert (keys(reply), reply.level) == (["a", "b"], level)
     assert inside.replica.rounds == (level is Level.LINEARIZABLE)
-    assert read_token(reply.token, "c1").positions[0].index >= 2
+    assert decode_cursor(reply.token, "c1").positions[0].index >= 2
 
 
 @pytest.mark.parametrize("level", [Level.WEAK, Level.STRONG])
@@ -69,7 +69,7 @@ async def test_a_held_scan_reads_one_state_and_lets_it_go_at_its_end(inside: Any
     first = await scan(inside, held=True)
     await fill(inside, "c1")
     second = await scan(inside, first.next)
-    await inside.router.write([Command(Op.DELETE, "e")], deadline=inside.soon())
+    await inside.store.write([Command(Op.DELETE, "e")], deadline=inside.soon())
     third = await scan(inside, second.next)
     assert [*keys(first), *keys(second), *keys(third)] == ["a", "b", "c", "d", "e"]
     assert keys(await scan(inside, second.next)) == keys(third), "its reply may have been lost"
@@ -135,26 +135,26 @@ async def test_states_held_are_bounded_in_number(inside: Any) -> None:
 async def test_another_node_names_the_one_that_holds_the_state(inside: Any) -> None:
     await fill(inside, "a", "b", "c")
     first = await scan(inside, held=True)
-    other = Scans(inside.router, inside.clock, cluster="c1", group=1, node="n2", first_number=1)
+    other = Scans(inside.store, inside.clock, cluster="c1", group=1, node="n2", first_number=1)
     with pytest.raises(Compacted, match="kept by the node n1, and this is n2"):
         await other.scan(Scan(None, "", 2, False, False, first.next, Level.NONE), deadline=inside.soon())
-    stranger = Scans(inside.router, inside.clock, cluster="c2", group=1, node="n1", first_number=1)
+    stranger = Scans(inside.store, inside.clock, cluster="c2", group=1, node="n1", first_number=1)
     with pytest.raises(BadRequest, match="of another cluster"):
         await stranger.scan(Scan(None, "", 2, False, False, first.next, Level.NONE), deadline=inside.soon())
 
 
 async def test_a_prefix_is_deleted_only_where_all_members_know_how(inside: Any) -> None:
     with pytest.raises(UpgradePending, match="the deletion of a prefix"):
-        await inside.router.write([Command(Op.DELETE_PREFIX, "a")], deadline=inside.soon())
+        await inside.store.write([Command(Op.DELETE_PREFIX, "a")], deadline=inside.soon())
 
 
 async def test_a_deleted_prefix_is_cleared_away_though_nobody_writes(
     inside: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(KeyValue, "cleared_rows_max", 3)
-    await inside.router.write([Command(Op.SET, features.KEY, "2")], deadline=inside.soon())
+    await inside.store.write([Command(Op.SET, features.KEY, "2")], deadline=inside.soon())
     await fill(inside, *(f"a/{number}" for number in range(10)), "b")
-    (result,) = await inside.router.write([Command(Op.DELETE_PREFIX, "a/")], deadline=inside.soon())
+    (result,) = await inside.store.write([Command(Op.DELETE_PREFIX, "a/")], deadline=inside.soon())
     machine = inside.replica.machine
     assert (result.value, machine.count) == (10, 1)
     for _ in range(1000):

@@ -26,11 +26,11 @@ async def test_only_an_open_store_serves_and_a_closed_one_stays_closed(inside):
     store = Store(NotReadyStore("n1"))
     assert (store.keys.view().leader, store.keys.cluster) == (None, "")
     await refuses(store, "still starting")
-    store.open(inside.router)
+    store.open(inside.store)
     store.check_open()
     assert (await store.keys.read(["a"], Level.NONE, deadline=inside.soon())).rows == [None]
     store.close("This node is damaged.")
-    store.open(inside.router)  # as when the cluster is sharded just then
+    store.open(inside.store)  # as when the cluster is sharded just then
     await refuses(store, "is damaged")
-    assert store.keys.system() is inside.router.system(), "its tokens still count"
-    assert (store.keys.view(), store.keys.cluster) == (inside.router.view(), "c1")
+    assert store.keys.system() is inside.store.system(), "its tokens still count"
+    assert (store.keys.view(), store.keys.cluster) == (inside.store.view(), "c1")

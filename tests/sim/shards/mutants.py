@@ -13,12 +13,12 @@ from contextlib import contextmanager
 from typing import Any
 
 from dkv.kv.sharded import migration, votes
-from dkv.kv.sharded.migration import Handoff
+from dkv.kv.sharded.migration import Migration
 from dkv.kv.sharded.state import Shard
 from dkv.placement import planner, replicas, slots
-from dkv.sharding.reconciler import Duties, Steward
-from dkv.sharding.snapshot_reads import Cuts
-from dkv.sharding.two_phase_commit import Commits
+from dkv.sharding.reconciler import LeaderDuties, Reconciler
+from dkv.sharding.snapshot_reads import SnapshotReads
+from dkv.sharding.two_phase_commit import Coordinator
 from dkv.watch.merge import Merge
 from tests.sim.shards.process import Process
 from tests.sim.shards.rules import Broken, Rule
@@ -72,21 +72,21 @@ class Mutant:
 # fmt: off
 MUTANTS = (
     Mutant(Rule.OWNER, "the target serves before the source has frozen",
-           Handoff.next_copy, " and self.holding.phase is Phase.FROZEN", ""),
+           Migration.next_copy, " and self.ownership.phase is Phase.FROZEN", ""),
     Mutant(Rule.OWNER, "a group writes keys that have left",
            Shard.admits_all, " and self.owns(keys)", "", "single", bursts_per_s=60.0),
     Mutant(Rule.DURABLE, "writes during a move stay behind",
-           Shard.close, "self.handoff.note(changed)", "pass", "single"),
+           Shard.close, "self.migration.note(changed)", "pass", "single"),
     Mutant(Rule.DURABLE, "deletions during a move stay behind",
-           Handoff._take_copy, "self._rows.disown(key)", "pass", "single", delay_s=0.02),
+           Migration._take_copy, "self._rows.disown(key)", "pass", "single", delay_s=0.02),
     Mutant(Rule.DURABLE, "only home's log is flushed",
            Process.commit, "self.disks.values()", "[self.disks[HOME]]"),
     Mutant(Rule.FRESH, "revisions are not lifted when slots arrive",
-           Handoff.close, "lift=lift", "lift=0", "single"),
+           Migration.close, "revision_offset=revision_offset", "revision_offset=0", "single"),
     Mutant(Rule.FRESH, "a group answers reads of keys that have left",
-           Cuts._read_keys, " or not machine.shard.owns(request.keys)", ""),
+           SnapshotReads._read_keys, " or not machine.shard.owns(request.keys)", ""),
     Mutant(Rule.FRESH, "a watch reads the target before the source",
-           Merge._cross, "isinstance(junction, Arrived)", "False", "single",
+           Merge._cross, "isinstance(barrier, Arrived)", "False", "single",
            is_watched=True, harm=0.05, bursts_per_s=60.0),
     Mutant(Rule.CLOSING, "the table drops a node that still votes",
            planner._observed, "report.is_steady and set(report.voters) == set(placement.replicas)", "True",
@@ -96,30 +96,30 @@ MUTANTS = (
     Mutant(Rule.ATOMIC, "writes pass the locks of a transaction",
            Shard.admits_all, " and not self.prepared.taken", "", "single transaction"),
     Mutant(Rule.ATOMIC, "an orphan is given up without the votes",
-           Duties.free, " and record.part.is_hold", "", "batch", orphaned_s=0.0),
+           LeaderDuties.free, " and record.part.is_hold", "", "batch", orphaned_s=0.0),
     Mutant(Rule.ATOMIC, "orphans keep their locks",
-           Steward._lead, "orphans[:SETTLED_MAX]", "()", "batch", blows=3),
+           Reconciler._lead, "orphans[:SETTLED_MAX]", "()", "batch", blows=3),
     Mutant(Rule.ATOMIC, "a silent group counts as a vote against",
-           Commits._prepare, "raise errors[0]", "pass", "batch",
+           Coordinator._prepare, "raise errors[0]", "pass", "batch",
            delay_s=0.02, balance=True, storm_s=3.0, bursts_per_s=5.0),
     Mutant(Rule.ATOMIC, "a group that was resolved may vote again",
            Shard.take, "self.prepared.add(against)", "against.vote", "batch", orphaned_s=0.0),
     Mutant(Rule.CUT, "groups are read once",
-           Cuts.verify, "len(marks) > 1", "False", "single batch audit"),
+           SnapshotReads.verify, "len(marks) > 1", "False", "single batch audit"),
     Mutant(Rule.CUT, "readers pass the locks of a transaction",
-           Cuts.look, "in_line(footprint)", "in_line(Footprint())", "transaction audit", harm=0.04),
+           SnapshotReads.look, "in_line(key_set)", "in_line(KeySet())", "transaction audit", harm=0.04),
     Mutant(Rule.CUT, "a page leaves out slots that are between groups",
-           Cuts.verify, "owners[slot] != 1", "False", "scan"),
+           SnapshotReads.verify, "owners[slot] != 1", "False", "scan"),
     Mutant(Rule.ONCE, "ids stay behind when their slot moves",
-           Handoff._take_copy, "in copy.answers", "in ()", "single repeat"),
+           Migration._take_copy, "in copy.answers", "in ()", "single repeat"),
     Mutant(Rule.ONCE, "the id of a transaction is not looked up",
            Shard._prepare, "self._earlier(step.part)", "None", "transaction repeat"),
     Mutant(Rule.ONCE, "a key that expired before the freeze lives again",
-           Handoff._freeze, "row.expires_ms <= clock_ms", "False", "lease", bursts_per_s=40.0),
+           Migration._freeze, "row.expires_ms <= clock_ms", "False", "lease", bursts_per_s=40.0),
     Mutant(Rule.ONCE, "a key moves with the time of its old group's clock",
            migration.with_time_left, "row.expires_ms - clock_ms", "row.expires_ms", "lease", bursts_per_s=10.0),
     Mutant(Rule.EVEN, "the source keeps the rows that have left",
-           Handoff._drop, "self._rows.disown(key)", "pass"),
+           Migration._drop, "self._rows.disown(key)", "pass"),
     Mutant(Rule.EVEN, "slots are evened out only roughly",
            slots.even, "not surplus[source]", "surplus[source] < 8", balance=True),
     Mutant(Rule.EVEN, "a node may have two replicas more than another",

@@ -1,4 +1,4 @@
-"""One life of a node: the product's host, routers and sharding, wired as ``dkv.node.wiring`` does it."""
+"""One life of a node: the product's host, stores and sharding, wired as ``dkv.node.wiring`` does it."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from dkv.raft.host import Host, Phase
 from dkv.raft.messages import CONFIGURATION
 from dkv.raft.options import staggered
 from dkv.raft.replica import Replica
-from dkv.sharding.wiring import Sharding, Surroundings
+from dkv.sharding.wiring import Dependencies, Sharding
 from dkv.slots import HOME
 from dkv.store.contract import Keys
-from dkv.store.group import Router
+from dkv.store.group import GroupStore
 from dkv.store.store import Store
 from dkv.watch.sharded_feed import feed_of, serve_other_nodes
 from tests.sim.disk import Disk
@@ -108,8 +108,8 @@ class Process:
         self.host = host = Host(storage=self, send=self.send, clock=self.loop, metrics=metrics, die=self.die)
         host._threads = self
         self._directory = Directory(MEMBERS[self.me], MEMBERS.values())
-        self.home, self.router = self._open(HOME, world.founders)
-        around = Surroundings(
+        self.home, self.store = self._open(HOME, world.founders)
+        around = Dependencies(
             cluster=CLUSTER,
             life=world.rng.getrandbits(63),
             host=host,
@@ -123,12 +123,12 @@ class Process:
             failed_after_s=world.profile.failed_after_s,
             notice_s=1.0,
         )
-        self.sharding = Sharding(around, self.home, self.router)
-        host.add(self.home, self.router)
+        self.sharding = Sharding(around, self.home, self.store)
+        host.add(self.home, self.store)
         serve_other_nodes(self.sharding)
         self.feed = feed_of(self.sharding, CLUSTER)
-        self.served = Store(self.router)
-        self.sharding.when_sharded(lambda: self.served.open(self.sharding.switch))
+        self.served = Store(self.store)
+        self.sharding.when_sharded(lambda: self.served.open(self.sharding.store))
 
     @property
     def keys(self) -> Keys:
@@ -141,9 +141,9 @@ class Process:
             )
         return self.disks[group]
 
-    def _open(self, group: GroupId, founders: Sequence[NodeId]) -> tuple[Replica[KeyValue], Router]:
+    def _open(self, group: GroupId, founders: Sequence[NodeId]) -> tuple[Replica[KeyValue], GroupStore]:
         replica = WatchedReplica(self, group, founders)
-        return replica, Router(
+        return replica, GroupStore(
             self.host,
             replica,
             self._directory,
@@ -153,13 +153,13 @@ class Process:
             wall_ms=self._wall_ms,
         )
 
-    async def _recover(self, group: GroupId, table: Table) -> tuple[Replica[KeyValue], Router]:
+    async def _recover(self, group: GroupId, table: Table) -> tuple[Replica[KeyValue], GroupStore]:
         await asyncio.sleep(self.world.rng.random() * 0.05)
         return self._open(group, table.groups[group].founders)
 
     async def _enable(self, commands: Sequence[Command], deadline: float) -> None:
-        await self.router.write([Command(Op.SET, features.KEY, str(features.SHARDED))], deadline=deadline)
-        await self.router.write(commands, deadline=deadline)
+        await self.store.write([Command(Op.SET, features.KEY, str(features.SHARDED))], deadline=deadline)
+        await self.store.write(commands, deadline=deadline)
 
     def _wall_ms(self) -> int:
         return int((self.world.clock.time + self._wall_s) * 1000)
@@ -167,7 +167,7 @@ class Process:
     def load(self, blocks: Iterator[bytes]) -> KeyValue:
         machine = KeyValue.load(blocks)
         if machine.shard is not None:
-            self.world.counts["states loaded within a move"] += bool(machine.shard.handoff.moving)
+            self.world.counts["states loaded within a move"] += bool(machine.shard.migration.moving)
             self.world.counts["states loaded within a transaction"] += bool(machine.shard.prepared.taken)
         return machine
 

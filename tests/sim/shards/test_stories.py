@@ -44,7 +44,7 @@ def story(plot: Callable[[World, str], Awaitable[None]]) -> Callable[[], None]:
             for group, key in ((2, FIRST), (3, SECOND)):
                 await world.operator.move(MoveOrder(group, [slot_of(key)]))
                 assert key in world.truth.groups[group].keys
-            await world.until(lambda: all(at.sharding.atlas.table.move is None for at in world.processes.values()))
+            await world.until(lambda: all(at.sharding.routing.table.move is None for at in world.processes.values()))
             await plot(world, world.founders[-1])
 
         world.run(staged)
@@ -59,7 +59,7 @@ async def test_two_attempts_with_one_id_whose_first_key_is_only_compared(world: 
     request = world.clients.request([command], has_id=True)
 
     async def hold(at: Process, deadline: float) -> None:
-        async with at.sharding.commits.holding({3: HOLD[3]}, deadline):
+        async with at.sharding.coordinator.read_lock({3: HOLD[3]}, deadline):
             await asyncio.sleep(0.4)
 
     world.spawn(world.call(node, hold, 1))
@@ -71,7 +71,7 @@ async def test_two_attempts_with_one_id_whose_first_key_is_only_compared(world: 
 @story
 async def test_a_hold_ends_though_its_coordinator_and_another_group_are_away(world: World, node: str) -> None:
     async def hold(at: Process, deadline: float) -> None:
-        async with at.sharding.commits.holding(HOLD, deadline):
+        async with at.sharding.coordinator.read_lock(HOLD, deadline):
             await asyncio.sleep(1)
 
     world.spawn(world.call(node, hold, 1))
@@ -90,7 +90,7 @@ async def test_a_slow_coordinator_keeps_its_hold_but_not_for_ever(world: World, 
     reconciler.ORPHANED_S_MAX = 4.0  # The world puts it back.
 
     async def hold(at: Process, deadline: float) -> None:
-        async with at.sharding.commits.holding(HOLD, deadline) as txn:
+        async with at.sharding.coordinator.read_lock(HOLD, deadline) as txn:
             await asyncio.sleep(3)
             assert world.truth.unfinished() == [txn, txn]
             await asyncio.sleep(3)
@@ -102,7 +102,7 @@ async def test_a_slow_coordinator_keeps_its_hold_but_not_for_ever(world: World, 
 @story
 async def test_a_hold_that_fails_half_way_frees_its_keys_at_once(world: World, node: str) -> None:
     async def hold(at: Process, deadline: float) -> None:
-        async with at.sharding.commits.holding(HOLD, deadline):
+        async with at.sharding.coordinator.read_lock(HOLD, deadline):
             pytest.fail("it was to fail")
 
     async def hang_up(at: Process, deadline: float) -> None:
@@ -129,7 +129,7 @@ async def test_a_page_is_read_while_its_keys_expire_steadily(world: World, node:
 
     async def move_the_clock(at: Process, deadline: float) -> None:
         while is_busy:
-            await at.sharding.atlas.local[2].router.write([Command(Op.CLOCK)], deadline=deadline)
+            await at.sharding.routing.local[2].store.write([Command(Op.CLOCK)], deadline=deadline)
             await asyncio.sleep(0.01)
 
     world.spawn(world.call(world.leader(2).me, move_the_clock, 9))
@@ -143,18 +143,20 @@ async def test_a_page_is_read_while_its_keys_expire_steadily(world: World, node:
 @story
 async def test_a_key_that_a_renewal_has_ended_no_longer_stands(world: World, node: str) -> None:
     async def read_around_it(at: Process, deadline: float) -> None:
-        cuts, router = at.sharding.cuts, at.sharding.atlas.local[2].router
-        spans = cuts.spans(Span([FIRST, SECOND]))
+        snapshot_reads, store = at.sharding.snapshot_reads, at.sharding.routing.local[2].store
+        spans = snapshot_reads.spans(Span([FIRST, SECOND]))
         asked = [ReadKeys(group, span.keys, Freshness()) for group, span in spans.items()]
-        marks = {group: end[0] for group, end in (await cuts.ask_all(asked, tuple[Mark, Any], deadline)).items()}
-        await world.until(lambda: router.time_ms() % SLOT_MS < 5)  # The sweep then comes after the second round.
+        marks = {
+            group: end[0] for group, end in (await snapshot_reads.ask_all(asked, tuple[Mark, Any], deadline)).items()
+        }
+        await world.until(lambda: store.time_ms() % SLOT_MS < 5)  # The sweep then comes after the second round.
         request = world.clients.request([world.clients.command(Op.RENEW, FIRST, ttl_ms=1)], has_id=False)
         request.attempts += 1
-        await router.write(request.commands, deadline=deadline)
+        await store.write(request.commands, deadline=deadline)
         await asyncio.sleep(0.003)
-        await router.write([Command(Op.CLOCK)], deadline=deadline)
+        await store.write([Command(Op.CLOCK)], deadline=deadline)
         with pytest.raises(SlotMoved):
-            await cuts.verify(spans, marks, Level.LINEARIZABLE, deadline)
+            await snapshot_reads.verify(spans, marks, Level.LINEARIZABLE, deadline)
 
     await world.call(world.leader(2).me, read_around_it, 2)
 

@@ -12,7 +12,7 @@ from dkv.kv.commands import Command, Op
 from dkv.protocol.auth import ROW_PREFIX
 from dkv.slots import HOME
 from dkv.watch import mirrors, sharded_feed
-from dkv.watch.merge import Cursor
+from dkv.watch.merge import Offsets
 from dkv.watch.sharded_feed import feed_of
 from dkv.watch.watchers import BEAT_S
 from tests.sim.node import CLUSTER
@@ -29,11 +29,11 @@ class Reader:
     def __init__(self, world: World, node: str) -> None:
         self.world, self.node, at = world, node, world.processes[node]
         self.feed = feed_of(at.sharding, CLUSTER)
-        self.cursor: Cursor = ()
+        self.cursor: Offsets = ()
         self.keys: list[str] = []
 
     async def begin(self, token: str = "") -> str:
-        async def begin(at: Process, deadline: float) -> Cursor:
+        async def begin(at: Process, deadline: float) -> Offsets:
             return await at.host.waiters.outcome(lambda ticket: self.feed.begin(token, "k/", ticket, deadline=deadline))
 
         self.cursor = await self.world.call(self.node, begin, 2.0)

@@ -15,7 +15,7 @@ import msgspec
 
 from dkv.kv.commands import Code, Command, Op, Result, Row, decode_batch
 from dkv.kv.sharded import entries as steps
-from dkv.kv.sharded.entries import Branch, Finish, Prepare, Stand, TxnId
+from dkv.kv.sharded.entries import Branch, Finish, Prepare, TxnId, VoteKind
 from dkv.kv.state_machine import KeyValue
 from dkv.placement import table as tables
 from dkv.raft.contracts import GroupId, NodeId
@@ -37,7 +37,7 @@ class Group:
 
     voters: set[NodeId]
     owned: bytes = bytes(SLOTS)
-    lift: int = 0
+    revision_offset: int = 0
     keys: list[str] = field(default_factory=list)
     held: dict[TxnId, frozenset[str]] = field(default_factory=dict)
     entries: dict[int, object] = field(default_factory=dict)
@@ -83,7 +83,7 @@ class Truth:
         for command, result in zip(decode_batch(payload).commands, results, strict=True):
             self._follow(group, index, command, result)
         if machine.shard is not None:
-            self._follow_slots(group, machine.shard.handoff.holding)
+            self._follow_slots(group, machine.shard.migration.ownership)
         self._compare(group, machine)
 
     def _follow(self, group: GroupId, index: int, command: Command, result: Result) -> None:
@@ -94,13 +94,13 @@ class Truth:
         if result.code in (Code.ELSEWHERE, Code.BUSY):
             self._counts["commands refused by a group"] += 1
         elif step is not None:
-            self._step(known, step, result.value, index + known.lift)
+            self._step(known, step, result.value, index + known.revision_offset)
             self._world.misfortunes.at_step(group, step)
         elif command.key == tables.KEY and result.code is Code.OK:
             self._follow_table(tables.decode(command.value))
         elif request is not None and command == request.commands[0]:
             for version in self._run(request):
-                self._date(known, version, index + known.lift)
+                self._date(known, version, index + known.revision_offset)
 
     # ---- requests
 
@@ -127,7 +127,7 @@ class Truth:
         version.revision = self._revisions[version.key] = revision
 
     def _step(self, known: Group, step: steps.Step, answer: steps.Vote, revision: int) -> None:
-        if isinstance(step, Prepare) and answer.stand is Stand.READY:
+        if isinstance(step, Prepare) and answer.kind is VoteKind.READY:
             part, commands = step.part, step.part.commands()
             keys = [each.key for each in commands] + [each.key for _, each in part.compares]
             known.held[step.txn] = frozenset(keys + part.held_keys)
@@ -180,26 +180,26 @@ class Truth:
 
     # ---- slots and replicas
 
-    def _follow_slots(self, group: GroupId, holding: steps.Holding) -> None:
+    def _follow_slots(self, group: GroupId, ownership: steps.Holding) -> None:
         known = self.groups[group]
-        known.lift = holding.lift
-        if holding.owned == known.owned:
+        known.revision_offset = ownership.revision_offset
+        if ownership.owned == known.owned:
             return
-        gained = [slot for slot in range(SLOTS) if holding.owned[slot] > known.owned[slot]]
+        gained = [slot for slot in range(SLOTS) if ownership.owned[slot] > known.owned[slot]]
         for slot in gained:
             if others := [other for other, each in self.groups.items() if each.owned[slot]]:
                 raise Broken(Rule.OWNER, f"slot {slot} is owned by group {group} and by {others}")
-            if holding.epoch <= self.epochs[slot]:
-                raise Broken(Rule.OWNER, f"slot {slot} goes from epoch {self.epochs[slot]} to {holding.epoch}")
-            self.epochs[slot] = holding.epoch
-        keys = [key for key, slot in self._slots.items() if holding.owned[slot]]
+            if ownership.epoch <= self.epochs[slot]:
+                raise Broken(Rule.OWNER, f"slot {slot} goes from epoch {self.epochs[slot]} to {ownership.epoch}")
+            self.epochs[slot] = ownership.epoch
+        keys = [key for key, slot in self._slots.items() if ownership.owned[slot]]
         if left := [key for key in known.keys if key not in keys and any(key in each for each in known.held.values())]:
             raise Broken(Rule.ATOMIC, f"{left} leave group {group} in the middle of a transaction")
         come = [self.model.state[key] for key in keys if key not in known.keys and key in self.model.state]
         self._counts["moves of slots"] += bool(gained)
         self._counts["keys moved"] += len(come)
         self._counts["keys moved with a time to live"] += sum(each.ends_at is not None for each in come)
-        known.owned, known.keys = holding.owned, keys
+        known.owned, known.keys = ownership.owned, keys
 
     def _follow_table(self, table: tables.Table) -> None:
         self._world.tell("table", table.version, table.groups, table.move, table.decisions[-1:])

@@ -96,7 +96,7 @@ class World:
 
     async def _story(self, plot: Callable[[], Awaitable[None]]) -> None:
         clients, level = self.clients, Command(Op.SET, features.KEY, str(features.TRANSACTIONS))
-        await self.operator.insist(lambda at, deadline: at.router.write([level], deadline=deadline))
+        await self.operator.insist(lambda at, deadline: at.store.write([level], deadline=deadline))
         await clients.open_accounts()
         await plot()
         await self.operator.configure(balance=True)
@@ -155,7 +155,7 @@ class World:
     # ---- nodes
 
     def replicas(self, group: GroupId) -> dict[NodeId, Replica[KeyValue]]:
-        hosted = {node: process.sharding.atlas.local.get(group) for node, process in self.processes.items()}
+        hosted = {node: process.sharding.routing.local.get(group) for node, process in self.processes.items()}
         return {node: local.replica for node, local in hosted.items() if local is not None}
 
     def leader(self, group: GroupId) -> Process | None:

@@ -15,7 +15,7 @@ from dkv.kv import history as history_module
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, History, Place
 from dkv.kv.state_machine import KeyValue
-from dkv.store.cursors import Position, Token, read_token, write_token
+from dkv.store.cursors import Cursor, Position, decode_cursor, encode_cursor
 from dkv.watch import watchers as watchers_module
 from dkv.watch.merge import Merge
 from dkv.watch.watchers import Cohort, Watchers
@@ -25,11 +25,11 @@ KINDS = {DELETED: "delete", EXPIRED: "expire", CLEARED: "delete_prefix"}
 
 
 def token(place: Place) -> str:
-    return write_token(Token(0, (Position(1, *place),)))
+    return encode_cursor(Cursor(0, (Position(1, *place),)))
 
 
 def place_of(text: str) -> Place:
-    (position,) = read_token(text, "").positions
+    (position,) = decode_cursor(text, "").positions
     return Place(position.index, position.place)
 
 

@@ -14,7 +14,7 @@ from dkv.protocol.backup_format import CHUNK_BYTES
 from dkv.raft.checkpoint import Records
 from dkv.raft.contracts import Entry
 from dkv.sharding.tasks import Tasks
-from tests.dkv.kv.test_merging import TXN, apply
+from tests.dkv.backup.test_unshard import TXN, apply
 
 pytestmark = pytest.mark.asyncio
 
@@ -29,12 +29,12 @@ def machine():
 
 @pytest.fixture
 def ask(machine):
-    local, handlers = Mock(id=1, holding=entries.Holding(), router=AsyncMock()), {}
+    local, handlers = Mock(id=1, ownership=entries.Ownership(), store=AsyncMock()), {}
     local.replica = Mock(machine=machine, applied_index=2, applied_since=lambda index: [Entry(COMMAND, 2, 1)])
     local.replica.has_bad_checkpoint = False
     local.replica.status().checkpoint_index = 0
-    atlas = Mock(me="n1.0", local={1: local}, hosted=lambda group: local, calls=Mock(serve=handlers.__setitem__))
-    Excerpts(atlas, Mock(), Tasks(pytest.fail))
+    routing = Mock(me="n1.0", local={1: local}, hosted=lambda group: local, rpc=Mock(serve=handlers.__setitem__))
+    Excerpts(routing, Mock(), Tasks(pytest.fail))
     return lambda request: handlers[type(request)](request, 0.0)
 
 

@@ -25,7 +25,7 @@ from dkv.raft import space as disk_space
 from dkv.raft.status import Role
 from dkv.raft.waiters import FutureTicket
 from dkv.store import batch_delay
-from dkv.store import group as router_module
+from dkv.store import group as store_module
 
 Inside = Any
 N2 = "n2.0000000a"
@@ -36,11 +36,11 @@ def put(key: str, value: str = "v", **more: Any) -> Command:
 
 
 async def write(inside: Inside, *commands: Command, seconds: float = 10.0) -> Any:
-    return await inside.router.write(commands, deadline=inside.soon(seconds))
+    return await inside.store.write(commands, deadline=inside.soon(seconds))
 
 
 async def read(inside: Inside, *keys: str, level: Level = Level.LINEARIZABLE, **more: Any) -> Any:
-    return await inside.router.read(keys, level, deadline=inside.soon(more.pop("seconds", 10.0)), **more)
+    return await inside.store.read(keys, level, deadline=inside.soon(more.pop("seconds", 10.0)), **more)
 
 
 @pytest.mark.asyncio
@@ -59,7 +59,7 @@ async def test_a_turn_takes_a_bounded_number_of_commands_and_the_next_one_the_re
     inside: Inside, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One that takes all that waits, up to 64 MiB of small commands, answers nobody for half a second."""
-    monkeypatch.setattr(router_module, "TURN_COMMANDS_MAX", 3)
+    monkeypatch.setattr(store_module, "TURN_COMMANDS_MAX", 3)
     sizes = [2, 1, 1, 5, 2]
     requests = [[put(f"{which}-{number}") for number in range(size)] for which, size in enumerate(sizes)]
     turns = inside.host.turns
@@ -67,7 +67,7 @@ async def test_a_turn_takes_a_bounded_number_of_commands_and_the_next_one_the_re
     assert [len(answer) for answer in answers] == sizes
     assert [len(decode_batch(payload).commands) for payload in inside.replica.payloads] == [3, 1, 5, 2]
     assert inside.host.turns - turns >= 4
-    assert inside.router.pending == 0
+    assert inside.store.pending == 0
 
 
 @pytest.mark.asyncio
@@ -118,7 +118,7 @@ async def test_two_writes_of_one_key_get_two_revisions(inside: Inside) -> None:
     first, second = await asyncio.gather(write(inside, put("a", "1")), write(inside, put("a", "2")))
     assert second[0].revision == first[0].revision + 1
     assert (await read(inside, "a")).rows == [Row("2", second[0].revision)]
-    assert inside.router.pending == 0
+    assert inside.store.pending == 0
 
 
 @pytest.mark.asyncio
@@ -154,9 +154,9 @@ async def test_a_follower_says_who_leads(inside: Inside, leader: str | None, err
         assert (refusal.value.retry_after_s is None) == (error is NotLeader)
     if error is NotLeader:  # else a leader may be found before the write has come
         with pytest.raises(error, match=says):
-            inside.router.check_leader()
+            inside.store.check_leader()
     else:
-        inside.router.check_leader()
+        inside.store.check_leader()
     assert (await read(inside, "a", level=Level.NONE)).rows == [None]
     assert (await read(inside, "a")).rows == [None]
 
@@ -177,7 +177,7 @@ async def test_a_write_waits_for_the_end_of_an_election(inside: Inside) -> None:
     inside.replica.role, inside.replica.leader = Role.LEADER, inside.replica.me
     inside.host.wake()
     assert [result.code for result in await waiting] == [Code.OK]
-    assert inside.router.pending == 0
+    assert inside.store.pending == 0
 
 
 @pytest.mark.asyncio
@@ -197,7 +197,7 @@ async def test_a_leader_deposed_after_the_append_does_not_know(inside: Inside) -
     assert [type(error) for error in requests] == [LeadershipLost, LeadershipLost]
     assert requests[0] is not requests[1]
     assert {error.outcome for error in requests} == {Outcome.UNKNOWN}
-    assert inside.router.pending == 0
+    assert inside.store.pending == 0
 
 
 @pytest.mark.asyncio
@@ -206,46 +206,46 @@ async def test_deadlines(inside: Inside) -> None:
     with pytest.raises(Timeout) as late:
         await write(inside, put("a"), seconds=0.03)
     assert late.value.outcome is Outcome.UNKNOWN
-    assert inside.router.pending == 1
+    assert inside.store.pending == 1
     with pytest.raises(Timeout) as late:
         await read(inside, "a", seconds=0.03)
     assert late.value.outcome is Outcome.NOT_APPLIED
     inside.replica.hold = False
     await inside.turn()
-    assert inside.router.pending == 0
+    assert inside.store.pending == 0
     assert (await read(inside, "a")).rows == [Row("v", 2)]
 
 
 @pytest.mark.asyncio
 async def test_a_request_given_up_before_the_turn_is_never_appended(inside: Inside) -> None:
     future = FutureTicket(asyncio.get_running_loop())
-    given_up = inside.router.begin_write([put("a")], future, deadline=float("inf"))
+    given_up = inside.store.begin_write([put("a")], future, deadline=float("inf"))
     assert given_up is not None
     given_up.done = True
     await write(inside, put("b"))
     assert [command.key for command in decode_batch(inside.replica.payloads[0]).commands] == ["b"]
-    assert inside.router.pending == 0
+    assert inside.store.pending == 0
 
 
 @pytest.mark.asyncio
 async def test_queues_are_bounded(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(router_module, "REQUESTS_MAX", 2)
+    monkeypatch.setattr(store_module, "REQUESTS_MAX", 2)
     outcomes = await asyncio.gather(*(write(inside, put(key)) for key in "abc"), return_exceptions=True)
     assert [isinstance(outcome, Busy) for outcome in outcomes] == [False, False, True]
     reads = await asyncio.gather(*(read(inside, key) for key in "abc"), return_exceptions=True)
     assert [isinstance(outcome, Busy) for outcome in reads] == [False, False, True]
-    assert outcomes[2].retry_after_s == router_module.RETRY_AFTER_S
-    monkeypatch.setattr(router_module, "WRITE_BYTES_MAX", 100)
+    assert outcomes[2].retry_after_s == store_module.RETRY_AFTER_S
+    monkeypatch.setattr(store_module, "WRITE_BYTES_MAX", 100)
     with pytest.raises(Busy):
         await write(inside, put("a", "v" * 100))
-    assert inside.router.pending == 0
+    assert inside.store.pending == 0
 
 
 @pytest.mark.asyncio
 async def test_a_batch_beyond_an_entry_is_refused(inside: Inside) -> None:
     with pytest.raises(TooLarge):
         await write(inside, *(put(f"k{number}", "v" * 1_000_000) for number in range(3)))
-    assert inside.router.pending == 0
+    assert inside.store.pending == 0
 
 
 @pytest.mark.asyncio
@@ -285,11 +285,11 @@ async def test_what_a_nearly_full_disk_still_takes(
 async def test_what_waits_for_a_turn_is_refused_when_the_disk_is_full(inside: Inside) -> None:
     waiting = asyncio.ensure_future(write(inside, put("a")))
     await asyncio.sleep(0)
-    inside.router.refuse(NoSpace("full"))
+    inside.store.refuse(NoSpace("full"))
     with pytest.raises(NoSpace) as refusal:
         await waiting
     assert refusal.value.outcome is Outcome.NOT_APPLIED
-    assert inside.router.pending == 0
+    assert inside.store.pending == 0
 
 
 @pytest.mark.parametrize("level", [Level.NONE, Level.WEAK, Level.LINEARIZABLE])
@@ -389,19 +389,19 @@ async def test_the_log_hears_of_the_time_while_a_key_waits_for_its_end(inside: I
 @pytest.mark.asyncio
 async def test_a_timer_wakes_for_the_next_expiry(inside: Inside) -> None:
     await write(inside, put("a", ttl_ms=100))
-    assert 0.0 < inside.router.next_timer(inside.replica) - inside.clock.now() < 0.2
+    assert 0.0 < inside.store.next_timer(inside.replica) - inside.clock.now() < 0.2
     inside.replica.follow(N2)
     await inside.turn()
-    assert inside.router.next_timer(inside.replica) == float("inf")
+    assert inside.store.next_timer(inside.replica) == float("inf")
 
 
 @pytest.mark.asyncio
 async def test_the_view(inside: Inside) -> None:
-    view = inside.router.view()
+    view = inside.store.view()
     assert (view.node, view.leader.id, view.term, view.applied_index) == ("n1", "n1", 3, 1)
     inside.replica.follow(None)
     await inside.turn()
-    assert inside.router.view().leader is None
+    assert inside.store.view().leader is None
 
 
 @pytest.mark.asyncio

@@ -14,7 +14,7 @@ from dkv.node.group_flags import order_of
 from dkv.placement import orders, planner, slots
 from dkv.placement import table as tables
 from dkv.placement.orders import MoveOrder, SettingsOrder
-from dkv.placement.reports import DRAIN_S, GroupReport, NodeReport, Picture, Roll
+from dkv.placement.reports import DRAIN_S, ClusterReport, GroupReport, NodeReport, Roll
 from dkv.placement.table import AUTO, Settings
 from dkv.slots import HOME, SLOTS, slot_of
 
@@ -37,7 +37,7 @@ class Cluster:
             reports[group] = replace(
                 GroupReport(leader, 1, voters, True, heirs, table.version, epoch, self.keys), **instead
             )
-        return Picture(
+        return ClusterReport(
             members=self.members,
             able=[node for node in self.members if node not in away + self.leaving],
             groups=reports,

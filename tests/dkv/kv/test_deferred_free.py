@@ -7,7 +7,7 @@ from weakref import WeakSet
 
 import pytest
 
-from dkv.kv.deferred_free import DROPPED_MAX, HELD_MAX, SLOW_LISTS, Remains, emptied
+from dkv.kv.deferred_free import DROPPED_MAX, HELD_MAX, SLOW_LISTS, DeferredFree, emptied
 from dkv.kv.state_machine import KeyValue
 from tests.dkv.kv.test_deletions import CLOCK, apply, delete_prefix, put
 
@@ -19,11 +19,11 @@ class Thing:
 
 @pytest.mark.plain
 def test_a_bounded_number_waits_and_goes_in_steps() -> None:
-    alive, remains = WeakSet(), Remains()
+    alive, deferred_free = WeakSet(), DeferredFree()
     for _ in range(HELD_MAX):
-        remains.keep(Thing(alive), Thing(alive))
+        deferred_free.keep(Thing(alive), Thing(alive))
     for left in range(HELD_MAX - DROPPED_MAX, -1, -DROPPED_MAX):
-        assert (remains.drop(), len(alive)) == (left == 0, left)
+        assert (deferred_free.drop(), len(alive)) == (left == 0, left)
 
 
 def test_the_last_lists_are_emptied_slowly() -> None:

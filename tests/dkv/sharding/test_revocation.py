@@ -8,7 +8,7 @@ from types import SimpleNamespace as Double
 import pytest
 
 from dkv.errors import NoLeader
-from dkv.sharding.revocation import Rights
+from dkv.sharding.revocation import Revocation
 from dkv.sharding.tasks import Tasks
 
 
@@ -16,17 +16,17 @@ from dkv.sharding.tasks import Tasks
 async def test_hearing_a_leader_again_is_not_enough():
     clock = Double(at=0.0, now=lambda: clock.at)
     home = Double(
-        replica=Double(machine=Double(system={"\0token/a": None})), router=Double(view=lambda: Double(leader="n2"))
+        replica=Double(machine=Double(system={"\0token/a": None})), store=Double(view=lambda: Double(leader="n2"))
     )
-    atlas = Double(clock=clock, home=home, calls=Double(serve=lambda *_: None), confirm=lambda _: asyncio.sleep(0))
-    rights = Rights(atlas, Tasks(pytest.fail), 2.4)
+    routing = Double(clock=clock, home=home, rpc=Double(serve=lambda *_: None), confirm=lambda _: asyncio.sleep(0))
+    revocation = Revocation(routing, Tasks(pytest.fail), 2.4)
     for _ in ("after its start", "after a pause"):
-        rights.follow()
+        revocation.follow()
         with pytest.raises(NoLeader):
-            rights.check()
+            revocation.check()
         for _ in range(3):
             await asyncio.sleep(0)
-        rights.check()
+        revocation.check()
         clock.at += 5
         with pytest.raises(NoLeader):
-            rights.check()
+            revocation.check()

@@ -52,7 +52,7 @@ def groups():
     home.do(entries.Leave(1, [SLOT], 2))
     cursor = other.do(entries.Arrive(1, [SLOT], 1))
     for deed in (put("{m}a", "2"), entries.Freeze(1, [SLOT]), entries.Drop(1, ["{m}b"], False)):
-        cursor = other.do(home.machine.shard.handoff.next_copy(cursor, home.machine.revision, 5000)[0])
+        cursor = other.do(home.machine.shard.migration.next_copy(cursor, home.machine.revision, 5000)[0])
         home.do(deed)
     assert cursor is None
     home.do(entries.Drop(1, ["{m}a"], True))
@@ -86,7 +86,7 @@ def test_each_pair_of_moments_gives_the_newest_copy_or_says_that_there_is_none(g
     for first, second in product(range(len(home.past)), range(len(other.past))):
         replicas = [home.at(first), other.at(second)]
         mark = "" if unshard.holder(replicas, SLOT) else "!"
-        is_cut = unshard.has_each_slot_once({each.group: each.holding for each in replicas})
+        is_cut = unshard.has_each_slot_once({each.group: each.ownership for each in replicas})
         assert is_cut == (first <= 4 if second < 3 else first >= 4), (first, second)
         machine = merged(*replicas)
         assert values(machine, "{m}a", "{m}b") + mark == wanted[first].split()[second], (first, second)

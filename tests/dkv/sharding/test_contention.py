@@ -2,31 +2,31 @@
 
 import pytest
 
-from dkv.kv.sharded.key_sets import Footprint
+from dkv.kv.sharded.key_sets import KeySet
 from dkv.sharding.two_phase_commit import NAMES_MAX, REMEMBERED_S, Contention
 
 NOW = 100.0
 
 
 def writes(*keys):
-    return Footprint(writes=frozenset(keys))
+    return KeySet(writes=frozenset(keys))
 
 
 @pytest.mark.parametrize(
     ("asked", "after_s", "is_likely"),
     [
         ([writes("a")], 0, True),
-        ([writes("x"), Footprint(reads=frozenset("b"))], REMEMBERED_S / 2, True),
-        ([Footprint(prefix="p/", clears=True)], 0, True),
+        ([writes("x"), KeySet(reads=frozenset("b"))], REMEMBERED_S / 2, True),
+        ([KeySet(prefix="p/", clears=True)], 0, True),
         ([writes("x")], 0, False),
-        ([Footprint(prefix="q/", clears=True)], 0, False),
+        ([KeySet(prefix="q/", clears=True)], 0, False),
         ([writes("a")], REMEMBERED_S, False),
         ([writes("a")], -1, False),
     ],
 )
 def test_only_what_was_taken_lately_is_likely_to_be(asked, after_s, is_likely):
     contention = Contention()
-    contention.note([writes("a", "b"), Footprint(prefix="p/", clears=True)], NOW)
+    contention.note([writes("a", "b"), KeySet(prefix="p/", clears=True)], NOW)
     assert contention.is_likely(asked, NOW + after_s) is is_likely
 
 

@@ -71,7 +71,7 @@ def operations(inside: Inside) -> NodeOperations:
             "c1",
             inside.host,
             inside.replica,
-            inside.router,
+            inside.store,
             nobody,
             inside.directory,
             nobody,

@@ -16,13 +16,13 @@ from dkv.kv.history import History, Place
 from dkv.kv.sharded import entries, votes
 from dkv.kv.state_machine import KeyValue
 from dkv.slots import SLOTS, slot_of
-from dkv.store.cursors import Position, Token, read_token, write_token
+from dkv.store.cursors import Cursor, Position, decode_cursor, encode_cursor
 from dkv.watch import merge as merge_module
 from dkv.watch import watchers as watchers_module
-from dkv.watch.merge import START, Cursor, Merge
+from dkv.watch.merge import START, Merge, Offsets
 from dkv.watch.resume import completed, outline_of
 from dkv.watch.watchers import Watchers
-from tests.dkv.store.test_watchers import Connection
+from tests.dkv.watch.test_watchers import Connection
 
 KEYS = [f"{tag}{number}" for tag, number in product(("a", "ab", "b", "{t}"), range(3))]
 PREFIXES = ["", "a", "ab", "b1", "{t}"]
@@ -31,12 +31,12 @@ Fact = tuple[str, object]
 """What happened to a key: its kind, and the value or the deleted prefix."""
 
 
-def token(cursor: Cursor) -> str:
-    return write_token(Token(0, tuple(Position(group, *place) for group, place in enumerate(cursor, 1))))
+def token(cursor: Offsets) -> str:
+    return encode_cursor(Cursor(0, tuple(Position(group, *place) for group, place in enumerate(cursor, 1))))
 
 
-def cursor_of(text: str) -> Cursor:
-    return tuple(Place(each.index, each.place) for each in read_token(text, "").positions)
+def cursor_of(text: str) -> Offsets:
+    return tuple(Place(each.index, each.place) for each in decode_cursor(text, "").positions)
 
 
 class Group:
@@ -47,8 +47,10 @@ class Group:
 
     history = property(lambda self: self.machine.history)
     revision = property(lambda self: self.machine.revision)
-    holding = property(lambda self: self.machine.shard.handoff.holding if self.machine.shard else entries.Holding())
-    cleared = property(lambda self: self.holding.cleared)
+    ownership = property(
+        lambda self: self.machine.shard.migration.ownership if self.machine.shard else entries.Ownership()
+    )
+    cleared = property(lambda self: self.ownership.cleared)
 
 
 class Copy:
@@ -89,7 +91,7 @@ class Node:
 class Client:
     """``known``: how many facts of each key it began behind; None where that is not known."""
 
-    def __init__(self, prefix: str, cursor: Cursor, known: dict[str, int] | None) -> None:
+    def __init__(self, prefix: str, cursor: Offsets, known: dict[str, int] | None) -> None:
         self.prefix, self.known = prefix, known
         self.connection = Connection(prefix, START)
         self.connection.last = token(cursor)
@@ -133,7 +135,7 @@ class World:
         for command, result in zip(commands, results, strict=True):
             if command.key in self.facts and result.code is Code.OK:
                 self.facts[command.key].append(("set", command.value) if command.op is Op.SET else ("delete", None))
-        owned = self.groups[group].holding.owned
+        owned = self.groups[group].ownership.owned
         mine = [key for key in KEYS if owned[slot_of(key)]]
         for key in mine:
             if deleted is not None and key.startswith(deleted):
@@ -154,15 +156,15 @@ class World:
         if len(self.groups) < 4:
             self.states[len(self.groups) + 1] = []
             self.groups[len(self.groups) + 1] = Group()
-        source = rng.choice([group for group, each in self.groups.items() if any(each.holding.owned)])
+        source = rng.choice([group for group, each in self.groups.items() if any(each.ownership.owned)])
         target = rng.choice([group for group in self.groups if group != source])
-        slots = [slot for slot in range(SLOTS) if self.groups[source].holding.owned[slot]]
+        slots = [slot for slot in range(SLOTS) if self.groups[source].ownership.owned[slot]]
         slots = rng.sample(slots, rng.choice([len(slots), (len(slots) + 1) // 2]))
         self.entry(source, entries.Leave(epoch, slots, target))
         cursor = self.entry(target, entries.Arrive(epoch, slots, source))
         while cursor is not None:
             machine = self.groups[source].machine
-            copy, is_level = machine.shard.handoff.next_copy(cursor, machine.revision, 1)
+            copy, is_level = machine.shard.migration.next_copy(cursor, machine.revision, 1)
             yield True
             cursor = self.entry(target, copy)
             if is_level:
@@ -172,7 +174,7 @@ class World:
 
     def delete(self) -> Iterator[bool]:
         prefix, txn = self.rng.choice(PREFIXES[1:]), entries.TxnId("n1", self.number, 0)
-        owners = [group for group, each in self.groups.items() if any(each.holding.owned)]
+        owners = [group for group, each in self.groups.items() if any(each.ownership.owned)]
         parts = votes.divide([Command(Op.DELETE_PREFIX, prefix)], int, owners)
         cast = [self.entry(group, entries.Prepare(txn, sorted(parts), part)) for group, part in parts.items()]
         has_keys = any(each.machine.get(key) for each in self.groups.values() for key in KEYS if key.startswith(prefix))
@@ -230,7 +232,7 @@ class World:
         if self.is_deleting or any(sum(state[1][slot] for state in states.values()) != 1 for slot in slots):
             return
         read = {group: Place(state[0]) for group, state in states.items()}
-        outlines = {at: outline_of(each, each.holding, read.get(at, START)) for at, each in self.groups.items()}
+        outlines = {at: outline_of(each, each.ownership, read.get(at, START)) for at, each in self.groups.items()}
         if (cursor := completed(read, outlines)) is None:
             assert not prefix and age > 1, "one state is never refused"  # noqa: PT018
         else:
@@ -306,11 +308,11 @@ def test_a_group_that_stands_still_does_not_hold_up_the_others() -> None:
         world.number += 1
         list(world.move())
     world.settle()
-    silent = next(each for each in world.groups.values() if each.holding.owned[slot_of(KEYS[0])])
+    silent = next(each for each in world.groups.values() if each.ownership.owned[slot_of(KEYS[0])])
     for _ in range(200):
         world.write()
     world.settle(but=silent)
-    world.check([key for key in KEYS if not silent.holding.owned[slot_of(key)]])
+    world.check([key for key in KEYS if not silent.ownership.owned[slot_of(key)]])
     assert world.clients[0].heard(KEYS[0]) != world.facts[KEYS[0]]
     world.settle()
     world.check(KEYS)

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from dkv.errors import BadRequest
 from dkv.kv.commands import REVISION_MAX
-from dkv.store.cursors import TOKEN_CHARS_MAX, Position, Token, fingerprint, read_token, write_token
+from dkv.store.cursors import TOKEN_CHARS_MAX, Cursor, Position, decode_cursor, encode_cursor, fingerprint
 
 CLUSTER = "20261220-3f9a2c1b"
 NATURAL = st.integers(0, REVISION_MAX)
@@ -17,24 +17,24 @@ NATURAL = st.integers(0, REVISION_MAX)
     after=st.none() | st.text(st.characters(exclude_categories=["Cs"]), max_size=50),
 )
 def test_a_token_comes_back_as_it_was(positions, after):
-    token = Token(fingerprint(CLUSTER), positions, after)
-    text = write_token(token)
+    token = Cursor(fingerprint(CLUSTER), positions, after)
+    text = encode_cursor(token)
     assert text.replace("-", "").replace("_", "").isalnum()
-    assert read_token(text, CLUSTER) == token
+    assert decode_cursor(text, CLUSTER) == token
 
 
 def test_the_longest_key_fits():
-    token = Token(fingerprint(CLUSTER), tuple(Position(group, REVISION_MAX, 2048) for group in range(64)), "k" * 4096)
-    assert len(write_token(token)) <= TOKEN_CHARS_MAX
+    token = Cursor(fingerprint(CLUSTER), tuple(Position(group, REVISION_MAX, 2048) for group in range(64)), "k" * 4096)
+    assert len(encode_cursor(token)) <= TOKEN_CHARS_MAX
 
 
 @pytest.mark.parametrize("text", ["", "abc", "ä", "a b", "=", "k" * (TOKEN_CHARS_MAX + 1), "kwEB"])
 def test_what_is_no_token_is_refused(text):
     with pytest.raises(BadRequest, match="token"):
-        read_token(text, CLUSTER)
+        decode_cursor(text, CLUSTER)
 
 
 def test_a_token_of_another_cluster_is_refused():
-    text = write_token(Token(fingerprint(CLUSTER), (Position(1, 7),)))
+    text = encode_cursor(Cursor(fingerprint(CLUSTER), (Position(1, 7),)))
     with pytest.raises(BadRequest, match="another cluster"):
-        read_token(text, "20261220-aaaaaaaa")
+        decode_cursor(text, "20261220-aaaaaaaa")

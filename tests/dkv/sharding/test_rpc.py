@@ -9,7 +9,7 @@ import pytest
 from dkv.errors import LeaderHint, LeadershipLost, NoLeader, NotLeader, Outcome, Timeout, TooLarge, Unimplemented
 from dkv.raft.waiters import Waiters
 from dkv.runtime.clock import MonotonicClock
-from dkv.sharding.rpc import ANSWER_BYTES_MAX, Calls, Request
+from dkv.sharding.rpc import ANSWER_BYTES_MAX, Request, Rpc
 from dkv.sharding.tasks import Tasks
 
 pytestmark = pytest.mark.asyncio
@@ -28,7 +28,7 @@ class Pair:
 
     def start(self, name, life):
         waiters = Waiters(self.clock, asyncio.get_running_loop())
-        self.nodes[name] = Calls(name, life, self, waiters, Tasks(self.served.append), self.clock)
+        self.nodes[name] = Rpc(name, life, self, waiters, Tasks(self.served.append), self.clock)
         self.nodes[name].serve(Zeros, self.zeros)
 
     async def zeros(self, request, deadline):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dkv.store.batch_delay import Gathering
+from dkv.store.batch_delay import BatchDelay
 
 
 @pytest.mark.parametrize(
@@ -17,23 +17,23 @@ from dkv.store.batch_delay import Gathering
     ids=["nothing known", "far", "near", "near and queueing", "no longer near"],
 )
 def test_patience_goes_by_the_quickest_recent_entry(ways_s, later_s, patience_s):
-    gathering, now = Gathering(), 100.0
+    batch_delay, now = BatchDelay(), 100.0
     for way_s in ways_s:
-        gathering.proposed(now)
+        batch_delay.proposed(now)
         now += way_s
-        gathering.applied(way_s, now)
-        gathering.ended()
+        batch_delay.applied(way_s, now)
+        batch_delay.ended()
     now += later_s
-    assert not gathering.holds(now)
-    gathering.proposed(now)
-    assert [gathering.holds(now + patience_s * share) for share in (0, 0.99, 1.01)] == [True, True, False]
+    assert not batch_delay.holds(now)
+    batch_delay.proposed(now)
+    assert [batch_delay.holds(now + patience_s * share) for share in (0, 0.99, 1.01)] == [True, True, False]
 
 
 def test_writes_go_when_the_last_entry_has_ended():
-    gathering = Gathering()
-    gathering.proposed(0.0)
-    gathering.proposed(0.0)
-    gathering.ended()
-    assert gathering.holds(0.0)
-    gathering.ended()
-    assert not gathering.holds(0.0)
+    batch_delay = BatchDelay()
+    batch_delay.proposed(0.0)
+    batch_delay.proposed(0.0)
+    batch_delay.ended()
+    assert batch_delay.holds(0.0)
+    batch_delay.ended()
+    assert not batch_delay.holds(0.0)

@@ -1,0 +1,3 @@
+"""The commands are tried against the scripted nodes of the clients' tests."""
+
+from tests.dkv.client.conftest import *  # noqa: F403
