@@ -18,6 +18,10 @@ from dkv.kv import features
 from dkv.kv.commands import UNREADABLE
 from dkv.kv.locks import Lock, Locks, parts
 from dkv.kv.sharded.entries import Record, ShardBlock
+from dkv.kv.structs import BLOCK_BYTES as BLOCK_BYTES
+from dkv.kv.structs import BLOCK_ITEMS as BLOCK_ITEMS
+from dkv.kv.structs import BadBlocks as BadBlocks
+from dkv.kv.structs import HistoryBlock as HistoryBlock
 
 FORMAT = 4
 """Rows may hold bytes and when their key was created, and changes follow: from feature level 2 on (``features``)."""
@@ -26,10 +30,6 @@ FORMAT_OF_BLAKE2 = 2
 """Rows were hashed by another function (``rows.rehashed``)."""
 FORMATS = (FORMAT, FORMAT_OF_LEVEL_1, FORMAT_OF_BLAKE2)
 """All that are read."""
-BLOCK_BYTES = 128 * 1024
-BLOCK_ITEMS = 500
-"""Rows of 100 bytes then make blocks of 75 kB, in 0.3 ms. A request needs two or three passes of the loop, and waits
-for as many blocks while a checkpoint is written."""
 
 
 class Meta(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1, forbid_unknown_fields=True):
@@ -61,18 +61,6 @@ class End(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=4, forbid_
     digest: str
 
 
-class HistoryBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=5, forbid_unknown_fields=True):
-    """Whole entries of the history (``history``), from format 4 on; no part of the state that ``End`` tells of.
-    ``oldest``: behind which entry the first block begins; ``ends``: where the changes of each entry end. A record is
-    None where it is the very one of the rows: most are."""
-
-    oldest: int
-    entries: list[int]
-    ends: list[int]
-    keys: list[str]
-    records: list[bytes | None]
-
-
 class DeletionsBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=6, forbid_unknown_fields=True):
     """Prefixes and indices of deletions that are not cleared yet (``deletions``); only where there are some, and before
     all rows."""
@@ -97,10 +85,6 @@ def format_at(feature_level: int) -> int:
 
 encode = msgspec.msgpack.Encoder().encode
 _decoder: msgspec.msgpack.Decoder[Block] = msgspec.msgpack.Decoder(Block)
-
-
-class BadBlocks(Exception):
-    """Blocks that are not one whole state as ``freeze`` writes it."""
 
 
 def decode(data: bytes) -> Block:

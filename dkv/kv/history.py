@@ -21,11 +21,10 @@ import msgspec
 
 from dkv.kv import barriers
 from dkv.kv.barriers import Barrier, Cleared
-from dkv.kv.blocks import BLOCK_BYTES, BLOCK_ITEMS, BadBlocks, HistoryBlock
 from dkv.kv.commands import UNREADABLE, Row
 from dkv.kv.deferred_free import emptied
 from dkv.kv.digest import DIGEST_BYTES
-from dkv.kv.structs import Excerpt
+from dkv.kv.structs import BLOCK_BYTES, BLOCK_ITEMS, BadBlocks, Excerpt, HistoryBlock
 
 CHANGES_MAX = 100_000
 """Five seconds at the highest rate of writes, and hours of a quiet store; some 20 MB with small values."""

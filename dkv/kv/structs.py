@@ -1,4 +1,4 @@
-"""The structs of the state machine that nodes decode: pages, answers to idempotency ids, excerpts of a history. A
+"""The structs of the state machine that nodes decode: pages, answers to idempotency ids, parts of a history. A
 compiled module cannot hold such structs, so they stand here.
 """
 
@@ -7,6 +7,11 @@ from __future__ import annotations
 import msgspec
 
 from dkv.kv.commands import Id, Result, Row
+
+BLOCK_BYTES = 128 * 1024
+BLOCK_ITEMS = 500
+"""Of a checkpoint's blocks. Rows of 100 bytes then make blocks of 75 kB, in 0.3 ms. A request needs two or three passes
+of the loop, and waits for as many blocks while a checkpoint is written."""
 
 
 class Query(msgspec.Struct, frozen=True, gc=False):
@@ -52,3 +57,19 @@ class Excerpt(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ends: list[int]
     keys: list[str]
     records: list[bytes]
+
+
+class HistoryBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=5, forbid_unknown_fields=True):
+    """Whole entries of the history (``history``), from format 4 on; no part of the state that ``End`` tells of.
+    ``oldest``: behind which entry the first block begins; ``ends``: where the changes of each entry end. A record is
+    None where it is the very one of the rows: most are."""
+
+    oldest: int
+    entries: list[int]
+    ends: list[int]
+    keys: list[str]
+    records: list[bytes | None]
+
+
+class BadBlocks(Exception):
+    """Blocks that are not one whole state as ``freeze`` writes it."""

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from dkv.backup import bootstrap
 from dkv.backup.parts import Excerpts
-from dkv.backup.take import Backups
+from dkv.backup.take import Backup, Backups
 from dkv.kv import blocks
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, number
 from dkv.kv.state_machine import KeyValue
@@ -20,7 +20,6 @@ from dkv.protocol import backup_format
 from dkv.protocol.backup_format import Manifest, Part
 from dkv.raft.checkpoint import encode_record_head
 from dkv.slots import HOME
-from dkv.store.contract import Backup
 from tests.zoo.mutant import Mutant, edit, wrap
 
 APART_S = 0.5

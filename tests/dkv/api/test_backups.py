@@ -6,8 +6,8 @@ import socket
 import pytest
 
 from dkv.api.backups import Download
+from dkv.backup.take import Backup
 from dkv.protocol.backup_format import CHUNK_BYTES
-from dkv.store.contract import Backup
 from tests.dkv.protocol.test_backup_format import one_by_one
 
 pytestmark = pytest.mark.asyncio

@@ -165,7 +165,7 @@ async def test_a_real_browser_agrees(start_edge: Any) -> None:
         return web.Response(text="<!doctype html><title>app</title>", content_type="text/html")
 
     app = web.Application()
-    app.store.add_get("/", blank)
+    app.router.add_get("/", blank)
     runner = web.AppRunner(app)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()

@@ -12,8 +12,9 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 import msgspec
+from msgspec.structs import replace
 
-from dkv.kv.commands import Code, Command, Op, Result, Row, decode_batch
+from dkv.kv.commands import Code, Command, Op, Result, Row, decode_batch, text_of
 from dkv.kv.sharded import entries as steps
 from dkv.kv.sharded.entries import Branch, Finish, Prepare, TxnId, VoteKind
 from dkv.kv.state_machine import KeyValue
@@ -98,7 +99,7 @@ class Truth:
             self._world.misfortunes.at_step(group, step)
         elif command.key == tables.KEY and result.code is Code.OK:
             self._follow_table(tables.decode(command.value))
-        elif request is not None and command == request.commands[0]:
+        elif request is not None and replace(command, id=text_of(command.id)) == request.commands[0]:
             for version in self._run(request):
                 self._date(known, version, index + known.revision_offset)
 
