@@ -23,6 +23,7 @@ from typing import Any
 from dkv_harness.bench import recording, summary
 from dkv_harness.bench.measurements import Figure
 from dkv_harness.bench.recording import RunFiles
+from dkv_harness.cluster.builds import part
 
 HERE = Path(__file__).resolve()
 ELECTION_S = 10.0
@@ -158,7 +159,7 @@ PROGRAM = ("python", "-m", "tests.benchmarks.raft_path")
 def record(run_directory: Path, runs: Sequence[dict[str, Any]], keys: int) -> None:
     """Add what one tree made at 64 outstanding to a run of ``dkv-harness bench``, and its summary says so too."""
     names = ("log-path-sustained-rate", "log-path-p99") if keys >= MANY_KEYS else ("log-path-rate",)
-    files = RunFiles(run_directory, recording.part(PROGRAM), recording.read(run_directory))
+    files = RunFiles(run_directory, part(PROGRAM), recording.read(run_directory))
     for number, run in enumerate(runs, 1):
         for name in names:
             column, unit = ("p99_ms", "ms") if name.endswith("p99") else ("rate", "/s")
@@ -181,7 +182,7 @@ def main() -> None:
     parser.add_argument("--record", type=Path, metavar="RUN", help="add set:64 to this run of dkv-harness bench")
     options = parser.parse_args()
     if options.record is not None:
-        recording.check_same(recording.read(options.record).manifest, recording.part(PROGRAM))  # before, not after
+        recording.check_same(recording.read(options.record).manifest, part(PROGRAM))  # before, not after
     trees = {"A": HERE.parents[2]}
     if options.against is not None:
         trees = {"A": options.against.resolve(), "B": HERE.parents[2]}

@@ -32,7 +32,9 @@ def test_a_run_and_a_comparison_with_itself(harness: Harness, tmp_path: Path) ->
     assert sample["server_cores"] > 0
     manifest = json.loads((out / "manifest.json").read_text())
     assert (manifest["seed"], manifest["ended"]) == (3, "complete")
-    assert len(manifest["configurations"]["dkv, 3 nodes"]["nodes"]) == 3
+    commands = manifest["configurations"]["dkv, 3 nodes"]["nodes"]
+    assert len(commands) == 3
+    assert [word for word in commands["n1"] if word.startswith("--fault")] == [], "fault hooks would cost time"
     assert manifest["versions"][build["system"]].startswith(f"dkv {dkv.__version__}, Python")
     assert "summary.md" in {path.name for path in out.iterdir()}
     assert not list((out / "nodes").iterdir()), "nodes that did well leave nothing"

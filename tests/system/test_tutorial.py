@@ -83,7 +83,7 @@ async def test_bench_loads_it(mended: Path, monkeypatch: pytest.MonkeyPatch) -> 
         counted = (await run.measure(contender, await contender.wait_settled(), cell, random.Random(1), 0.5)).counted
         assert counted.completed > counted.failed == 0
     finally:
-        await contender.stop()
+        await contender.system.stop()
 
 
 @pytest.mark.asyncio

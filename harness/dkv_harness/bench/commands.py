@@ -28,9 +28,9 @@ from dkv_harness.bench.progress import Watch, watching
 from dkv_harness.bench.recording import RunFiles
 from dkv_harness.bench.run import MatrixRun, MatrixStage
 from dkv_harness.bench.systems import lineup
-from dkv_harness.bench.systems.dkv_nodes import builds
 from dkv_harness.bench.systems.lineup import Programs
 from dkv_harness.bench.workbench import Workbench
+from dkv_harness.cluster.builds import builds, part
 from dkv_harness.errors import HarnessError, Refused, UsageError, how_to_install
 
 # Python's bytecode of what is started again and again, as an installer leaves it.
@@ -233,7 +233,7 @@ def _present(out: Path, as_json: bool) -> None:
 def _manifest(options: Mapping[str, Any], seed: int, systems: Sequence[str], missing: Sequence[str]) -> dict[str, Any]:
     return {
         "kind": "bench",
-        **recording.part(["dkv-harness"]),
+        **part(["dkv-harness"]),
         "seed": seed,
         "versions": {"dkv": dkv.BUILD, "python": platform.python_version(), "wrk": wrk.version()},
         "systems": list(systems),

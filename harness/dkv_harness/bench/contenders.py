@@ -1,20 +1,20 @@
-"""A contender: N nodes of one system on loopback with its durable defaults, and what a benchmark does to them.
+"""A contender is a ``System`` that a benchmark measures: it adds load and a stopwatch to the system's processes.
 
-All contenders of a stage are up at once, and those whose turn it is not are stopped by SIGSTOP: idle clusters cost
-processor time (three nodes at rest, measured: dkv 0.06 cores, etcd 0.04, PySyncObj 0.02, ZooKeeper 0.01; more while
-they tidy up after a load) that would be taken from whoever is measured. One that goes on may elect anew, so
-``wait_settled`` waits until one leader has been followed by all for a while and has acknowledged a write.
+``Workbench`` starts the contenders of a comparison at once, and stops all but one by SIGSTOP, because idle clusters
+would take processor time from the one that is measured (three nodes at rest: dkv 0.06 cores, etcd 0.04, PySyncObj 0.02,
+ZooKeeper 0.01; more after a load). A cluster that is resumed may elect anew, so ``resume_all`` waits until it is
+settled. Invariant: no node is polled while it is loaded.
 """
 
 from __future__ import annotations
 
 import asyncio
-import subprocess
+import math
 import threading
 import time
-from abc import abstractmethod
+from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
@@ -25,77 +25,69 @@ from dkv_harness.bench.dialects import Dialect
 from dkv_harness.bench.generator_process import Counted
 from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.traffic import Traffic, Values
-from dkv_harness.cluster import startup
 from dkv_harness.cluster.awake_clock import Patience
-from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Refused, Undecided
-from dkv_harness.systems.crashes import Sign
-from dkv_harness.systems.supervised import Supervised
+from dkv_harness.history.records import NodeSample
+from dkv_harness.systems.adapted import AdaptedSystem
+from dkv_harness.systems.dkv import DkvSystem
 
 SERVE_S = 60.0
-"""For the first write of a new cluster."""
+"""For the first write of a new cluster, or after a leader's death."""
+CHECK_S = 5.0
+"""Between two checks for dead nodes while the stopwatch runs: longer than a usual failover, which so meets none."""
 SETTLE_S = 30.0
-"""For a leader that everybody follows, after nodes were let go on or started again."""
+"""For a leader that all nodes follow, after nodes were resumed or started again."""
 STEADY_S = 0.3
 """So long nothing must change before a cluster counts as settled: some heartbeats of every system."""
 POLL_S = 0.02
 ATTEMPT_S = 0.25
-"""Before an attempt to write is given up, where what matters is when one is first acknowledged."""
+"""Before the stopwatch gives up one attempt to write."""
 STATUS_S = 1.0
 """A node that runs answers within milliseconds."""
 LOG_LINES = 20
 
 
 class Unmeasurable(Refused):
-    """This contender refuses what the load consists of. It still runs, and other loads can be measured."""
-
-
-@dataclass(frozen=True, slots=True)
-class Standing:
-    """What a node says of itself. ``term``: or epoch, whatever the system counts its leaders by."""
-
-    leads: bool
-    term: int
+    """The contender refuses the operations of this load. It still runs, and other loads can be measured."""
 
 
 @dataclass(frozen=True, slots=True)
 class Leader:
-    """Who leads, and since which election."""
+    """The node that leads, and the term or epoch in which it was elected."""
 
     name: str
     term: int
 
 
-class Contender(Supervised):
-    """``count`` nodes under ``path``, which must be empty.
-
-    ``durability``: what an acknowledged write survives.
-    """
+class Contender(ABC):
+    """A subclass sets the attributes below. Methods that wait for the cluster raise HarnessError."""
 
     name: str
+    system: DkvSystem | AdaptedSystem
+    """Starts, stops, kills and observes the nodes."""
     durability: str
+    """What an acknowledged write survives."""
     dialect: Dialect
     batch_max: ClassVar[int]
     """Most sets in one request, where many keys are loaded."""
+    first_write_s: float
+    """From the start of the nodes to the first acknowledged write. ``start`` sets it."""
 
-    def __init__(self, path: Path, count: int, sign: Sign, port_offset: int = 0) -> None:
-        super().__init__(RunDir(path), sign)
-        self.count = count
-        self.first_write_s = 0.0
-        """From the start of the supervisor to the first acknowledged write."""
-        self._port_offset = port_offset
-        self._began = 0.0
-
-    # ---- what each system has its own way of
+    @abstractmethod
+    async def start(self) -> None:
+        """Start the system, and time its first write."""
 
     @abstractmethod
     def version(self) -> str:
-        """By the program's own word."""
+        """The program's name and version."""
 
     @abstractmethod
-    def standing(self, address: str) -> Standing | None:
-        """Of the node there, now; None if it does not say, or neither leads nor follows. Blocks for a moment."""
+    def peer_ports(self) -> frozenset[int]:
+        """The ports on which the nodes talk to each other."""
+
+    @abstractmethod
+    def role(self, sample: NodeSample) -> str:
+        """``leader`` or ``follower``; anything else for a node that does neither."""
 
     @abstractmethod
     def acknowledges(self, address: str, timeout_s: float = STATUS_S) -> bool:
@@ -107,124 +99,96 @@ class Contender(Supervised):
 
     @abstractmethod
     async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> Counted:
-        """The cell's load on these nodes. Raises HarnessError."""
+        """Send the cell's load to these nodes."""
 
     @abstractmethod
     async def fill(self, keys: int, values: Values) -> None:
-        """Give the first ``keys`` keys (``traffic.key``) their values. Raises HarnessError."""
+        """Give the first ``keys`` keys (``traffic.key``) their values."""
 
     @abstractmethod
     def generator(self, cell: Cell) -> str:
-        """What makes this cell's load."""
+        """The name of the generator that makes this cell's load."""
 
-    # ---- processes
+    async def first_acknowledged(self, names: Sequence[str], every_s: float, workers: int = 1) -> float:
+        """The ``time.monotonic()`` at which one of these nodes first acknowledged a write that began from now on.
 
-    @abstractmethod
-    async def start(self) -> None:
-        """From nothing to a write that was acknowledged through every node. Raises HarnessError."""
+        Each node is tried ``every_s``, by ``workers`` threads in turn, on a new connection each time. So an attempt
+        that waits for a dead leader does not hide the moment when another one would be answered.
+        """
+        over, began_s, patience = threading.Event(), time.monotonic(), Patience(SERVE_S)
 
-    def _wait_serving(self, supervisor: subprocess.Popen[bytes]) -> None:
-        """All nodes are tried beside each other: one that holds an attempt back must not hide who would answer."""
-        patience = Patience(SERVE_S)
-        startup.wait_supervisor(self.run_dir, supervisor, patience)
-        addresses = [node["rest"] for node in ask(self.run_dir, "state")["nodes"]]
-        over = threading.Event()
-        with ThreadPoolExecutor(len(addresses)) as pool:
-            attempts = [pool.submit(self._acknowledged, address, over) for address in addresses]
+        def work(address: str, attempt_at_s: float) -> float:
+            while not over.wait(max(0.0, attempt_at_s - time.monotonic())):
+                if self.acknowledges(address, ATTEMPT_S):
+                    return time.monotonic()
+                attempt_at_s = max(attempt_at_s + workers * every_s, time.monotonic())
+            return math.inf
+
+        with ThreadPoolExecutor(workers * len(names)) as pool:
+            starts = [(self.address(name), began_s + turn * every_s) for name in names for turn in range(workers)]
+            attempts = [pool.submit(work, *start) for start in starts]
             try:
-                while wait(attempts, POLL_S).not_done:
-                    self._raise_if_dead()
+                while not (await asyncio.to_thread(wait, attempts, CHECK_S, FIRST_COMPLETED)).done:
+                    await self.system.observe()
+                    self._raise_if_dead(names)
                     if patience.is_over:
-                        raise Undecided(f"{self.name}: not every node acknowledged a write within {SERVE_S:g} s")
+                        logs = f"its logs are in {self.system.run_dir.path}"
+                        raise Undecided(f"{self.name} acknowledged no write within {SERVE_S:g} s; {logs}")
             finally:
                 over.set()
-        self.first_write_s = min(attempt.result() for attempt in attempts) - self._began
-
-    def _acknowledged(self, address: str, over: threading.Event) -> float:
-        """When the node first acknowledged a write, or the time when nobody waited for that any more."""
-        while not self.acknowledges(address, ATTEMPT_S) and not over.wait(POLL_S):
-            pass
-        return time.monotonic()
-
-    def _raise_if_dead(self) -> None:
-        for node in ask(self.run_dir, "state")["nodes"]:
-            if node["exit_code"] is not None:
-                raise NodeDied(node["name"], node["exit_code"], self.run_dir.log_tail(node["name"], LOG_LINES))
+        return min(attempt.result() for attempt in attempts)
 
     async def pause_all(self) -> None:
-        """Nothing of it runs until ``resume_all``."""
-        await self.pause(self.nodes)
+        await self.system.pause(self.system.nodes)
 
     async def resume_all(self) -> Leader:
-        """It goes on, and is settled. Raises HarnessError."""
-        await self.resume(self.nodes)
+        """Resume all nodes, and wait until the cluster is settled."""
+        await self.system.resume(self.system.nodes)
         return await self.wait_settled()
 
-    async def wait_settled(self, timeout_s: float = SETTLE_S) -> Leader:
-        """Until one leader has been followed by all for STEADY_S and acknowledged a write. Raises HarnessError."""
-        return await asyncio.to_thread(self._wait_settled, timeout_s)
-
-    def _wait_settled(self, timeout_s: float) -> Leader:
-        deadline, since, last = time.monotonic() + timeout_s, 0.0, None
-        while time.monotonic() < deadline:
-            leader, now = self._agreed(), time.monotonic()
+    async def wait_settled(self) -> Leader:
+        """Wait until one leader has been followed by all nodes for STEADY_S and has acknowledged a write."""
+        deadline_s, since_s, last = time.monotonic() + SETTLE_S, 0.0, None
+        while time.monotonic() < deadline_s:
+            leader, now_s = await self.leader(), time.monotonic()
             if leader != last:
-                last, since = leader, now
-            elif leader is not None and now - since >= STEADY_S and self.acknowledges(self.address(leader.name)):
+                last, since_s = leader, now_s
+            is_steady = now_s - since_s >= STEADY_S
+            if leader and is_steady and await asyncio.to_thread(self.acknowledges, self.address(leader.name)):
                 return leader
-            self._raise_if_dead()
-            time.sleep(POLL_S)
-        raise Undecided(
-            f"{self.name} has had no steady leader for {timeout_s:g} s; its logs are in {self.run_dir.path}"
-        )
+            self._raise_if_dead(self.system.nodes)
+            await asyncio.sleep(POLL_S)
+        logs = f"its logs are in {self.system.run_dir.path}"
+        raise Undecided(f"{self.name} has had no steady leader for {SETTLE_S:g} s; {logs}")
 
     async def leader(self) -> Leader | None:
-        """Who leads now, if all nodes agree in that."""
-        return await asyncio.to_thread(self._agreed)
+        """The one node that leads now, if all others follow."""
+        others = [sample for sample in await self.system.observe() if self.role(sample) != "follower"]
+        return Leader(others[0].node, others[0].term) if [*map(self.role, others)] == ["leader"] else None
 
-    def _agreed(self) -> Leader | None:
-        told = {name: self.standing(self.address(name)) for name in self.nodes}
-        leaders = [Leader(name, said.term) for name, said in told.items() if said is not None and said.leads]
-        return leaders[0] if len(leaders) == 1 and all(told.values()) else None
-
-    # ---- where it is, and what it takes
+    def _raise_if_dead(self, names: Sequence[str]) -> None:
+        for name in names:
+            if (code := self.system.facts(name)["exit_code"]) is not None:
+                raise NodeDied(name, code, self.system.run_dir.log_tail(name, LOG_LINES))
 
     def address(self, name: str) -> str:
-        """``host:port`` where clients are served."""
-        return str(self._facts[name]["rest"])
+        """``host:port`` where the node serves clients."""
+        return str(self.system.facts(name)["rest"])
 
-    def pid(self, name: str) -> int:
-        """Of the node's living process."""
-        pid = self._facts[name]["pid"]
-        assert pid is not None, f"{name} of {self.name} runs"
-        return int(pid)
-
-    def peer_ports(self) -> frozenset[int]:
-        """Those on which the nodes hear each other's consensus."""
-        addresses = [node[port] for node in self._facts.values() for port in ("raft", "fault") if node[port]]
-        return frozenset(int(address.rpartition(":")[2]) for address in addresses)
+    def pids(self) -> dict[str, int]:
+        """Each node's process id, as of the last ``wait_settled``."""
+        return {name: int(self.system.facts(name)["pid"]) for name in self.system.nodes}
 
     def targets(self, cell: Cell, leader: Leader) -> list[str]:
         """The addresses that the cell's load goes to."""
-        others = [name for name in self.nodes if name != leader.name]
-        names = {"leader": [leader.name], "follower": others[:1] or [leader.name], "spread": list(self.nodes)}
+        others = [name for name in self.system.nodes if name != leader.name]
+        names = {"leader": [leader.name], "follower": others[:1] or [leader.name], "spread": list(self.system.nodes)}
         return [self.address(name) for name in names[cell.target]]
 
-    async def refresh(self) -> None:
-        """Learn the process ids anew, after nodes were started."""
-        await self._refresh()
-
     def configuration(self) -> Mapping[str, Any]:
-        """For the manifest: version, durability, and the command of every node as the kernel has it."""
-        commands = {name: psutil.Process(self.pid(name)).cmdline() for name in self.nodes}
-        home = str(self.run_dir.path)
-        return {
-            "version": self.version(),
-            "durability": self.durability,
-            "nodes": {name: _anywhere(words, home) for name, words in commands.items()},
-        }
-
-
-def _anywhere(words: Sequence[str], home: str) -> list[str]:
-    """A command line without what is only true of this machine."""
-    return [Path(words[0]).name, *(word.replace(home, "DIR") for word in words[1:])]
+        """For the manifest: version, durability, and every node's command line without this machine's paths."""
+        home, commands = str(self.system.run_dir.path), {}
+        for name, pid in self.pids().items():
+            program, *words = psutil.Process(pid).cmdline()
+            commands[name] = [Path(program).name, *(word.replace(home, "DIR") for word in words)]
+        return {"version": self.version(), "durability": self.durability, "nodes": commands}

@@ -107,7 +107,7 @@ async def _block(contender: Contender, rng: random.Random) -> Mapping[str, tuple
 
 def _counters(contender: Contender) -> tuple[int, Mapping[Socket, int]]:
     """Bytes written to disk so far, and bytes sent by each of the sockets between nodes."""
-    written = sum(machine.written_bytes(contender.pid(name)) for name in contender.nodes)
+    written = sum(map(machine.written_bytes, contender.pids().values()))
     return written, sockets(contender.peer_ports())
 
 
@@ -160,25 +160,19 @@ async def _burden(bench: Workbench, contender: Contender, keys: int, number: int
 
 def _used(contender: Contender) -> tuple[int, int]:
     """Of all nodes together: resident memory, blocks of their data directories."""
-    memory = sum(machine.memory_bytes(contender.pid(name)) for name in contender.nodes)
-    return memory, machine.disk_bytes(contender.run_dir.data(name) for name in contender.nodes)
+    memory = sum(map(machine.memory_bytes, contender.pids().values()))
+    return memory, machine.disk_bytes(map(contender.system.run_dir.data, contender.system.nodes))
 
 
 async def _restart(contender: Contender, last_key: str) -> float:
-    leader = await contender.wait_settled()
-    follower = next(name for name in contender.nodes if name != leader.name)
-    await contender.kill([follower])
-    began = time.monotonic()
-    await contender.launch([follower])
-    await asyncio.to_thread(_wait_serving, contender, contender.address(follower), last_key)
-    took_s = time.monotonic() - began
-    await contender.refresh()
-    return took_s
-
-
-def _wait_serving(contender: Contender, address: str, key: str) -> None:
-    deadline = time.monotonic() + START_S_MAX
-    while contender.standing(address) is None or not contender.holds(address, key):
-        if time.monotonic() > deadline:
-            raise Undecided(f"{contender.name} at {address} did not serve within {START_S_MAX:g} s of its start")
-        time.sleep(POLL_S)
+    """Only the follower is polled until it has the key, so that the stopwatch takes little processor time from it."""
+    leader, system = await contender.wait_settled(), contender.system
+    follower = next(name for name in system.nodes if name != leader.name)
+    await system.kill([follower])
+    began_s = time.monotonic()
+    await system.launch([follower])
+    while time.monotonic() - began_s < START_S_MAX:
+        if await asyncio.to_thread(contender.holds, contender.address(follower), last_key) and await contender.leader():
+            return time.monotonic() - began_s
+        await asyncio.sleep(POLL_S)
+    raise Undecided(f"{follower} of {contender.name} did not serve within {START_S_MAX:g} s of its start")

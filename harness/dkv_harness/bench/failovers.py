@@ -1,23 +1,20 @@
-"""``kill -9`` of the leader → the next acknowledged write, kill by kill, the systems in turn.
+"""These groups of ``bench --figures`` time what happens to a cluster's members.
 
-From the moment before the signal is asked for to the first acknowledgement of a write that began after the leader was
-gone. Nothing else loads the cluster. Then the dead node comes back, and all must have settled before
-the next.
+They are ``first-write`` (a start), ``failover`` (a leader's death), ``calm`` (needless elections) and ``install`` (a
+node joins). Systems take turns, start by start and kill by kill.
 """
 
 from __future__ import annotations
 
 import asyncio
 import random
-import threading
 import time
 from collections import Counter
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from dkv_harness.bench import traffic
-from dkv_harness.bench.contenders import ATTEMPT_S, Contender, Leader
+from dkv_harness.bench.contenders import Contender, Leader
 from dkv_harness.bench.matrix import BUSY
 from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.run import measure as load
@@ -26,7 +23,6 @@ from dkv_harness.bench.wording import OURS
 from dkv_harness.bench.workbench import Workbench, in_turn
 from dkv_harness.cluster import membership
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.errors import Undecided
 
 # Start of N nodes, from nothing → the first acknowledged write, start by start, the systems in turn.
 #
@@ -47,50 +43,16 @@ async def first_writes(bench: Workbench, systems: Sequence[str], starts: int) ->
                 bench.figure(system, "first-write", start, value, "s", nodes=nodes)
 
 
-# The first acknowledged write after something happened, of any system by the same means.
+# From just before the leader's SIGKILL to the first acknowledgement of a write that began after the leader was gone.
 #
-# A few threads for each node, in step with each other, that try a write on a connection of its own every
-# ATTEMPT_EVERY_S and give up on it soon: one that waits at a node for a leader who will never answer must not hide
-# the moment when another would be answered.
-
-
-WORKERS = 4
-"""For each node."""
-PERIOD_S = 0.04
-ATTEMPT_EVERY_S = PERIOD_S / WORKERS
-"""At one node: the error is up to this. Shorter, and attempts would compete with the election for cores."""
-PROBE_S_MAX = 60.0
-
-
-async def first_acknowledged(contender: Contender, names: Sequence[str]) -> float:
-    """``time.monotonic()`` of the first acknowledgement by these nodes of a write that began from now on. Raises
-    Undecided."""
-    return await asyncio.to_thread(_probe, contender, [contender.address(name) for name in names])
-
-
-def _probe(contender: Contender, addresses: Sequence[str]) -> float:
-    over, acknowledged = threading.Event(), list[float]()
-    began = time.monotonic()
-
-    def work(number: int) -> None:
-        address, attempt_at = addresses[number // WORKERS], began + number % WORKERS * ATTEMPT_EVERY_S
-        while not over.wait(max(0.0, attempt_at - time.monotonic())):
-            if contender.acknowledges(address, ATTEMPT_S):
-                acknowledged.append(time.monotonic())
-                over.set()
-            attempt_at = max(attempt_at + PERIOD_S, time.monotonic())
-
-    with ThreadPoolExecutor(WORKERS * len(addresses)) as pool:
-        for number in range(WORKERS * len(addresses)):
-            pool.submit(work, number)
-        over.wait(PROBE_S_MAX)
-        over.set()
-    if not acknowledged:
-        raise Undecided(f"{contender.name}: no write was acknowledged within {PROBE_S_MAX:g} s of a leader's death")
-    return min(acknowledged)
+# Nothing else loads the cluster. The dead node then comes back, and the cluster settles before the next kill.
 
 
 NODES = 3
+WORKERS = 4
+"""Threads that try one node."""
+ATTEMPT_EVERY_S = 0.01
+"""At one node: the error is up to this. Shorter, and attempts would compete with the election for cores."""
 
 
 async def failovers(bench: Workbench, systems: Sequence[str], kills: int) -> None:
@@ -105,12 +67,11 @@ async def failovers(bench: Workbench, systems: Sequence[str], kills: int) -> Non
 
 async def _kill(contender: Contender) -> float:
     leader = await contender.resume_all()
-    others = [name for name in contender.nodes if name != leader.name]
+    others = [name for name in contender.system.nodes if name != leader.name]
     began = time.monotonic()
-    await contender.kill([leader.name])
-    acknowledged = await first_acknowledged(contender, others)
-    await contender.launch([leader.name])
-    await contender.refresh()
+    await contender.system.kill([leader.name])
+    acknowledged = await contender.first_acknowledged(others, ATTEMPT_EVERY_S, WORKERS)
+    await contender.system.launch([leader.name])
     await contender.wait_settled()
     await contender.pause_all()
     return acknowledged - began
@@ -183,7 +144,7 @@ async def installs(bench: Workbench, systems: Sequence[str], rounds: int) -> Non
 
 async def _install(contender: Contender, rng: random.Random) -> tuple[float, float, float]:
     """p99 (ms) without and with it, and how long it took (s)."""
-    cluster = Cluster(contender.run_dir, random.Random(), lambda _: None)
+    cluster = Cluster(contender.system.run_dir, random.Random(), lambda _: None)
     leader = await contender.wait_settled()
     usual = await load(contender, leader, INSTALL_CELL, rng, USUAL_S)
     began = time.monotonic()
@@ -191,7 +152,6 @@ async def _install(contender: Contender, rng: random.Random) -> tuple[float, flo
     during = await _loaded(contender, leader, rng, joining)
     newcomer, ended = await joining
     await asyncio.to_thread(membership.leave, cluster, newcomer)
-    await contender.refresh()
     return p99_ms(usual.counted.latencies), p99_ms(during), ended - began
 
 

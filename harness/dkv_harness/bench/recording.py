@@ -7,14 +7,9 @@ from __future__ import annotations
 
 import json
 import os
-import platform
-import shlex
-import subprocess
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -23,45 +18,8 @@ import msgspec
 from dkv_harness.bench.measurements import Figure, Sample
 from dkv_harness.errors import Refused
 
-# What a run says of itself: when, by which command, of which commit, where. And whether two parts are of one run.
-#
-# A run may be measured in parts (``bench --into``), which is honest only on one machine and of one commit.
-
-
 CONTINUED = "continued"
 """Field of a manifest: what each part after the first says of itself."""
-GIT_S = 5.0
-
-
-def part(program: Sequence[str]) -> dict[str, Any]:
-    """Of a part that begins now. ``program``: its command's first words; its flags are this process's."""
-    return {
-        "began": datetime.now(UTC).isoformat(timespec="seconds"),
-        "git": git(),
-        "command": shlex.join([*program, *sys.argv[1:]]),
-        "host": {
-            "system": platform.platform(),
-            "processors": os.cpu_count(),
-            "memory_bytes": os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
-            "load_average_before": os.getloadavg()[0],
-        },
-    }
-
-
-def git(package: Path = Path(__file__).parent) -> str:
-    """The commit of the checkout that the package belongs to, "" where there is none.
-
-    A package that is installed in some project's virtual environment lies in that checkout and is no part of it.
-    """
-
-    def told(*words: str) -> str:
-        command = ["git", "-C", str(package), *words]
-        return subprocess.run(command, capture_output=True, text=True, timeout=GIT_S, check=False).stdout.strip()
-
-    try:
-        return told("describe", "--always", "--dirty") if told("ls-files", "__init__.py") else ""
-    except (OSError, subprocess.TimeoutExpired):
-        return ""
 
 
 def check_same(first: Mapping[str, Any], later: Mapping[str, Any]) -> None:

@@ -43,7 +43,7 @@ class Measured:
 async def measure(contender: Contender, leader: Leader, cell: Cell, rng: random.Random, duration_s: float) -> Measured:
     """The contender must be settled and have its keys. Raises HarnessError."""
     load = traffic.generate(cell, contender.dialect, rng)
-    pids = {name: contender.pid(name) for name in contender.nodes}
+    pids = contender.pids()
     load_average = os.getloadavg()[0]
     before = await asyncio.to_thread(machine.cpu_s, pids)
     counted = await contender.load(cell, load, contender.targets(cell, leader), duration_s)

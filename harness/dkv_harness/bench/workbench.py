@@ -112,24 +112,24 @@ class Workbench:
             return contender
 
         contender = await self.steadily(f"start of {system}", start)
-        self.files.describe(f"{contender.name}, {contender.count} nodes", contender.configuration())
+        self.files.describe(f"{contender.name}, {nodes} nodes", contender.configuration())
         return contender
 
     async def _end(self, contenders: Collection[Contender]) -> None:
         """In a ``finally``. What nodes wrote is kept where something went wrong, except that somebody had enough."""
         ending = sys.exception()
-        await asyncio.gather(*(contender.stop() for contender in contenders))
-        broken = {contender: sentences for contender in contenders if (sentences := contender.crashes())}
+        await asyncio.gather(*(contender.system.stop() for contender in contenders))
+        broken = {contender: sentences for contender in contenders if (sentences := contender.system.crashes())}
         for contender in contenders:
             if contender not in broken and not isinstance(ending, HarnessError):
-                shutil.rmtree(contender.run_dir.path, ignore_errors=True)
+                shutil.rmtree(contender.system.run_dir.path, ignore_errors=True)
         for contender, sentences in broken.items():
             self.remark(f"{contender.name}: {'; '.join(sentences)}")
         if broken and ending is None:  # else there is something to be told already, or a person who wants to go
             contender, sentences = next(iter(broken.items()))
             raise HarnessError(
                 f"a node of {contender.name} broke, so what was measured may be of a system that was half there: "
-                f"{sentences[0].rstrip('.')}. Its logs are in {contender.run_dir.path}"
+                f"{sentences[0].rstrip('.')}. Its logs are in {contender.system.run_dir.path}"
             )
 
     def sample(self, sample: Sample) -> None:

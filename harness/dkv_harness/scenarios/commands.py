@@ -13,9 +13,8 @@ from pathlib import Path
 from typing import Any
 
 import dkv
-from dkv_harness.bench.recording import part
-from dkv_harness.bench.systems.dkv_nodes import Build, builds
 from dkv_harness.chaos.commands import present, run_to_end
+from dkv_harness.cluster.builds import Build, builds, part
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import UsageError

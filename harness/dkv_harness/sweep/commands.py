@@ -17,8 +17,8 @@ from typing import Any
 import msgspec
 
 import dkv
-from dkv_harness.bench.recording import part
 from dkv_harness.chaos.commands import run_to_end
+from dkv_harness.cluster.builds import part
 from dkv_harness.cluster.exchange import Unanswered, exchange
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.view import WIDE

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import random
 import shutil
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -89,16 +90,22 @@ class AdaptedSystem(Supervised):
         self._copies: dict[str, Path] = {}
         """The data directories of damaged nodes as they were before, for as long as these have not answered again."""
 
-    async def start(self) -> None:
-        """Returns when every node has a role and a write was acknowledged. Raises HarnessError."""
+    async def start(self, stopwatch: Callable[[float], Awaitable[None]] | None = None) -> None:
+        """Returns when every node has a role and a write was acknowledged. Raises HarnessError.
+
+        ``stopwatch`` gets the ``time.monotonic()`` of the launch, and is awaited before any node is asked anything.
+        """
         self._fresh()
         self.layout, members, held = lay_out(
             self.name, self.adapter, self.run_dir, self._count, self._port_offset, self._places
         )
+        launched_s = time.monotonic()
         self._launch(members, held)
         patience = Patience(SERVE_S)
         await self._serving(lambda supervisor: startup.wait_supervisor(self.run_dir, supervisor, patience))
         try:
+            if stopwatch is not None:
+                await stopwatch(launched_s)
             while lacking := await self._lacking():
                 if patience.is_over:
                     logs = f"the logs are in {self.run_dir.path}"

@@ -142,10 +142,13 @@ class DkvSystem(Supervised):
         tls: bool = False,
         tokens: bool = False,
         layout: Layout = ONE_GROUP,
+        fault_ports: bool = True,
     ) -> None:
         super().__init__(run_dir, crashes.dkv_sign)
         self._count, self._node_command, self.port_offset = count, node_command, port_offset
-        self._kernel = kernel
+        self._kernel, self._has_fault_ports = kernel, fault_ports
+        self.first_write_s = 0.0
+        """From the call of ``start`` to the first acknowledged write."""
         self.tls, self.tokens, self.layout = tls, tokens, layout
         self._kept = KeptConnections() if tls else None
         self.user = ANONYMOUS
@@ -170,7 +173,7 @@ class DkvSystem(Supervised):
             self._count,
             self._node_command,
             self.port_offset,
-            fault_ports=True,
+            fault_ports=self._has_fault_ports,
             tls=self.tls,
             tokens=self.tokens,
             layout=self.layout,
@@ -180,6 +183,7 @@ class DkvSystem(Supervised):
 
         def wait(supervisor: subprocess.Popen[bytes]) -> None:
             serving = startup.wait_serving(self.cluster, supervisor, began)
+            self.first_write_s = serving.first_write_s
             if serving.all_voters_s is None:
                 raise Undecided(
                     "it serves, but not every node is a voter: the machine is too busy, or something is wrong"

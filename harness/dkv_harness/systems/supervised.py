@@ -52,6 +52,10 @@ class Supervised:
         """Present members, alive or not."""
         return tuple(self._facts)
 
+    def facts(self, name: str) -> dict[str, Any]:
+        """The node's addresses, process id and exit code, as the supervisor told them at the last ``observe``."""
+        return self._facts[name]
+
     async def stop(self) -> None:
         """End every process that was started; never raises for one that is gone already."""
         supervisor, self._supervisor = self._supervisor, None

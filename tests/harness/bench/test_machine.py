@@ -119,10 +119,10 @@ async def test_the_last_attempt_counts_whatever_it_met(bench: Workbench, monkeyp
 class Failing:
     """A contender that does not start ``failures`` times."""
 
-    name, count, failures = "fake", 3, 1
+    name, failures = "fake", 1
 
     def __init__(self, path: Path) -> None:
-        self.run_dir = RunDir(path)
+        self.system, self.run_dir = self, RunDir(path)
 
     async def start(self) -> None:
         self.run_dir.path.mkdir(parents=True)
@@ -149,7 +149,7 @@ async def test_a_start_that_met_a_pause_is_made_anew_beside_what_it_left(
     make = cast(Any, lambda system, nodes, room: Failing(files.nodes / room))
     pausing(monkeypatch, 20.0)
     async with Workbench(make, files, Lines(as_json=False), seed=1).up("fake", 3, "x") as contender:
-        assert contender.run_dir.path.name == "fake-3-x-2"
+        assert contender.system.run_dir.path.name == "fake-3-x-2"
     assert [path.name for path in files.nodes.iterdir()] == ["fake-3-x"], "what broke is looked at later"
 
 

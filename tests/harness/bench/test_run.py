@@ -36,13 +36,12 @@ NODES = ("n1", "n2", "n3")
 
 
 class Fake:
-    """``moves``: the blocks after which another node leads. ``broken``: what ``crashes`` tells."""
+    """A contender and its system. ``moves``: the blocks after which another node leads. ``broken``: its crashes."""
 
     dialect = DkvDialect()
-    nodes = NODES
 
     def __init__(self, name: str, path: Path, diary: list[tuple[str, ...]]) -> None:
-        self.name, self.count, self.run_dir, self._diary = name, 3, RunDir(path), diary
+        self.name, self.system, self.run_dir, self._diary = name, self, RunDir(path), diary
         self.moves: set[int] = set()
         self.broken: list[str] = []
         self.unable: set[str] = set()
@@ -58,8 +57,8 @@ class Fake:
     def configuration(self) -> dict[str, Any]:
         return {"version": f"{self.name} 1", "durability": "none", "nodes": {}}
 
-    def pid(self, name: str) -> int:
-        return os.getpid()
+    def pids(self) -> dict[str, int]:
+        return dict.fromkeys(NODES, os.getpid())
 
     def crashes(self) -> list[str]:
         return self.broken
@@ -339,7 +338,7 @@ def test_groups_of_figures_are_chosen_by_name() -> None:
 
 
 def test_fakes_are_what_runs_need() -> None:
-    used = {"start", "stop", "pause_all", "resume_all", "wait_settled", "fill", "load", "targets", "crashes"}
+    used = {"start", "pause_all", "resume_all", "wait_settled", "fill", "load", "targets", "pids"}
     assert all(callable(getattr(Contender, name)) and callable(getattr(Fake, name)) for name in used)
 
 

@@ -22,8 +22,8 @@ from dkv_harness.bench.recording import RunFiles
 from dkv_harness.bench.shards.nodes import ShardedNodes
 from dkv_harness.bench.shards.page import Page
 from dkv_harness.bench.shards.trials import BEFORE, ONE, PARTS, SHAPES, Trials
-from dkv_harness.bench.systems.dkv_nodes import builds, this_build
 from dkv_harness.bench.workbench import Workbench
+from dkv_harness.cluster.builds import builds, part, this_build
 from dkv_harness.errors import Refused, UsageError, how_to_install
 
 BLOCK_S = 3
@@ -42,7 +42,7 @@ def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
     seed = random.SystemRandom().randrange(commands.SEEDS) if options["seed"] is None else options["seed"]
     rounds, block_s = options["rounds"], options["seconds"] if "seconds" in given else BLOCK_S
     out = options["out"] or Path("results") / datetime.now(UTC).strftime("%Y-%m-%d-%H%M%S-bench-shards")
-    manifest = {"kind": "bench", **recording.part(["dkv-harness"]), "matrix": "shards", "ended": "broken off"}
+    manifest = {"kind": "bench", **part(["dkv-harness"]), "matrix": "shards", "ended": "broken off"}
     files = RunFiles(out, manifest | {"seed": seed, "rounds": rounds, "seconds": block_s})
     files.note("versions", {"dkv": ours.version})
     if uncompiled := commands.keep():

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
@@ -16,8 +15,6 @@ from dkv.slots import SLOTS
 from dkv_harness.bench.shards.generator import Generator, Tally, Work
 from dkv_harness.bench.shards.placement import Table
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
-from dkv_harness.cluster import membership
-from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.errors import HarnessError, Undecided
 
 SETTLE_S = 90.0
@@ -50,13 +47,13 @@ class ShardedNodes(DkvNodes):
 
     async def ask(self, question: Callable[[Client], Table]) -> Table:
         def ask() -> Table:
-            with Client(map(self.address, self.nodes)) as client:
+            with Client(map(self.address, self.system.nodes)) as client:
                 return question(client)
 
         try:
             return await asyncio.to_thread(ask)
         except DkvError as error:
-            raise HarnessError(f"{self.name}: {error.message} Its logs are in {self.run_dir.path}") from error
+            raise HarnessError(f"{self.name}: {error.message} Its logs are in {self.system.run_dir.path}") from error
 
     async def shard(self, groups: int, replicas: int) -> Table:
         await self.ask(lambda client: client.set_shards(groups=groups, replicas=replicas))
@@ -67,8 +64,7 @@ class ShardedNodes(DkvNodes):
         await self.ask(lambda client: client.set_shards(balance=is_on))
 
     async def grow(self) -> Table:
-        await asyncio.to_thread(membership.add, Cluster(self.run_dir, random.Random(), lambda _: None))
-        await self.refresh()
+        await self.system.add()
         return await self.wait_placed()
 
     async def wait_placed(self) -> Table:
@@ -81,7 +77,9 @@ class ShardedNodes(DkvNodes):
                 return table
             last = groups
             await asyncio.sleep(LOOK_S)
-        raise Undecided(f"{self.name} has not settled within {SETTLE_S:g} s; its logs are in {self.run_dir.path}")
+        raise Undecided(
+            f"{self.name} has not settled within {SETTLE_S:g} s; its logs are in {self.system.run_dir.path}"
+        )
 
     @asynccontextmanager
     async def loaded(self, work: Work, clients: int) -> AsyncIterator[Generator]:
@@ -111,9 +109,9 @@ class ShardedNodes(DkvNodes):
     def cpu_s(self) -> dict[str, float]:
         """It looks for no children of the nodes: that search would hold up the generator for milliseconds."""
         try:
-            return {name: sum(psutil.Process(self.pid(name)).cpu_times()[:2]) for name in self.nodes}
+            return {name: sum(psutil.Process(pid).cpu_times()[:2]) for name, pid in self.pids().items()}
         except psutil.NoSuchProcess as error:
-            raise HarnessError(f"a node of {self.name} has ended; its log is in {self.run_dir.path}") from error
+            raise HarnessError(f"a node of {self.name} has ended; its log is in {self.system.run_dir.path}") from error
 
     async def measure(self, generator: Generator, meanwhile: Awaitable[object]) -> Block:
         """Count until ``meanwhile`` is done. The load ends then, so that no slow request is left out."""

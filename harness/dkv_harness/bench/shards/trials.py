@@ -81,16 +81,16 @@ class Trials:
         for system in SHAPES:
             async with self._up(system, "placement") as nodes:
                 before = await nodes.wait_placed()
-                for what, difference in placement.unevenness(before, nodes.nodes).items():
+                for what, difference in placement.unevenness(before, nodes.system.nodes).items():
                     self._note(nodes, f"uneven-{what}", difference)
                 used_s, began_s = sum(nodes.cpu_s().values()), time.monotonic()
                 await asyncio.sleep(2 * self._block_s)
                 cores = (sum(nodes.cpu_s().values()) - used_s) / (time.monotonic() - began_s)
                 self._note(nodes, "idle", 100 * cores / NODES, "%")
                 after = await nodes.grow()
-                for what, count in placement.moves(before, after, nodes.nodes[-1]).items():
+                for what, count in placement.moves(before, after, nodes.system.nodes[-1]).items():
                     self._note(nodes, f"join-{what}", count)
-                self._note(nodes, "join-uneven", max(placement.unevenness(after, nodes.nodes).values()))
+                self._note(nodes, "join-uneven", max(placement.unevenness(after, nodes.system.nodes).values()))
 
     async def moves(self) -> None:
         """Full load, in turn as usual and while a quarter of the slots move."""
@@ -179,10 +179,12 @@ class Trials:
 
     def _tell_failures(self, nodes: ShardedNodes, when: str, block: Block) -> None:
         for code, count in block.tally.failures.items():
-            self._bench.remark(f"{nodes.name}, {nodes.count} nodes, {when}: {count} × {code}, {block.count} succeeded")
+            self._bench.remark(
+                f"{nodes.name}, {len(nodes.system.nodes)} nodes, {when}: {count} × {code}, {block.count} succeeded"
+            )
 
     def _note_shares(self, nodes: ShardedNodes, load: str, block: Block) -> None:
-        for name in nodes.nodes:
+        for name in nodes.system.nodes:
             self._note(nodes, f"{load}-{name}", 100 * block.tally.answered_by[nodes.address(name)] / block.count, "%")
 
     def _note(self, nodes: ShardedNodes, name: str, value: float, unit: str = "", number: int = 1) -> None:

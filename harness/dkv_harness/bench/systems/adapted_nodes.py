@@ -1,24 +1,28 @@
-"""Any adapter as a contender. Its load goes through the adapter's connections unless a subclass has a faster way."""
+"""``AdaptedNodes`` is the contender for any system that has an adapter.
+
+Its load goes through the adapter's connections, unless a subclass (see ``lineup``) has a faster generator.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import ClassVar, TypeVar
 
 from dkv_harness.bench import matrix
-from dkv_harness.bench.contenders import STATUS_S, Contender, Standing, Unmeasurable
+from dkv_harness.bench.contenders import POLL_S, STATUS_S, Contender, Unmeasurable
 from dkv_harness.bench.dialects import LINEARIZABLE, NONE, Dialect
 from dkv_harness.bench.generator_process import Counted
 from dkv_harness.bench.measurements import Cell, Loop
 from dkv_harness.bench.systems import adapted_load
 from dkv_harness.bench.traffic import Traffic, Values, key
+from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
-from dkv_harness.systems.adapted import PROBE_KEY, lay_out
-from dkv_harness.systems.adapted_client import answer_of, status_of
+from dkv_harness.history.records import NodeSample
+from dkv_harness.systems.adapted import PROBE_KEY, AdaptedSystem
+from dkv_harness.systems.adapted_client import answer_of
 from dkv_harness.systems.adapter import Adapter, Connection, Node, Role
 
 T = TypeVar("T")
@@ -29,37 +33,31 @@ FILL_S = 1800.0
 
 
 class AdaptedNodes(Contender):
-    """See ``Contender``. Where nobody leads, the first node takes the leader's part."""
-
+    system: AdaptedSystem
     batch_max: ClassVar[int] = 1
     dialect: Dialect = adapted_load.AdapterDialect()
 
     def __init__(self, name: str, adapter: Adapter, path: Path, count: int, port_offset: int = 0) -> None:
-        super().__init__(path, count, adapter.crash, port_offset)
-        self.name, self._adapter = name, adapter
-        self._layout: tuple[Node, ...] = ()
-        self.durability = adapter.durability
+        self.name, self.durability, self._adapter = name, adapter.durability, adapter
+        self.system = AdaptedSystem(name, adapter, RunDir(path), count, port_offset=port_offset)
 
     async def start(self) -> None:
-        """From nothing to a write that was acknowledged through every node. Raises HarnessError."""
-        self._fresh()
-        self._layout, members, held = lay_out(self.name, self._adapter, self.run_dir, self.count, self._port_offset)
-        self._began = time.monotonic()
-        self._launch(members, held)
-        await self._serving(self._wait_serving)
+        async def stopwatch(launched_s: float) -> None:
+            self.first_write_s = await self.first_acknowledged(self.system.nodes, POLL_S) - launched_s
+
+        await self.system.start(stopwatch)
 
     def version(self) -> str:
         return self._adapter.version()
 
     def peer_ports(self) -> frozenset[int]:
-        return frozenset(port for node in self._layout for port in (node.peer_port, node.spare_port))
+        return frozenset(port for node in self.system.layout for port in (node.peer_port, node.spare_port))
 
-    def standing(self, address: str) -> Standing | None:
-        node = self._node_at(address)
-        status = asyncio.run(status_of(self._adapter, node, self._layout))
-        if status is None or status.role == Role.CANDIDATE:
-            return None
-        return Standing(status.role == Role.LEADER or (status.role == Role.MEMBER and node.number == 1), status.term)
+    def role(self, sample: NodeSample) -> str:
+        """In a system without a leader, the first node takes the leader's part."""
+        if sample.role == Role.MEMBER:
+            return Role.LEADER if sample.node == self.system.nodes[0] else Role.FOLLOWER
+        return sample.role
 
     def acknowledges(self, address: str, timeout_s: float = STATUS_S) -> bool:
         return self._once(address, lambda connection: connection.write(PROBE_KEY, "serving"), timeout_s) is not None
@@ -92,16 +90,16 @@ class AdaptedNodes(Contender):
         self, addresses: Sequence[str], connections: int, traffic: Traffic, duration_s: float, *, once: bool = False
     ) -> Counted:
         targets = [self._node_at(addresses[number % len(addresses)]) for number in range(connections)]
-        return await adapted_load.load(self.name, self._layout, targets, traffic, duration_s, once=once)
+        return await adapted_load.load(self.name, self.system.layout, targets, traffic, duration_s, once=once)
 
     def _node_at(self, address: str) -> Node:
-        return next(node for node in self._layout if node.address == address)
+        return next(node for node in self.system.layout if node.address == address)
 
     def _once(self, address: str, act: Callable[[Connection], Awaitable[T]], timeout_s: float) -> T | None:
         """One attempt on a connection of its own. It blocks, and so is called in a thread."""
 
         async def attempt() -> T:
-            with closing(await self._adapter.connect(self._node_at(address), self._layout)) as connection:
+            with closing(await self._adapter.connect(self._node_at(address), self.system.layout)) as connection:
                 return await act(connection)
 
         return asyncio.run(answer_of(attempt(), timeout_s))

@@ -11,9 +11,10 @@ from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.dialects import NONE, EtcdDialect, ExampleDialect
 from dkv_harness.bench.http_contender import HttpContender, ask
 from dkv_harness.bench.systems.adapted_nodes import AdaptedNodes
-from dkv_harness.bench.systems.dkv_nodes import Build, DkvNodes, this_build
+from dkv_harness.bench.systems.dkv_nodes import DkvNodes
 from dkv_harness.bench.systems.zookeeper_nodes import ZooKeeperNodes
 from dkv_harness.bench.wording import OURS
+from dkv_harness.cluster.builds import Build, this_build
 from dkv_harness.errors import Refused
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter

@@ -13,6 +13,7 @@ from dkv_harness.bench.shards import placement
 from dkv_harness.bench.shards.command import write_page
 from dkv_harness.bench.shards.generator import Generator
 from dkv_harness.bench.shards.trials import ONE, THREES, percentile_ms
+from dkv_harness.cluster.builds import part
 
 from tests.dkv.client.conftest import Answer, ScriptedNode
 
@@ -57,7 +58,7 @@ def test_percentiles_round_up() -> None:
 
 
 def test_the_page_judges_ratios_by_their_median_and_errors_by_the_worst_round(tmp_path: Path) -> None:
-    manifest = {**recording.part(["x"]), "ended": "interrupted", "rounds": 3, "seconds": 1, "versions": {"dkv": "1"}}
+    manifest = {**part(["x"]), "ended": "interrupted", "rounds": 3, "seconds": 1, "versions": {"dkv": "1"}}
     files = recording.RunFiles(tmp_path / "run", manifest)
     for system, name, values in (
         (ONE, "cpu-64", (100, 200, 100)),

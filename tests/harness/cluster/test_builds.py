@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.bench.systems import lineup
-from dkv_harness.bench.systems.dkv_nodes import builds, this_build
 from dkv_harness.bench.systems.lineup import Programs
+from dkv_harness.cluster.builds import builds, this_build
 from dkv_harness.errors import UsageError
 
 import dkv
