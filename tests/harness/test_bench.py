@@ -53,6 +53,8 @@ def test_a_run_and_a_comparison_with_itself(harness: Harness, tmp_path: Path) ->
         (("--against", "none", "--into", "."), "--out begins a run and --into adds to one"),
         (("--figures", "speed"), "no group of figures called 'speed'"),
         (("--matrix", "none"), "nothing to measure"),
+        (("--matrix", "shards", "--against", "etcd"), "leave out --against"),
+        (("--matrix", "shards", "--only", "speed"), "no part called 'speed'"),
         (("--rounds", "0"), "--rounds"),
         (("--build", "/dev"), "--build /dev: no dkv is there"),
     ],

@@ -49,6 +49,7 @@ def caveats(recording: Recording) -> tuple[str, ...]:
         _load(recording),
         _pace(recording),
         _closed(blocks),
+        _projected(recording),
     )
     return tuple(sentence for sentence in told if sentence)
 
@@ -190,6 +191,15 @@ def _closed(blocks: Sequence[Block]) -> str:
     return (
         "In a closed loop a slow answer keeps the next request from being sent, so its latencies leave out what would "
         "have waited meanwhile; those of an open loop do not."
+    )
+
+
+def _projected(recording: Recording) -> str:
+    if not any(figure.name == "projected-rate" for figure in recording.figures):
+        return ""
+    return (
+        "The projected rate is not measured: it is the sets for each second of the busiest node's processor time. It "
+        "assumes a core for each node, disks and a network that keep up, and as many sets in each log entry as here."
     )
 
 

@@ -1,16 +1,22 @@
-"""What ``dkv-harness bench`` does: options in, a run directory and an exit code out."""
+"""These functions do the work of the verbs ``bench`` and ``compare``, for ``cli/bench.py``.
+
+``bench`` makes a ``Plan`` of the options, measures its cells and then its groups of figures, and writes the summary.
+"""
 
 from __future__ import annotations
 
 import compileall
 import json
+import math
 import os
 import platform
 import random
+import resource
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -21,7 +27,19 @@ import uvloop
 import dkv
 from dkv.errors import BenchExit
 from dkv_harness import signals
-from dkv_harness.bench import costs, failovers, machine, matrix, recording, run, scaling, watches, wording, wrk
+from dkv_harness.bench import (
+    costs,
+    failovers,
+    machine,
+    matrix,
+    recording,
+    run,
+    scaling,
+    sharding,
+    watches,
+    wording,
+    wrk,
+)
 from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.progress import Watch, watching
@@ -29,21 +47,19 @@ from dkv_harness.bench.recording import RunFiles
 from dkv_harness.bench.run import MatrixRun, MatrixStage
 from dkv_harness.bench.systems import lineup
 from dkv_harness.bench.systems.lineup import Programs
+from dkv_harness.bench.systems.sharded_nodes import ShardedNodes
 from dkv_harness.bench.workbench import Workbench
-from dkv_harness.cluster.builds import builds, part
+from dkv_harness.cluster.builds import builds, part, this_build
 from dkv_harness.errors import HarnessError, Refused, UsageError, how_to_install
-
-# Python's bytecode of what is started again and again, as an installer leaves it.
-#
-# A checkout has none until its modules were imported once, and never has any where PYTHONDONTWRITEBYTECODE is set:
-# every start of a node would then compile two hundred modules, a third of the processor time that it takes.
-
 
 PACKAGES = ("dkv", "dkv_harness")
 
 
 def keep() -> str:
-    """Compile what is not. A sentence where that cannot be done (a directory of somebody else's), else ""."""
+    """Compile the bytecode, as an installer does. Returns a sentence if that cannot be done, else "".
+
+    A checkout has none where PYTHONDONTWRITEBYTECODE is set, and compiling it is a third of a node's start.
+    """
     for package in PACKAGES:
         spec = find_spec(package)
         places = (spec.submodule_search_locations if spec else None) or ()
@@ -52,12 +68,9 @@ def keep() -> str:
     return ""
 
 
-# What is measured once at a time, beside the matrix: a table of groups, each of some figures had together.
-
-
 @dataclass(frozen=True, slots=True)
 class Group:
-    """``repetitions``: unless told otherwise. ``minutes``: about, for two systems. ``what``: for people."""
+    """Figures that are measured together. ``repetitions`` is the default, and ``minutes`` about what that takes."""
 
     measure: Callable[[Workbench, Sequence[str], int], Awaitable[None]]
     repetitions: int
@@ -90,14 +103,68 @@ def chosen_figures(words: str) -> tuple[str, ...]:
 
 
 async def measure_figures(
-    bench: Workbench, systems: Sequence[str], groups: Sequence[str], repetitions: int | None
+    bench: Workbench, systems: Sequence[str], groups: Mapping[str, Group], repetitions: int | None
 ) -> None:
-    """One group after the other, whatever becomes of each."""
-    for number, name in enumerate(groups):
-        left_s = 60.0 * sum(GROUPS[later].minutes for later in groups[number:])
-        bench.watch.begin(f"figures: {GROUPS[name].what}", left_s)
+    """Measure one group after the other, whatever becomes of each."""
+    left_s = 60.0 * sum(group.minutes for group in groups.values())
+    for name, group in groups.items():
+        bench.watch.begin(f"figures: {group.what}", left_s)
         async with bench.part(f"figures {name}"):
-            await GROUPS[name].measure(bench, systems, repetitions or GROUPS[name].repetitions)
+            await group.measure(bench, systems, repetitions or group.repetitions)
+        left_s -= 60.0 * group.minutes
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What the options ask for."""
+
+    systems: Sequence[str]
+    missing: Sequence[str]
+    """A sentence for each peer that is not installed."""
+    cells: Sequence[Cell]
+    groups: Mapping[str, Group]
+    make: Callable[[str, Path, int], Contender]
+    """Takes a system, its directory and its number of nodes."""
+    manifest: Mapping[str, Any]
+    """The fields that differ by the kind of run."""
+
+
+def _peers_plan(options: Mapping[str, Any]) -> Plan:
+    if find_spec("hdrh") is None:
+        raise Refused(f"latencies are kept by hdrhistogram, which is not installed: {how_to_install('bench')}")
+    said = Programs(options["node_command"], options["etcd"], options["port_offset"], builds(options["build"]))
+    systems, missing = lineup.present(lineup.chosen(options["against"], said.builds), said)
+    cells = matrix.narrowed(matrix.MATRICES[options["matrix"]](), options["only"])
+    groups = {name: GROUPS[name] for name in chosen_figures(options["figures"])}
+    if not cells and not groups:
+        raise UsageError("nothing to measure: a --matrix, or --figures, or both")
+    manifest = {"versions": {"dkv": dkv.BUILD, "python": platform.python_version(), "wrk": wrk.version()}}
+    return Plan(systems, missing, cells, groups, partial(lineup.make, said=said), manifest)
+
+
+def _sharding_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
+    if useless := [name for name in ("against", "figures", "repetitions", "etcd") if name in given]:
+        raise UsageError(f"--matrix shards compares dkv with itself in one run: leave out --{useless[0]}")
+    if unknown := [name for name in options["only"] if name not in sharding.PARTS]:
+        raise UsageError(f"--matrix shards has no part called {unknown[0]!r}: there are {', '.join(sharding.PARTS)}")
+    if len(options["build"]) > 1:
+        raise UsageError("--matrix shards takes one --build: the version that one group is compared with")
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # Each client may connect to each node.
+    ours, block_s = this_build(options["node_command"]), options["seconds"] if "seconds" in given else sharding.BLOCK_S
+    systems = dict.fromkeys((wording.ONE_GROUP, *sharding.SHAPES), ours)
+    if options["build"]:
+        (systems[wording.BEFORE],) = builds(options["build"])
+    groups = {
+        name: Group(partial(sharding.measure, name, block_s), options["rounds"], *sharding.PARTS[name][1:])
+        for name in options["only"] or sharding.PARTS
+    }
+
+    def make(system: str, path: Path, count: int) -> Contender:
+        return ShardedNodes(path, count, replace(systems[system], name=system), options["port_offset"])
+
+    manifest = {"question": sharding.QUESTION, "versions": {"dkv": ours.version}, "seconds": block_s}
+    return Plan([*systems], (), (), groups, make, manifest)
 
 
 SEEDS = 2**31
@@ -105,41 +172,32 @@ OTHERS_PER_PROCESSOR = 0.5
 """Load average from which on a machine is not quiet."""
 
 
-def bench(*, as_json: bool, **options: Any) -> int:
-    """The exit code. Raises HarnessError for trouble that is not the systems'."""
-    if find_spec("hdrh") is None:
-        raise Refused(f"latencies are kept by hdrhistogram, which is not installed: {how_to_install('bench')}")
-    said = Programs(options["node_command"], options["etcd"], options["port_offset"], builds(options["build"]))
-    systems, missing = lineup.present(lineup.chosen(options["against"], said.builds), said)
-    cells = (
-        matrix.narrowed(matrix.MATRICES[options["matrix"]](), options["only"]) if options["matrix"] != "none" else ()
-    )
-    wanted = run.stages(cells, systems, options["rounds"], matrix.is_able)
-    groups = chosen_figures(options["figures"])
-    if not wanted and not groups:
-        raise UsageError("nothing to measure: a --matrix, or --figures, or both")
-    files, seed = _files(options, systems, missing)
+def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
+    """Returns the exit code. ``given`` names the options that were typed. Raises HarnessError."""
+    plan = _sharding_plan(options, given) if options["matrix"] == "shards" else _peers_plan(options)
+    wanted = run.stages(plan.cells, plan.systems, options["rounds"], matrix.is_able)
+    files, seed = _files(options, plan)
     if uncompiled := keep():
         files.add("remarks", uncompiled)
     stages = run.remaining(wanted, files.taken)
 
     def make(system: str, nodes: int, room: str) -> Contender:
-        return lineup.make(system, files.nodes / room, nodes, said)
+        return plan.make(system, files.nodes / room, nodes)
 
     async def measure(bench: Workbench) -> None:
         if stages:
             async with machine.calibrating(files) as calibrate:
                 await MatrixRun(bench, stages, options["seconds"], calibrate).run()
-        await measure_figures(bench, systems, groups, options["repetitions"])
+        await measure_figures(bench, plan.systems, plan.groups, options["repetitions"])
 
     try:
         with watching(as_json=as_json) as watch:
             said_first = (
-                *missing,
+                *plan.missing,
                 *_busy(),
-                *_unable(cells, systems),
+                *_unable(plan.cells, plan.systems),
                 *_taken(wanted, stages),
-                *_announced(stages, groups, options),
+                *_announced(stages, plan.groups, options),
             )
             for sentence in said_first:
                 watch.say(sentence)
@@ -152,7 +210,7 @@ def bench(*, as_json: bool, **options: Any) -> int:
         _present(files.path, as_json)
 
 
-def _files(options: Mapping[str, Any], systems: Sequence[str], missing: Sequence[str]) -> tuple[RunFiles, int]:
+def _files(options: Mapping[str, Any], plan: Plan) -> tuple[RunFiles, int]:
     """A new run's directory, or one more part of the run there; and the seed. Raises HarnessError."""
     into = options["into"]
     if into is not None and options["out"] is not None:
@@ -162,7 +220,7 @@ def _files(options: Mapping[str, Any], systems: Sequence[str], missing: Sequence
     seed = drawn if options["seed"] is None else options["seed"]
     began = datetime.now(UTC)
     out = into or options["out"] or Path("results") / began.strftime(f"%Y-%m-%d-%H%M%S-bench-{options['matrix']}")
-    return RunFiles(out, _manifest(options, seed, systems, missing), earlier), seed
+    return RunFiles(out, _manifest(options, seed, plan), earlier), seed
 
 
 def _taken(wanted: Sequence[MatrixStage], left: Sequence[MatrixStage]) -> Iterator[str]:
@@ -182,15 +240,14 @@ def _busy() -> Iterator[str]:
         )
 
 
-def _announced(stages: Sequence[MatrixStage], groups: Sequence[str], options: Mapping[str, Any]) -> Iterator[str]:
+def _announced(stages: Sequence[MatrixStage], groups: Mapping[str, Group], options: Mapping[str, Any]) -> Iterator[str]:
     blocks = sum(len(stage.blocks) for stage in stages)
     minutes = run.estimate_s(stages, options["seconds"]) / 60
     if stages:
         rounds = wording.count(options["rounds"], "round")
         yield f"{blocks} blocks of {options['seconds']:g} s ({rounds} and a warm-up): about {max(1.0, minutes):.0f} min"
-    for name in groups:
-        group = GROUPS[name]
-        yield f"figures {name}, {group.what}: about {group.minutes:.0f} min for two systems"
+    for name, group in groups.items():
+        yield f"figures {name}, {group.what}: about {math.ceil(group.minutes)} min with the default options"
 
 
 def _unable(cells: Sequence[Cell], systems: Sequence[str]) -> list[str]:
@@ -230,19 +287,19 @@ def _present(out: Path, as_json: bool) -> None:
         print(f"{out}/summary.md")
 
 
-def _manifest(options: Mapping[str, Any], seed: int, systems: Sequence[str], missing: Sequence[str]) -> dict[str, Any]:
+def _manifest(options: Mapping[str, Any], seed: int, plan: Plan) -> dict[str, Any]:
     return {
         "kind": "bench",
         **part(["dkv-harness"]),
         "seed": seed,
-        "versions": {"dkv": dkv.BUILD, "python": platform.python_version(), "wrk": wrk.version()},
-        "systems": list(systems),
-        "missing": list(missing),
+        "systems": list(plan.systems),
+        "missing": list(plan.missing),
         "matrix": options["matrix"],
         "figures": options["figures"],
         "rounds": options["rounds"],
         "seconds": options["seconds"],
         "interleaving": "each round every system in turn, the others stopped (SIGSTOP); warm-ups, longer for a JVM",
+        **plan.manifest,
     }
 
 

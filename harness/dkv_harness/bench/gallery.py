@@ -5,20 +5,20 @@ Which cells stand together is asked of the cells themselves: those that differ i
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from random import Random
+from typing import TypeVar
 
 import msgspec
 
 from dkv_harness.bench import statistics, targets, wording
-from dkv_harness.bench.measurements import Cell, Loop, Sample
+from dkv_harness.bench.measurements import Cell, Figure, Loop, Sample
 from dkv_harness.bench.plots import Chart, Curves, Forest, Line, Point, RatioRow, Strip
 from dkv_harness.bench.recording import Recording
 from dkv_harness.bench.statistics import Interval, of_median, spread
 from dkv_harness.bench.wording import OURS, number
 
-if TYPE_CHECKING:
-    from random import Random
+T = TypeVar("T")
 
 
 # The sentence below a plot's title: what it shows, in figures computed from the very same samples. Pure.
@@ -92,6 +92,7 @@ def gallery(recording: Recording, rng: Random) -> tuple[Chart, ...]:
         *_offered(cells),
         *_grown(recording),
         *_strips(recording),
+        *_sharding(recording),
     )
 
 
@@ -123,7 +124,7 @@ def _by_connections(cells: Cells) -> Iterator[Curves]:
         )
 
 
-def _lines(of: Mapping[int, Systems], quantity: statistics.Quantity) -> tuple[Line, ...]:
+def _lines(of: Mapping[int, Mapping[str, Sequence[T]]], quantity: Callable[[T], float]) -> tuple[Line, ...]:
     systems = sorted({system for those in of.values() for system in those}, key=wording.order)
     return tuple(
         Line(
@@ -213,17 +214,6 @@ def _grown(recording: Recording) -> Iterator[Curves]:
             {system: spread(figure.value for figure in those).median for system, those in of[place].items()}
             for place in (places[0], places[-1])
         )
-        lines = tuple(
-            Line(
-                system,
-                tuple(
-                    Point(float(place), spread(figure.value for figure in of[place][system]))
-                    for place in places
-                    if system in of[place]
-                ),
-            )
-            for system in sorted({system for systems in of.values() for system in systems}, key=wording.order)
-        )
         rest = msgspec.structs.replace(wording.USUAL, **{axis: 0})
         yield Curves(
             name,
@@ -232,8 +222,23 @@ def _grown(recording: Recording) -> Iterator[Curves]:
             f"{axis}   ({_rest(rest, axis)}; all sizes in turn)",
             "operations/s",
             tuple((float(place), wording.short(place)) for place in places),
-            lines,
+            _lines({place: of[place] for place in places}, _value),
         )
+
+
+def _value(figure: Figure) -> float:
+    return figure.value
+
+
+def _sharding(recording: Recording) -> Iterator[Chart]:
+    figures = statistics.by_figure(recording.figures)
+    for systems in (systems for key, systems in figures.items() if key.name == "cpu-64"):
+        rows = tuple((system, spread(map(_value, systems[system]))) for system in sorted(systems))
+        yield Strip("cpu", "Processor time for a set", "All 5 nodes together, 64 clients", "µs", rows)
+    if of := {key.nodes: systems for key, systems in figures.items() if key.name == "projected-rate"}:
+        title, how = "Sets a second with a core for each node", "Projected from the busiest node's processor time"
+        ticks = tuple((nodes, str(nodes)) for nodes in of)
+        yield Curves("growth", title, how, "nodes", "sets a second", ticks, _lines(of, _value), log_x=False)
 
 
 def _forests(cells: Cells, rng: Random) -> Iterator[Forest]:
@@ -270,12 +275,14 @@ WORDS = {"s": "seconds", "/s": "operations/s", "B": "bytes"}
 def _strips(recording: Recording) -> Iterator[Strip]:
     """Times and sizes that several systems have, or that were measured often enough to have a shape."""
     wanted = {
-        (target.measure.name, target.measure.nodes, target.measure.keys): target.limit
+        (target.measure.series.name, target.measure.series.nodes, target.measure.series.keys): target.limit
         for target in targets.TARGETS
-        if isinstance(target.measure, targets.Once) and not target.measure.peer
+        if isinstance(target.measure, targets.Once) and not target.measure.over
     }
     for key, systems in statistics.by_figure(recording.figures).items():
-        if key.name in GROWN or all(len(those) < statistics.ROUNDS_MIN for those in systems.values()):
+        if key.name in GROWN or systems.keys() & wording.SHARDING:
+            continue  # They have charts of their own.
+        if all(len(those) < statistics.ROUNDS_MIN for those in systems.values()):
             continue  # a dot or two are no shape: the table has them
         rows = tuple(
             (system, spread(figure.value for figure in systems[system]))

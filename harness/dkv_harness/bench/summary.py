@@ -1,6 +1,7 @@
-"""``summary.md``, ``summary.json`` and the plots of a run, out of its samples and figures and nothing else.
+"""A summary is a run's ``summary.md``, ``summary.json`` and plots. ``bench`` writes it at the end of every matrix.
 
-The same run gives the same bytes: what is drawn at random is drawn from the manifest's seed.
+It is made of the samples, figures and manifest alone, and the same run gives the same bytes:
+what is drawn at random is drawn from the manifest's seed.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -22,13 +23,6 @@ from dkv_harness.bench.statistics import FigureKey, Spread, of_median, of_ratio_
 from dkv_harness.bench.targets import Reading, TargetOutcome, measured, readings
 from dkv_harness.bench.wording import OURS
 from dkv_harness.errors import how_to_install
-
-if TYPE_CHECKING:
-    from random import Random
-
-
-# The tables of a summary, in Markdown: one an operation, one of the figures, one of the targets. Pure.
-
 
 MARKS = {
     TargetOutcome.MET: "✅ met",
@@ -59,7 +53,7 @@ def _target(reading: Reading, in_parts: bool) -> tuple[str, ...]:
     rounds = "" if reading.values is None else str(reading.values.count)
     target = reading.target
     part = (", ".join(map(str, reading.parts)),) if in_parts else ()
-    mark = MARKS[reading.outcome] + (", indirectly" if reading.by_way else "")
+    mark = MARKS[reading.outcome]
     return (target.what, target.wanted, measured(reading), mark, reading.detail, rounds, *part, reading.remark)
 
 
@@ -250,11 +244,10 @@ def abstract(run: Recording, read: Sequence[Reading]) -> str:
     told = [f"of {len(read)} targets {count[TargetOutcome.MET]} met"]
     told += [f"{count[TargetOutcome.MISSED]} missed"] if count[TargetOutcome.MISSED] else []
     told += [f"{count[TargetOutcome.NOT_MEASURED]} not measured"] if count[TargetOutcome.NOT_MEASURED] else []
-    indirectly = sum(reading.by_way is not None for reading in read)
-    aside = f"; {indirectly} were judged indirectly" if indirectly else ""
     shown = _shown(statistics.by_cell(run.samples).get(targets.SET_64, {}))
-    result = _beside_builds(run) or f"{', '.join(told)}{aside}"
-    return f"{_systems(run)} in turn, {_rounds(run)}: {result}." + (f" {shown}." if shown else "")
+    result = _beside_builds(run) or ", ".join(told)
+    rounds = f", {_rounds(run)}" if run.samples else ""
+    return f"{_systems(run)} in turn{rounds}: {result}." + (f" {shown}." if shown else "")
 
 
 def _beside_builds(run: Recording) -> str:
@@ -290,8 +283,6 @@ def _systems(run: Recording) -> str:
 
 def _rounds(run: Recording) -> str:
     blocks = [len(those) for systems in statistics.by_cell(run.samples).values() for those in systems.values()]
-    if not blocks:
-        return "no rounds"
     return wording.count(blocks[0], "round") if len(set(blocks)) == 1 else f"{min(blocks)} to {max(blocks)} rounds"
 
 

@@ -106,8 +106,10 @@ def place(cell: Cell) -> str:
 
 
 OURS = "dkv"
-NOT_AT_HAND = {"seed": "a program in Go that no package has"}
-"""Systems that a target names and that the bench has no contender for, and why."""
+BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5, AUTO_GROUPS = SHARDING = (
+    "before", "1 group", "6 groups of 3", "6 groups of 5", "groups of 3"
+)  # fmt: skip
+"""The systems of ``--matrix shards``. BEFORE is one group of another build."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +126,6 @@ SYSTEMS: dict[str, Look] = {
     "dkv": Look("dkv", "#c2410c", "#ff8a5c", "o"),
     "etcd": Look("etcd (JSON)", "#0072b2", "#58b0ea", "s"),
     "zookeeper": Look("ZooKeeper", "#00805f", "#35c79a", "^"),
-    "seed": Look("Go seed", "#8a6d00", "#e6c229", "P"),
     "pysyncobj": Look("PySyncObj's example", "#4d4d4d", "#c9c9c9", "X"),
 }
 STRANGERS: tuple[Look, ...] = (
@@ -178,6 +179,38 @@ FIGURES: dict[str, FigureName] = {
         "Raft and log in process over 60 s, checkpoints included", more_is_better=True
     ),
     "log-path-p99": FigureName("p99 of Raft and log in process over 60 s"),
+    # Of --matrix shards.
+    **{
+        f"{name}-{clients}": FigureName(f"{what}, {clients} clients", more_is_better=name == "rate")
+        for clients in (64, 256)
+        for name, what in {"rate": "sets", "cpu": "processor per set", "p99": "p99", "generator": "generator"}.items()
+    },
+    **{
+        f"{load}-n{node}": FigureName(f"share of n{node} in the sets, {what}")
+        for load, what in {"uniform": "uniform keys", "unbalanced": "hot keys", "balanced": "after balancing"}.items()
+        for node in range(1, 6)
+    },
+    "batch": FigureName("median of a batch of 100, 1 client"),
+    "idle": FigureName("share of a core that an idle node takes"),
+    "uneven-slots": FigureName("slots of a group, most less fewest"),
+    "uneven-replicas": FigureName("replicas of a node, most less fewest"),
+    "uneven-leaderships": FigureName("leaderships of a node, most less fewest"),
+    "join-replicas": FigureName("a node joins: replicas that it takes"),
+    "join-leaderships": FigureName("a node joins: leaderships that it takes"),
+    "join-others": FigureName("a node joins: moves that are not to it"),
+    "join-uneven": FigureName("a node joins: the greatest unevenness afterwards"),
+    "usual-p99": FigureName("p99 between moves"),
+    "moving-p99": FigureName("p99 while 64 slots move"),
+    "moving-errors": FigureName("errors while 64 slots move"),
+    "moving-time": FigureName("time to move 64 slots"),
+    "pause": FigureName("p99 of the pauses of moving slots, 64 clients"),
+    "pause-few": FigureName("p99 of the pauses of moving slots, 8 clients"),
+    "hot-slots": FigureName("slots moved for hot keys"),
+    "unbalanced-group": FigureName("share of the busiest group, hot keys"),
+    "balanced-group": FigureName("share of the busiest group, after balancing"),
+    "growth-rate": FigureName("sets, 32 clients a node", more_is_better=True),
+    "growth-cpu": FigureName("processor per set, 32 clients a node"),
+    "projected-rate": FigureName("sets with a core for each node, projected", more_is_better=True),
 }
 
 

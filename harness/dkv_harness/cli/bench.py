@@ -100,12 +100,8 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
     def work(as_json: bool) -> int:
         if not linux.has_timers():
             raise Refused("bench needs Linux's timers and counters; Locust loads a cluster anywhere (`loadtests`)")
-        if options["matrix"] != "shards":
-            return commands.bench(as_json=as_json, **options)
-        from dkv_harness.bench.shards import command
-
         given = [name for name in options if context.get_parameter_source(name) is not ParameterSource.DEFAULT]
-        return command.bench(given, as_json=as_json, **options)
+        return commands.bench(given, as_json=as_json, **options)
 
     ended(work, wants_json(context, output))
 

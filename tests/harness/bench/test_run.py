@@ -303,9 +303,7 @@ def test_somebody_else_is_first_each_time() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_group_of_figures_that_fails_does_not_cost_the_next(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_group_of_figures_that_fails_does_not_cost_the_next(scene: Scene) -> None:
     async def fail(*_: object) -> None:
         raise HarnessError("no luck")
 
@@ -313,8 +311,8 @@ async def test_a_group_of_figures_that_fails_does_not_cost_the_next(
         for number in range(repetitions):
             bench.figure(systems[0], "f", number, random.random(), "s")
 
-    monkeypatch.setattr(commands, "GROUPS", {"a": Group(fail, 1, 1, "a"), "b": Group(succeed, 3, 1, "b")})
-    await commands.measure_figures(scene.bench, ("dkv",), ("a", "b"), None)
+    groups = {"a": Group(fail, 1, 1, "a"), "b": Group(succeed, 3, 1, "b")}
+    await commands.measure_figures(scene.bench, ("dkv",), groups, None)
     assert scene.bench.broken == ["figures a"]
     assert len(recording.read(scene.path).figures) == 3
 

@@ -19,6 +19,7 @@ from dkv_harness.errors import Refused
 
 from tests.harness.bench import synthetic
 
+TARGETS = [target for target in targets.TARGETS if not target.is_of_sharding]
 SYSTEMS = ("dkv", "etcd")
 CELLS = [
     synthetic.set_cell(1),
@@ -65,7 +66,7 @@ def test_its_first_quote_is_the_sentence_of_the_index(run: Path) -> None:
 
 
 def test_every_target_and_every_plot_is_there(run: Path) -> None:
-    for target in targets.TARGETS:
+    for target in TARGETS:
         rows = (f"| {target.what} | {target.wanted} |", f"{target.what} ({target.wanted})")
         assert sum(row in page(run) for row in rows) == 1
     shown = re.findall(r"!\[[^]]+\]\(([^)]+)\)", page(run))
@@ -128,7 +129,7 @@ def test_parts_are_told_where_there_are_several(run: Path, tmp_path: Path) -> No
 
 def test_for_programs_with_quartiles(run: Path) -> None:
     found = json.loads((run / summary.JSON).read_bytes())
-    assert len(found["targets"]) == len(targets.TARGETS)
+    assert len(found["targets"]) == len(TARGETS)
     assert len(found["cells"]) == len(CELLS) * len(SYSTEMS)
     rate = found["cells"][0]["rate_per_s"]
     assert rate["low"] <= rate["q1"] <= rate["median"] <= rate["q3"] <= rate["high"]
@@ -159,7 +160,7 @@ def test_without_matplotlib_there_is_all_but_the_plots(tmp_path: Path, monkeypat
 
 def test_figures_alone_are_a_run(tmp_path: Path) -> None:
     summary.write(synthetic.write(tmp_path / "run", [], synthetic.figures(Random(1), SYSTEMS)))
-    assert "in turn, no rounds" in page(tmp_path / "run")
+    assert "in turn: of" in page(tmp_path / "run")
     assert "## Operations" not in page(tmp_path / "run")
 
 

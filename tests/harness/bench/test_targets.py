@@ -13,11 +13,10 @@ from dkv_harness.bench.measurements import Cell, Figure, Sample
 from dkv_harness.bench.recording import Recording
 from dkv_harness.bench.targets import (
     Beside,
-    Elsewhere,
-    Grown,
     Of,
     Once,
     Reading,
+    Series,
     Target,
     TargetOutcome,
     measured,
@@ -109,7 +108,7 @@ def test_processor_time_is_that_of_one_operation() -> None:
 def test_many_keys_against_few_of_the_same_round() -> None:
     few = times("dkv", [100.0, 200.0, 300.0, 100.0, 100.0], "rate-by-keys", keys=1_000)
     many = times("dkv", [95.0, 190.0, 285.0, 95.0, 95.0, 9.0], "rate-by-keys", keys=1_000_000)
-    target = Target("keys", Grown("rate-by-keys", "/s", 1_000_000, 1_000), 0.9)
+    target = Target("keys", Once(Series("rate-by-keys", keys=1_000_000), "/s", Series("rate-by-keys", keys=1_000)), 0.9)
     found = read(target, recording(figures=few + many))
     assert (found.outcome, found.value) == (TargetOutcome.MET, 0.95)
     assert found.values is not None
@@ -118,48 +117,38 @@ def test_many_keys_against_few_of_the_same_round() -> None:
     assert read(target, recording(figures=few)).outcome is TargetOutcome.NOT_MEASURED
 
 
-def test_who_is_not_at_hand_is_told_of() -> None:
-    found = read(Target("sets", Beside((CELL,), "seed"), 1.0), recording(block("dkv", [100.0] * 5)))
-    assert (found.outcome, found.remark.startswith("Go seed is not at hand")) == (TargetOutcome.NOT_MEASURED, True)
-
-
-def test_who_is_not_at_hand_is_judged_by_way_of_one_who_is_and_it_is_said() -> None:
-    way = Elsewhere(300.0, "etcd", 100.0)
-    target = Target("sets", Beside((CELL,), "seed", elsewhere=way), 1.0)
-    run = block("dkv", [600.0] * 5) + block("etcd", [100.0] * 5)
-    found = read(target, recording(run))
-    assert (found.outcome, found.value, found.by_way) == (TargetOutcome.MET, 2.0, way)
-    assert found.detail == "6.00 × etcd (JSON) here, beside 3.00 × etcd (JSON) there"
-    assert found.remark == (
-        "**indirect**: Go seed was not measured here; on another machine it made 300 /s beside 100 /s of etcd (JSON)"
-    )
-    seed = [msgspec.structs.replace(sample, system="seed") for sample in block("etcd", [900.0] * 5)]
-    direct = read(target, recording(run + seed))
-    assert (direct.outcome, direct.by_way) == (TargetOutcome.MISSED, None), "what was measured counts for more"
-    assert read(target, recording(block("dkv", [600.0] * 5))).outcome is TargetOutcome.NOT_MEASURED
-
-
 def test_what_was_not_measured_in_one_part_says_so() -> None:
-    target = Target("failover", Once("failover", "s", peer="etcd"), 1.0, at_least=False)
+    target = Target("failover", Once(Series("failover"), "s", Series("failover", "etcd")), 1.0, at_least=False)
     ours = times("dkv", [1.0] * 5, part=2)
     apart = read(target, recording(figures=ours + times("etcd", [2.0] * 5, part=3)))
     assert (apart.parts, apart.remark) == ((2, 3), "not all measured in one part of the run")
     assert read(target, recording(figures=ours + times("etcd", [2.0] * 5, part=2))).remark == ""
 
 
+def test_figures_without_a_common_round_are_compared_by_their_medians() -> None:
+    target = Target("failover", Once(Series("failover"), "s", Series("failover", "etcd")), 1.0, at_least=False)
+    later = [msgspec.structs.replace(one, round=one.round + 5) for one in times("etcd", [2.0] * 3)]
+    found = read(target, recording(figures=times("dkv", [1.0] * 5) + later))
+    assert (found.value, found.detail, found.remark) == (0.5, "1.00 s beside 2.00 s", "3 rounds only")
+
+
 def test_figures_by_their_median_and_beside_a_peers() -> None:
     run = recording(figures=times("dkv", [0.1, 0.2, 0.3, 0.9, 9.0]) + times("zookeeper", [0.4] * 5))
-    assert read(Target("failover", Once("failover", "s"), 0.4, at_least=False), run).outcome is TargetOutcome.MET
-    beside = read(Target("failover", Once("failover", "s", peer="zookeeper"), 1.0, at_least=False), run)
+    assert (
+        read(Target("failover", Once(Series("failover"), "s"), 0.4, at_least=False), run).outcome is TargetOutcome.MET
+    )
+    beside = read(
+        Target("failover", Once(Series("failover"), "s", Series("failover", "zookeeper")), 1.0, at_least=False), run
+    )
     assert beside.outcome is TargetOutcome.MET
     assert beside.value == pytest.approx(0.75)
     assert beside.remark == "the interval holds the target"
-    absent = Target("failover", Once("failover", "s", peer="etcd"), 1.0, at_least=False)
+    absent = Target("failover", Once(Series("failover"), "s", Series("failover", "etcd")), 1.0, at_least=False)
     assert read(absent, run).outcome is TargetOutcome.NOT_MEASURED
 
 
 def test_figures_of_another_size_are_not_taken_for_it() -> None:
-    target = Target("restart", Once("restart", "s", keys=1_000_000), 5, at_least=False)
+    target = Target("restart", Once(Series("restart", keys=1_000_000), "s"), 5, at_least=False)
     assert (
         read(target, recording(figures=times("dkv", [1.0], "restart", keys=100_000))).outcome
         is TargetOutcome.NOT_MEASURED
@@ -169,7 +158,7 @@ def test_figures_of_another_size_are_not_taken_for_it() -> None:
 
 
 def test_figures_of_a_cluster_of_another_size_are_not_either() -> None:
-    target = Target("start", Once("first-write", "s", nodes=5), 1.5, at_least=False)
+    target = Target("start", Once(Series("first-write", nodes=5), "s"), 1.5, at_least=False)
     three, five = times("dkv", [1.0] * 5, "first-write"), times("dkv", [2.0] * 5, "first-write", nodes=5)
     assert read(target, recording(figures=three)).outcome is TargetOutcome.NOT_MEASURED
     assert read(target, recording(figures=three + five)).outcome is TargetOutcome.MISSED
@@ -178,22 +167,22 @@ def test_figures_of_a_cluster_of_another_size_are_not_either() -> None:
 def test_a_single_false_election_is_one_too_many() -> None:
     (target,) = (each for each in targets.TARGETS if "false elections" in each.what)
     for count, outcome in ((0.0, TargetOutcome.MET), (1.0, TargetOutcome.MISSED)):
-        run = recording(figures=times("dkv", [count], "false-elections"))
+        run = recording(figures=times("dkv", [0.0, count, 0.0], "false-elections"))
         assert read(target, run).outcome is outcome
 
 
 def test_an_empty_run_measures_nothing() -> None:
     found = readings(recording(), Random(1))
-    assert len(found) == len(targets.TARGETS)
+    assert len(found) == sum(not target.is_of_sharding for target in targets.TARGETS) > 0
     assert {reading.outcome for reading in found} == {TargetOutcome.NOT_MEASURED}
     assert {measured(reading) for reading in found} == {wording.NOTHING}
 
 
 def test_every_figure_that_a_target_asks_for_has_a_name_and_the_same_direction() -> None:
     for target in targets.TARGETS:
-        if isinstance(target.measure, Once | Grown):
-            assert target.measure.name in wording.FIGURES
-            assert wording.FIGURES[target.measure.name].more_is_better is target.at_least
+        if isinstance(target.measure, Once):
+            assert target.measure.series.name in wording.FIGURES
+            assert wording.FIGURES[target.measure.series.name].more_is_better is target.at_least
 
 
 @pytest.mark.parametrize("target", targets.TARGETS, ids=lambda target: f"{target.what} {target.wanted}")
@@ -201,8 +190,9 @@ def test_the_full_matrix_has_what_the_targets_ask_for(target: Target) -> None:
     measure = target.measure
     if isinstance(measure, Beside):
         assert set(matrix.full()) & set(measure.cells)
-    peer = getattr(measure, "peer", "")
-    assert not peer or peer in wording.SYSTEMS
+        assert measure.peer in wording.SYSTEMS
+    elif measure.over:
+        assert measure.over.system in (*wording.SYSTEMS, *wording.SHARDING)
 
 
 def test_the_quick_matrix_is_what_the_speed_table_asks_for() -> None:

@@ -1,9 +1,12 @@
-"""The parts of the benchmark. Each starts clusters of its own, and leaves figures for ``page`` to judge."""
+"""These are the parts of ``bench --matrix shards``, which measures what several Raft groups cost and bring.
+
+``commands`` runs them as it runs any group of figures. Each part starts clusters of its own and records figures, which
+``targets`` judges and ``wording`` labels.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import math
 import random
 import time
 from collections import Counter
@@ -13,16 +16,20 @@ from functools import partial
 
 from dkv.client import Client
 from dkv.slots import SLOTS
-from dkv_harness.bench.shards import generator, placement
-from dkv_harness.bench.shards.generator import Work
-from dkv_harness.bench.shards.nodes import Block, ShardedNodes
+from dkv_harness.bench import routed_load
+from dkv_harness.bench.routed_load import Work
+from dkv_harness.bench.systems.sharded_nodes import Block, ShardedNodes, moved_slots, moves, unevenness
 from dkv_harness.bench.traffic import Values
+from dkv_harness.bench.wording import AUTO_GROUPS, BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5
 from dkv_harness.bench.workbench import Workbench, in_turn
 from dkv_harness.errors import HarnessError
+from dkv_harness.report.statistics import percentile
 
-BEFORE, ONE, THREES, FIVES, AUTO = "before", "1 group", "6 groups of 3", "6 groups of 5", "groups of 3"
-SHAPES = {THREES: (6, 3), FIVES: (6, 5)}
+SHAPES = {SIX_OF_3: (6, 3), SIX_OF_5: (6, 5)}
 """Groups and replicas."""
+QUESTION = "What do several Raft groups cost and bring, beside one?"
+BLOCK_S = 3
+"""The default of ``--seconds``."""
 NODES = 5
 FEW_CLIENTS, CLIENTS, MANY_CLIENTS = 8, 64, 256
 MOVED = range(0, SLOTS, 4)
@@ -35,9 +42,7 @@ CLIENTS_PER_NODE = 32
 
 
 def percentile_ms(latencies_s: Iterable[float], percent: int) -> float:
-    """By nearest rank, of at least one value."""
-    ordered = sorted(latencies_s)
-    return 1e3 * ordered[math.ceil(len(ordered) * percent / 100) - 1]
+    return 1e3 * percentile(sorted(latencies_s), percent / 100)
 
 
 class Trials:
@@ -46,11 +51,11 @@ class Trials:
     def __init__(self, bench: Workbench, systems: Sequence[str], rounds: int, block_s: float) -> None:
         self._bench, self._systems, self._block_s = bench, systems, block_s
         self._rounds = range(1, rounds + 1)
-        self._sets = generator.sets(random.Random(bench.seed))
+        self._sets = routed_load.sets(random.Random(bench.seed))
 
     async def costs(self) -> None:
         """Sets and batches, at each cluster in turn while the others stand still."""
-        batches = generator.batches(random.Random(self._bench.seed))
+        batches = routed_load.batches(random.Random(self._bench.seed))
         async with AsyncExitStack() as stack:
             clusters = []
             for system in self._systems:
@@ -81,28 +86,26 @@ class Trials:
         for system in SHAPES:
             async with self._up(system, "placement") as nodes:
                 before = await nodes.wait_placed()
-                for what, difference in placement.unevenness(before, nodes.system.nodes).items():
+                for what, difference in unevenness(before, nodes.system.nodes).items():
                     self._note(nodes, f"uneven-{what}", difference)
                 used_s, began_s = sum(nodes.cpu_s().values()), time.monotonic()
                 await asyncio.sleep(2 * self._block_s)
                 cores = (sum(nodes.cpu_s().values()) - used_s) / (time.monotonic() - began_s)
                 self._note(nodes, "idle", 100 * cores / NODES, "%")
-                after = await nodes.grow()
-                for what, count in placement.moves(before, after, nodes.system.nodes[-1]).items():
+                await nodes.system.add()
+                after = await nodes.wait_placed()
+                for what, count in moves(before, after, nodes.system.nodes[-1]).items():
                     self._note(nodes, f"join-{what}", count)
-                self._note(nodes, "join-uneven", max(placement.unevenness(after, nodes.system.nodes).values()))
+                self._note(nodes, "join-uneven", max(unevenness(after, nodes.system.nodes).values()))
 
     async def moves(self) -> None:
         """Full load, in turn as usual and while a quarter of the slots move."""
-        async with self._up(THREES, "moves") as nodes:
+        async with self._up(SIX_OF_3, "moves") as nodes:
             await nodes.balance(is_on=False)
-            pauses_s = []
+            pauses_s: list[float] = []
             for number in self._rounds:
                 usual = await self._block(nodes, self._sets, CLIENTS, self._block_s / 2)
-                async with nodes.loaded(self._sets, CLIENTS) as load:
-                    moving = await nodes.measure(load, _move_on(nodes))
-                self._tell_failures(nodes, "while slots moved", moving)
-                pauses_s += [moving.tally.longest_s[slot] for slot in MOVED if moving.tally.longest_s[slot]]
+                moving = await self._moving(nodes, self._sets, CLIENTS, pauses_s)
                 note = partial(self._note, nodes, number=number)
                 note("usual-p99", percentile_ms(usual.tally.latencies_s, 99), "ms")
                 note("moving-p99", percentile_ms(moving.tally.latencies_s, 99), "ms")
@@ -110,24 +113,26 @@ class Trials:
                 note("moving-time", moving.duration_s, "s")
             if pauses_s:
                 self._note(nodes, "pause", percentile_ms(pauses_s, 99), "ms")
-            await self._pauses_without_queues(nodes)
+            # Under full load a slot's slowest set has also queued for a core. Now few clients write, and only to the
+            # slots that move, so that some of them meet each pause.
+            work, pauses_s = [each for each in self._sets if each[0] in MOVED], []
+            for _ in self._rounds:
+                await self._moving(nodes, work, FEW_CLIENTS, pauses_s)
+            if pauses_s:
+                self._note(nodes, "pause-few", percentile_ms(pauses_s, 99), "ms")
 
-    async def _pauses_without_queues(self, nodes: ShardedNodes) -> None:
-        """Under full load a slot's slowest set has also queued for a core. Here few clients write, and only to the
-        slots that move, so that some of them meet each pause."""
-        work, pauses_s = [each for each in self._sets if each[0] in MOVED], []
-        for _ in self._rounds:
-            async with nodes.loaded(work, FEW_CLIENTS) as load:
-                moving = await nodes.measure(load, _move_on(nodes))
-            self._tell_failures(nodes, "while slots moved under few clients", moving)
-            pauses_s += [moving.tally.longest_s[slot] for slot in MOVED if moving.tally.longest_s[slot]]
-        if pauses_s:
-            self._note(nodes, "pause-few", percentile_ms(pauses_s, 99), "ms")
+    async def _moving(self, nodes: ShardedNodes, work: Work, clients: int, pauses_s: list[float]) -> Block:
+        """Load while the slots move once. Each slot's slowest set is added to ``pauses_s``."""
+        async with nodes.loaded(work, clients) as load:
+            block = await nodes.measure(load, _move_on(nodes))
+        self._tell_failures(nodes, f"while slots moved under {clients} clients", block)
+        pauses_s += filter(None, (block.tally.longest_s[slot] for slot in MOVED))
+        return block
 
     async def hot(self) -> None:
         """Skewed keys, before and after the cluster has had time to balance them."""
-        work = generator.sets(random.Random(self._bench.seed), ZIPF)
-        async with self._up(THREES, "hot") as nodes:
+        work = routed_load.sets(random.Random(self._bench.seed), ZIPF)
+        async with self._up(SIX_OF_3, "hot") as nodes:
             await nodes.balance(is_on=False)
             before = await nodes.wait_placed()
             self._note_shares(nodes, "unbalanced", await self._block(nodes, work, CLIENTS, self._block_s))
@@ -138,7 +143,7 @@ class Trials:
             self._tell_failures(nodes, "while hot slots were balanced", block)
             self._note_shares(nodes, "balanced", block)
             after = await nodes.ask(Client.shards)
-            self._note(nodes, "hot-slots", len(placement.moved_slots(before, after)))
+            self._note(nodes, "hot-slots", len(moved_slots(before, after)))
             for name, table in (("unbalanced-group", before), ("balanced-group", after)):
                 by_group = Counter(table["slots"][slot] for slot, _ in work)
                 self._note(nodes, name, 100 * max(by_group.values()) / len(work), "%")
@@ -146,9 +151,9 @@ class Trials:
     async def growth(self) -> None:
         """Sets for each second of the busiest node's processor time: the rate if each node had a core of its own."""
         for size in SIZES:
-            async with self._up(ONE, "growth", size) as nodes:
-                for system in (ONE, AUTO):
-                    if system == AUTO:
+            async with self._up(ONE_GROUP, "growth", size) as nodes:
+                for system in (ONE_GROUP, AUTO_GROUPS):
+                    if system == AUTO_GROUPS:
                         await nodes.shard(groups=0, replicas=3)
                     block = await self._block(nodes, self._sets, CLIENTS_PER_NODE * size, self._block_s)
                     for name, value, unit in (
@@ -163,7 +168,7 @@ class Trials:
         self._bench.watch.say(f"starting {size} nodes: {system}")
         async with self._bench.up(system, size, what) as nodes:
             assert isinstance(nodes, ShardedNodes), f"the workbench made {type(nodes).__name__}"
-            await nodes.fill(generator.KEYS, Values(len(generator.VALUE), random.Random(self._bench.seed)))
+            await nodes.fill(routed_load.KEYS, Values(len(routed_load.VALUE), random.Random(self._bench.seed)))
             if system in SHAPES:
                 await nodes.shard(*SHAPES[system])
             yield nodes
@@ -198,15 +203,20 @@ async def _move_on(nodes: ShardedNodes) -> None:
     for source, target in zip(groups, in_turn(groups, 1), strict=True):
         if slots := [slot for slot in MOVED if before["slots"][slot] == source]:
             after = await nodes.ask(partial(Client.move_slots, slots=slots, group=target))
-    if (moved := placement.moved_slots(before, after)) != list(MOVED):
+    if (moved := moved_slots(before, after)) != list(MOVED):
         raise HarnessError(f"{len(MOVED)} slots were to move, but the table shows {len(moved)} that have")
 
 
-PARTS: Mapping[str, tuple[Callable[[Trials], Awaitable[None]], float]] = {
-    "costs": (Trials.costs, 170),
-    "placement": (Trials.placement, 35),
-    "moves": (Trials.moves, 30),
-    "hot": (Trials.hot, 45),
-    "growth": (Trials.growth, 60),
+PARTS: Mapping[str, tuple[Callable[[Trials], Awaitable[None]], float, str]] = {
+    "costs": (Trials.costs, 3, "sets and batches in one group and in six"),
+    "placement": (Trials.placement, 0.6, "idle cost, evenness, a node joins"),
+    "moves": (Trials.moves, 0.5, "64 slots move under load"),
+    "hot": (Trials.hot, 0.75, "skewed keys before and after balancing"),
+    "growth": (Trials.growth, 1, "sets with 3, 5 and 12 nodes"),
 }
-"""Each with about the seconds that it takes by default."""
+"""Each part, about the minutes that it takes by default, and what it measures."""
+
+
+async def measure(part: str, block_s: float, bench: Workbench, systems: Sequence[str], rounds: int) -> None:
+    """Measure one of PARTS. Raises HarnessError."""
+    await PARTS[part][0](Trials(bench, systems, rounds, block_s))

@@ -1,28 +1,34 @@
-"""A cluster that begins with one group, is sharded by its API, and is measured under the routing generator."""
+"""``ShardedNodes`` is the contender of ``--matrix shards``: dkv, sharded by its API and loaded by ``routed_load``.
+
+The pure functions below it read documents of ``/v1/shards``: how even a placement is, and what has moved.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from typing import Any
 
 import psutil
 
 from dkv.client import Client, DkvError
-from dkv.slots import SLOTS
-from dkv_harness.bench.shards.generator import Generator, Tally, Work
-from dkv_harness.bench.shards.placement import Table
+from dkv.slots import HOME, SLOTS
+from dkv_harness.bench.routed_load import Generator, Tally, Work
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
 from dkv_harness.errors import HarnessError, Undecided
 
 SETTLE_S = 90.0
 """For replicas and leaderships to find their places, on a machine with fewer cores than nodes."""
-LOOK_S = 0.25
-"""Between two looks at the table: as often as the Python client looks while slots move."""
+POLL_S = 0.25
+"""Between two reads of the table: as often as the Python client reads it while slots move."""
 WARM_S = 0.3
 """Load before anything is counted, in which nodes accept the connections and their queues fill."""
+
+Table = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,12 +69,8 @@ class ShardedNodes(DkvNodes):
     async def balance(self, *, is_on: bool) -> None:
         await self.ask(lambda client: client.set_shards(balance=is_on))
 
-    async def grow(self) -> Table:
-        await self.system.add()
-        return await self.wait_placed()
-
     async def wait_placed(self) -> Table:
-        """Until two looks in a row show the same settled table, with a leader for each group."""
+        """Until two reads in a row show the same settled table, with a leader for each group."""
         deadline, last = time.monotonic() + SETTLE_S, None
         while time.monotonic() < deadline:
             table = await self.ask(Client.shards)
@@ -76,7 +78,7 @@ class ShardedNodes(DkvNodes):
             if groups and groups == last and all(group["leader"] for group in groups):
                 return table
             last = groups
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         raise Undecided(
             f"{self.name} has not settled within {SETTLE_S:g} s; its logs are in {self.system.run_dir.path}"
         )
@@ -100,7 +102,7 @@ class ShardedNodes(DkvNodes):
     async def _follow(self, generator: Generator) -> None:
         """Redirects are not enough, because the leader of the home group relays instead."""
         while self._is_sharded:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             with suppress(HarnessError):  # The generator counts the failures of a cluster that does not answer.
                 table = await self.ask(Client.shards)
                 if all(group["leader"] for group in table["groups"]):
@@ -128,3 +130,40 @@ class ShardedNodes(DkvNodes):
 def _leaders(table: Table) -> list[str]:
     leaders = {group["id"]: group["leader"]["rest"] for group in table["groups"]}
     return [leaders[group] for group in table["slots"]]
+
+
+def _replicas(table: Table) -> set[tuple[int, str]]:
+    """Without the home group, which is at every node."""
+    return {(group["id"], name) for group in table["groups"] if group["id"] != HOME for name in group["replicas"]}
+
+
+def _leaderships(table: Table) -> set[tuple[int, str]]:
+    return {(group["id"], group["leader"]["id"]) for group in table["groups"]}
+
+
+def unevenness(table: Table, nodes: Sequence[str]) -> dict[str, int]:
+    """Most minus fewest: of slots in a group, and of replicas and leaderships at a node."""
+
+    def at_nodes(pairs: Iterable[tuple[int, str]]) -> list[int]:
+        counts = Counter(name for _, name in pairs)
+        return [counts[name] for name in nodes]
+
+    counts = {
+        "slots": [group["slots"] for group in table["groups"]],
+        "replicas": at_nodes(_replicas(table)),
+        "leaderships": at_nodes(_leaderships(table)),
+    }
+    return {what: max(each) - min(each) for what, each in counts.items()}
+
+
+def moved_slots(before: Table, after: Table) -> list[int]:
+    """By their epochs, so that a slot counts even if it came back."""
+    return [slot for slot, epoch in enumerate(before["epochs"]) if after["epochs"][slot] != epoch]
+
+
+def moves(before: Table, after: Table, newcomer: str) -> dict[str, int]:
+    """How many replicas and leaderships the newcomer has taken, and how much else has moved."""
+    replicas = [name for _, name in _replicas(after) - _replicas(before)]
+    leaderships = [name for _, name in _leaderships(after) - _leaderships(before)]
+    others = sum(name != newcomer for name in replicas + leaderships) + len(moved_slots(before, after))
+    return {"replicas": replicas.count(newcomer), "leaderships": leaderships.count(newcomer), "others": others}

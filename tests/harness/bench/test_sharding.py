@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from dkv_harness.bench import index, recording
+from dkv_harness.bench import index, recording, summary
 from dkv_harness.bench.measurements import Figure
-from dkv_harness.bench.shards import placement
-from dkv_harness.bench.shards.command import write_page
-from dkv_harness.bench.shards.generator import Generator
-from dkv_harness.bench.shards.trials import ONE, THREES, percentile_ms
+from dkv_harness.bench.routed_load import Generator
+from dkv_harness.bench.sharding import percentile_ms
+from dkv_harness.bench.systems import sharded_nodes
+from dkv_harness.bench.wording import ONE_GROUP, SIX_OF_3
 from dkv_harness.cluster.builds import part
 
 from tests.dkv.client.conftest import Answer, ScriptedNode
@@ -44,32 +44,37 @@ def table(*groups: str, epoch: int = 1) -> dict[str, Any]:
 
 
 def test_a_node_that_has_nothing_counts_as_uneven() -> None:
-    assert placement.unevenness(table("abc", "ab", "ab"), "abc") == {"slots": 2, "replicas": 2, "leaderships": 3}
+    assert sharded_nodes.unevenness(table("abc", "ab", "ab"), "abc") == {"slots": 2, "replicas": 2, "leaderships": 3}
 
 
 def test_needless_moves_are_told_from_a_newcomers_share() -> None:
     before = table("abc", "ab", "bc")
-    assert placement.moves(before, table("abcd", "da", "bc"), "d") == {"replicas": 1, "leaderships": 1, "others": 0}
-    assert placement.moves(before, table("abcd", "da", "ac", epoch=2), "d")["others"] == 3
+    assert sharded_nodes.moves(before, table("abcd", "da", "bc"), "d") == {"replicas": 1, "leaderships": 1, "others": 0}
+    assert sharded_nodes.moves(before, table("abcd", "da", "ac", epoch=2), "d")["others"] == 3
 
 
 def test_percentiles_round_up() -> None:
     assert [percentile_ms(range(1, count + 1), 99) for count in (1, 64, 200)] == [1e3, 64e3, 198e3]
 
 
-def test_the_page_judges_ratios_by_their_median_and_errors_by_the_worst_round(tmp_path: Path) -> None:
-    manifest = {**part(["x"]), "ended": "interrupted", "rounds": 3, "seconds": 1, "versions": {"dkv": "1"}}
+def test_the_summary_judges_ratios_by_their_median_and_errors_by_the_worst_round(tmp_path: Path) -> None:
+    manifest = {**part(["x"]), "ended": "interrupted", "matrix": "shards"}
     files = recording.RunFiles(tmp_path / "run", manifest)
     for system, name, values in (
-        (ONE, "cpu-64", (100, 200, 100)),
-        (THREES, "cpu-64", (50, 120, 90, 1)),
-        (ONE, "rate-64", (10,)),
-        (THREES, "rate-64", (10,)),
-        (THREES, "moving-errors", (0, 0, 1)),
+        (ONE_GROUP, "cpu-64", (100, 100, 100)),
+        (SIX_OF_3, "cpu-64", (50, 60, 90, 1)),
+        (ONE_GROUP, "rate-64", (10,)),
+        (SIX_OF_3, "rate-64", (10,)),
+        (SIX_OF_3, "moving-errors", (0, 0, 1)),
+        (ONE_GROUP, "projected-rate", (10,)),
     ):
         for number, value in enumerate(values):
             files.figure(Figure(system=system, name=name, round=number, value=value, unit="", nodes=5))
-    write_page(files.path)
-    assert "| ≤ 0.65 | 0.600 (0.500–0.900) | met |" in (files.path / "summary.md").read_text()
+    summary.write(files.path)
+    page = (files.path / "summary.md").read_text()
+    assert "| ≤ 0.65 × 1 group | 0.600 [0.500, 0.900] | ✅ met |" in page
+    assert "| errors while 64 slots move: 6 groups of 3 | ≤ 0 | 1.00 [0, 1.00] | ❌ **missed** |" in page
+    assert "The projected rate is not measured" in page
     assert "1 met, 2 missed, 20 not measured" in index.index(tmp_path)
-    assert THREES in (files.path / "plots" / "cpu.svg").read_text()
+    assert SIX_OF_3 in (files.path / "plots" / "cpu.svg").read_text()
+    assert sorted(path.name for path in (files.path / "plots").iterdir()) == ["cpu.svg", "growth.svg"]

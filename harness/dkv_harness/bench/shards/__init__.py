@@ -1,1 +1,0 @@
-"""What sharding costs and brings: ``dkv-harness bench --matrix shards``."""
