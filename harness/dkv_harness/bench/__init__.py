@@ -1,1 +1,1 @@
-"""Measured side by side: the same operations on dkv and on its peers, in turn, with the distribution of each."""
+"""This package measures dkv beside its peers: the same operations, in turn. ``commands`` is the place to begin."""

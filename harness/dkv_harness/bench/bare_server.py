@@ -1,4 +1,4 @@
-"""A server that does nothing: aiohttp's low-level one with a fixed reply, as a process that tells its port and serves.
+"""This aiohttp server gives a fixed reply. ``machine`` starts and loads it to learn how fast the machine is.
 
 What a Python server can do over HTTP at most, on the machine and in the minutes in which it is asked.
 """

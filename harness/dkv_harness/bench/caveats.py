@@ -1,4 +1,4 @@
-"""What a reader has to know before the figures are believed, computed from the samples themselves. Pure."""
+"""A caveat is a sentence that weakens a run's figures. ``summary`` lists those that the data give rise to. Pure."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def caveats(recording: Recording) -> tuple[str, ...]:
         _hung(blocks),
         _wide(blocks),
         _load(recording),
-        _pace(recording),
+        _relative_speed(recording),
         _closed(blocks),
         _projected(recording),
     )
@@ -83,8 +83,8 @@ def _pauses(recording: Recording) -> str:
     if not lengths:
         return ""
     return (
-        f"The machine stood still for up to {number(max(lengths))} s, {count(len(lengths), 'time')} that was noticed: "
-        "what met such a pause was done again."
+        f"The machine stalled for up to {number(max(lengths))} s, {count(len(lengths), 'time')}: "
+        "what met a stall was measured again."
     )
 
 
@@ -175,13 +175,13 @@ def _load(recording: Recording) -> str:
     )
 
 
-def _pace(recording: Recording) -> str:
-    found, makes = machine.here(recording), machine.pace(recording)
+def _relative_speed(recording: Recording) -> str:
+    found, makes = machine.bare_rate(recording), machine.relative_speed(recording)
     if found is None or makes is None:
         return ""
     return (
         f"This machine makes {number(makes)} × the reference machine: a bare HTTP server "
-        f"under the same load answered {wording.spread(found, '/s')} here, {number(machine.THERE_PER_S)}/s there."
+        f"under the same load answered {wording.spread(found, '/s')} here, {number(machine.REFERENCE_PER_S)}/s there."
     )
 
 
@@ -213,6 +213,6 @@ def _words(blocks: Sequence[Block], say: Callable[[Sequence[Sample]], str]) -> I
     """``set at the leader, 64 connections …: dkv 2 rounds, etcd 3 rounds``: systems of one cell stand together."""
     cells: dict[Cell, list[str]] = {}
     for cell, system, samples in blocks:
-        cells.setdefault(cell, []).append(f"{wording.look(system).label} {say(samples)}")
+        cells.setdefault(cell, []).append(f"{wording.style(system).label} {say(samples)}")
     for cell, said in cells.items():
         yield f"{place(cell)}: {', '.join(said)}"

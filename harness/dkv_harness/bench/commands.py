@@ -42,20 +42,20 @@ from dkv_harness.bench import (
 )
 from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.measurements import Cell
-from dkv_harness.bench.progress import Watch, watching
+from dkv_harness.bench.progress import Progress, showing_progress
 from dkv_harness.bench.recording import RunFiles
 from dkv_harness.bench.run import MatrixRun, MatrixStage
+from dkv_harness.bench.runner import Runner
 from dkv_harness.bench.systems import lineup
 from dkv_harness.bench.systems.lineup import Programs
 from dkv_harness.bench.systems.sharded_nodes import ShardedNodes
-from dkv_harness.bench.workbench import Workbench
 from dkv_harness.cluster.builds import builds, part, this_build
 from dkv_harness.errors import HarnessError, Refused, UsageError, how_to_install
 
 PACKAGES = ("dkv", "dkv_harness")
 
 
-def keep() -> str:
+def compile_bytecode() -> str:
     """Compile the bytecode, as an installer does. Returns a sentence if that cannot be done, else "".
 
     A checkout has none where PYTHONDONTWRITEBYTECODE is set, and compiling it is a third of a node's start.
@@ -69,26 +69,32 @@ def keep() -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class FigureGroup:
     """Figures that are measured together. ``repetitions`` is the default, and ``minutes`` about what that takes."""
 
-    measure: Callable[[Workbench, Sequence[str], int], Awaitable[None]]
+    measure: Callable[[Runner, Sequence[str], int], Awaitable[None]]
     repetitions: int
     minutes: float
     what: str
 
 
-GROUPS: Mapping[str, Group] = {
-    "failover": Group(failovers.failovers, 20, 4, "kill -9 of the leader to the next acknowledged write"),
-    "first-write": Group(failovers.first_writes, 5, 4, "start of 3 and of 5 nodes to the first acknowledged write"),
-    "costs": Group(costs.costs, 5, 2, "processor time, disk and wire for each set"),
-    "keys": Group(costs.burdens, 1, 6, "memory and disk for each key, restart; 1e5 and 1e6 keys"),
-    "install": Group(failovers.installs, 3, 4, "p99 of sets while a snapshot of 1e6 keys is installed (dkv)"),
-    "openloop": Group(scaling.offered_rates, 5, 4, "latency of sets against the rate that is offered, in an open loop"),
-    "growth-nodes": Group(scaling.by_nodes, 5, 4, "sets a second with 3, 5 and 7 nodes, in turn"),
-    "growth-keys": Group(scaling.by_keys, 5, 7, "sets a second with 1e3, 1e5 and 1e6 keys, in turn"),
-    "watches": Group(watches.delays, 5, 1, "delay from a set to its event at 100 watchers (dkv, etcd)"),
-    "calm": Group(failovers.false_elections, 1, 11, "elections without a reason in ten minutes under full load (dkv)"),
+GROUPS: Mapping[str, FigureGroup] = {
+    "failover": FigureGroup(failovers.failovers, 20, 4, "kill -9 of the leader to the next acknowledged write"),
+    "first-write": FigureGroup(
+        failovers.first_writes, 5, 4, "start of 3 and of 5 nodes to the first acknowledged write"
+    ),
+    "costs": FigureGroup(costs.costs, 5, 2, "processor time, disk and wire for each set"),
+    "keys": FigureGroup(costs.key_costs, 1, 6, "memory and disk for each key, restart; 1e5 and 1e6 keys"),
+    "install": FigureGroup(failovers.installs, 3, 4, "p99 of sets while a snapshot of 1e6 keys is installed (dkv)"),
+    "openloop": FigureGroup(
+        scaling.offered_rates, 5, 4, "latency of sets against the rate that is offered, in an open loop"
+    ),
+    "growth-nodes": FigureGroup(scaling.by_nodes, 5, 4, "sets a second with 3, 5 and 7 nodes, in turn"),
+    "growth-keys": FigureGroup(scaling.by_keys, 5, 7, "sets a second with 1e3, 1e5 and 1e6 keys, in turn"),
+    "watches": FigureGroup(watches.delays, 5, 1, "delay from a set to its event at 100 watchers (dkv, etcd)"),
+    "calm": FigureGroup(
+        failovers.false_elections, 1, 11, "elections without a reason in ten minutes under full load (dkv)"
+    ),
 }
 
 
@@ -97,20 +103,20 @@ def chosen_figures(words: str) -> tuple[str, ...]:
     names = [word.strip() for word in words.split(",") if word.strip() and word.strip() != "none"]
     if names == ["all"]:
         return tuple(GROUPS)
-    if strangers := [name for name in names if name not in GROUPS]:
-        raise UsageError(f"there is no group of figures called {strangers[0]!r}: there are {', '.join(GROUPS)}")
+    if unknown := [name for name in names if name not in GROUPS]:
+        raise UsageError(f"there is no group of figures called {unknown[0]!r}: there are {', '.join(GROUPS)}")
     return tuple(dict.fromkeys(names))
 
 
 async def measure_figures(
-    bench: Workbench, systems: Sequence[str], groups: Mapping[str, Group], repetitions: int | None
+    runner: Runner, systems: Sequence[str], groups: Mapping[str, FigureGroup], repetitions: int | None
 ) -> None:
     """Measure one group after the other, whatever becomes of each."""
     left_s = 60.0 * sum(group.minutes for group in groups.values())
     for name, group in groups.items():
-        bench.watch.begin(f"figures: {group.what}", left_s)
-        async with bench.part(f"figures {name}"):
-            await group.measure(bench, systems, repetitions or group.repetitions)
+        runner.progress.begin(f"figures: {group.what}", left_s)
+        async with runner.part(f"figures {name}"):
+            await group.measure(runner, systems, repetitions or group.repetitions)
         left_s -= 60.0 * group.minutes
 
 
@@ -122,7 +128,7 @@ class Plan:
     missing: Sequence[str]
     """A sentence for each peer that is not installed."""
     cells: Sequence[Cell]
-    groups: Mapping[str, Group]
+    groups: Mapping[str, FigureGroup]
     make: Callable[[str, Path, int], Contender]
     """Takes a system, its directory and its number of nodes."""
     manifest: Mapping[str, Any]
@@ -132,14 +138,14 @@ class Plan:
 def _peers_plan(options: Mapping[str, Any]) -> Plan:
     if find_spec("hdrh") is None:
         raise Refused(f"latencies are kept by hdrhistogram, which is not installed: {how_to_install('bench')}")
-    said = Programs(options["node_command"], options["etcd"], options["port_offset"], builds(options["build"]))
-    systems, missing = lineup.present(lineup.chosen(options["against"], said.builds), said)
+    programs = Programs(options["node_command"], options["etcd"], options["port_offset"], builds(options["build"]))
+    systems, missing = lineup.present(lineup.chosen(options["against"], programs.builds), programs)
     cells = matrix.narrowed(matrix.MATRICES[options["matrix"]](), options["only"])
     groups = {name: GROUPS[name] for name in chosen_figures(options["figures"])}
     if not cells and not groups:
         raise UsageError("nothing to measure: a --matrix, or --figures, or both")
     manifest = {"versions": {"dkv": dkv.BUILD, "python": platform.python_version(), "wrk": wrk.version()}}
-    return Plan(systems, missing, cells, groups, partial(lineup.make, said=said), manifest)
+    return Plan(systems, missing, cells, groups, partial(lineup.make, programs=programs), manifest)
 
 
 def _sharding_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
@@ -156,7 +162,7 @@ def _sharding_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     if options["build"]:
         (systems[wording.BEFORE],) = builds(options["build"])
     groups = {
-        name: Group(partial(sharding.measure, name, block_s), options["rounds"], *sharding.PARTS[name][1:])
+        name: FigureGroup(partial(sharding.measure, name, block_s), options["rounds"], *sharding.PARTS[name][1:])
         for name in options["only"] or sharding.PARTS
     }
 
@@ -177,35 +183,29 @@ def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
     plan = _sharding_plan(options, given) if options["matrix"] == "shards" else _peers_plan(options)
     wanted = run.stages(plan.cells, plan.systems, options["rounds"], matrix.is_able)
     files, seed = _files(options, plan)
-    if uncompiled := keep():
+    if uncompiled := compile_bytecode():
         files.add("remarks", uncompiled)
     stages = run.remaining(wanted, files.taken)
 
-    def make(system: str, nodes: int, room: str) -> Contender:
-        return plan.make(system, files.nodes / room, nodes)
+    def make(system: str, nodes: int, folder: str) -> Contender:
+        return plan.make(system, files.nodes / folder, nodes)
 
-    async def measure(bench: Workbench) -> None:
+    async def measure(runner: Runner) -> None:
         if stages:
             async with machine.calibrating(files) as calibrate:
-                await MatrixRun(bench, stages, options["seconds"], calibrate).run()
-        await measure_figures(bench, plan.systems, plan.groups, options["repetitions"])
+                await MatrixRun(runner, stages, options["seconds"], calibrate).run()
+        await measure_figures(runner, plan.systems, plan.groups, options["repetitions"])
 
     try:
-        with watching(as_json=as_json) as watch:
-            said_first = (
-                *plan.missing,
-                *_busy(),
-                *_unable(plan.cells, plan.systems),
-                *_taken(wanted, stages),
-                *_announced(stages, plan.groups, options),
-            )
-            for sentence in said_first:
-                watch.say(sentence)
-            workbench = Workbench(make, files, watch, seed)
-            code = _execute(lambda: measure(workbench), files, watch)
-            if workbench.broken:
-                files.note("ended", f"broken off: {', '.join(workbench.broken)}")
-            return code or (BenchExit.TROUBLE if workbench.broken else BenchExit.DONE)
+        with showing_progress(as_json=as_json) as progress:
+            notes = (*plan.missing, *_busy(), *_unable(plan.cells, plan.systems), *_taken(wanted, stages))
+            for sentence in (*notes, *_announced(stages, plan.groups, options)):
+                progress.say(sentence)
+            runner = Runner(make, files, progress, seed)
+            code = _execute(lambda: measure(runner), files, progress)
+            if runner.broken:
+                files.note("ended", f"broken off: {', '.join(runner.broken)}")
+            return code or (BenchExit.TROUBLE if runner.broken else BenchExit.DONE)
     finally:
         _present(files.path, as_json)
 
@@ -240,7 +240,9 @@ def _busy() -> Iterator[str]:
         )
 
 
-def _announced(stages: Sequence[MatrixStage], groups: Mapping[str, Group], options: Mapping[str, Any]) -> Iterator[str]:
+def _announced(
+    stages: Sequence[MatrixStage], groups: Mapping[str, FigureGroup], options: Mapping[str, Any]
+) -> Iterator[str]:
     blocks = sum(len(stage.blocks) for stage in stages)
     minutes = run.estimate_s(stages, options["seconds"]) / 60
     if stages:
@@ -256,13 +258,13 @@ def _unable(cells: Sequence[Cell], systems: Sequence[str]) -> list[str]:
     return [f"{system} has no {', '.join(names)}: left out there" for system, names in lacks.items() if names]
 
 
-def _execute(everything: Callable[[], Coroutine[Any, Any, None]], files: RunFiles, watch: Watch) -> int:
+def _execute(everything: Callable[[], Coroutine[Any, Any, None]], files: RunFiles, progress: Progress) -> int:
     files.note("ended", "broken off")
     try:
         signals.run(everything(), uvloop.new_event_loop)
     except KeyboardInterrupt:
         files.note("ended", "interrupted")
-        watch.say(
+        progress.say(
             "interrupted: every process was stopped; what was measured is kept. The same command with "
             f"--into {files.path} instead of --out measures what is left"
         )

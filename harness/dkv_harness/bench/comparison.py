@@ -1,4 +1,4 @@
-"""Two runs beside each other: what became faster, what slower, and what the rounds cannot tell apart. Pure.
+"""``compare`` tells what became faster or slower between two runs. The verb of that name prints it. Pure.
 
 Two runs were not taken in turn: the machine may have changed between them. So ours is judged by its ratio to a peer
 that stood beside it in both runs, where there is one, and by its bare rate otherwise; peers are shown to tell what the
@@ -10,19 +10,17 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any
+from random import Random
+from typing import Any
 
 from dkv.errors import CompareExit
 from dkv_harness.bench import machine, statistics, wording
 from dkv_harness.bench.measurements import Cell, Figure, Loop, Sample
 from dkv_harness.bench.recording import Recording
 from dkv_harness.bench.statistics import ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
-from dkv_harness.bench.summary import thing
+from dkv_harness.bench.summary import figure_label
 from dkv_harness.bench.wording import OURS
 from dkv_harness.terminal import table
-
-if TYPE_CHECKING:
-    from random import Random
 
 MATTERS = 0.05
 """A difference below is not called one, however sure: two runs of one and the same program differ by as much."""
@@ -115,7 +113,9 @@ def _figures(a: Sequence[Figure], b: Sequence[Figure], rng: Random) -> Iterator[
 
 def _figure(key: FigureKey, system: str, a: Sequence[Figure], b: Sequence[Figure], rng: Random) -> ComparedRow:
     values = tuple(figure.value for figure in a), tuple(figure.value for figure in b)
-    return _row(thing(key), system, key.unit, values, "", None, wording.figure_name(key.name).more_is_better, rng)
+    return _row(
+        figure_label(key), system, key.unit, values, "", None, wording.figure_name(key.name).more_is_better, rng
+    )
 
 
 Both = tuple[Sequence[float], Sequence[float]]
@@ -158,7 +158,7 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
         differ = _differences(a.manifest.get(what), b.manifest.get(what))
         if differ:
             yield f"Different {what}: {differ}."
-    speeds = machine.pace(a), machine.pace(b)
+    speeds = machine.relative_speed(a), machine.relative_speed(b)
     if speeds[0] and speeds[1]:
         yield f"The machine itself: a bare HTTP server did {wording.number(speeds[1] / speeds[0])} × in B of A's rate."
     peers = [row for row in rows if row.system != OURS and row.verdict in (Change.FASTER, Change.SLOWER)]
@@ -185,11 +185,11 @@ def texts(row: ComparedRow) -> tuple[str, ...]:
     """A row's texts, under HEAD."""
     beside = ""
     if row.beside is not None and row.beside_median is not None:
-        label = wording.look(row.peer).label
+        label = wording.style(row.peer).label
         beside = f"{wording.ratio(row.beside_median, row.beside)} ({label})"
     return (
         row.what,
-        wording.look(row.system).label,
+        wording.style(row.system).label,
         f"{wording.number(row.a)} {row.unit}".strip(),
         f"{wording.number(row.b)} {row.unit}".strip(),
         wording.ratio(statistics.ratio(row.b, row.a), row.ratio),

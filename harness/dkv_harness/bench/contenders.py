@@ -1,7 +1,7 @@
 """A contender is a ``System`` that a benchmark measures: it adds load and a stopwatch to the system's processes.
 
-``Workbench`` starts the contenders of a comparison at once, and stops all but one by SIGSTOP, because idle clusters
-would take processor time from the one that is measured (three nodes at rest: dkv 0.06 cores, etcd 0.04, PySyncObj 0.02,
+``Runner`` starts the contenders of a comparison at once, and stops all but one by SIGSTOP, because idle clusters would
+take processor time from the one that is measured (three nodes at rest: dkv 0.06 cores, etcd 0.04, PySyncObj 0.02,
 ZooKeeper 0.01; more after a load). A cluster that is resumed may elect anew, so ``resume_all`` waits until it is
 settled. Invariant: no node is polled while it is loaded.
 """
@@ -22,7 +22,7 @@ from typing import Any, ClassVar
 import psutil
 
 from dkv_harness.bench.dialects import Dialect
-from dkv_harness.bench.generator_process import Counted
+from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.traffic import Traffic, Values
 from dkv_harness.cluster.awake_clock import Patience
@@ -98,7 +98,7 @@ class Contender(ABC):
         """Whether the node has the key in its own state, by a read of level none. Blocks for STATUS_S at most."""
 
     @abstractmethod
-    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> Counted:
+    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> LoadResult:
         """Send the cell's load to these nodes."""
 
     @abstractmethod

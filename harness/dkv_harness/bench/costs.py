@@ -1,6 +1,6 @@
-"""What a set costs all nodes together: processor time, bytes written to disk, bytes between the nodes.
+"""These groups of ``bench --figures`` measure resources: ``costs`` those of a set, ``keys`` those of a stored key.
 
-Under load at the leader, 64 connections, values of 16 bytes; differences of the kernel's counters over a block, by
+For sets at the leader (64 connections, 16 bytes), the figures are differences of the kernel's counters over a block, by
 the sets that were acknowledged. Disk: ``write_bytes`` of /proc/PID/io, which counts pages as they are dirtied. Wire:
 what TCP sent over the nodes' own connections, by ``ss`` (payload, without headers; both directions), the reads of a
 block being none.
@@ -22,7 +22,7 @@ from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.matrix import BUSY, KEYS
 from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.run import measure as measure_load
-from dkv_harness.bench.workbench import Workbench, in_turn
+from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.errors import Refused, Undecided
 
 # Bytes that nodes have sent to each other over TCP, socket by socket, as ``ss -tinH`` tells them.
@@ -74,20 +74,20 @@ SECONDS = 4.0
 US_PER_S = 1e6
 
 
-async def costs(bench: Workbench, systems: Sequence[str], rounds: int) -> None:
+async def costs(runner: Runner, systems: Sequence[str], rounds: int) -> None:
     """Figures ``cpu-per-operation``, ``disk-per-write``, ``wire-per-write``. Raises HarnessError."""
-    values = traffic.Values(CELL.value_bytes, random.Random(bench.seed))
-    async with bench.all_up(systems, NODES, "costs") as contenders:
+    values = traffic.Values(CELL.value_bytes, random.Random(runner.seed))
+    async with runner.all_up(systems, NODES, "costs") as contenders:
         for number in range(rounds + 1):
             for system in in_turn(systems, number):
                 contender = contenders[system]
                 if number == 0:
                     await contender.resume_all()
                     await contender.fill(KEYS, values)
-                load = partial(_block, contender, random.Random(f"{bench.seed} {number}"))
-                found = await bench.steadily(f"costs of {system}, round {number}", load)
+                load = partial(_block, contender, random.Random(f"{runner.seed} {number}"))
+                found = await runner.retry_after_stalls(f"costs of {system}, round {number}", load)
                 for name, (amount, unit) in found.items() if number > 0 else ():
-                    bench.figure(system, name, number, amount, unit, nodes=NODES, keys=KEYS)
+                    runner.figure(system, name, number, amount, unit, nodes=NODES, keys=KEYS)
 
 
 async def _block(contender: Contender, rng: random.Random) -> Mapping[str, tuple[float, str]]:
@@ -128,34 +128,34 @@ POLL_S = 0.01
 START_S_MAX = 120.0
 
 
-async def burdens(bench: Workbench, systems: Sequence[str], rounds: int) -> None:
+async def key_costs(runner: Runner, systems: Sequence[str], rounds: int) -> None:
     """Figures ``memory-per-key``, ``disk-per-key``, ``restart``. Raises HarnessError."""
     able = [system for system in systems if system != "pysyncobj"]
     if len(able) < len(systems):
-        bench.remark("pysyncobj has no batches: a million keys would take it half an hour, so it has none of these")
+        runner.remark("pysyncobj has no batches: a million keys would take it half an hour, so it has none of these")
     for keys in SIZES:
         for number in range(1, rounds + 1):
             for system in in_turn(able, number):
-                async with bench.up(system, NODES, f"{keys}-keys-{number}") as contender:
-                    await _burden(bench, contender, keys, number)
+                async with runner.up(system, NODES, f"{keys}-keys-{number}") as contender:
+                    await _key_cost(runner, contender, keys, number)
 
 
-async def _burden(bench: Workbench, contender: Contender, keys: int, number: int) -> None:
-    values = traffic.Values(VALUE_BYTES, random.Random(bench.seed))
+async def _key_cost(runner: Runner, contender: Contender, keys: int, number: int) -> None:
+    values = traffic.Values(VALUE_BYTES, random.Random(runner.seed))
     await contender.fill(KEYS, values)  # the first use of everything is no key's
     before = await asyncio.to_thread(_used, contender)
-    bench.watch.say(f"loading {keys:,} keys into {contender.name}")
+    runner.progress.say(f"loading {keys:,} keys into {contender.name}")
     await contender.fill(keys, values)
     await asyncio.sleep(REST_S)
     await contender.wait_settled()
     after = await asyncio.to_thread(_used, contender)
     for name, was, now in zip(("memory-per-key", "disk-per-key"), before, after, strict=True):
         share = (now - was) / (keys - KEYS) / NODES
-        bench.figure(contender.name, name, number, share, "B", nodes=NODES, keys=keys)
+        runner.figure(contender.name, name, number, share, "B", nodes=NODES, keys=keys)
     for restart in range(RESTARTS):
         took_s = await _restart(contender, traffic.key(keys - 1))
         place = (number - 1) * RESTARTS + restart + 1
-        bench.figure(contender.name, "restart", place, took_s, "s", nodes=NODES, keys=keys)
+        runner.figure(contender.name, "restart", place, took_s, "s", nodes=NODES, keys=keys)
 
 
 def _used(contender: Contender) -> tuple[int, int]:

@@ -1,7 +1,7 @@
-"""How each system spells an operation over HTTP: a request as its path and its JSON body. Pure.
+"""A dialect turns an operation into one system's request. ``traffic`` and the contenders use it. Pure.
 
-All are sent on connections that stay open. Law: whatever could cost a client time
-(base64, JSON) is done here, before the load begins.
+All are sent on connections that stay open. Invariant: whatever could cost a client time (base64, JSON) is done here,
+before the load begins.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class FullDialect(Dialect, Protocol):
 
 
 class DkvDialect:
-    """``POST /`` as in the seed. Followers redirect a write unless they are asked to forward it."""
+    """Commands go to ``POST /``. Followers redirect a write unless they are asked to forward it."""
 
     def set(self, key: str, value: str, *, anywhere: bool = False) -> Request:
         return Request(_dkv_path(anywhere), _json(_dkv_set(key, value)))

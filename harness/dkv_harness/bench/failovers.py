@@ -18,9 +18,9 @@ from dkv_harness.bench.contenders import Contender, Leader
 from dkv_harness.bench.matrix import BUSY
 from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.run import measure as load
+from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.statistics import p99_ms
 from dkv_harness.bench.wording import OURS
-from dkv_harness.bench.workbench import Workbench, in_turn
 from dkv_harness.cluster import membership
 from dkv_harness.cluster.cluster import Cluster
 
@@ -33,14 +33,14 @@ from dkv_harness.cluster.cluster import Cluster
 SIZES = (3, 5)
 
 
-async def first_writes(bench: Workbench, systems: Sequence[str], starts: int) -> None:
+async def first_writes(runner: Runner, systems: Sequence[str], starts: int) -> None:
     """Figures ``first-write``. Raises HarnessError."""
     for nodes in SIZES:
         for start in range(1, starts + 1):
             for system in in_turn(systems, start):
-                async with bench.up(system, nodes, f"start-{start}") as contender:
+                async with runner.up(system, nodes, f"start-{start}") as contender:
                     value = contender.first_write_s
-                bench.figure(system, "first-write", start, value, "s", nodes=nodes)
+                runner.figure(system, "first-write", start, value, "s", nodes=nodes)
 
 
 # From just before the leader's SIGKILL to the first acknowledgement of a write that began after the leader was gone.
@@ -55,14 +55,14 @@ ATTEMPT_EVERY_S = 0.01
 """At one node: the error is up to this. Shorter, and attempts would compete with the election for cores."""
 
 
-async def failovers(bench: Workbench, systems: Sequence[str], kills: int) -> None:
+async def failovers(runner: Runner, systems: Sequence[str], kills: int) -> None:
     """Figures ``failover``. Raises HarnessError."""
-    async with bench.all_up(systems, NODES, "failover") as contenders:
+    async with runner.all_up(systems, NODES, "failover") as contenders:
         for kill in range(1, kills + 1):
             for system in in_turn(systems, kill):
-                value = await bench.steadily(f"kill {kill} of {system}", partial(_kill, contenders[system]))
+                value = await runner.retry_after_stalls(f"kill {kill} of {system}", partial(_kill, contenders[system]))
                 note = "the dead node's clients reset, no other load"
-                bench.figure(system, "failover", kill, value, "s", nodes=NODES, note=note)
+                runner.figure(system, "failover", kill, value, "s", nodes=NODES, note=note)
 
 
 async def _kill(contender: Contender) -> float:
@@ -84,23 +84,23 @@ CALM_CELL = Cell(operation="set", target="leader", connections=256, nodes=NODES)
 CALM_S, CALM_BLOCK_S = 600.0, 20.0
 
 
-async def false_elections(bench: Workbench, systems: Sequence[str], rounds: int) -> None:
+async def false_elections(runner: Runner, systems: Sequence[str], rounds: int) -> None:
     """Figures ``false-elections``. Raises HarnessError."""
     if OURS not in systems:
         return
     for number in range(1, rounds + 1):
-        async with bench.up(OURS, NODES, "calm") as contender:
-            rng = random.Random(f"{bench.seed} {number}")
+        async with runner.up(OURS, NODES, "calm") as contender:
+            rng = random.Random(f"{runner.seed} {number}")
             await contender.fill(CALM_CELL.keys, traffic.Values(CALM_CELL.value_bytes, rng))
             first = leader = await contender.wait_settled()
             began, sets = time.monotonic(), 0
             while (left_s := CALM_S - (time.monotonic() - began)) > 0:
-                bench.watch.begin(f"{OURS}: elections under full load", left_s)
+                runner.progress.begin(f"{OURS}: elections under full load", left_s)
                 sets += (await load(contender, leader, CALM_CELL, rng, min(CALM_BLOCK_S, left_s + 1))).counted.completed
                 leader = await contender.wait_settled()
         note = f"{sets:,} sets in {CALM_S:g} s at 256 connections"
         moved = float(leader.term - first.term)
-        bench.figure(OURS, "false-elections", number, moved, "", nodes=NODES, note=note)
+        runner.figure(OURS, "false-elections", number, moved, "", nodes=NODES, note=note)
 
 
 # What it costs those who write that a snapshot is installed at a node which has nothing: dkv alone.
@@ -124,22 +124,22 @@ USUAL_S, INSTALL_BLOCK_S = 6.0, 1.0
 JOIN_S_MAX = 300.0
 
 
-async def installs(bench: Workbench, systems: Sequence[str], rounds: int) -> None:
+async def installs(runner: Runner, systems: Sequence[str], rounds: int) -> None:
     """Figures ``install-time``, ``install-p99-ratio``. Raises HarnessError."""
     if OURS not in systems:
         return
-    async with bench.up(OURS, INSTALL_NODES, "install") as contender:
-        bench.watch.say(f"loading {INSTALL_KEYS:,} keys into {OURS}")
-        await contender.fill(INSTALL_KEYS, traffic.Values(INSTALL_VALUE_BYTES, random.Random(bench.seed)))
+    async with runner.up(OURS, INSTALL_NODES, "install") as contender:
+        runner.progress.say(f"loading {INSTALL_KEYS:,} keys into {OURS}")
+        await contender.fill(INSTALL_KEYS, traffic.Values(INSTALL_VALUE_BYTES, random.Random(runner.seed)))
         for number in range(1, rounds + 1):
-            usual_ms, during_ms, took_s = await _install(contender, random.Random(f"{bench.seed} {number}"))
+            usual_ms, during_ms, took_s = await _install(contender, random.Random(f"{runner.seed} {number}"))
             more = {
                 "nodes": INSTALL_NODES,
                 "keys": INSTALL_KEYS,
                 "note": f"p99 {during_ms:.2f} ms beside {usual_ms:.2f} ms",
             }
-            bench.figure(OURS, "install-time", number, took_s, "s", **more)
-            bench.figure(OURS, "install-p99-ratio", number, during_ms / usual_ms if usual_ms else 0.0, "×", **more)
+            runner.figure(OURS, "install-time", number, took_s, "s", **more)
+            runner.figure(OURS, "install-p99-ratio", number, during_ms / usual_ms if usual_ms else 0.0, "×", **more)
 
 
 async def _install(contender: Contender, rng: random.Random) -> tuple[float, float, float]:

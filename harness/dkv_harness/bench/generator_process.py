@@ -1,4 +1,4 @@
-"""A generator of our own in a process of its own: a job goes in by its standard input, a report comes out.
+"""This module runs a contender's load generator in a process of its own: a job goes in, a result comes out.
 
 The run itself would take the time that a loop needs to send and to read clocks; and a process tells what it used.
 """
@@ -27,7 +27,7 @@ SLACK_S = 60.0
 Job = TypeVar("Job", bound=msgspec.Struct)
 
 
-class Counted(msgspec.Struct, frozen=True, kw_only=True):
+class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
     """What a generator of load counted in one block, whichever it was.
 
     ``completed``, ``failed``: operations. ``cpu_s``: the generator's own. ``latencies``: microseconds → how many
@@ -44,7 +44,7 @@ class Counted(msgspec.Struct, frozen=True, kw_only=True):
     error: str = ""
 
 
-async def run(module: str, job: msgspec.Struct, duration_s: float) -> Counted:
+async def run(module: str, job: msgspec.Struct, duration_s: float) -> LoadResult:
     """Have ``python -m module`` do the job. Raises HarnessError."""
     process = await asyncio.create_subprocess_exec(
         *module_command(module),
@@ -63,7 +63,7 @@ async def run(module: str, job: msgspec.Struct, duration_s: float) -> Counted:
             process.kill()
         await process.wait()
     try:
-        counted = msgspec.msgpack.decode(told, type=Counted)
+        counted = msgspec.msgpack.decode(told, type=LoadResult)
     except msgspec.DecodeError as error:
         said = errors.decode(errors="replace").strip()[-2000:] or "nothing"
         raise HarnessError(f"{module} ended with {process.returncode} and left no report; it said: {said}") from error
@@ -72,7 +72,7 @@ async def run(module: str, job: msgspec.Struct, duration_s: float) -> Counted:
     return counted
 
 
-def serve(kind: type[Job], work: Callable[[Job], Awaitable[Counted]]) -> None:
+def serve(kind: type[Job], work: Callable[[Job], Awaitable[LoadResult]]) -> None:
     """The other side: one job, then the end. The collector sleeps meanwhile: it would stop all connections at once."""
     job = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=kind)
     gc.collect()
@@ -80,11 +80,11 @@ def serve(kind: type[Job], work: Callable[[Job], Awaitable[Counted]]) -> None:
     try:
         report = uvloop.run(_working(work, job))
     except OSError as error:
-        report = Counted(error=f"no load: {error}")
+        report = LoadResult(error=f"no load: {error}")
     sys.stdout.buffer.write(msgspec.msgpack.encode(report))
 
 
-async def _working(work: Callable[[Job], Awaitable[Counted]], job: Job) -> Counted:
+async def _working(work: Callable[[Job], Awaitable[LoadResult]], job: Job) -> LoadResult:
     return await work(job)
 
 

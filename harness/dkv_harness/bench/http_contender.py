@@ -1,4 +1,4 @@
-"""A contender that is spoken to by JSON over HTTP: wrk makes its closed loops, our own generator its open ones."""
+"""``HttpContender`` is the base of contenders with a JSON API: wrk makes closed loops, ``openloop`` open ones."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dkv_harness.bench import openloop, wrk
 from dkv_harness.bench.contenders import STATUS_S, Contender, Unmeasurable
 from dkv_harness.bench.dialects import NONE, Request
-from dkv_harness.bench.generator_process import Counted
+from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.measurements import Cell, Loop
 from dkv_harness.bench.traffic import Traffic, Values, key
 from dkv_harness.cluster.exchange import Reply, Unanswered, exchange
@@ -39,7 +39,7 @@ class HttpContender(Contender):
         """wrk for closed loops, ``openloop`` for open ones."""
         return wrk.version() if cell.loop is Loop.CLOSED else openloop.NAME
 
-    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> Counted:
+    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> LoadResult:
         """Each kind of request is tried once before: a load of refusals would be fast, and mean nothing."""
         for address in addresses:
             await asyncio.to_thread(self._try, address, traffic)

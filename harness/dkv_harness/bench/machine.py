@@ -1,6 +1,6 @@
-"""How fast this machine is while a run goes on: a server that does nothing, under the load that the nodes have.
+"""This module measures the machine itself, for the ``Runner`` and the caveats: its stalls, speed and processes.
 
-Taken before each cell, since a machine with neighbours is another one every few minutes.
+The speed is that of a server that does nothing, before each cell, since a shared machine changes within minutes.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from dkv_harness.bench.statistics import Spread, spread
 from dkv_harness.cluster.process import die_with_parent, module_command
 from dkv_harness.errors import HarnessError
 
-# Whether the machine stood still: a thread that wakes four times a second and flushes a byte to the disk.
+# To detect stalls, a thread wakes four times a second and flushes a byte to the disk.
 #
 # Virtual machines are stopped, and their disks stand still, for seconds and up to a minute (seen: 61 s), while the
 # clocks go on. A block that met such a pause tells of that alone, and nobody could say afterwards whose fault it was.
@@ -42,8 +42,8 @@ EVERY_S = 0.25
 """A hundredth of the flushes that the measured systems ask for."""
 
 
-class Pauses:
-    """Looks while it is entered. ``directory`` is on the disk that is meant."""
+class StallDetector:
+    """Detects stalls while it is entered. ``directory`` is on the disk that the nodes use."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / FILE
@@ -56,7 +56,7 @@ class Pauses:
         late_s = 0.0 if self._over.is_set() else time.monotonic() - self._beat - EVERY_S
         return max(self._longest_s, late_s)
 
-    def __enter__(self) -> Pauses:
+    def __enter__(self) -> StallDetector:
         threading.Thread(target=self._work, name="pauses", daemon=True).start()
         return self
 
@@ -80,20 +80,20 @@ class Pauses:
 FIELD = "bare_http_per_s"
 """Of each part of a manifest: requests a second, one before each cell of the matrix."""
 
-THERE_PER_S = 30_200.0
+REFERENCE_PER_S = 30_200.0
 """The same server under the same load on that machine, in a quiet hour (25,000 if it also reads and writes JSON)."""
 
 
-def here(recording: Recording) -> Spread | None:
+def bare_rate(recording: Recording) -> Spread | None:
     """Requests a second over all parts of the run; None if nobody looked."""
     found = list(_measured(recording))
     return spread(found) if found else None
 
 
-def pace(recording: Recording) -> float | None:
+def relative_speed(recording: Recording) -> float | None:
     """How much this machine makes of what that one did."""
-    found = here(recording)
-    return found.median / THERE_PER_S if found else None
+    found = bare_rate(recording)
+    return found.median / REFERENCE_PER_S if found else None
 
 
 def _measured(recording: Recording) -> Iterator[float]:
@@ -186,9 +186,9 @@ def memory_bytes(pid: int) -> int:
 def disk_bytes(paths: Iterable[Path]) -> int:
     """Blocks in use under these directories: files that were only reserved count by what they hold."""
     return sum(
-        (Path(room) / name).lstat().st_blocks * 512
+        (Path(folder) / name).lstat().st_blocks * 512
         for path in paths
-        for room, _, names in os.walk(path)
+        for folder, _, names in os.walk(path)
         for name in names
     )
 

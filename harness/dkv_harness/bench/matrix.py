@@ -1,4 +1,4 @@
-"""What is measured: the quick matrix (what the speed table needs) and the full one, as tables of cells. Pure.
+"""A matrix is a table of cells, each a load to measure. ``bench --matrix`` and ``--only`` choose from it. Pure.
 
 A cell that a system cannot do is left out for it, and the run says so: ``ABLE`` is the whole truth about that.
 """
@@ -29,16 +29,13 @@ READS_PER_CENT = {"mixed-95": 95, "mixed-50": 50, "ycsb-a": 50, "ycsb-b": 95, "y
 
 _COMMON = (("batch", ""), ("set", ""), ("mix", LINEARIZABLE), ("get", LINEARIZABLE), ("get", NONE))
 
-ABLE: dict[str, frozenset[tuple[str, str]]] = {
-    system: frozenset(pair for pair in pairs)
-    for system, pairs in {
-        "dkv": [*_COMMON, ("scan", LINEARIZABLE), ("txn", "")],
-        "etcd": [*_COMMON, ("scan", LINEARIZABLE), ("txn", "")],
-        # A sync before each get: the nearest that it has, since a sync is not committed (ZOOKEEPER-1675).
-        "zookeeper": _COMMON,
-        "pysyncobj": [("set", ""), ("get", NONE)],
-        "an old build": _COMMON,
-    }.items()
+ABLE: dict[str, Sequence[tuple[str, str]]] = {
+    "dkv": [*_COMMON, ("scan", LINEARIZABLE), ("txn", "")],
+    "etcd": [*_COMMON, ("scan", LINEARIZABLE), ("txn", "")],
+    # A sync before each get: the nearest that it has, since a sync is not committed (ZOOKEEPER-1675).
+    "zookeeper": _COMMON,
+    "pysyncobj": [("set", ""), ("get", NONE)],
+    "an old build": _COMMON,
 }
 """System → (kind of operation, level of its reads) that it has."""
 WHOLE_SINCE = (0, 5)
@@ -61,7 +58,7 @@ def is_able(system: str, cell: Cell) -> bool:
 
 
 def quick() -> tuple[Cell, ...]:
-    """What the speed table asks for."""
+    """The cells that the targets ask for."""
     return (
         *(_set(connections) for connections in (1, BUSY, 256)),
         *(_get("leader", connections) for connections in (1, BUSY)),

@@ -1,4 +1,4 @@
-"""What a benchmark leaves behind: a sample for each block of load, a figure for each thing that happens once. Values.
+"""A run records a ``Sample`` for each block of load, and a ``Figure`` for each single measurement.
 
 Everything that is shown (medians, spreads, ratios, plots) is computed from these, and they are kept, so that it can be
 computed again. Samples of one cell and one round were taken in turn, system by system: ratios are taken pair by pair.

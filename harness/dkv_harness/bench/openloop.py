@@ -1,4 +1,4 @@
-"""An open loop over HTTP: operations begin at intended times, whatever became of those before them.
+"""This generator is an open loop over HTTP, for ``HttpContender``: operations begin at their intended times.
 
 Constant rate. Latency counts from the intended start, so a pause of the system is felt by all who came meanwhile. An
 operation whose time has come takes a free connection or waits for one; both are the system's doing. What is the
@@ -19,7 +19,7 @@ import msgspec
 
 from dkv.runtime import linux
 from dkv_harness.bench import generator_process
-from dkv_harness.bench.generator_process import Counted, cpu_s
+from dkv_harness.bench.generator_process import LoadResult, cpu_s
 from dkv_harness.bench.statistics import p99_ms
 from dkv_harness.bench.traffic import Traffic
 
@@ -30,7 +30,7 @@ TICK_NS_MIN = 200_000
 """More than 5,000 wake-ups a second tell nothing more, and cost: what is due is taken together."""
 
 
-class Metronome:
+class PeriodicTimer:
     """Calls ``tick`` on the running loop every ``period_ns`` or TICK_NS_MIN, whichever is longer, until ``close``."""
 
     def __init__(self, period_ns: float, tick: Callable[[], None]) -> None:
@@ -134,7 +134,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
 
 async def load(
     addresses: Sequence[str], connections: int, traffic: Traffic, duration_s: float, offered_per_s: int
-) -> Counted:
+) -> LoadResult:
     """Raises HarnessError."""
     job = Job(
         addresses=list(addresses),
@@ -166,31 +166,31 @@ class OpenLoop:
         self._began = 0
         self._over = asyncio.Event()
 
-    async def run(self) -> Counted:
+    async def run(self) -> LoadResult:
         """The whole of it. Raises OSError if a node cannot be reached."""
         for number in range(self._job.connections):
             self._links.append(await self._connect(number))
         cpu_before_s, self._began = cpu_s(), time.monotonic_ns()
         self._free.extend((number, self._began) for number in range(self._job.connections))
-        metronome = Metronome(self._period_ns, self._tick)
+        timer = PeriodicTimer(self._period_ns, self._tick)
         try:
             async with asyncio.timeout(self._job.duration_s + LAST_ANSWERS_S):
                 await self._over.wait()
         except TimeoutError:
             pass
         finally:
-            metronome.close()
+            timer.close()
         used_s, duration_s = cpu_s() - cpu_before_s, (time.monotonic_ns() - self._began) / NS_PER_S
         for link in self._links:
             link.close()
         return self._report(used_s, duration_s)
 
-    def _report(self, used_s: float, duration_s: float) -> Counted:
+    def _report(self, used_s: float, duration_s: float) -> LoadResult:
         lag_ms = p99_ms(Counter(lag_ns // 1_000 for lag_ns in self.lags))
         late = (
             f"it sent 1 of 100 operations {lag_ms:.1f} ms or more late by its own fault" if lag_ms > LATE_MS_MAX else ""
         )
-        return Counted(
+        return LoadResult(
             duration_s=duration_s,
             completed=self.completed,
             failed=self._total - self.completed,
@@ -248,7 +248,7 @@ class OpenLoop:
         return any(number == free for free, _ in self._free)
 
 
-async def _work(job: Job) -> Counted:
+async def _work(job: Job) -> LoadResult:
     return await OpenLoop(job).run()
 
 

@@ -1,4 +1,4 @@
-"""Charts as SVG: the one door to matplotlib, which is imported when something is drawn.
+"""This module draws a chart as SVG, for ``summary``. It alone imports matplotlib, and only when it draws.
 
 Text stays text (sharp, searchable, in the reader's own font) but is measured in DejaVu Sans, which is wider than what
 replaces it. An image brings its own background, and both colours for everything: dark where the page is dark, legible
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 
-# What a plot shows, as values: ``gallery`` makes them of a run, ``plots`` draws them. Pure.
+# What a plot shows, as values: ``charts`` makes them of a run, ``plots`` draws them. Pure.
 #
 # ``stem`` is its file's name without the suffix; ``title`` names what is shown, ``finding`` says below it what is
 # seen.
@@ -133,7 +133,7 @@ def svg(chart: Chart) -> str:
 def themed(image: str) -> str:
     """With the reader's fonts, and with colours for dark pages."""
     image = re.sub(r"'DejaVu Sans'(, [^;\"]*)?", FONT_STACK, image)
-    colours = DARK | {look.light: look.dark for look in (*wording.SYSTEMS.values(), *wording.STRANGERS)}
+    colours = DARK | {style.light: style.dark for style in (*wording.SYSTEMS.values(), *wording.OTHER_STYLES)}
     rules = "".join(
         f'[style*="{what}: {light}"]{{{what}:{dark}!important}}'
         for light, dark in colours.items()
@@ -194,7 +194,7 @@ def _curves(chart: Curves) -> Figure:
 
 def _line(axes: Axes, line: Line) -> None:
     """Medians with whiskers from least to greatest; ours is the thickest, and above the others."""
-    look, ours = wording.look(line.system), line.system == wording.OURS
+    style, ours = wording.style(line.system), line.system == wording.OURS
     finite = [point for point in line.points if math.isfinite(point.y.high)]
     xs = [point.x for point in finite]
     ys = [point.y.median for point in finite]
@@ -202,12 +202,12 @@ def _line(axes: Axes, line: Line) -> None:
         [y - point.y.low for y, point in zip(ys, finite, strict=True)],
         [point.y.high - point.y.median for point in finite],
     ]
-    style: dict[str, Any] = {"color": look.light, "zorder": 4 if ours else 3}
+    common: dict[str, Any] = {"color": style.light, "zorder": 4 if ours else 3}
     path = line.curve or tuple(zip(xs, ys, strict=True))
-    axes.plot([x for x, _ in path], [y for _, y in path], linewidth=2.4 if ours else 1.5, **style)
+    axes.plot([x for x, _ in path], [y for _, y in path], linewidth=2.4 if ours else 1.5, **common)
     axes.errorbar(
-        xs, ys, yerr=whiskers, fmt=look.mark, markersize=8 if ours else 7.5, markeredgecolor=PAPER, markeredgewidth=0.7,
-        elinewidth=1.2, capsize=2.5, label=look.label, **style,
+        xs, ys, yerr=whiskers, fmt=style.mark, markersize=8 if ours else 7.5, markeredgecolor=PAPER,
+        markeredgewidth=0.7, elinewidth=1.2, capsize=2.5, label=style.label, **common,
     )  # fmt: skip
 
 
@@ -225,13 +225,13 @@ def _legend(figure: Figure, axes: Axes) -> None:
 def _forest(chart: Forest) -> Figure:
     """The cells from above downwards, as they come."""
     figure, axes = _page(chart, 0.25 * len(chart.rows) + 0.25, 3.7)
-    look, rows = wording.look(wording.OURS), chart.rows
+    style, rows = wording.style(wording.OURS), chart.rows
     for place, row in enumerate(rows):
         clear = row.interval.is_above_one or row.interval.is_below_one
-        axes.plot([row.interval.low, row.interval.high], [place, place], color=look.light, linewidth=2.2, zorder=3)
-        fill = look.light if clear else PAPER
+        axes.plot([row.interval.low, row.interval.high], [place, place], color=style.light, linewidth=2.2, zorder=3)
+        fill = style.light if clear else PAPER
         axes.plot(
-            [row.ratio.median], [place], look.mark, color=fill, markeredgecolor=look.light, markersize=7, zorder=4,
+            [row.ratio.median], [place], style.mark, color=fill, markeredgecolor=style.light, markersize=7, zorder=4,
             markeredgewidth=1.4,
         )  # fmt: skip
         if row.target is not None:
@@ -274,13 +274,13 @@ def _strip(chart: Strip) -> Figure:
     finite = [[value for value in values.values if 0 < value < math.inf] for _, values in chart.rows]
     everything = [value for values in finite for value in values]
     log = bool(everything) and max(everything) > 5 * min(everything)
-    looks = [wording.look(system) for system, _ in chart.rows]
+    styles = [wording.style(system) for system, _ in chart.rows]
     boxes = axes.boxplot(
-        finite, orientation="horizontal", whis=(0, 100), widths=0.5, tick_labels=[look.label for look in looks],
+        finite, orientation="horizontal", whis=(0, 100), widths=0.5, tick_labels=[style.label for style in styles],
         patch_artist=True, whiskerprops={"color": MUTED}, capprops={"color": MUTED}, medianprops={"color": INK},
     )  # fmt: skip
-    for box, look in zip(boxes["boxes"], looks, strict=True):
-        box.set(facecolor=look.light, edgecolor=look.light)
+    for box, style in zip(boxes["boxes"], styles, strict=True):
+        box.set(facecolor=style.light, edgecolor=style.light)
     axes.invert_yaxis()
     if log:
         axes.set_xscale("log")

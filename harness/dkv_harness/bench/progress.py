@@ -1,4 +1,4 @@
-"""What a person sees while a benchmark goes on: what is measured now, medians so far, how long it will go on."""
+"""``Progress`` shows a run while it goes on: as a table on a terminal, else as lines. The ``Runner`` feeds it."""
 
 from __future__ import annotations
 
@@ -15,11 +15,9 @@ from dkv_harness.bench import matrix, statistics
 from dkv_harness.bench.measurements import Figure, Sample
 from dkv_harness.bench.wording import order
 
-# Whoever is told how a run goes on: a screen, lines, or a test.
 
-
-class Watch(Protocol):
-    """Told of everything as soon as it is known."""
+class Progress(Protocol):
+    """Is told of each event of a run as it happens."""
 
     def say(self, sentence: str) -> None:
         """Something happened that is no measurement."""
@@ -61,7 +59,7 @@ def _shown(samples: Sequence[Sample]) -> str:
     return f"{rate:,.0f}/s  p99 {p99_ms:.3g} ms" + (f"  {failed} failed" if failed else "")
 
 
-class Lines:
+class LineProgress:
     """A line for each thing that happens: no terminal, or a program that reads JSON."""
 
     def __init__(self, *, as_json: bool) -> None:
@@ -90,7 +88,7 @@ class Lines:
         print(f"{figure.system:18} {what:40} round {figure.round}  {figure.value:,.4g} {figure.unit}", flush=True)
 
 
-class Screen:
+class ScreenProgress:
     """A table of medians that grows, and beneath it what is being done."""
 
     def __init__(self, live: Any) -> None:
@@ -128,12 +126,12 @@ class Screen:
 
 
 @contextmanager
-def watching(*, as_json: bool) -> Iterator[Watch]:
+def showing_progress(*, as_json: bool) -> Iterator[Progress]:
     """A screen on a terminal, else lines."""
     if as_json or not sys.stdout.isatty():
-        yield Lines(as_json=as_json)
+        yield LineProgress(as_json=as_json)
         return
     from rich.live import Live
 
     with Live(refresh_per_second=8) as live:
-        yield Screen(live)
+        yield ScreenProgress(live)

@@ -1,4 +1,4 @@
-"""The files of a run, written while it goes on and read afterwards: manifest, samples, figures.
+"""A run is kept as a manifest, samples and figures. ``RunFiles`` writes them, and ``read`` loads them again.
 
 A run that broke off is read as far as it came.
 """
@@ -141,7 +141,7 @@ class RunFiles:
         self._rounds: dict[str, int] = {}
         for figure in figures:
             self._rounds[figure.name] = max(figure.round, self._rounds.get(figure.name, 0))
-        with _keeping(path):
+        with _writing(path):
             path.mkdir(parents=True, exist_ok=True)
             for name in (SAMPLES, FIGURES):
                 (path / name).touch()  # a run that ends before its first measurement is one too: --into goes on
@@ -181,17 +181,18 @@ class RunFiles:
             self._save()
 
     def _append(self, name: str, value: msgspec.Struct) -> None:
-        with _keeping(self.path), (self.path / name).open("ab") as file:
+        with _writing(self.path), (self.path / name).open("ab") as file:
             file.write(msgspec.json.encode(value) + b"\n")
 
     def _save(self) -> None:
-        keep(self.path / MANIFEST, msgspec.json.format(msgspec.json.encode(self._manifest), indent=2) + b"\n")
+        text = msgspec.json.format(msgspec.json.encode(self._manifest), indent=2)
+        write_atomically(self.path / MANIFEST, text + b"\n")
 
 
-def keep(path: Path, content: bytes) -> None:
+def write_atomically(path: Path, content: bytes) -> None:
     """All of it, or else what was there before stays. Raises Refused."""
     draft = path.with_name(f"{path.name}.new")
-    with _keeping(path):
+    with _writing(path):
         try:
             draft.write_bytes(content)
             os.replace(draft, path)
@@ -202,7 +203,7 @@ def keep(path: Path, content: bytes) -> None:
 
 
 @contextmanager
-def _keeping(path: Path) -> Iterator[None]:
+def _writing(path: Path) -> Iterator[None]:
     """A folder that is read-only, a disk that is full: a run cannot go on without them. Raises Refused."""
     try:
         yield

@@ -46,7 +46,7 @@ def batches(rng: random.Random) -> Work:
 
 
 @dataclass(slots=True)
-class Tally:
+class Counts:
     """Of the requests that ended within some time. ``longest_s`` is by slot, ``failures`` by code."""
 
     latencies_s: list[float] = field(default_factory=list)
@@ -55,12 +55,12 @@ class Tally:
     failures: Counter[str] = field(default_factory=Counter)
 
 
-class Generator:
-    """``leaders`` has an address for each slot. Its owner may replace it, and ``tally``, at any time."""
+class RoutedLoad:
+    """``leaders`` has an address for each slot. Its owner may replace it, and ``counts``, at any time."""
 
     def __init__(self, work: Work, leaders: list[str]) -> None:
         self.leaders = leaders
-        self.tally = Tally()
+        self.counts = Counts()
         self._work: Iterator[tuple[int, bytes]] = cycle(work)
         self._idle: defaultdict[str, list[_Connection]] = defaultdict(list)
         self._connections: set[_Connection] = set()
@@ -85,7 +85,7 @@ class Generator:
         try:
             await asyncio.wait_for(self._ended.wait(), openloop.LAST_ANSWERS_S)
         except TimeoutError:
-            self.tally.failures["TIMEOUT"] += self._clients
+            self.counts.failures["TIMEOUT"] += self._clients
         finally:
             self._ended.set()
             while self._connections:
@@ -112,7 +112,7 @@ class Generator:
     def on_reply(self, connection: _Connection, status: int, body: bytes) -> None:
         """Status 0 means that the connection is lost, or never came about."""
         awaited, connection.awaited = connection.awaited, None
-        idle, tally = self._idle[connection.node], self.tally
+        idle, counts = self._idle[connection.node], self.counts
         if status:
             idle.append(connection)
         else:
@@ -124,17 +124,17 @@ class Generator:
         slot, request, began_s, hops = awaited
         if status == 200:
             took_s = time.perf_counter() - began_s
-            tally.latencies_s.append(took_s)
-            tally.answered_by[connection.node] += 1
-            if took_s > tally.longest_s[slot]:
-                tally.longest_s[slot] = took_s
+            counts.latencies_s.append(took_s)
+            counts.answered_by[connection.node] += 1
+            if took_s > counts.longest_s[slot]:
+                counts.longest_s[slot] = took_s
         else:
             error = parse_refusal(Reply(status, {}, body)).error
             if status == 307 and error.leader is not None and hops < HOPS_MAX:
                 self.leaders[slot] = error.leader.rest
                 self._send(slot, request, began_s, hops + 1)
                 return
-            tally.failures[error.code if status else "UNREACHABLE"] += 1
+            counts.failures[error.code if status else "UNREACHABLE"] += 1
         self._next()
 
 
@@ -143,7 +143,7 @@ class _Connection:
 
     link: openloop.Link
 
-    def __init__(self, generator: Generator, node: str, request: bytes) -> None:
+    def __init__(self, generator: RoutedLoad, node: str, request: bytes) -> None:
         self.node = node
         self.awaited: tuple[int, bytes, float, int] | None = None
         self.dialling = asyncio.create_task(self._dial(partial(generator.on_reply, self), request))

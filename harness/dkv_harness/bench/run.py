@@ -1,8 +1,8 @@
-"""A run of the matrix: stage by stage all contenders are started, and block by block one of them is loaded.
+"""``MatrixRun`` measures the cells of a matrix for ``commands``: it loads one contender at a time, block by block.
 
 A block: let the contender go on, wait until it is settled, load it, look who leads, stop it again. If another node
-leads than before, part of the load met an election or the wrong node: the block is done again, and the run says so.
-The same where the machine stood still (``Workbench.steadily``).
+leads than before, part of the load met an election or the wrong node: the block is done again, and the run says so. The
+same where the machine stalled (``Runner.steadily``).
 """
 
 from __future__ import annotations
@@ -18,29 +18,28 @@ import msgspec
 
 from dkv_harness.bench import machine, matrix, traffic
 from dkv_harness.bench.contenders import Contender, Leader, Unmeasurable
-from dkv_harness.bench.generator_process import Counted
+from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.machine import Cores
 from dkv_harness.bench.measurements import Cell, Sample
+from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.statistics import US_PER_MS, histogram
-from dkv_harness.bench.workbench import Workbench
 from dkv_harness.errors import HarnessError
 
 PERCENTILES = (50, 90, 99, 99.9, 100)
 
 
-# One contender under one load: what its generator counted, and what its nodes used meanwhile.
-
-
 @dataclass(frozen=True, slots=True)
-class Measured:
-    """``used``: by the nodes, over the load. ``load_average``: of the machine, before it."""
+class BlockResult:
+    """What the generator counted in one block, what the nodes ``used``, and the machine's load average before."""
 
-    counted: Counted
+    counted: LoadResult
     used: Cores
     load_average: float
 
 
-async def measure(contender: Contender, leader: Leader, cell: Cell, rng: random.Random, duration_s: float) -> Measured:
+async def measure(
+    contender: Contender, leader: Leader, cell: Cell, rng: random.Random, duration_s: float
+) -> BlockResult:
     """The contender must be settled and have its keys. Raises HarnessError."""
     load = traffic.generate(cell, contender.dialect, rng)
     pids = contender.pids()
@@ -48,10 +47,10 @@ async def measure(contender: Contender, leader: Leader, cell: Cell, rng: random.
     before = await asyncio.to_thread(machine.cpu_s, pids)
     counted = await contender.load(cell, load, contender.targets(cell, leader), duration_s)
     after = await asyncio.to_thread(machine.cpu_s, pids)
-    return Measured(counted, machine.cores(before, after, counted.duration_s), load_average)
+    return BlockResult(counted, machine.cores(before, after, counted.duration_s), load_average)
 
 
-def sample(system: str, cell: Cell, number: int, generator: str, started_s: float, measured: Measured) -> Sample:
+def sample(system: str, cell: Cell, number: int, generator: str, started_s: float, measured: BlockResult) -> Sample:
     """What is kept of a block. ``number``: of its round."""
     counted, used = measured.counted, measured.used
     latencies = histogram(counted.latencies)
@@ -178,9 +177,7 @@ def _blocks(cell: Cell, systems: Sequence[str], rounds: int, is_able: Callable[[
 
 def _turns(cell: Cell, systems: Sequence[str], rounds: Iterable[int]) -> Iterable[Block]:
     for number in rounds:
-        first = number % len(systems) if systems else 0
-        for system in [*systems[first:], *systems[:first]]:
-            yield Block(system, cell, number)
+        yield from (Block(system, cell, number) for system in in_turn(systems, number))
 
 
 def block_s(block: Block, seconds: float) -> float:
@@ -219,30 +216,30 @@ BUSY_GENERATOR = 0.9
 """Cores of a generator with one thread from which on it may be what limits the rate."""
 
 
-class Unsteady(HarnessError):
+class LeaderUnstable(HarnessError):
     """No leader stayed for a whole block."""
 
 
 async def load_settled(
-    bench: Workbench,
+    runner: Runner,
     contender: Contender,
     cell: Cell,
     number: int,
     seconds: float,
     prepare: Callable[[], Awaitable[None]] | None = None,
-) -> tuple[Measured, float]:
+) -> tuple[BlockResult, float]:
     """One block under one leader, and when it began; the contender stands still before and after it.
 
     ``number``: of its round, by which its requests are drawn. ``prepare``: done before the load, while it goes on.
     Raises Unsteady, Unmeasurable, and HarnessError for what broke.
     """
 
-    async def once() -> tuple[Measured, float, Leader, Leader]:
+    async def once() -> tuple[BlockResult, float, Leader, Leader]:
         leader = await contender.resume_all()
         if prepare is not None:
             await prepare()
-        started_s = bench.elapsed_s
-        rng = random.Random(f"{bench.seed} {matrix.name(cell)} {number}")
+        started_s = runner.elapsed_s
+        rng = random.Random(f"{runner.seed} {matrix.name(cell)} {number}")
         measured = await measure(contender, leader, cell, rng, seconds)
         after = await contender.wait_settled()
         await contender.pause_all()
@@ -250,23 +247,23 @@ async def load_settled(
 
     what = described(contender.name, cell, number)
     for _ in range(ATTEMPTS):
-        measured, started_s, leader, after = await bench.steadily(what, once)
+        measured, started_s, leader, after = await runner.retry_after_stalls(what, once)
         if after == leader:
             return measured, started_s
-        bench.remark(
+        runner.remark(
             f"{what}: the leadership moved from {leader.name} to {after.name} (term {leader.term} to {after.term}), so "
             "the block was thrown away"
         )
-    raise Unsteady(f"{what}: left out, since the leadership moved in {ATTEMPTS} blocks on end")
+    raise LeaderUnstable(f"{what}: left out, since the leadership moved in {ATTEMPTS} blocks on end")
 
 
 class MatrixRun:
     """``seconds``: length of a block that counts. ``calibrate``: done before each cell, while all stand still."""
 
     def __init__(
-        self, bench: Workbench, stages: Sequence[MatrixStage], seconds: float, calibrate: Callable[[], Awaitable[None]]
+        self, runner: Runner, stages: Sequence[MatrixStage], seconds: float, calibrate: Callable[[], Awaitable[None]]
     ) -> None:
-        self._bench, self._stages, self._seconds, self._calibrate = bench, stages, seconds, calibrate
+        self._runner, self._stages, self._seconds, self._calibrate = runner, stages, seconds, calibrate
         self._value_bytes: dict[str, int] = {}
         """System → size of the values that its keys have now."""
         self._unmeasurable: set[tuple[str, Cell]] = set()
@@ -276,32 +273,32 @@ class MatrixRun:
         for number, stage in enumerate(self._stages):
             later_s = estimate_s(self._stages[number + 1 :], self._seconds)
             self._value_bytes.clear()
-            async with self._bench.part(f"{stage.nodes} nodes, {stage.keys:,} keys"):
+            async with self._runner.part(f"{stage.nodes} nodes, {stage.keys:,} keys"):
                 await self._stage(stage, later_s)
 
     async def _stage(self, stage: MatrixStage, later_s: float) -> None:
-        async with self._bench.all_up(stage.systems, stage.nodes, f"{stage.keys}-keys") as contenders:
+        async with self._runner.all_up(stage.systems, stage.nodes, f"{stage.keys}-keys") as contenders:
             cell: Cell | None = None
             for place, block in enumerate(stage.blocks):
                 if block.cell != cell:
                     cell = block.cell
-                    await self._bench.steadily("a measure of the machine", self._calibrate)
+                    await self._runner.retry_after_stalls("a measure of the machine", self._calibrate)
                 left_s = blocks_s(stage.blocks[place:], self._seconds) + later_s
                 if (block.system, block.cell) not in self._unmeasurable:
-                    self._bench.watch.begin(_described(block), left_s)
+                    self._runner.progress.begin(_described(block), left_s)
                     await self._block(contenders[block.system], block)
 
     async def _block(self, contender: Contender, block: Block) -> None:
         cell, seconds = load_of(block, self._seconds, is_first=contender.name not in self._value_bytes)
         prepare = partial(self._fill, contender, block.cell)
         try:
-            measured, started_s = await load_settled(self._bench, contender, cell, block.round, seconds, prepare)
+            measured, started_s = await load_settled(self._runner, contender, cell, block.round, seconds, prepare)
         except Unmeasurable as refusal:
-            self._bench.remark(f"{_described(block)}: left out: {refusal}")
+            self._runner.remark(f"{_described(block)}: left out: {refusal}")
             self._unmeasurable.add((block.system, block.cell))
             await contender.pause_all()
-        except Unsteady as error:
-            self._bench.remark(str(error))
+        except LeaderUnstable as error:
+            self._runner.remark(str(error))
         else:
             if block.counts:
                 self._keep(block, measured, contender.generator(block.cell), started_s)
@@ -310,20 +307,20 @@ class MatrixRun:
         """The keys that are read must be there, with values of the cell's size; sets leave theirs."""
         if self._value_bytes.get(contender.name) != cell.value_bytes:
             if cell.keys > matrix.KEYS:
-                self._bench.watch.say(f"loading {cell.keys:,} keys into {contender.name}")
-            rng = random.Random(f"{self._bench.seed} fill {cell.value_bytes}")
+                self._runner.progress.say(f"loading {cell.keys:,} keys into {contender.name}")
+            rng = random.Random(f"{self._runner.seed} fill {cell.value_bytes}")
             await contender.fill(cell.keys, traffic.Values(cell.value_bytes, rng))
             self._value_bytes[contender.name] = cell.value_bytes
 
-    def _keep(self, block: Block, measured: Measured, generator: str, started_s: float) -> None:
+    def _keep(self, block: Block, measured: BlockResult, generator: str, started_s: float) -> None:
         taken = sample(block.system, block.cell, block.round, generator, started_s, measured)
-        self._bench.sample(taken)
+        self._runner.sample(taken)
         if taken.generator_cores > BUSY_GENERATOR:
-            self._bench.remark(
+            self._runner.remark(
                 f"{_described(block)}: the generator used {taken.generator_cores:.2f} cores: it may limit the rate"
             )
         if measured.counted.late:
-            self._bench.remark(f"{_described(block)}: {measured.counted.late}")
+            self._runner.remark(f"{_described(block)}: {measured.counted.late}")
 
 
 def _described(block: Block) -> str:

@@ -1,4 +1,4 @@
-"""Sets a second as a cluster grows, and as its keys do: every size of every system is up at once, and loaded in turn.
+"""These groups of ``bench --figures`` vary one thing: the number of nodes, that of keys, or the rate offered.
 
 What is compared are sizes of one system, so they must be as near to each other in time as systems are elsewhere: in
 each round every size has its turn. At the leader, 64 connections, values of 16 bytes.
@@ -19,8 +19,8 @@ from dkv_harness.bench.matrix import BUSY, KEYS, MANY_KEYS
 from dkv_harness.bench.measurements import Cell, Loop
 from dkv_harness.bench.openloop import LATE_MS_MAX
 from dkv_harness.bench.run import load_settled, sample
+from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.statistics import p99_ms
-from dkv_harness.bench.workbench import Workbench, in_turn
 from dkv_harness.errors import Undecided
 
 NODES = (3, 5, 7)
@@ -30,47 +30,47 @@ FILL_S_MAX = 240.0
 """For all keys of one system: four times what the slowest needs for a million (measured, on two cores)."""
 
 
-async def by_nodes(bench: Workbench, systems: Sequence[str], rounds: int) -> None:
+async def by_nodes(runner: Runner, systems: Sequence[str], rounds: int) -> None:
     """Figures ``rate-by-nodes``. Raises HarnessError."""
-    await _measure(bench, systems, rounds, "rate-by-nodes", [(nodes, KEYS) for nodes in NODES])
+    await _measure(runner, systems, rounds, "rate-by-nodes", [(nodes, KEYS) for nodes in NODES])
 
 
-async def by_keys(bench: Workbench, systems: Sequence[str], rounds: int) -> None:
+async def by_keys(runner: Runner, systems: Sequence[str], rounds: int) -> None:
     """Figures ``rate-by-keys``. Raises HarnessError."""
     able = [system for system in systems if system != "pysyncobj"]
     if len(able) < len(systems):
-        bench.remark("pysyncobj has no batches: a million keys would take it half an hour, so it grows by none")
-    await _measure(bench, able, rounds, "rate-by-keys", [(NODES[0], keys) for keys in SIZES])
+        runner.remark("pysyncobj has no batches: a million keys would take it half an hour, so it grows by none")
+    await _measure(runner, able, rounds, "rate-by-keys", [(NODES[0], keys) for keys in SIZES])
 
 
 async def _measure(
-    bench: Workbench, systems: Sequence[str], rounds: int, name: str, shapes: Sequence[tuple[int, int]]
+    runner: Runner, systems: Sequence[str], rounds: int, name: str, shapes: Sequence[tuple[int, int]]
 ) -> None:
     places: list[tuple[Contender, Cell]] = []
     async with AsyncExitStack() as stack:
         for nodes, keys in shapes:
-            contenders = await stack.enter_async_context(bench.all_up(systems, nodes, f"{keys}-keys-grown"))
+            contenders = await stack.enter_async_context(runner.all_up(systems, nodes, f"{keys}-keys-grown"))
             for contender in contenders.values():
                 cell = Cell(operation="set", target="leader", connections=BUSY, nodes=nodes, keys=keys)
-                await _fill(bench, contender, cell)
+                await _fill(runner, contender, cell)
                 places.append((contender, cell))
         for number in range(rounds + 1):
             for contender, cell in in_turn(places, number):
                 seconds = SECONDS if number else WARM_UP_S
-                measured, _ = await load_settled(bench, contender, cell, number, seconds)
+                measured, _ = await load_settled(runner, contender, cell, number, seconds)
                 if number:
                     counted, size = measured.counted, {"nodes": cell.nodes, "keys": cell.keys}
                     rate, note = counted.completed / counted.duration_s, f"p99 {p99_ms(counted.latencies):.2f} ms"
-                    bench.figure(contender.name, name, number, rate, "/s", note=note, **size)
+                    runner.figure(contender.name, name, number, rate, "/s", note=note, **size)
 
 
-async def _fill(bench: Workbench, contender: Contender, cell: Cell) -> None:
+async def _fill(runner: Runner, contender: Contender, cell: Cell) -> None:
     if cell.keys > KEYS:
-        bench.watch.say(f"loading {cell.keys:,} keys into {contender.name}")
+        runner.progress.say(f"loading {cell.keys:,} keys into {contender.name}")
     await contender.resume_all()
     try:
         async with asyncio.timeout(FILL_S_MAX):
-            await contender.fill(cell.keys, traffic.Values(cell.value_bytes, random.Random(bench.seed)))
+            await contender.fill(cell.keys, traffic.Values(cell.value_bytes, random.Random(runner.seed)))
     except TimeoutError:
         raise Undecided(f"{contender.name} did not take {cell.keys:,} keys within {FILL_S_MAX:g} s") from None
     await contender.wait_settled()
@@ -109,34 +109,34 @@ def _round(rate: float) -> int:
     return max(1, int(float(f"{rate:.2g}")))
 
 
-async def offered_rates(bench: Workbench, systems: Sequence[str], rounds: int) -> None:
+async def offered_rates(runner: Runner, systems: Sequence[str], rounds: int) -> None:
     """Samples of open loops. Raises HarnessError."""
     able = [system for system in systems if matrix.is_able(system, OPEN)]
-    async with bench.all_up(able, OFFERED_NODES, "offered") as contenders:
+    async with runner.all_up(able, OFFERED_NODES, "offered") as contenders:
         closed: dict[str, float] = {}
         for system, contender in contenders.items():
             await contender.resume_all()
-            await contender.fill(CLOSED.keys, traffic.Values(CLOSED.value_bytes, random.Random(bench.seed)))
+            await contender.fill(CLOSED.keys, traffic.Values(CLOSED.value_bytes, random.Random(runner.seed)))
             await contender.pause_all()
-            measured, _ = await load_settled(bench, contender, CLOSED, 0, CLOSED_S)
+            measured, _ = await load_settled(runner, contender, CLOSED, 0, CLOSED_S)
             closed[system] = measured.counted.completed / measured.counted.duration_s
         offered = rates(closed)
         late: list[bool] = []
         for rate in sorted({rate for those in offered.values() for rate in those}):
             cell = msgspec.structs.replace(OPEN, offered_per_s=rate)
-            before = max((number for _, known, number in bench.files.taken if known == cell), default=0)
+            before = max((number for _, known, number in runner.files.taken if known == cell), default=0)
             takers = [contenders[system] for system in able if rate in offered[system]]
             for number in range(before + 1, before + rounds + 1):
-                late += [await _offer(bench, contender, cell, number) for contender in in_turn(takers, number)]
+                late += [await _offer(runner, contender, cell, number) for contender in in_turn(takers, number)]
     if any(late):
-        bench.remark(
+        runner.remark(
             f"the open loop's generator was late in {sum(late)} of {len(late)} blocks: 1 of 100 operations was sent "
             f"more than {LATE_MS_MAX:g} ms after it could have been, so the latencies are a little its own there"
         )
 
 
-async def _offer(bench: Workbench, contender: Contender, cell: Cell, number: int) -> bool:
+async def _offer(runner: Runner, contender: Contender, cell: Cell, number: int) -> bool:
     """Whether the generator was late."""
-    measured, started_s = await load_settled(bench, contender, cell, number, OFFERED_S)
-    bench.sample(sample(contender.name, cell, number, contender.generator(cell), started_s, measured))
+    measured, started_s = await load_settled(runner, contender, cell, number, OFFERED_S)
+    runner.sample(sample(contender.name, cell, number, contender.generator(cell), started_s, measured))
     return bool(measured.counted.late)

@@ -18,10 +18,10 @@ from dkv.client import Client
 from dkv.slots import SLOTS
 from dkv_harness.bench import routed_load
 from dkv_harness.bench.routed_load import Work
-from dkv_harness.bench.systems.sharded_nodes import Block, ShardedNodes, moved_slots, moves, unevenness
+from dkv_harness.bench.runner import Runner, in_turn
+from dkv_harness.bench.systems.sharded_nodes import RoutedBlock, ShardedNodes, moved_slots, moves, unevenness
 from dkv_harness.bench.traffic import Values
 from dkv_harness.bench.wording import AUTO_GROUPS, BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5
-from dkv_harness.bench.workbench import Workbench, in_turn
 from dkv_harness.errors import HarnessError
 from dkv_harness.report.statistics import percentile
 
@@ -45,17 +45,17 @@ def percentile_ms(latencies_s: Iterable[float], percent: int) -> float:
     return 1e3 * percentile(sorted(latencies_s), percent / 100)
 
 
-class Trials:
+class ShardingBenchmark:
     """``block_s`` is the length of one measurement. All parts raise HarnessError."""
 
-    def __init__(self, bench: Workbench, systems: Sequence[str], rounds: int, block_s: float) -> None:
-        self._bench, self._systems, self._block_s = bench, systems, block_s
+    def __init__(self, runner: Runner, systems: Sequence[str], rounds: int, block_s: float) -> None:
+        self._runner, self._systems, self._block_s = runner, systems, block_s
         self._rounds = range(1, rounds + 1)
-        self._sets = routed_load.sets(random.Random(bench.seed))
+        self._sets = routed_load.sets(random.Random(runner.seed))
 
     async def costs(self) -> None:
         """Sets and batches, at each cluster in turn while the others stand still."""
-        batches = routed_load.batches(random.Random(self._bench.seed))
+        batches = routed_load.batches(random.Random(self._runner.seed))
         async with AsyncExitStack() as stack:
             clusters = []
             for system in self._systems:
@@ -68,7 +68,7 @@ class Trials:
                     if nodes.name != BEFORE:
                         await self._costs_of_sets(nodes, number, MANY_CLIENTS, self._block_s / 2)
                         block = await self._block(nodes, batches, 1, self._block_s / 4)
-                        self._note(nodes, "batch", percentile_ms(block.tally.latencies_s, 50), "ms", number)
+                        self._note(nodes, "batch", percentile_ms(block.counts.latencies_s, 50), "ms", number)
                     await nodes.pause_all()
 
     async def _costs_of_sets(self, nodes: ShardedNodes, number: int, clients: int, duration_s: float) -> None:
@@ -76,7 +76,7 @@ class Trials:
         note = partial(self._note, nodes, number=number)
         note(f"rate-{clients}", block.count / block.duration_s, "sets/s")
         note(f"cpu-{clients}", 1e6 * sum(block.cpu_s.values()) / block.count, "µs")
-        note(f"p99-{clients}", percentile_ms(block.tally.latencies_s, 99), "ms")
+        note(f"p99-{clients}", percentile_ms(block.counts.latencies_s, 99), "ms")
         note(f"generator-{clients}", block.generator_cpu_s / block.duration_s, "cores")
         if clients == CLIENTS and number == 1:
             self._note_shares(nodes, "uniform", block)
@@ -107,9 +107,9 @@ class Trials:
                 usual = await self._block(nodes, self._sets, CLIENTS, self._block_s / 2)
                 moving = await self._moving(nodes, self._sets, CLIENTS, pauses_s)
                 note = partial(self._note, nodes, number=number)
-                note("usual-p99", percentile_ms(usual.tally.latencies_s, 99), "ms")
-                note("moving-p99", percentile_ms(moving.tally.latencies_s, 99), "ms")
-                note("moving-errors", moving.tally.failures.total())
+                note("usual-p99", percentile_ms(usual.counts.latencies_s, 99), "ms")
+                note("moving-p99", percentile_ms(moving.counts.latencies_s, 99), "ms")
+                note("moving-errors", moving.counts.failures.total())
                 note("moving-time", moving.duration_s, "s")
             if pauses_s:
                 self._note(nodes, "pause", percentile_ms(pauses_s, 99), "ms")
@@ -121,17 +121,17 @@ class Trials:
             if pauses_s:
                 self._note(nodes, "pause-few", percentile_ms(pauses_s, 99), "ms")
 
-    async def _moving(self, nodes: ShardedNodes, work: Work, clients: int, pauses_s: list[float]) -> Block:
+    async def _moving(self, nodes: ShardedNodes, work: Work, clients: int, pauses_s: list[float]) -> RoutedBlock:
         """Load while the slots move once. Each slot's slowest set is added to ``pauses_s``."""
         async with nodes.loaded(work, clients) as load:
             block = await nodes.measure(load, _move_on(nodes))
         self._tell_failures(nodes, f"while slots moved under {clients} clients", block)
-        pauses_s += filter(None, (block.tally.longest_s[slot] for slot in MOVED))
+        pauses_s += filter(None, (block.counts.longest_s[slot] for slot in MOVED))
         return block
 
     async def hot(self) -> None:
         """Skewed keys, before and after the cluster has had time to balance them."""
-        work = routed_load.sets(random.Random(self._bench.seed), ZIPF)
+        work = routed_load.sets(random.Random(self._runner.seed), ZIPF)
         async with self._up(SIX_OF_3, "hot") as nodes:
             await nodes.balance(is_on=False)
             before = await nodes.wait_placed()
@@ -161,39 +161,39 @@ class Trials:
                         ("growth-cpu", 1e6 * sum(block.cpu_s.values()) / block.count, "µs"),
                         ("projected-rate", block.count / max(block.cpu_s.values()), "sets/s"),
                     ):
-                        self._bench.figure(system, name, 1, value, unit, nodes=size)
+                        self._runner.figure(system, name, 1, value, unit, nodes=size)
 
     @asynccontextmanager
     async def _up(self, system: str, what: str, size: int = NODES) -> AsyncIterator[ShardedNodes]:
-        self._bench.watch.say(f"starting {size} nodes: {system}")
-        async with self._bench.up(system, size, what) as nodes:
+        self._runner.progress.say(f"starting {size} nodes: {system}")
+        async with self._runner.up(system, size, what) as nodes:
             assert isinstance(nodes, ShardedNodes), f"the workbench made {type(nodes).__name__}"
-            await nodes.fill(routed_load.KEYS, Values(len(routed_load.VALUE), random.Random(self._bench.seed)))
+            await nodes.fill(routed_load.KEYS, Values(len(routed_load.VALUE), random.Random(self._runner.seed)))
             if system in SHAPES:
                 await nodes.shard(*SHAPES[system])
             yield nodes
 
-    async def _block(self, nodes: ShardedNodes, work: Work, clients: int, duration_s: float) -> Block:
-        async def measure() -> Block:
+    async def _block(self, nodes: ShardedNodes, work: Work, clients: int, duration_s: float) -> RoutedBlock:
+        async def measure() -> RoutedBlock:
             async with nodes.loaded(work, clients) as load:
                 return await nodes.measure(load, asyncio.sleep(duration_s))
 
-        block = await self._bench.steadily(nodes.name, measure)
+        block = await self._runner.retry_after_stalls(nodes.name, measure)
         self._tell_failures(nodes, "under steady load", block)
         return block
 
-    def _tell_failures(self, nodes: ShardedNodes, when: str, block: Block) -> None:
-        for code, count in block.tally.failures.items():
-            self._bench.remark(
+    def _tell_failures(self, nodes: ShardedNodes, when: str, block: RoutedBlock) -> None:
+        for code, count in block.counts.failures.items():
+            self._runner.remark(
                 f"{nodes.name}, {len(nodes.system.nodes)} nodes, {when}: {count} × {code}, {block.count} succeeded"
             )
 
-    def _note_shares(self, nodes: ShardedNodes, load: str, block: Block) -> None:
+    def _note_shares(self, nodes: ShardedNodes, load: str, block: RoutedBlock) -> None:
         for name in nodes.system.nodes:
-            self._note(nodes, f"{load}-{name}", 100 * block.tally.answered_by[nodes.address(name)] / block.count, "%")
+            self._note(nodes, f"{load}-{name}", 100 * block.counts.answered_by[nodes.address(name)] / block.count, "%")
 
     def _note(self, nodes: ShardedNodes, name: str, value: float, unit: str = "", number: int = 1) -> None:
-        self._bench.figure(nodes.name, name, number, value, unit, nodes=NODES)
+        self._runner.figure(nodes.name, name, number, value, unit, nodes=NODES)
 
 
 async def _move_on(nodes: ShardedNodes) -> None:
@@ -207,16 +207,16 @@ async def _move_on(nodes: ShardedNodes) -> None:
         raise HarnessError(f"{len(MOVED)} slots were to move, but the table shows {len(moved)} that have")
 
 
-PARTS: Mapping[str, tuple[Callable[[Trials], Awaitable[None]], float, str]] = {
-    "costs": (Trials.costs, 3, "sets and batches in one group and in six"),
-    "placement": (Trials.placement, 0.6, "idle cost, evenness, a node joins"),
-    "moves": (Trials.moves, 0.5, "64 slots move under load"),
-    "hot": (Trials.hot, 0.75, "skewed keys before and after balancing"),
-    "growth": (Trials.growth, 1, "sets with 3, 5 and 12 nodes"),
+PARTS: Mapping[str, tuple[Callable[[ShardingBenchmark], Awaitable[None]], float, str]] = {
+    "costs": (ShardingBenchmark.costs, 3, "sets and batches in one group and in six"),
+    "placement": (ShardingBenchmark.placement, 0.6, "idle cost, evenness, a node joins"),
+    "moves": (ShardingBenchmark.moves, 0.5, "64 slots move under load"),
+    "hot": (ShardingBenchmark.hot, 0.75, "skewed keys before and after balancing"),
+    "growth": (ShardingBenchmark.growth, 1, "sets with 3, 5 and 12 nodes"),
 }
 """Each part, about the minutes that it takes by default, and what it measures."""
 
 
-async def measure(part: str, block_s: float, bench: Workbench, systems: Sequence[str], rounds: int) -> None:
+async def measure(part: str, block_s: float, runner: Runner, systems: Sequence[str], rounds: int) -> None:
     """Measure one of PARTS. Raises HarnessError."""
-    await PARTS[part][0](Trials(bench, systems, rounds, block_s))
+    await PARTS[part][0](ShardingBenchmark(runner, systems, rounds, block_s))

@@ -1,4 +1,4 @@
-"""Distributions of a run: medians with their spread, ratios pair by pair. Pure.
+"""These functions turn samples into medians, ratios and intervals, for summaries and comparisons. Pure.
 
 Samples of one cell and one round were taken in turn, so whatever else the machine did hit them alike: the ratio is
 taken within a round, and then the median of the ratios. A median of few rounds never goes without their number.
@@ -9,15 +9,12 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from random import Random
 from statistics import median
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from dkv_harness.bench.measurements import Cell, Figure, Sample
 from dkv_harness.report.statistics import percentile
-
-if TYPE_CHECKING:
-    from random import Random
-
 
 ROUNDS_WANTED = 5
 """From here on a median is given without a word on how many it stands on (the suite takes at least as many)."""

@@ -1,7 +1,7 @@
 """A summary is a run's ``summary.md``, ``summary.json`` and plots. ``bench`` writes it at the end of every matrix.
 
-It is made of the samples, figures and manifest alone, and the same run gives the same bytes:
-what is drawn at random is drawn from the manifest's seed.
+It is made of the samples, figures and manifest alone, and the same run gives the same bytes: what is drawn at random is
+drawn from the manifest's seed.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from typing import Any
 import msgspec
 
 from dkv_harness.bench import caveats, plots, recording, statistics, targets, wording
-from dkv_harness.bench.gallery import gallery
+from dkv_harness.bench.charts import charts_of
 from dkv_harness.bench.measurements import Cell, Loop, Sample
 from dkv_harness.bench.plots import Chart
-from dkv_harness.bench.recording import Recording, keep
+from dkv_harness.bench.recording import Recording, write_atomically
 from dkv_harness.bench.statistics import FigureKey, Spread, of_median, of_ratio_of_medians, spread
-from dkv_harness.bench.targets import Reading, TargetOutcome, measured, readings
+from dkv_harness.bench.targets import TargetOutcome, TargetResult, judge, measured
 from dkv_harness.bench.wording import OURS
 from dkv_harness.errors import how_to_install
 
@@ -38,23 +38,23 @@ def markdown_table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "".join("| " + " | ".join(cell.replace("|", "\\|") for cell in line) + " |\n" for line in lines)
 
 
-def targets_table(readings: Sequence[Reading]) -> str:
+def targets_table(results: Sequence[TargetResult]) -> str:
     """What was asked for, and what was found; of what there is nothing to tell, only the names."""
-    told = [each for each in readings if each.outcome is not TargetOutcome.NOT_MEASURED or each.detail or each.remark]
-    rest = [f"{each.target.what} ({each.target.wanted})" for each in readings if each not in told]
-    in_parts = any(part > 1 for reading in readings for part in reading.parts)
+    told = [each for each in results if each.outcome is not TargetOutcome.NOT_MEASURED or each.detail or each.remark]
+    rest = [f"{each.target.what} ({each.target.wanted})" for each in results if each not in told]
+    in_parts = any(part > 1 for result in results for part in result.parts)
     part = (" part",) if in_parts else ()
     head = ("what", "target", " measured [interval]", "verdict", "from", " rounds", *part, "remark")
-    table = markdown_table(head, (_target(reading, in_parts) for reading in told)) if told else ""
+    table = markdown_table(head, (_target(result, in_parts) for result in told)) if told else ""
     return "\n".join(filter(None, (table, f"Not measured in this run: {'; '.join(rest)}.\n" if rest else "")))
 
 
-def _target(reading: Reading, in_parts: bool) -> tuple[str, ...]:
-    rounds = "" if reading.values is None else str(reading.values.count)
-    target = reading.target
-    part = (", ".join(map(str, reading.parts)),) if in_parts else ()
-    mark = MARKS[reading.outcome]
-    return (target.what, target.wanted, measured(reading), mark, reading.detail, rounds, *part, reading.remark)
+def _target(result: TargetResult, in_parts: bool) -> tuple[str, ...]:
+    rounds = "" if result.values is None else str(result.values.count)
+    target = result.target
+    part = (", ".join(map(str, result.parts)),) if in_parts else ()
+    mark = MARKS[result.outcome]
+    return (target.what, target.wanted, measured(result), mark, result.detail, rounds, *part, result.remark)
 
 
 def operations(recording: Recording, rng: Random) -> Iterator[tuple[str, str]]:
@@ -103,7 +103,7 @@ def _rows(cell: Cell, systems: Mapping[str, Sequence[Sample]], rng: Random) -> I
         generator = spread(sample.generator_cores for sample in samples)
         yield (
             load(cell),
-            wording.look(system).label,
+            wording.style(system).label,
             str(len(samples)),
             *map(wording.spread, columns),
             "" if system == OURS else _ratio(cell, systems, system, rng),
@@ -122,7 +122,7 @@ def _ratio(cell: Cell, systems: Mapping[str, Sequence[Sample]], peer: str, rng: 
 
 
 def figures_table(recording: Recording, rng: Random) -> str:
-    """What happens once, with its distribution; "" without figures."""
+    """The single figures with their distributions; "" without figures."""
     in_parts = len(recording.parts) > 1
     head = (
         *("what", "system", " measurements", " median", " p90", " least–greatest", f" {OURS} / system"),
@@ -140,8 +140,8 @@ def figures_table(recording: Recording, rng: Random) -> str:
                 beside = wording.ratio(ratio, of_ratio_of_medians(ours, theirs, rng))
             rows.append(
                 (
-                    thing(key),
-                    wording.look(system).label,
+                    figure_label(key),
+                    wording.style(system).label,
                     str(found.count),
                     f"{wording.number(found.median)} {key.unit}".strip(),
                     wording.number(found.percentile(0.9)),
@@ -153,7 +153,7 @@ def figures_table(recording: Recording, rng: Random) -> str:
     return markdown_table(head, rows) if rows else ""
 
 
-def thing(key: FigureKey) -> str:
+def figure_label(key: FigureKey) -> str:
     """``restart: exec → ready, 3 nodes, 1,000,000 keys``."""
     keys = f", {key.keys:,} keys" if key.keys else ""
     return f"{wording.figure_name(key.name).label}, {wording.count(key.nodes, 'node')}{keys}"
@@ -167,12 +167,12 @@ QUESTION = "How fast is dkv beside its peers, on this machine, in one run?"
 def write(run_directory: Path) -> None:
     """Write MARKDOWN, JSON and PLOTS/*.svg into the run's directory. Raises Refused if it is no benchmark's."""
     run = recording.read(run_directory)
-    drawn = gallery(run, Random(run.seed))
-    read = readings(run, Random(run.seed))
+    drawn = charts_of(run, Random(run.seed))
+    read = judge(run, Random(run.seed))
     why_not = _draw(run_directory / PLOTS, drawn)
-    keep(run_directory / MARKDOWN, markdown(run, read, drawn, why_not).encode())
+    write_atomically(run_directory / MARKDOWN, markdown(run, read, drawn, why_not).encode())
     document = msgspec.json.format(msgspec.json.encode(as_data(run, read)), indent=1)
-    keep(run_directory / JSON, document + b"\n")
+    write_atomically(run_directory / JSON, document + b"\n")
 
 
 def _draw(directory: Path, drawn: Sequence[Chart]) -> str:
@@ -189,13 +189,13 @@ def _draw(directory: Path, drawn: Sequence[Chart]) -> str:
     return ""
 
 
-def markdown(run: Recording, read: Sequence[Reading], drawn: Sequence[Chart], why_no_plots: str = "") -> str:
+def markdown(run: Recording, read: Sequence[TargetResult], drawn: Sequence[Chart], why_no_plots: str = "") -> str:
     """Question, answer, caveats, plots, tables, set-up: in the order in which a reader asks."""
     sections = [
         f"# {run.manifest.get('title') or f'Side by side: {_systems(run)}'}\n",
         f"> {abstract(run, read)}\n",
         f"**Question.** {run.manifest.get('question') or QUESTION}\n",
-        "## What was asked for, and what was measured\n",
+        "## Targets\n",
         "A ratio is one of medians, in brackets its bootstrap interval: 95 %, or what the rounds can give.\n",
         targets_table(read),
         "## Caveats\n",
@@ -229,7 +229,7 @@ def _tables(run: Recording) -> Iterator[str]:
         yield f"### {heading}\n"
         yield table
     if figures := figures_table(run, rng):
-        yield "## What happens once\n"
+        yield "## Single figures\n"
         yield figures
 
 
@@ -238,9 +238,9 @@ def _usual() -> str:
     return f"values of {wording.size(cell.value_bytes)}, {cell.nodes} nodes, {cell.keys:,} keys"
 
 
-def abstract(run: Recording, read: Sequence[Reading]) -> str:
+def abstract(run: Recording, read: Sequence[TargetResult]) -> str:
     """The run in a sentence or two; the index of all results shows it."""
-    count = Counter(reading.outcome for reading in read)
+    count = Counter(result.outcome for result in read)
     told = [f"of {len(read)} targets {count[TargetOutcome.MET]} met"]
     told += [f"{count[TargetOutcome.MISSED]} missed"] if count[TargetOutcome.MISSED] else []
     told += [f"{count[TargetOutcome.NOT_MEASURED]} not measured"] if count[TargetOutcome.NOT_MEASURED] else []
@@ -270,7 +270,7 @@ def _beside_builds(run: Recording) -> str:
 def _shown(systems: Mapping[str, Sequence[Sample]]) -> str:
     """The cell that stands for all, "" if it was not measured."""
     told = [
-        f"{wording.look(system).label} {wording.spread(spread(map(statistics.rate, systems[system])), '/s')}"
+        f"{wording.style(system).label} {wording.spread(spread(map(statistics.rate, systems[system])), '/s')}"
         for system in sorted(systems, key=wording.order)
     ]
     return f"{wording.place(targets.SET_64).capitalize()}: {', '.join(told)}" if told else ""
@@ -278,7 +278,7 @@ def _shown(systems: Mapping[str, Sequence[Sample]]) -> str:
 
 def _systems(run: Recording) -> str:
     found = {sample.system for sample in run.samples} | {figure.system for figure in run.figures}
-    return ", ".join(wording.look(system).label for system in sorted(found, key=wording.order)) or "nothing"
+    return ", ".join(wording.style(system).label for system in sorted(found, key=wording.order)) or "nothing"
 
 
 def _rounds(run: Recording) -> str:
@@ -342,23 +342,23 @@ def _flat(value: Any) -> str:
     return ", ".join(map(_flat, value)) if isinstance(value, list) else str(value)
 
 
-def as_data(run: Recording, read: Sequence[Reading]) -> dict[str, Any]:
+def as_data(run: Recording, read: Sequence[TargetResult]) -> dict[str, Any]:
     """What the page says, for programs; infinite is null."""
     return {
         "schema_version": 1,
         "abstract": abstract(run, read),
         "targets": [
             {
-                "what": reading.target.what,
-                "target": reading.target.wanted,
-                "outcome": reading.outcome,
-                "value": reading.value,
-                "interval": reading.interval,
-                "rounds": _numbers(reading.values),
-                "parts": reading.parts,
-                "remark": reading.remark,
+                "what": result.target.what,
+                "target": result.target.wanted,
+                "outcome": result.outcome,
+                "value": result.value,
+                "interval": result.interval,
+                "rounds": _numbers(result.values),
+                "parts": result.parts,
+                "remark": result.remark,
             }
-            for reading in read
+            for result in read
         ],
         "cells": [
             {

@@ -1,6 +1,6 @@
 """A target is a limit that a measured figure should meet. This is the table of them, and how a run is judged. Pure.
 
-``summary`` shows the results, and ``gallery`` draws the limits. A ratio is one of medians, and its interval is
+``summary`` shows the results, and ``charts`` draws the limits. A ratio is one of medians, and its interval is
 bootstrapped from whole rounds where both sides took turns. A target is met or missed by its median. Where the interval
 holds the limit too, or the rounds are few, the result says so.
 """
@@ -33,14 +33,14 @@ from dkv_harness.bench.wording import (
     SIX_OF_5,
     extent,
     figure_name,
-    look,
     number,
     ratio,
+    style,
 )
 
 
-class Of(StrEnum):
-    """Which quantity of a sample."""
+class Metric(StrEnum):
+    """The quantity of a sample that a target judges."""
 
     RATE = "rate"
     P50 = "p50"
@@ -48,22 +48,22 @@ class Of(StrEnum):
     CPU = "cpu"
 
 
-QUANTITIES: Mapping[Of, Callable[[Sample], float]] = {
-    Of.RATE: statistics.rate,
-    Of.P50: statistics.p50,
-    Of.P99: statistics.p99,
-    Of.CPU: statistics.cpu_us,
+QUANTITIES: Mapping[Metric, Callable[[Sample], float]] = {
+    Metric.RATE: statistics.rate,
+    Metric.P50: statistics.p50,
+    Metric.P99: statistics.p99,
+    Metric.CPU: statistics.cpu_us,
 }
-UNITS: Mapping[Of, str] = {Of.RATE: "/s", Of.P50: "ms", Of.P99: "ms", Of.CPU: "µs"}
+UNITS: Mapping[Metric, str] = {Metric.RATE: "/s", Metric.P50: "ms", Metric.P99: "ms", Metric.CPU: "µs"}
 
 
 @dataclass(frozen=True, slots=True)
-class Beside:
+class CellRatio:
     """The ratio of dkv to a peer, in the first of ``cells`` that has both."""
 
     cells: tuple[Cell, ...]
     peer: str
-    of: Of = Of.RATE
+    metric: Metric = Metric.RATE
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +77,7 @@ class Series:
 
 
 @dataclass(frozen=True, slots=True)
-class Once:
+class FigureValue:
     """The median of a series, or its ratio to that of another one."""
 
     series: Series
@@ -90,7 +90,7 @@ class Target:
     """``limit`` is the least value that meets the target, or the greatest if not ``at_least``."""
 
     what: str
-    measure: Beside | Once
+    measure: CellRatio | FigureValue
     limit: float
     at_least: bool = True
 
@@ -98,19 +98,19 @@ class Target:
     def wanted(self) -> str:
         """``≥ 2.5 × etcd``, ``≤ 400 B``."""
         sign, measure = "≥" if self.at_least else "≤", self.measure
-        if isinstance(measure, Beside):
-            base = look(measure.peer).label
+        if isinstance(measure, CellRatio):
+            base = style(measure.peer).label
         elif measure.over is None:
             return f"{sign} {self.limit:,g} {measure.unit}".strip()
         elif measure.over.system != measure.series.system:
-            base = look(measure.over.system).label
+            base = style(measure.over.system).label
         else:
             base = f"that with {measure.over.keys:,}" if measure.over.keys else figure_name(measure.over.name).label
         return f"{sign} {float(self.limit)} × {base}"
 
     @property
     def is_of_sharding(self) -> bool:
-        return isinstance(self.measure, Once) and self.measure.series.system in SHARDING
+        return isinstance(self.measure, FigureValue) and self.measure.series.system in SHARDING
 
     def meets(self, value: float) -> bool:
         return value >= self.limit if self.at_least else value <= self.limit
@@ -118,7 +118,9 @@ class Target:
 
 def _sharded(name: str, system: str, limit: float, unit: str = "", over: Series | None = None) -> Target:
     figure = figure_name(name)
-    return Target(f"{figure.label}: {system}", Once(Series(name, system), unit, over), limit, figure.more_is_better)
+    return Target(
+        f"{figure.label}: {system}", FigureValue(Series(name, system), unit, over), limit, figure.more_is_better
+    )
 
 
 def _cells(operation: str, connections: Sequence[int], target: str = "leader", level: str = "") -> tuple[Cell, ...]:
@@ -135,25 +137,35 @@ BATCH = _cells("batch-100", (64, 16, 256))
 MILLION = 1_000_000
 
 TARGETS: tuple[Target, ...] = (
-    Target("set at the leader, 64 connections", Beside((SET_64,), "etcd"), 5.0),
-    Target("set at the leader, 256 connections", Beside((SET_256,), "etcd"), 2.5),
-    Target("set at the leader, 64 connections", Beside((SET_64,), "zookeeper"), 2.3),
-    Target("set at the leader, 256 connections", Beside((SET_256,), "zookeeper"), 1.8),
-    Target("set at the leader, 64 connections: processor time", Beside((SET_64,), "etcd", Of.CPU), 0.2, at_least=False),
-    Target("set at the leader, 64 connections: p99", Beside((SET_64,), "etcd", Of.P99), 1.0, at_least=False),
-    Target("set at the leader, 256 connections: p99", Beside((SET_256,), "etcd", Of.P99), 1.0, at_least=False),
-    Target("set at the leader, 1 connection: p50", Beside((SET_1,), "etcd", Of.P50), 0.85, at_least=False),
-    Target("linearizable get at the leader, 64 connections", Beside(GET_64, "etcd"), 2.5),
-    Target("linearizable get at the leader, 64 connections", Beside(GET_64, "zookeeper"), 1.2),
-    Target("linearizable get at the leader, 1 connection", Beside(GET_1, "zookeeper"), 0.7),
-    Target("linearizable get at the leader, 64 connections: p99", Beside(GET_64, "etcd", Of.P99), 1.0, at_least=False),
-    Target("linearizable get at a follower, 64 connections", Beside(GET_FOLLOWER_64, "etcd"), 2.0),
-    Target("get `level=none`, 64 connections", Beside(STALE_64, "zookeeper"), 1.05),
-    Target("batches of 100 sets", Beside(BATCH, "zookeeper"), 1.4),
-    Target("page of 100 keys, 64 connections", Beside(SCAN, "etcd"), 2.5),
-    Target("transaction of a comparison and two sets, 64 connections", Beside(TXN, "etcd"), 2.5),
+    Target("set at the leader, 64 connections", CellRatio((SET_64,), "etcd"), 5.0),
+    Target("set at the leader, 256 connections", CellRatio((SET_256,), "etcd"), 2.5),
+    Target("set at the leader, 64 connections", CellRatio((SET_64,), "zookeeper"), 2.3),
+    Target("set at the leader, 256 connections", CellRatio((SET_256,), "zookeeper"), 1.8),
+    Target(
+        "set at the leader, 64 connections: processor time",
+        CellRatio((SET_64,), "etcd", Metric.CPU),
+        0.2,
+        at_least=False,
+    ),
+    Target("set at the leader, 64 connections: p99", CellRatio((SET_64,), "etcd", Metric.P99), 1.0, at_least=False),
+    Target("set at the leader, 256 connections: p99", CellRatio((SET_256,), "etcd", Metric.P99), 1.0, at_least=False),
+    Target("set at the leader, 1 connection: p50", CellRatio((SET_1,), "etcd", Metric.P50), 0.85, at_least=False),
+    Target("linearizable get at the leader, 64 connections", CellRatio(GET_64, "etcd"), 2.5),
+    Target("linearizable get at the leader, 64 connections", CellRatio(GET_64, "zookeeper"), 1.2),
+    Target("linearizable get at the leader, 1 connection", CellRatio(GET_1, "zookeeper"), 0.7),
+    Target(
+        "linearizable get at the leader, 64 connections: p99",
+        CellRatio(GET_64, "etcd", Metric.P99),
+        1.0,
+        at_least=False,
+    ),
+    Target("linearizable get at a follower, 64 connections", CellRatio(GET_FOLLOWER_64, "etcd"), 2.0),
+    Target("get `level=none`, 64 connections", CellRatio(STALE_64, "zookeeper"), 1.05),
+    Target("batches of 100 sets", CellRatio(BATCH, "zookeeper"), 1.4),
+    Target("page of 100 keys, 64 connections", CellRatio(SCAN, "etcd"), 2.5),
+    Target("transaction of a comparison and two sets, 64 connections", CellRatio(TXN, "etcd"), 2.5),
     *(
-        Target(what, Once(series, unit, replace(series, system=peer) if peer else None), limit, at_least=False)
+        Target(what, FigureValue(series, unit, replace(series, system=peer) if peer else None), limit, at_least=False)
         for what, series, unit, peer, limit in (
             ("set → its event at the last of 100 watchers", Series("watch-delay"), "ms", "etcd", 0.4),
             ("Raft and log path over 60 s: p99", Series("log-path-p99"), "ms", "", 15),
@@ -168,7 +180,7 @@ TARGETS: tuple[Target, ...] = (
     ),
     Target(
         "set at the leader, 64 connections, 1e6 keys",
-        Once(Series("rate-by-keys", keys=MILLION), "/s", Series("rate-by-keys", keys=1_000)),
+        FigureValue(Series("rate-by-keys", keys=MILLION), "/s", Series("rate-by-keys", keys=1_000)),
         0.9,
     ),
     _sharded("rate-64", ONE_GROUP, 0.97, "/s", Series("rate-64", BEFORE)),
@@ -194,7 +206,7 @@ class TargetOutcome(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class TargetResult:
     """A target and what was measured of it."""
 
     target: Target
@@ -221,47 +233,47 @@ class Reading:
         return "; ".join(said)
 
 
-def readings(recording: Recording, rng: Random, targets: Sequence[Target] = TARGETS) -> tuple[Reading, ...]:
+def judge(recording: Recording, rng: Random, targets: Sequence[Target] = TARGETS) -> tuple[TargetResult, ...]:
     """Judge the targets in their order. Those of sharding apply to ``--matrix shards``, and the others to the rest."""
     kinds = {part.get("matrix") == "shards" for part in recording.parts}
     return tuple(
         _of_cells(target, target.measure, recording.samples, rng)
-        if isinstance(target.measure, Beside)
+        if isinstance(target.measure, CellRatio)
         else _of_figures(target, target.measure, recording.figures, rng)
         for target in targets
         if target.is_of_sharding in kinds
     )
 
 
-def _of_cells(target: Target, measure: Beside, samples: Sequence[Sample], rng: Random) -> Reading:
-    cells, of, peer = statistics.by_cell(samples), measure.of, measure.peer
+def _of_cells(target: Target, measure: CellRatio, samples: Sequence[Sample], rng: Random) -> TargetResult:
+    cells, metric, peer = statistics.by_cell(samples), measure.metric, measure.peer
     ours = [cells[cell] for cell in measure.cells if OURS in cells.get(cell, {})]
     if both := next((systems for systems in ours if peer in systems), None):
-        pairs = statistics.pairs(both[OURS], both[peer], QUANTITIES[of])
-        return _paired(target, pairs, UNITS[of], _parts([*both[OURS], *both[peer]]), rng)
+        pairs = statistics.pairs(both[OURS], both[peer], QUANTITIES[metric])
+        return _paired(target, pairs, UNITS[metric], _parts([*both[OURS], *both[peer]]), rng)
     if not ours:
-        return Reading(target, TargetOutcome.NOT_MEASURED)
-    median = statistics.spread(map(QUANTITIES[of], ours[0][OURS])).median
-    detail = f"{number(median)} {UNITS[of]}, and no {look(peer).label} beside it"
-    return Reading(target, TargetOutcome.NOT_MEASURED, detail=detail)
+        return TargetResult(target, TargetOutcome.NOT_MEASURED)
+    median = statistics.spread(map(QUANTITIES[metric], ours[0][OURS])).median
+    detail = f"{number(median)} {UNITS[metric]}, and no {style(peer).label} beside it"
+    return TargetResult(target, TargetOutcome.NOT_MEASURED, detail=detail)
 
 
-def _of_figures(target: Target, measure: Once, figures: Sequence[Figure], rng: Random) -> Reading:
+def _of_figures(target: Target, measure: FigureValue, figures: Sequence[Figure], rng: Random) -> TargetResult:
     ours, theirs = _select(measure.series, figures), _select(measure.over, figures) if measure.over else []
     if not ours or (measure.over and not theirs):
-        return Reading(target, TargetOutcome.NOT_MEASURED)
+        return TargetResult(target, TargetOutcome.NOT_MEASURED)
     parts, values, others = _parts(ours + theirs), [one.value for one in ours], {one.round: one.value for one in theirs}
     if pairs := [(one.value, others[one.round]) for one in ours if one.round in others]:
         return _paired(target, pairs, measure.unit, parts, rng)
     found = statistics.spread(values)
     if not theirs:
         value = found.median if target.limit else found.high  # What must never happen is judged by the worst round.
-        return Reading(target, _outcome(target, value), value, found, of_median(values, rng), extent(found), parts)
+        return TargetResult(target, _outcome(target, value), value, found, of_median(values, rng), extent(found), parts)
     other = statistics.spread(others.values())  # The two sides have no round in common.
     value, interval = statistics.ratio(found.median, other.median), of_ratio_of_medians(values, other.values, rng)
     detail = f"{number(found.median)} {measure.unit} beside {number(other.median)} {measure.unit}"
     fewer = min(found, other, key=lambda side: side.count)
-    return Reading(target, _outcome(target, value), value, fewer, interval, detail, parts)
+    return TargetResult(target, _outcome(target, value), value, fewer, interval, detail, parts)
 
 
 def _select(series: Series, figures: Sequence[Figure]) -> list[Figure]:
@@ -280,18 +292,20 @@ def _outcome(target: Target, value: float) -> TargetOutcome:
     return TargetOutcome.MET if target.meets(value) else TargetOutcome.MISSED
 
 
-def _paired(target: Target, pairs: Sequence[Pair], unit: str, parts: tuple[int, ...], rng: Random) -> Reading:
+def _paired(target: Target, pairs: Sequence[Pair], unit: str, parts: tuple[int, ...], rng: Random) -> TargetResult:
     pair_by_pair = statistics.ratios(pairs)
     if pair_by_pair is None:
-        return Reading(target, TargetOutcome.NOT_MEASURED)
+        return TargetResult(target, TargetOutcome.NOT_MEASURED)
     ours, theirs = (statistics.spread(side).median for side in zip(*pairs, strict=True))
     value = statistics.ratio(ours, theirs)
     detail = f"{number(ours)} {unit} beside {number(theirs)} {unit}; pair by pair {number(pair_by_pair.median)}"
-    return Reading(target, _outcome(target, value), value, pair_by_pair, of_paired_ratio(pairs, rng), detail, parts)
+    return TargetResult(
+        target, _outcome(target, value), value, pair_by_pair, of_paired_ratio(pairs, rng), detail, parts
+    )
 
 
-def measured(reading: Reading) -> str:
+def measured(result: TargetResult) -> str:
     """``2.61 [2.44, 2.80]``: the value and its interval."""
-    if reading.value is None or reading.interval is None:
+    if result.value is None or result.interval is None:
         return NOTHING
-    return ratio(reading.value, reading.interval)
+    return ratio(result.value, result.interval)

@@ -1,4 +1,4 @@
-"""A block's load as data: the distinct requests, and the order in which they are sent, over and over. Pure.
+"""``Traffic`` is a block's requests and their order, made beforehand for a load generator to repeat. Pure.
 
 Keys go in turn, so that no system is helped by a cache line that is always warm; YCSB's by Zipf's law with theta 0.99,
 over shuffled keys, as YCSB has it. Every draw is of the ``random.Random`` that is given.

@@ -1,4 +1,4 @@
-"""How soon watchers hear of a set: from the moment at which it was sent to the moment at which all have its event.
+"""This is the group ``watches`` of ``bench --figures``: the time from sending a set until all watchers have it.
 
 WATCHERS connections at the leader watch the keys of one prefix, and one client sets one of them, again and again with
 pauses: a delay of an idle system. All connections stay open. A figure is the median over the sets of a round, of the
@@ -19,7 +19,7 @@ from typing import cast
 
 from dkv_harness.bench.contenders import Contender, Unmeasurable
 from dkv_harness.bench.dialects import FullDialect
-from dkv_harness.bench.workbench import Workbench, in_turn
+from dkv_harness.bench.runner import Runner, in_turn
 
 WATCHERS = 100
 SETS = 40
@@ -33,7 +33,7 @@ EVENT_S = 10.0
 NODES = 3
 
 
-class _Audience:
+class _Countdown:
     """Counts down the watchers that have not heard ``mark`` yet."""
 
     def __init__(self) -> None:
@@ -47,30 +47,30 @@ class _Audience:
 class _Watcher(asyncio.Protocol):
     """One stream. It has no task: a hundred of those would take longer than the system that is measured."""
 
-    def __init__(self, audience: _Audience) -> None:
-        self._audience, self._unread, self._heard = audience, b"", b""
+    def __init__(self, countdown: _Countdown) -> None:
+        self._countdown, self._unread, self._heard = countdown, b"", b""
 
     def data_received(self, data: bytes) -> None:
-        audience = self._audience
+        countdown = self._countdown
         self._unread += data
-        if audience.mark != self._heard and audience.mark in self._unread:
-            self._unread, self._heard = b"", audience.mark
-            audience.missing -= 1
-            if not audience.missing and not audience.complete.done():
-                audience.complete.set_result(time.perf_counter())
+        if countdown.mark != self._heard and countdown.mark in self._unread:
+            self._unread, self._heard = b"", countdown.mark
+            countdown.missing -= 1
+            if not countdown.missing and not countdown.complete.done():
+                countdown.complete.set_result(time.perf_counter())
 
 
-async def delays(bench: Workbench, systems: Sequence[str], rounds: int) -> None:
+async def delays(runner: Runner, systems: Sequence[str], rounds: int) -> None:
     """Figure ``watch-delay``. Raises HarnessError."""
-    async with bench.all_up(systems, NODES, "watches") as contenders:
+    async with runner.all_up(systems, NODES, "watches") as contenders:
         able = [system for system in systems if hasattr(contenders[system].dialect, "watch")]
         for system in sorted({*systems} - {*able}):
-            bench.remark(f"watchers of {system}: left out, since the benchmark cannot watch it")
+            runner.remark(f"watchers of {system}: left out, since the benchmark cannot watch it")
         for number in range(1, rounds + 1):
             for system in in_turn(able, number):
                 round_of = partial(_round, contenders[system])
-                found = await bench.steadily(f"watchers of {system}, round {number}", round_of)
-                bench.figure(system, "watch-delay", number, found, "ms", nodes=NODES)
+                found = await runner.retry_after_stalls(f"watchers of {system}, round {number}", round_of)
+                runner.figure(system, "watch-delay", number, found, "ms", nodes=NODES)
 
 
 async def _round(contender: Contender) -> float:
@@ -78,31 +78,33 @@ async def _round(contender: Contender) -> float:
     leader = await contender.resume_all()
     address, dialect = contender.address(leader.name), cast("FullDialect", contender.dialect)
     host, port = address.rsplit(":", 1)
-    audience, loop = _Audience(), asyncio.get_running_loop()
+    countdown, loop = _Countdown(), asyncio.get_running_loop()
     with ExitStack() as connections:
         for _ in range(WATCHERS):
-            transport, _watcher = await loop.create_connection(partial(_Watcher, audience), host, int(port))
+            transport, _watcher = await loop.create_connection(partial(_Watcher, countdown), host, int(port))
             connections.enter_context(closing(transport)).write(dialect.watch(PREFIX).encoded(address))
         writer = connections.enter_context(socket.create_connection((host, int(port)), EVENT_S))
         await asyncio.sleep(SETTLED_S)
-        found = [await _set(writer, address, dialect, audience, f"event-{number:06d}") for number in range(SETS)]
+        found = [await _set(writer, address, dialect, countdown, f"event-{number:06d}") for number in range(SETS)]
     await contender.pause_all()
     return median(found) * 1000
 
 
-async def _set(writer: socket.socket, address: str, dialect: FullDialect, audience: _Audience, value: str) -> float:
+async def _set(writer: socket.socket, address: str, dialect: FullDialect, countdown: _Countdown, value: str) -> float:
     """Seconds until the last one has heard of it."""
     request = dialect.set(f"{PREFIX}key", value).encoded(address)
-    audience.expect(dialect.mark(value), WATCHERS)
+    countdown.expect(dialect.mark(value), WATCHERS)
     began = time.perf_counter()
     try:
         writer.sendall(request)
-        last = await asyncio.wait_for(audience.complete, EVENT_S)
+        last = await asyncio.wait_for(countdown.complete, EVENT_S)
         with closing(HTTPResponse(writer)) as reply:
             reply.begin()
             reply.read()
     except (OSError, HTTPException) as error:
-        raise Unmeasurable(f"a set at {address} failed, or {audience.missing} watchers missed it: {error!r}") from error
+        raise Unmeasurable(
+            f"a set at {address} failed, or {countdown.missing} watchers missed it: {error!r}"
+        ) from error
     if reply.status != 200:
         raise Unmeasurable(f"a set at {address} was answered {reply.status}")
     await asyncio.sleep(PAUSE_S)

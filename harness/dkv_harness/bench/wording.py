@@ -1,4 +1,4 @@
-"""Numbers for people: three digits that mean something, and never a median without its spread. Pure."""
+"""This module has the words, number formats and colours that summaries, charts and comparisons share. Pure."""
 
 from __future__ import annotations
 
@@ -99,10 +99,8 @@ def place(cell: Cell) -> str:
     return ", ".join([work(cell), count(cell.connections, "connection"), *unusual(cell)])
 
 
-# The names that those who measure and those who show share: of systems and of figures, and how each is shown.
-#
-# A system or a figure that is not here is shown under its own name all the same. Colours are Okabe and Ito's, which
-# the colour-blind can tell apart; each system has the same colour and the same mark in every plot.
+# A system or a figure that is not listed below is shown under its own name. Colours are Okabe and Ito's, which the
+# colour-blind can tell apart; each system has the same colour and the same mark in every plot.
 
 
 OURS = "dkv"
@@ -113,7 +111,7 @@ BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5, AUTO_GROUPS = SHARDING = (
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class Style:
     """How a system appears: on white, and on GitHub's dark page. ``mark`` is matplotlib's letter for a shape."""
 
     label: str
@@ -122,32 +120,32 @@ class Look:
     mark: str
 
 
-SYSTEMS: dict[str, Look] = {
-    "dkv": Look("dkv", "#c2410c", "#ff8a5c", "o"),
-    "etcd": Look("etcd (JSON)", "#0072b2", "#58b0ea", "s"),
-    "zookeeper": Look("ZooKeeper", "#00805f", "#35c79a", "^"),
-    "pysyncobj": Look("PySyncObj's example", "#4d4d4d", "#c9c9c9", "X"),
+SYSTEMS: dict[str, Style] = {
+    "dkv": Style("dkv", "#c2410c", "#ff8a5c", "o"),
+    "etcd": Style("etcd (JSON)", "#0072b2", "#58b0ea", "s"),
+    "zookeeper": Style("ZooKeeper", "#00805f", "#35c79a", "^"),
+    "pysyncobj": Style("PySyncObj's example", "#4d4d4d", "#c9c9c9", "X"),
 }
-STRANGERS: tuple[Look, ...] = (
-    Look("", "#6b4fbb", "#b39df5", "h"),
-    Look("", "#946200", "#f0b44d", "<"),
-    Look("", "#00707f", "#4cc9d9", ">"),
-    Look("", "#9d174d", "#f472b6", "*"),
+OTHER_STYLES: tuple[Style, ...] = (
+    Style("", "#6b4fbb", "#b39df5", "h"),
+    Style("", "#946200", "#f0b44d", "<"),
+    Style("", "#00707f", "#4cc9d9", ">"),
+    Style("", "#9d174d", "#f472b6", "*"),
 )
-"""For systems that have no look of their own."""
+"""For systems that have no style of their own."""
 
 
-def look(system: str) -> Look:
-    """Of any system: a stranger's depends on its name alone, so that it is the same in every plot."""
+def style(system: str) -> Style:
+    """An unknown system's style depends on its name alone, so that it is the same in every plot."""
     known = SYSTEMS.get(system)
     if known:
         return known
-    stranger = STRANGERS[sum(system.encode()) % len(STRANGERS)]
-    return Look(system, stranger.light, stranger.dark, stranger.mark)
+    other = OTHER_STYLES[sum(system.encode()) % len(OTHER_STYLES)]
+    return Style(system, other.light, other.dark, other.mark)
 
 
 def order(system: str) -> tuple[int, str]:
-    """A sorting key: ours first, then as in SYSTEMS, then the strangers by name."""
+    """A sorting key: ours first, then as in SYSTEMS, then the others by name."""
     return (list(SYSTEMS).index(system) if system in SYSTEMS else len(SYSTEMS), system)
 
 

@@ -1,4 +1,4 @@
-"""Closed loops over HTTP by wrk, with one thread each: a second one would take the servers' core.
+"""This module runs closed loops by wrk, for ``HttpContender``. One thread each: a second would take a node's core.
 
 The requests are made beforehand, bytes and order, so that wrk only sends them (``wrk.lua``). wrk knows one address: a
 load that is spread over nodes is one wrk for each of them, started at once, with the connections divided; what they
@@ -20,7 +20,7 @@ from pathlib import Path
 
 import msgspec
 
-from dkv_harness.bench.generator_process import Counted
+from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.traffic import Traffic
 from dkv_harness.cluster.process import die_with_parent
 from dkv_harness.errors import HarnessError, Refused
@@ -63,7 +63,7 @@ def version() -> str:
 
 async def load(
     addresses: Sequence[str], connections: int, traffic: Traffic, duration_s: float, scheme: str = "http"
-) -> Counted:
+) -> LoadResult:
     """Load each of ``addresses`` (``host:port``) for so long, by its share of the connections. Raises HarnessError."""
     shares = divided(connections, len(addresses))
     with tempfile.TemporaryDirectory(prefix="dkv-bench-") as directory:
@@ -71,12 +71,12 @@ async def load(
         try:
             for number, (address, share) in enumerate(zip(addresses, shares, strict=True)):
                 if share:
-                    room = Path(directory) / str(number)
-                    room.mkdir()
+                    folder = Path(directory) / str(number)
+                    folder.mkdir()
                     part = traffic.part(number, len(addresses))
-                    running.append(await _start(room, scheme, address, share, part, duration_s))
+                    running.append(await _start(folder, scheme, address, share, part, duration_s))
             async with asyncio.timeout(duration_s + SLACK_S):
-                reports = await asyncio.gather(*(_finish(process, room) for process, room in running))
+                reports = await asyncio.gather(*(_finish(process, folder) for process, folder in running))
         except TimeoutError:
             raise HarnessError(f"wrk did not end within {duration_s + SLACK_S:g} s") from None
         finally:
@@ -100,7 +100,7 @@ def encode(traffic: Traffic, host: str) -> bytes:
     return b"".join([*parts, *(b"%d\n" % index for index in traffic.order)])
 
 
-def counted(reports: Sequence[Report], shares: Sequence[int], operations: int) -> Counted:
+def counted(reports: Sequence[Report], shares: Sequence[int], operations: int) -> LoadResult:
     """Of generators that ran at the same time. ``operations``: that one request is."""
     used = [share for share in shares if share]
     assert len(used) == len(reports), "one report for each wrk"
@@ -109,7 +109,7 @@ def counted(reports: Sequence[Report], shares: Sequence[int], operations: int) -
         latencies.update(_measured(report, share))
     duration_s = max(report.duration_us for report in reports) / 1e6
     failed = sum(report.status + report.connect + report.read + report.write + report.timeout for report in reports)
-    return Counted(
+    return LoadResult(
         duration_s=duration_s,
         completed=sum(report.requests - report.status for report in reports) * operations,
         failed=failed * operations,
@@ -146,9 +146,9 @@ def uncorrected(counts: Mapping[int, int], interval_us: int, requests: int) -> M
 
 
 async def _start(
-    room: Path, scheme: str, address: str, connections: int, traffic: Traffic, duration_s: float
+    folder: Path, scheme: str, address: str, connections: int, traffic: Traffic, duration_s: float
 ) -> tuple[asyncio.subprocess.Process, Path]:
-    (room / "traffic").write_bytes(encode(traffic, address))
+    (folder / "traffic").write_bytes(encode(traffic, address))
     duration = f"{max(1, round(duration_s))}s"  # it knows whole seconds only
     options = ["-t1", f"-c{connections}", f"-d{duration}", "--timeout", f"{TIMEOUT_S:g}s", "-s", str(SCRIPT)]
     process = await asyncio.create_subprocess_exec(
@@ -158,16 +158,16 @@ async def _start(
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
-        env={**os.environ, "DKV_BENCH_TRAFFIC": str(room / "traffic"), "DKV_BENCH_REPORT": str(room / "report")},
+        env={**os.environ, "DKV_BENCH_TRAFFIC": str(folder / "traffic"), "DKV_BENCH_REPORT": str(folder / "report")},
         preexec_fn=die_with_parent(os.getpid()),
     )
-    return process, room
+    return process, folder
 
 
-async def _finish(process: asyncio.subprocess.Process, room: Path) -> Report:
+async def _finish(process: asyncio.subprocess.Process, folder: Path) -> Report:
     _, errors = await process.communicate()
     try:
-        return msgspec.json.decode((room / "report").read_bytes(), type=Report)
+        return msgspec.json.decode((folder / "report").read_bytes(), type=Report)
     except (FileNotFoundError, msgspec.DecodeError) as error:
         told = errors.decode(errors="replace").strip() or "nothing"
         raise HarnessError(f"wrk ended with {process.returncode} and left no report; it said: {told}") from error

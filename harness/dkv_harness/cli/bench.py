@@ -60,9 +60,9 @@ _OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), h
 def bench(context: click.Context, /, output: str | None, **options: Any) -> None:
     """Measure dkv and its peers side by side: the same operations, in turn, on this machine.
 
-    Every system of a comparison is up at the same time, and one at a time is loaded while the others stand still. In
+    Every system of a comparison is up at the same time, and one at a time is loaded while the others are paused. In
     each round each has its turn, so whatever disturbs the machine disturbs all alike; compare ratios, not figures of
-    two runs. quick takes about ten minutes and has what the speed table asks for; full takes about an hour; none is for
+    two runs. quick takes about ten minutes and has the cells of the targets; full takes about an hour; none is for
     figures alone.
 
     --figures adds what is measured once at a time: failover (kill -9 of the leader to the next acknowledged write),

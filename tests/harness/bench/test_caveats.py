@@ -74,12 +74,12 @@ def test_figures_alone_do_not_hide_a_busy_machine() -> None:
 
 def test_pauses_are_told_in_one_sentence() -> None:
     found, _ = told(*rounds(), pauses_s=[6.7, 55.4])
-    assert found.startswith("The machine stood still for up to 55.4 s, 2 times that was noticed")
+    assert found.startswith("The machine stalled for up to 55.4 s, 2 times: ")
 
 
 def test_a_slower_machine_is_told_over_all_parts() -> None:
-    later = {machine.FIELD: [machine.THERE_PER_S / 2, machine.THERE_PER_S / 10]}
-    (_, found, _) = told(*rounds(), **{machine.FIELD: [machine.THERE_PER_S / 4]}, continued=[later])
+    later = {machine.FIELD: [machine.REFERENCE_PER_S / 2, machine.REFERENCE_PER_S / 10]}
+    (_, found, _) = told(*rounds(), **{machine.FIELD: [machine.REFERENCE_PER_S / 4]}, continued=[later])
     assert found == (
         "This machine makes 0.250 × the reference machine: a bare HTTP server under the "
         "same load answered 7,550/s (3,020–15,100) here, 30,200/s there."

@@ -1,4 +1,4 @@
-"""Bytecode is there after ``keep``, and where it cannot be kept that is said."""
+"""Bytecode is there after ``compile_bytecode``, and where it cannot be kept that is said."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dkv_harness.bench import commands
 
 @pytest.fixture
 def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """One of a single module, which ``keep`` looks after instead of ours."""
+    """One of a single module, which ``compile_bytecode`` looks after instead of ours."""
     place = tmp_path / "seldom_imported"
     place.mkdir()
     (place / "__init__.py").write_text("VALUE = 1\n")
@@ -23,10 +23,10 @@ def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_what_was_never_imported_is_compiled(package: Path) -> None:
-    assert commands.keep() == ""
+    assert commands.compile_bytecode() == ""
     assert Path(importlib.util.cache_from_source(str(package))).is_file()
 
 
 def test_what_cannot_be_compiled_is_told(package: Path) -> None:
     package.write_text("VALUE = (\n")
-    assert "each start of a node compiled it" in commands.keep()
+    assert "each start of a node compiled it" in commands.compile_bytecode()

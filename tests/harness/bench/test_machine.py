@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from dkv_harness.bench import machine, workbench
+from dkv_harness.bench import machine
 from dkv_harness.bench.contenders import Unmeasurable
-from dkv_harness.bench.progress import Lines
+from dkv_harness.bench.progress import LineProgress
 from dkv_harness.bench.recording import MANIFEST, RunFiles
-from dkv_harness.bench.workbench import Workbench
+from dkv_harness.bench.runner import ATTEMPTS, Runner
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 
@@ -41,7 +41,7 @@ def test_a_flush_that_takes_long_is_a_pause(tmp_path: Path, monkeypatch: pytest.
     flushed = threading.Event()
     monkeypatch.setattr(machine, "EVERY_S", 0.001)
     monkeypatch.setattr("dkv.runtime.linux.sync_data", lambda _: flushed.wait(10.0))
-    with machine.Pauses(tmp_path) as found:
+    with machine.StallDetector(tmp_path) as found:
         while found.longest_s < 0.05:
             time.sleep(0.001)
     flushed.set()
@@ -64,13 +64,13 @@ def pausing(monkeypatch: pytest.MonkeyPatch, *pauses_s: float) -> None:
 
         def __exit__(self, *_: object) -> None: ...
 
-    monkeypatch.setattr(workbench, "Pauses", Told)
+    monkeypatch.setattr("dkv_harness.bench.runner.StallDetector", Told)
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Workbench:
+def runner(tmp_path: Path) -> Runner:
     """Without contenders."""
-    return Workbench(cast(Any, None), RunFiles(tmp_path, {}), Lines(as_json=False), seed=1)
+    return Runner(cast(Any, None), RunFiles(tmp_path, {}), LineProgress(as_json=False), seed=1)
 
 
 def blocks(*ends: str | HarnessError) -> Callable[[], Awaitable[str]]:
@@ -87,33 +87,33 @@ def blocks(*ends: str | HarnessError) -> Callable[[], Awaitable[str]]:
 
 @pytest.mark.asyncio
 async def test_what_met_a_pause_is_done_again(
-    bench: Workbench, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    runner: Runner, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     pausing(monkeypatch, 61.0, 30.0)
-    assert await bench.steadily("a block", blocks("slow", HarnessError("wrk did not end"), "quick")) == "quick"
-    assert json.loads((bench.files.path / MANIFEST).read_bytes())[machine.PAUSES] == [61.0, 30.0]
+    assert (
+        await runner.retry_after_stalls("a block", blocks("slow", HarnessError("wrk did not end"), "quick")) == "quick"
+    )
+    assert json.loads((runner.files.path / MANIFEST).read_bytes())[machine.PAUSES] == [61.0, 30.0]
     assert capsys.readouterr().out.splitlines() == [
-        f"a block: the machine stood still for {seconds:.1f} s, so it is done again" for seconds in (61, 30)
+        f"a block: the machine stalled for {seconds:.1f} s, so it is done again" for seconds in (61, 30)
     ]
 
 
 @pytest.mark.asyncio
-async def test_an_error_is_the_machines_only_if_it_stood_still(
-    bench: Workbench, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_error_is_the_machines_only_if_it_stood_still(runner: Runner, monkeypatch: pytest.MonkeyPatch) -> None:
     pausing(monkeypatch, 0.1, 61.0)
     with pytest.raises(HarnessError, match="wrk did not end"):
-        await bench.steadily("a block", blocks(HarnessError("wrk did not end")))
+        await runner.retry_after_stalls("a block", blocks(HarnessError("wrk did not end")))
     with pytest.raises(Unmeasurable):
-        await bench.steadily("a block", blocks(Unmeasurable("404")))
+        await runner.retry_after_stalls("a block", blocks(Unmeasurable("404")))
 
 
 @pytest.mark.asyncio
-async def test_the_last_attempt_counts_whatever_it_met(bench: Workbench, monkeypatch: pytest.MonkeyPatch) -> None:
-    pausing(monkeypatch, *[9.0] * workbench.ATTEMPTS * 2)
-    assert await bench.steadily("a block", blocks(*["slow"] * (workbench.ATTEMPTS - 1), "last")) == "last"
+async def test_the_last_attempt_counts_whatever_it_met(runner: Runner, monkeypatch: pytest.MonkeyPatch) -> None:
+    pausing(monkeypatch, *[9.0] * ATTEMPTS * 2)
+    assert await runner.retry_after_stalls("a block", blocks(*["slow"] * (ATTEMPTS - 1), "last")) == "last"
     with pytest.raises(HarnessError, match="never"):
-        await bench.steadily("a block", blocks(*["slow"] * (workbench.ATTEMPTS - 1), HarnessError("never")))
+        await runner.retry_after_stalls("a block", blocks(*["slow"] * (ATTEMPTS - 1), HarnessError("never")))
 
 
 class Failing:
@@ -146,9 +146,9 @@ async def test_a_start_that_met_a_pause_is_made_anew_beside_what_it_left(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = RunFiles(tmp_path, {})
-    make = cast(Any, lambda system, nodes, room: Failing(files.nodes / room))
+    make = cast(Any, lambda system, nodes, folder: Failing(files.nodes / folder))
     pausing(monkeypatch, 20.0)
-    async with Workbench(make, files, Lines(as_json=False), seed=1).up("fake", 3, "x") as contender:
+    async with Runner(make, files, LineProgress(as_json=False), seed=1).up("fake", 3, "x") as contender:
         assert contender.system.run_dir.path.name == "fake-3-x-2"
     assert [path.name for path in files.nodes.iterdir()] == ["fake-3-x"], "what broke is looked at later"
 

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 from dkv_harness.bench import plots, wording
-from dkv_harness.bench.gallery import gallery
+from dkv_harness.bench.charts import charts_of
 from dkv_harness.bench.measurements import Figure, Loop
 from dkv_harness.bench.plots import Chart, Curves, Forest, Strip
 from dkv_harness.bench.recording import Recording
@@ -38,7 +38,7 @@ def run() -> Recording:
 
 @pytest.fixture(scope="module")
 def drawn(run: Recording) -> dict[str, Chart]:
-    return {chart.stem: chart for chart in gallery(run, Random(1))}
+    return {chart.stem: chart for chart in charts_of(run, Random(1))}
 
 
 def test_all_that_the_data_allow(run: Recording, drawn: dict[str, Chart]) -> None:
@@ -48,14 +48,14 @@ def test_all_that_the_data_allow(run: Recording, drawn: dict[str, Chart]) -> Non
         "rate-by-nodes", "rate-by-keys",
         "failover-3-nodes", "first-write-3-nodes", "first-write-5-nodes",
     ]  # fmt: skip
-    assert len(drawn) == len(gallery(run, Random(1))), "two charts would be one file"
+    assert len(drawn) == len(charts_of(run, Random(1))), "two charts would be one file"
 
 
 def test_little_data_make_few_charts() -> None:
     one = Figure(system="dkv", name="memory-per-key", round=0, value=371.0, unit="B")
-    assert gallery(Recording("run", {}, (), (one,)), Random(1)) == ()
+    assert charts_of(Recording("run", {}, (), (one,)), Random(1)) == ()
     samples = synthetic.samples(Random(1), 1, ("etcd",), [synthetic.set_cell(16)])
-    assert gallery(Recording("run", {}, tuple(samples), ()), Random(1)) == ()
+    assert charts_of(Recording("run", {}, tuple(samples), ()), Random(1)) == ()
 
 
 def test_titles_and_findings_tell_what_the_points_say(drawn: dict[str, Chart]) -> None:
@@ -126,7 +126,7 @@ def test_images_are_whole_small_and_say_what_they_show(drawn: dict[str, Chart]) 
         assert "prefers-color-scheme:dark" in image
         assert "DejaVu" not in image, "the reader's own font"
         if isinstance(chart, Curves):
-            assert {wording.look(line.system).label for line in chart.lines} <= set(texts)
+            assert {wording.style(line.system).label for line in chart.lines} <= set(texts)
 
 
 def test_the_same_chart_gives_the_same_bytes(drawn: dict[str, Chart]) -> None:
@@ -142,7 +142,7 @@ def test_what_never_came_is_left_out_and_not_drawn_at_infinity() -> None:
     dead = [
         synthetic.sample(Random(1), "zookeeper", cell, number, completed=0) for cell in cells for number in range(5)
     ]
-    for chart in gallery(Recording("run", {}, (*samples, *dead), ()), Random(1)):
+    for chart in charts_of(Recording("run", {}, (*samples, *dead), ()), Random(1)):
         ElementTree.fromstring(plots.svg(chart))
 
 
@@ -158,11 +158,11 @@ def contrast(one: str, other: str) -> float:
     return (light + 0.05) / (dark + 0.05)
 
 
-@pytest.mark.parametrize("look", [*wording.SYSTEMS.values(), *wording.STRANGERS], ids=lambda look: look.label)
-def test_colours_stand_out_on_both_pages(look: wording.Look) -> None:
+@pytest.mark.parametrize("look", [*wording.SYSTEMS.values(), *wording.OTHER_STYLES], ids=lambda style: style.label)
+def test_colours_stand_out_on_both_pages(style: wording.Style) -> None:
     """WCAG 2.2, 1.4.11: 3 to 1 for whatever is not text."""
-    assert contrast(look.light, plots.PAPER) >= 3
-    assert contrast(look.dark, plots.DARK[plots.PAPER]) >= 3
+    assert contrast(style.light, plots.PAPER) >= 3
+    assert contrast(style.dark, plots.DARK[plots.PAPER]) >= 3
 
 
 def test_text_is_legible_on_both_pages() -> None:
@@ -173,8 +173,8 @@ def test_text_is_legible_on_both_pages() -> None:
 
 
 def test_no_two_systems_look_alike() -> None:
-    looks = [*wording.SYSTEMS.values(), *wording.STRANGERS]
+    styles = [*wording.SYSTEMS.values(), *wording.OTHER_STYLES]
     for kind in ("light", "dark", "mark"):
-        assert len({getattr(look, kind) for look in looks}) == len(looks), kind
-    assert wording.look("consul") == wording.look("consul")
-    assert wording.look("consul").label == "consul"
+        assert len({getattr(style, kind) for style in styles}) == len(styles), kind
+    assert wording.style("consul") == wording.style("consul")
+    assert wording.style("consul").label == "consul"

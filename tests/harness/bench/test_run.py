@@ -13,16 +13,16 @@ from typing import Any, cast
 import pytest
 from dkv_harness.bench import commands, matrix, recording, run
 from dkv_harness.bench import run as run_module
-from dkv_harness.bench.commands import Group
+from dkv_harness.bench.commands import FigureGroup
 from dkv_harness.bench.contenders import Contender, Leader, Unmeasurable
 from dkv_harness.bench.dialects import DkvDialect
-from dkv_harness.bench.generator_process import Counted
+from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.measurements import Cell, Figure, Sample
 from dkv_harness.bench.progress import medians
 from dkv_harness.bench.recording import RunFiles
 from dkv_harness.bench.run import MatrixRun
+from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.traffic import Traffic, Values
-from dkv_harness.bench.workbench import Workbench, in_turn
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError, Refused, UsageError
 from hypothesis import given
@@ -40,8 +40,8 @@ class Fake:
 
     dialect = DkvDialect()
 
-    def __init__(self, name: str, path: Path, diary: list[tuple[str, ...]]) -> None:
-        self.name, self.system, self.run_dir, self._diary = name, self, RunDir(path), diary
+    def __init__(self, name: str, path: Path, calls: list[tuple[str, ...]]) -> None:
+        self.name, self.system, self.run_dir, self._calls = name, self, RunDir(path), calls
         self.moves: set[int] = set()
         self.broken: list[str] = []
         self.unable: set[str] = set()
@@ -49,7 +49,7 @@ class Fake:
         self._loads, self._term = 0, 1
 
     def note(self, *what: str) -> None:
-        self._diary.append((self.name, *what))
+        self._calls.append((self.name, *what))
 
     def generator(self, cell: Cell) -> str:
         return "fake"
@@ -85,17 +85,17 @@ class Fake:
     async def fill(self, keys: int, values: Values) -> None:
         self.note("fill", str(values.size_bytes))
 
-    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> Counted:
+    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> LoadResult:
         self.note("load", cell.operation)
         if cell.operation in self.unable:
             raise Unmeasurable("404")
         self._loads += 1
         self._term += self._loads in self.moves
         counts = {1_000: 90, 9_000: 10}
-        return Counted(duration_s=2.0, completed=200, failed=1, cpu_s=1.9, latencies=counts, late=self.late)
+        return LoadResult(duration_s=2.0, completed=200, failed=1, cpu_s=1.9, latencies=counts, late=self.late)
 
 
-class Ear:
+class Remembered:
     """A watch that remembers."""
 
     def __init__(self) -> None:
@@ -114,24 +114,24 @@ class Ear:
 
 
 class Scene:
-    """Two systems; ``diary``: what was done to them."""
+    """Two systems; ``calls``: what was done to them."""
 
     def __init__(self, path: Path) -> None:
-        self.diary: list[tuple[str, ...]] = []
-        self.contenders = {system: Fake(system, path / "nodes" / system, self.diary) for system in ("dkv", "etcd")}
-        self.ear, self.path = Ear(), path / "run"
+        self.calls: list[tuple[str, ...]] = []
+        self.contenders = {system: Fake(system, path / "nodes" / system, self.calls) for system in ("dkv", "etcd")}
+        self.progress, self.path = Remembered(), path / "run"
         files = RunFiles(self.path, {"seed": 1})
-        make = cast(Any, lambda system, nodes, room: self.contenders[system])
-        self.bench = Workbench(make, files, self.ear, seed=1)
+        make = cast(Any, lambda system, nodes, folder: self.contenders[system])
+        self.runner = Runner(make, files, self.progress, seed=1)
 
     async def run(self, *cells: Cell, rounds: int = 2) -> recording.Recording:
         stages = run_module.stages(cells, tuple(self.contenders), rounds, matrix.is_able)
-        await MatrixRun(self.bench, stages, 1.0, self._calibrate).run()
-        self.bench.files.note("ended", "complete")
+        await MatrixRun(self.runner, stages, 1.0, self._calibrate).run()
+        self.runner.files.note("ended", "complete")
         return recording.read(self.path)
 
     async def _calibrate(self) -> None:
-        self.diary.append(("machine", "load"))
+        self.calls.append(("machine", "load"))
 
 
 @pytest.fixture
@@ -158,17 +158,17 @@ async def test_samples_of_all_rounds_are_kept_and_warm_ups_are_not(scene: Scene)
 async def test_one_is_loaded_while_the_others_stand_still_and_all_are_stopped(scene: Scene) -> None:
     await scene.run(SET, GET)
     awake: set[str] = set()
-    for system, what, *_ in scene.diary:
+    for system, what, *_ in scene.calls:
         if what == "load":
             assert awake == ({system} if system != "machine" else set())
         awake = awake | {system} if what in ("start", "resume") else awake - {system} if what == "pause" else awake
-    assert [entry for entry in scene.diary if entry[1] == "stop"] == [("dkv", "stop"), ("etcd", "stop")]
+    assert [entry for entry in scene.calls if entry[1] == "stop"] == [("dkv", "stop"), ("etcd", "stop")]
 
 
 @pytest.mark.asyncio
 async def test_the_machine_itself_is_measured_before_each_cell(scene: Scene) -> None:
     await scene.run(SET, GET, rounds=2)
-    loads = [system for system, what, *_ in scene.diary if what == "load"]
+    loads = [system for system, what, *_ in scene.calls if what == "load"]
     assert [place for place, system in enumerate(loads) if system == "machine"] == [0, 7], "six blocks a cell"
 
 
@@ -176,7 +176,7 @@ async def test_the_machine_itself_is_measured_before_each_cell(scene: Scene) -> 
 async def test_keys_are_loaded_when_their_size_changes(scene: Scene) -> None:
     large = Cell(operation="set", target="leader", connections=2, value_bytes=1_024)
     await scene.run(SET, GET, large)
-    fills = [size for system, what, *rest in scene.diary if (system, what) == ("dkv", "fill") for size in rest]
+    fills = [size for system, what, *rest in scene.calls if (system, what) == ("dkv", "fill") for size in rest]
     assert fills == ["16", "1024"]
 
 
@@ -185,8 +185,8 @@ async def test_a_block_in_which_the_leadership_moved_is_done_again(scene: Scene)
     scene.contenders["dkv"].moves = {2}
     found = await scene.run(SET)
     assert len(found.samples) == 4
-    assert len([entry for entry in scene.diary if entry[:2] == ("dkv", "load")]) == 4
-    assert any("thrown away" in sentence for sentence in scene.ear.said)
+    assert len([entry for entry in scene.calls if entry[:2] == ("dkv", "load")]) == 4
+    assert any("thrown away" in sentence for sentence in scene.progress.said)
 
 
 @pytest.mark.asyncio
@@ -203,7 +203,7 @@ async def test_what_makes_no_sense_for_one_is_left_out_for_it_once(scene: Scene)
     found = await scene.run(GET, SET)
     assert {(sample.system, sample.cell) for sample in found.samples} == {("dkv", GET), ("dkv", SET), ("etcd", SET)}
     assert len([remark for remark in found.manifest["remarks"] if "404" in remark]) == 1
-    assert scene.bench.broken == []
+    assert scene.runner.broken == []
 
 
 @pytest.mark.asyncio
@@ -211,15 +211,15 @@ async def test_a_node_that_broke_is_told_and_does_not_cost_the_next_stage(scene:
     scene.contenders["etcd"].broken = ["n2 ended by signal 11 by itself"]
     larger = Cell(operation="set", target="leader", connections=2, nodes=5)
     await scene.run(SET, larger)
-    assert scene.bench.broken == ["3 nodes, 1,000 keys", "5 nodes, 1,000 keys"]
-    assert any("signal 11" in sentence for sentence in scene.ear.said)
-    assert len([entry for entry in scene.diary if entry == ("etcd", "stop")]) == 2
+    assert scene.runner.broken == ["3 nodes, 1,000 keys", "5 nodes, 1,000 keys"]
+    assert any("signal 11" in sentence for sentence in scene.progress.said)
+    assert len([entry for entry in scene.calls if entry == ("etcd", "stop")]) == 2
 
 
 @pytest.mark.asyncio
 async def test_time_that_is_left_grows_less(scene: Scene) -> None:
     await scene.run(SET, GET)
-    left = [left_s for _, left_s in scene.ear.begun]
+    left = [left_s for _, left_s in scene.progress.begun]
     assert left == sorted(left, reverse=True)
     assert left[-1] > 0
 
@@ -236,7 +236,7 @@ def figure(number: int, **changes: Any) -> Figure:
 @pytest.mark.asyncio
 async def test_a_run_is_measured_in_parts_and_each_thing_knows_its_own(scene: Scene) -> None:
     await scene.run(SET)
-    scene.bench.files.figure(figure(1))
+    scene.runner.files.figure(figure(1))
     earlier = recording.read(scene.path)
     files = RunFiles(scene.path, {"git": earlier.manifest.get("git"), "command": "more"}, earlier)
     assert files.taken == {(system, SET, number) for system in scene.contenders for number in (1, 2)}
@@ -253,7 +253,7 @@ async def test_a_run_is_measured_in_parts_and_each_thing_knows_its_own(scene: Sc
 
 @pytest.mark.parametrize("differs", [{"git": "other"}, {"host": {"processors": 64}}], ids=["commit", "machine"])
 def test_parts_of_a_run_are_of_one_machine_and_one_commit(scene: Scene, differs: dict[str, Any]) -> None:
-    scene.bench.files.figure(figure(1))
+    scene.runner.files.figure(figure(1))
     earlier = recording.read(scene.path)
     before = (scene.path / recording.MANIFEST).read_bytes()
     with pytest.raises(Refused, match="Begin a run of its own"):
@@ -262,7 +262,7 @@ def test_parts_of_a_run_are_of_one_machine_and_one_commit(scene: Scene, differs:
 
 
 def test_a_line_that_was_cut_off_does_not_spoil_the_next(scene: Scene) -> None:
-    scene.bench.files.figure(figure(1))
+    scene.runner.files.figure(figure(1))
     with (scene.path / recording.FIGURES).open("ab") as lines:
         lines.write(b'{"system": "dk')
     RunFiles(scene.path, {"git": None}, recording.read(scene.path)).figure(figure(1))
@@ -307,13 +307,13 @@ async def test_a_group_of_figures_that_fails_does_not_cost_the_next(scene: Scene
     async def fail(*_: object) -> None:
         raise HarnessError("no luck")
 
-    async def succeed(bench: Workbench, systems: Sequence[str], repetitions: int) -> None:
+    async def succeed(runner: Runner, systems: Sequence[str], repetitions: int) -> None:
         for number in range(repetitions):
-            bench.figure(systems[0], "f", number, random.random(), "s")
+            runner.figure(systems[0], "f", number, random.random(), "s")
 
-    groups = {"a": Group(fail, 1, 1, "a"), "b": Group(succeed, 3, 1, "b")}
-    await commands.measure_figures(scene.bench, ("dkv",), groups, None)
-    assert scene.bench.broken == ["figures a"]
+    groups = {"a": FigureGroup(fail, 1, 1, "a"), "b": FigureGroup(succeed, 3, 1, "b")}
+    await commands.measure_figures(scene.runner, ("dkv",), groups, None)
+    assert scene.runner.broken == ["figures a"]
     assert len(recording.read(scene.path).figures) == 3
 
 
@@ -344,7 +344,7 @@ def test_fakes_are_what_runs_need() -> None:
 async def test_who_has_had_enough_leaves_no_process_and_no_data_and_nothing_goes_on(scene: Scene) -> None:
     loading = asyncio.Event()
 
-    async def load(*_: object) -> Counted:
+    async def load(*_: object) -> LoadResult:
         loading.set()
         await asyncio.Event().wait()
         raise AssertionError("nobody lets it go on")
@@ -359,7 +359,7 @@ async def test_who_has_had_enough_leaves_no_process_and_no_data_and_nothing_goes
     running.cancel()
     with pytest.raises(asyncio.CancelledError):
         await running
-    assert scene.diary[-2:] == [("dkv", "stop"), ("etcd", "stop")]
+    assert scene.calls[-2:] == [("dkv", "stop"), ("etcd", "stop")]
     assert not scene.contenders["etcd"].run_dir.path.exists()
     assert fake.run_dir.path.exists(), "whoever broke is looked at later"
 

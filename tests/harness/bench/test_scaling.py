@@ -36,22 +36,22 @@ def test_everybody_is_offered_what_the_slowest_can_serve_and_nobody_all_that_it_
 async def test_every_size_has_its_turn_in_each_round(tmp_path: Path) -> None:
     scene = Scene(tmp_path)
     scene.contenders["dkv"].moves = {2}
-    await scaling.by_nodes(scene.bench, ("dkv",), 2)
+    await scaling.by_nodes(scene.runner, ("dkv",), 2)
     found = recording.read(scene.path)
     assert sorted((figure.nodes, figure.round) for figure in found.figures) == [
         (nodes, number) for nodes in scaling.NODES for number in (1, 2)
     ]
     assert {(figure.name, figure.value, figure.unit) for figure in found.figures} == {("rate-by-nodes", 100.0, "/s")}
-    assert any("so the block was thrown away" in sentence for sentence in scene.ear.said)
+    assert any("so the block was thrown away" in sentence for sentence in scene.progress.said)
 
 
 @pytest.mark.asyncio
 async def test_an_open_loop_offers_shares_of_what_the_closed_one_did(tmp_path: Path) -> None:
     scene = Scene(tmp_path)
     scene.contenders["etcd"].late = "late"
-    await scaling.offered_rates(scene.bench, ("dkv", "etcd"), 2)
+    await scaling.offered_rates(scene.runner, ("dkv", "etcd"), 2)
     samples = recording.read(scene.path).samples
     assert {sample.cell.offered_per_s for sample in samples} == {25, 50, 75}
     assert all(sample.cell.loop is Loop.OPEN for sample in samples)
     assert len(samples) == 3 * 2 * 2, "each rate is offered to both, twice"
-    assert any("generator was late in 6 of 12 blocks" in sentence for sentence in scene.ear.said)
+    assert any("generator was late in 6 of 12 blocks" in sentence for sentence in scene.progress.said)

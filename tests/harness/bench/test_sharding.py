@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from dkv_harness.bench import index, recording, summary
 from dkv_harness.bench.measurements import Figure
-from dkv_harness.bench.routed_load import Generator
+from dkv_harness.bench.routed_load import RoutedLoad
 from dkv_harness.bench.sharding import percentile_ms
 from dkv_harness.bench.systems import sharded_nodes
 from dkv_harness.bench.wording import ONE_GROUP, SIX_OF_3
@@ -23,18 +23,18 @@ async def test_the_generator_follows_redirects_and_counts_all_else_as_failures()
     old, new = ScriptedNode(), ScriptedNode()
     old.script = [Answer(307, {"error": "", "code": "NOT_LEADER", "leader": {"id": "n2", "rest": new.address}})]
     new.script = [Answer(), Answer(503, {"error": "", "code": "BUSY"}), Answer(cut_to=0), Answer()]
-    generator = Generator([(1, b"GET / HTTP/1.1\r\n\r\n")], [old.address] * 2)
+    generator = RoutedLoad([(1, b"GET / HTTP/1.1\r\n\r\n")], [old.address] * 2)
     await generator.start(1)
     try:
         await asyncio.to_thread(new.wait_for_requests, 5)
     finally:
         await generator.stop()
         await asyncio.gather(asyncio.to_thread(old.stop), asyncio.to_thread(new.stop))
-    tally = generator.tally
+    counts = generator.counts
     assert len(old.seen) == 1
-    assert tally.failures == {"BUSY": 1, "UNREACHABLE": 1}
-    assert tally.answered_by == {new.address: len(new.seen) - 2}
-    assert tally.longest_s[:2] == [0, max(tally.latencies_s)]
+    assert counts.failures == {"BUSY": 1, "UNREACHABLE": 1}
+    assert counts.answered_by == {new.address: len(new.seen) - 2}
+    assert counts.longest_s[:2] == [0, max(counts.latencies_s)]
 
 
 def table(*groups: str, epoch: int = 1) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from dkv_harness.bench import plots, recording, summary, targets, wording
 from dkv_harness.bench.measurements import Loop
 from dkv_harness.bench.statistics import Interval, spread
 from dkv_harness.bench.summary import markdown_table
-from dkv_harness.bench.targets import readings
+from dkv_harness.bench.targets import judge
 from dkv_harness.errors import Refused
 
 from tests.harness.bench import synthetic
@@ -50,9 +50,9 @@ def page(run: Path) -> str:
 def test_a_page_in_the_order_in_which_a_reader_asks(run: Path) -> None:
     headings = [line for line in page(run).splitlines() if line.startswith("#")]
     assert headings == [
-        "# Side by side: dkv, etcd (JSON)", "## What was asked for, and what was measured", "## Caveats",
+        "# Side by side: dkv, etcd (JSON)", "## Targets", "## Caveats",
         "## Plots", "## Operations", "### Set at the leader", "### Mixed loads at the leader",
-        "### Set at the leader, open loop", "## What happens once", "## Set-up",
+        "### Set at the leader, open loop", "## Single figures", "## Set-up",
     ]  # fmt: skip
     assert "\n**Question.** How fast is dkv beside its peers" in page(run)
 
@@ -228,11 +228,11 @@ def test_a_bar_in_a_cell_does_not_end_it() -> None:
 
 
 def test_targets_without_anything_to_tell_are_named_below_the_table() -> None:
-    asked = [targets.Target("sets", targets.Beside((synthetic.set_cell(many),), "etcd"), 1.0) for many in (64, 256)]
+    asked = [targets.Target("sets", targets.CellRatio((synthetic.set_cell(many),), "etcd"), 1.0) for many in (64, 256)]
     samples = synthetic.samples(Random(1), 5, ("dkv",), [synthetic.set_cell(64)])
     for measured, rows in ((samples, 3), ([], 0)):
         run = recording.Recording("run", {}, tuple(measured), ())
-        table, _, rest = summary.targets_table(readings(run, Random(1), asked)).rpartition("Not measured in this run: ")
+        table, _, rest = summary.targets_table(judge(run, Random(1), asked)).rpartition("Not measured in this run: ")
         assert (len(table.splitlines()) - (rows > 0), rest.count("sets (≥ 1.0 × etcd (JSON))")) == (
             rows,
             1 if rows else 2,

@@ -12,15 +12,15 @@ from dkv_harness.bench import matrix, targets, wording
 from dkv_harness.bench.measurements import Cell, Figure, Sample
 from dkv_harness.bench.recording import Recording
 from dkv_harness.bench.targets import (
-    Beside,
-    Of,
-    Once,
-    Reading,
+    CellRatio,
+    FigureValue,
+    Metric,
     Series,
     Target,
     TargetOutcome,
+    TargetResult,
+    judge,
     measured,
-    readings,
 )
 
 from tests.harness.bench import synthetic
@@ -48,12 +48,12 @@ def times(system: str, values: list[float], name: str = "failover", **changes: A
     ]
 
 
-def read(target: Target, run: Recording) -> Reading:
-    (reading,) = readings(run, Random(1), (target,))
-    return reading
+def read(target: Target, run: Recording) -> TargetResult:
+    (result,) = judge(run, Random(1), (target,))
+    return result
 
 
-TWICE = Target("sets", Beside((CELL, OTHER), "etcd"), 2.0)
+TWICE = Target("sets", CellRatio((CELL, OTHER), "etcd"), 2.0)
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,7 @@ def test_the_first_cell_that_has_both_counts() -> None:
 
 
 def test_a_latency_beside_a_peers_is_better_when_it_is_less() -> None:
-    target = Target("p99", Beside((CELL,), "etcd", Of.P99), 1.0, at_least=False)
+    target = Target("p99", CellRatio((CELL,), "etcd", Metric.P99), 1.0, at_least=False)
     run = recording(block("dkv", [9.0] * 5, p99_ms=4.0) + block("etcd", [9.0] * 5, p99_ms=8.0))
     found = read(target, run)
     assert (found.outcome, found.value, found.detail) == (
@@ -93,13 +93,13 @@ def test_a_latency_beside_a_peers_is_better_when_it_is_less() -> None:
 
 
 def test_a_system_that_answered_nothing_is_not_the_faster_one() -> None:
-    target = Target("p99", Beside((CELL,), "etcd", Of.P99), 1.0, at_least=False)
+    target = Target("p99", CellRatio((CELL,), "etcd", Metric.P99), 1.0, at_least=False)
     run = recording(block("dkv", [0.0] * 5, p99_ms=0.0) + block("etcd", [9.0] * 5, p99_ms=8.0))
     assert read(target, run).outcome is TargetOutcome.MISSED
 
 
 def test_processor_time_is_that_of_one_operation() -> None:
-    target = Target("cost", Beside((CELL,), "etcd", Of.CPU), 0.25, at_least=False)
+    target = Target("cost", CellRatio((CELL,), "etcd", Metric.CPU), 0.25, at_least=False)
     run = recording(block("dkv", [400.0] * 5, server_cores=1.0) + block("etcd", [100.0] * 5, server_cores=2.0))
     found = read(target, run)
     assert (found.outcome, found.value, target.wanted) == (TargetOutcome.MET, 0.125, "≤ 0.25 × etcd (JSON)")
@@ -108,7 +108,9 @@ def test_processor_time_is_that_of_one_operation() -> None:
 def test_many_keys_against_few_of_the_same_round() -> None:
     few = times("dkv", [100.0, 200.0, 300.0, 100.0, 100.0], "rate-by-keys", keys=1_000)
     many = times("dkv", [95.0, 190.0, 285.0, 95.0, 95.0, 9.0], "rate-by-keys", keys=1_000_000)
-    target = Target("keys", Once(Series("rate-by-keys", keys=1_000_000), "/s", Series("rate-by-keys", keys=1_000)), 0.9)
+    target = Target(
+        "keys", FigureValue(Series("rate-by-keys", keys=1_000_000), "/s", Series("rate-by-keys", keys=1_000)), 0.9
+    )
     found = read(target, recording(figures=few + many))
     assert (found.outcome, found.value) == (TargetOutcome.MET, 0.95)
     assert found.values is not None
@@ -118,7 +120,7 @@ def test_many_keys_against_few_of_the_same_round() -> None:
 
 
 def test_what_was_not_measured_in_one_part_says_so() -> None:
-    target = Target("failover", Once(Series("failover"), "s", Series("failover", "etcd")), 1.0, at_least=False)
+    target = Target("failover", FigureValue(Series("failover"), "s", Series("failover", "etcd")), 1.0, at_least=False)
     ours = times("dkv", [1.0] * 5, part=2)
     apart = read(target, recording(figures=ours + times("etcd", [2.0] * 5, part=3)))
     assert (apart.parts, apart.remark) == ((2, 3), "not all measured in one part of the run")
@@ -126,7 +128,7 @@ def test_what_was_not_measured_in_one_part_says_so() -> None:
 
 
 def test_figures_without_a_common_round_are_compared_by_their_medians() -> None:
-    target = Target("failover", Once(Series("failover"), "s", Series("failover", "etcd")), 1.0, at_least=False)
+    target = Target("failover", FigureValue(Series("failover"), "s", Series("failover", "etcd")), 1.0, at_least=False)
     later = [msgspec.structs.replace(one, round=one.round + 5) for one in times("etcd", [2.0] * 3)]
     found = read(target, recording(figures=times("dkv", [1.0] * 5) + later))
     assert (found.value, found.detail, found.remark) == (0.5, "1.00 s beside 2.00 s", "3 rounds only")
@@ -135,20 +137,22 @@ def test_figures_without_a_common_round_are_compared_by_their_medians() -> None:
 def test_figures_by_their_median_and_beside_a_peers() -> None:
     run = recording(figures=times("dkv", [0.1, 0.2, 0.3, 0.9, 9.0]) + times("zookeeper", [0.4] * 5))
     assert (
-        read(Target("failover", Once(Series("failover"), "s"), 0.4, at_least=False), run).outcome is TargetOutcome.MET
+        read(Target("failover", FigureValue(Series("failover"), "s"), 0.4, at_least=False), run).outcome
+        is TargetOutcome.MET
     )
     beside = read(
-        Target("failover", Once(Series("failover"), "s", Series("failover", "zookeeper")), 1.0, at_least=False), run
+        Target("failover", FigureValue(Series("failover"), "s", Series("failover", "zookeeper")), 1.0, at_least=False),
+        run,
     )
     assert beside.outcome is TargetOutcome.MET
     assert beside.value == pytest.approx(0.75)
     assert beside.remark == "the interval holds the target"
-    absent = Target("failover", Once(Series("failover"), "s", Series("failover", "etcd")), 1.0, at_least=False)
+    absent = Target("failover", FigureValue(Series("failover"), "s", Series("failover", "etcd")), 1.0, at_least=False)
     assert read(absent, run).outcome is TargetOutcome.NOT_MEASURED
 
 
 def test_figures_of_another_size_are_not_taken_for_it() -> None:
-    target = Target("restart", Once(Series("restart", keys=1_000_000), "s"), 5, at_least=False)
+    target = Target("restart", FigureValue(Series("restart", keys=1_000_000), "s"), 5, at_least=False)
     assert (
         read(target, recording(figures=times("dkv", [1.0], "restart", keys=100_000))).outcome
         is TargetOutcome.NOT_MEASURED
@@ -158,7 +162,7 @@ def test_figures_of_another_size_are_not_taken_for_it() -> None:
 
 
 def test_figures_of_a_cluster_of_another_size_are_not_either() -> None:
-    target = Target("start", Once(Series("first-write", nodes=5), "s"), 1.5, at_least=False)
+    target = Target("start", FigureValue(Series("first-write", nodes=5), "s"), 1.5, at_least=False)
     three, five = times("dkv", [1.0] * 5, "first-write"), times("dkv", [2.0] * 5, "first-write", nodes=5)
     assert read(target, recording(figures=three)).outcome is TargetOutcome.NOT_MEASURED
     assert read(target, recording(figures=three + five)).outcome is TargetOutcome.MISSED
@@ -172,15 +176,15 @@ def test_a_single_false_election_is_one_too_many() -> None:
 
 
 def test_an_empty_run_measures_nothing() -> None:
-    found = readings(recording(), Random(1))
+    found = judge(recording(), Random(1))
     assert len(found) == sum(not target.is_of_sharding for target in targets.TARGETS) > 0
-    assert {reading.outcome for reading in found} == {TargetOutcome.NOT_MEASURED}
-    assert {measured(reading) for reading in found} == {wording.NOTHING}
+    assert {result.outcome for result in found} == {TargetOutcome.NOT_MEASURED}
+    assert {measured(result) for result in found} == {wording.NOTHING}
 
 
 def test_every_figure_that_a_target_asks_for_has_a_name_and_the_same_direction() -> None:
     for target in targets.TARGETS:
-        if isinstance(target.measure, Once):
+        if isinstance(target.measure, FigureValue):
             assert target.measure.series.name in wording.FIGURES
             assert wording.FIGURES[target.measure.series.name].more_is_better is target.at_least
 
@@ -188,7 +192,7 @@ def test_every_figure_that_a_target_asks_for_has_a_name_and_the_same_direction()
 @pytest.mark.parametrize("target", targets.TARGETS, ids=lambda target: f"{target.what} {target.wanted}")
 def test_the_full_matrix_has_what_the_targets_ask_for(target: Target) -> None:
     measure = target.measure
-    if isinstance(measure, Beside):
+    if isinstance(measure, CellRatio):
         assert set(matrix.full()) & set(measure.cells)
         assert measure.peer in wording.SYSTEMS
     elif measure.over:
@@ -197,5 +201,5 @@ def test_the_full_matrix_has_what_the_targets_ask_for(target: Target) -> None:
 
 def test_the_quick_matrix_is_what_the_speed_table_asks_for() -> None:
     quick = set(matrix.quick())
-    asked = [target.measure for target in targets.TARGETS if isinstance(target.measure, Beside)]
+    asked = [target.measure for target in targets.TARGETS if isinstance(target.measure, CellRatio)]
     assert [measure for measure in asked if not quick & set(measure.cells)] == []

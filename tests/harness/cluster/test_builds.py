@@ -71,9 +71,9 @@ def test_a_folder_that_has_none_is_refused(tmp_path: Path, text: str | None, tol
 
 def test_a_build_takes_part_like_any_peer(tmp_path: Path) -> None:
     others = builds([unpacked(tmp_path, "__version__ = '0.0.7'")])
-    said = Programs(builds=others)
+    programs = Programs(builds=others)
     assert lineup.chosen("etcd,none", others) == ("dkv", "dkv-0.0.7", "etcd")
-    assert lineup.present(("dkv", "dkv-0.0.7"), said) == (("dkv", "dkv-0.0.7"), ())
-    ours, theirs = (lineup.make(name, tmp_path / "run", 3, said) for name in ("dkv", "dkv-0.0.7"))
+    assert lineup.present(("dkv", "dkv-0.0.7"), programs) == (("dkv", "dkv-0.0.7"), ())
+    ours, theirs = (lineup.make(name, tmp_path / "run", 3, programs) for name in ("dkv", "dkv-0.0.7"))
     assert (ours.name, ours.version()) == ("dkv", this_build().version)
     assert (theirs.name, theirs.version()) == ("dkv-0.0.7", others[0].version)

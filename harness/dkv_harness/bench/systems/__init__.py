@@ -1,1 +1,1 @@
-"""The systems that are measured side by side, and what makes their load."""
+"""Each system that ``bench`` measures has its contender here, and its load generator if it needs its own."""

@@ -1,4 +1,4 @@
-"""A closed loop through an adapter's connections, in a process of its own."""
+"""This generator is a closed loop through an adapter's connections. ``AdaptedNodes`` runs it in a process."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import msgspec
 from dkv_harness.bench import generator_process
 from dkv_harness.bench.contenders import Unmeasurable
 from dkv_harness.bench.dialects import Pairs, Request
-from dkv_harness.bench.generator_process import Counted, cpu_s
+from dkv_harness.bench.generator_process import LoadResult, cpu_s
 from dkv_harness.bench.traffic import Traffic
 from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.systems import registry
@@ -53,12 +53,12 @@ class Job(msgspec.Struct, frozen=True):
 
 async def load(
     system: str, nodes: Sequence[Node], targets: Sequence[Node], traffic: Traffic, duration_s: float, *, once: bool
-) -> Counted:
+) -> LoadResult:
     """Raises HarnessError."""
     return await generator_process.run(__name__, Job(system, nodes, targets, traffic, duration_s, once), duration_s)
 
 
-async def _work(job: Job) -> Counted:
+async def _work(job: Job) -> LoadResult:
     gc.enable()  # Nobody knows how many cycles somebody else's client leaves behind.
     adapter = registry.find(job.system)()
     clients = [AdaptedClient(adapter, job.nodes, [target], TIMEOUT_S) for target in job.targets]
@@ -85,7 +85,7 @@ async def _work(job: Job) -> Counted:
         await client.close()
 
     await asyncio.gather(*map(loop, clients))
-    return Counted(
+    return LoadResult(
         duration_s=time.monotonic() - began_s,
         completed=latencies_us.total(),
         failed=failed,

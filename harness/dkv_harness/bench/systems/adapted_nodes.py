@@ -14,7 +14,7 @@ from typing import ClassVar, TypeVar
 from dkv_harness.bench import matrix
 from dkv_harness.bench.contenders import POLL_S, STATUS_S, Contender, Unmeasurable
 from dkv_harness.bench.dialects import LINEARIZABLE, NONE, Dialect
-from dkv_harness.bench.generator_process import Counted
+from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.measurements import Cell, Loop
 from dkv_harness.bench.systems import adapted_load
 from dkv_harness.bench.traffic import Traffic, Values, key
@@ -70,7 +70,7 @@ class AdaptedNodes(Contender):
     def generator(self, cell: Cell) -> str:
         return adapted_load.NAME
 
-    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> Counted:
+    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> LoadResult:
         level = LINEARIZABLE if self._adapter.linearizable_reads else NONE
         if cell.loop is Loop.OPEN:
             raise Unmeasurable(f"{self.name} is loaded through its adapter, which is done in closed loops only")
@@ -88,7 +88,7 @@ class AdaptedNodes(Contender):
 
     async def _load(
         self, addresses: Sequence[str], connections: int, traffic: Traffic, duration_s: float, *, once: bool = False
-    ) -> Counted:
+    ) -> LoadResult:
         targets = [self._node_at(addresses[number % len(addresses)]) for number in range(connections)]
         return await adapted_load.load(self.name, self.system.layout, targets, traffic, duration_s, once=once)
 

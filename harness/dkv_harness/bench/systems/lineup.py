@@ -1,4 +1,4 @@
-"""Who takes part: each peer by its name, how it is made, and a clear sentence where this machine does not have it."""
+"""This module makes a contender of a system's name, for ``commands``, and tells which peers are not installed."""
 
 from __future__ import annotations
 
@@ -55,11 +55,13 @@ TUNED: Mapping[str, type[AdaptedNodes]] = {"etcd": EtcdNodes, "zookeeper": ZooKe
 """Systems that have a faster load generator than their adapter's connections."""
 
 
-def _adapter(system: str, said: Programs) -> Adapter:
+def _adapter(system: str, programs: Programs) -> Adapter:
     """Raises Refused if the system is not installed."""
     kind = registry.find(system)
     is_etcd = system == "etcd"
-    adapter = kind([said.etcd] if said.etcd else (), {"quota_backend_bytes": QUOTA_BYTES}) if is_etcd else kind()
+    adapter = (
+        kind([programs.etcd] if programs.etcd else (), {"quota_backend_bytes": QUOTA_BYTES}) if is_etcd else kind()
+    )
     try:
         adapter.require()
     except Refused as refusal:
@@ -67,14 +69,14 @@ def _adapter(system: str, said: Programs) -> Adapter:
     return adapter
 
 
-def make(system: str, path: Path, count: int, said: Programs) -> Contender:
+def make(system: str, path: Path, count: int, programs: Programs) -> Contender:
     """Not started yet. Raises Refused."""
-    for build in said.builds:
+    for build in programs.builds:
         if build.name == system:
-            return DkvNodes(path, count, build, said.port_offset)
+            return DkvNodes(path, count, build, programs.port_offset)
     if system == OURS:
-        return DkvNodes(path, count, this_build(said.node_command), said.port_offset)
-    return TUNED.get(system, AdaptedNodes)(system, _adapter(system, said), path, count, said.port_offset)
+        return DkvNodes(path, count, this_build(programs.node_command), programs.port_offset)
+    return TUNED.get(system, AdaptedNodes)(system, _adapter(system, programs), path, count, programs.port_offset)
 
 
 def chosen(against: str, builds: Iterable[Build] = ()) -> tuple[str, ...]:
@@ -86,13 +88,13 @@ def chosen(against: str, builds: Iterable[Build] = ()) -> tuple[str, ...]:
     return tuple(dict.fromkeys([OURS, *(build.name for build in builds), *words]))
 
 
-def present(systems: tuple[str, ...], said: Programs) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def present(systems: tuple[str, ...], programs: Programs) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Those that this machine has, and a sentence about each of the others."""
     here, missing = [], []
     for system in systems:
         try:
-            if system not in (OURS, *(build.name for build in said.builds)):
-                _adapter(system, said)
+            if system not in (OURS, *(build.name for build in programs.builds)):
+                _adapter(system, programs)
             here.append(system)
         except Refused as refusal:
             missing.append(f"{system} is left out: {refusal}")

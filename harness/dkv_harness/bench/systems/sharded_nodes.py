@@ -17,7 +17,7 @@ import psutil
 
 from dkv.client import Client, DkvError
 from dkv.slots import HOME, SLOTS
-from dkv_harness.bench.routed_load import Generator, Tally, Work
+from dkv_harness.bench.routed_load import Counts, RoutedLoad, Work
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
 from dkv_harness.errors import HarnessError, Undecided
 
@@ -32,10 +32,10 @@ Table = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Block:
+class RoutedBlock:
     """Some time under load. ``cpu_s`` is by node."""
 
-    tally: Tally
+    counts: Counts
     duration_s: float
     cpu_s: dict[str, float]
     generator_cpu_s: float
@@ -43,7 +43,7 @@ class Block:
     @property
     def count(self) -> int:
         """Of requests that succeeded; at least one."""
-        return len(self.tally.latencies_s)
+        return len(self.counts.latencies_s)
 
 
 class ShardedNodes(DkvNodes):
@@ -84,12 +84,12 @@ class ShardedNodes(DkvNodes):
         )
 
     @asynccontextmanager
-    async def loaded(self, work: Work, clients: int) -> AsyncIterator[Generator]:
+    async def loaded(self, work: Work, clients: int) -> AsyncIterator[RoutedLoad]:
         if self._is_sharded:
             leaders = _leaders(await self.wait_placed())
         else:
             leaders = [self.address((await self.leader() or await self.wait_settled()).name)] * SLOTS
-        generator = Generator(work, leaders)
+        generator = RoutedLoad(work, leaders)
         await generator.start(clients)
         following = asyncio.create_task(self._follow(generator))
         try:
@@ -99,7 +99,7 @@ class ShardedNodes(DkvNodes):
             following.cancel()
             await generator.stop()
 
-    async def _follow(self, generator: Generator) -> None:
+    async def _follow(self, generator: RoutedLoad) -> None:
         """Redirects are not enough, because the leader of the home group relays instead."""
         while self._is_sharded:
             await asyncio.sleep(POLL_S)
@@ -115,16 +115,18 @@ class ShardedNodes(DkvNodes):
         except psutil.NoSuchProcess as error:
             raise HarnessError(f"a node of {self.name} has ended; its log is in {self.system.run_dir.path}") from error
 
-    async def measure(self, generator: Generator, meanwhile: Awaitable[object]) -> Block:
+    async def measure(self, generator: RoutedLoad, meanwhile: Awaitable[object]) -> RoutedBlock:
         """Count until ``meanwhile`` is done. The load ends then, so that no slow request is left out."""
         before_s, own_s, began_s = self.cpu_s(), time.process_time(), time.monotonic()
-        tally = generator.tally = Tally(failures=generator.tally.failures)
+        counts = generator.counts = Counts(failures=generator.counts.failures)
         await meanwhile
         await generator.stop()
         duration_s, own_s = time.monotonic() - began_s, time.process_time() - own_s
-        if not tally.latencies_s:
-            raise HarnessError(f"{self.name} acknowledged no write in {duration_s:.1f} s: {dict(tally.failures)}")
-        return Block(tally, duration_s, {name: now_s - before_s[name] for name, now_s in self.cpu_s().items()}, own_s)
+        if not counts.latencies_s:
+            raise HarnessError(f"{self.name} acknowledged no write in {duration_s:.1f} s: {dict(counts.failures)}")
+        return RoutedBlock(
+            counts, duration_s, {name: now_s - before_s[name] for name, now_s in self.cpu_s().items()}, own_s
+        )
 
 
 def _leaders(table: Table) -> list[str]:

@@ -1,4 +1,4 @@
-"""A closed loop over ZooKeeper's own protocol: sessions that each send a request when the one before was answered.
+"""This generator is a closed loop of ZooKeeper sessions, each with one request under way, for ``ZooKeeperNodes``.
 
 In a process of its own, on uvloop: the client libraries for Python are far slower than the servers. Requests are made
 beforehand; with several servers the sessions are dealt out in turn. It also loads keys.
@@ -16,7 +16,7 @@ import msgspec
 
 from dkv_harness.bench import generator_process
 from dkv_harness.bench.dialects import LINEARIZABLE, Pairs, Request
-from dkv_harness.bench.generator_process import Counted, cpu_s
+from dkv_harness.bench.generator_process import LoadResult, cpu_s
 from dkv_harness.bench.traffic import Traffic
 from dkv_harness.systems import zookeeper_wire as wire
 from dkv_harness.systems.zookeeper_wire import NODE_EXISTS, OK, Replies, close, connect, packets
@@ -64,7 +64,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
 
 async def load(
     addresses: Sequence[str], connections: int, traffic: Traffic, duration_s: float, *, once: bool = False
-) -> Counted:
+) -> LoadResult:
     """Raises HarnessError."""
     job = Job(
         addresses=list(addresses),
@@ -136,7 +136,7 @@ class ClosedLoop:
         self.latencies: list[int] = []
         self.failed = 0
 
-    async def run(self) -> Counted:
+    async def run(self) -> LoadResult:
         """The whole of it. Raises OSError, or TimeoutError (which is one), if there are no sessions in time."""
         loop = asyncio.get_running_loop()
         for number in range(self._job.connections):
@@ -153,7 +153,7 @@ class ClosedLoop:
         used_s, duration_s = cpu_s() - cpu_before_s, (time.monotonic_ns() - began) / NS_PER_S
         for session in self._sessions:
             session.end()
-        return Counted(
+        return LoadResult(
             duration_s=duration_s,
             completed=len(self.latencies) * self._job.operations,
             failed=self.failed * self._job.operations,
@@ -194,7 +194,7 @@ class ClosedLoop:
             self._over.set()
 
 
-async def _work(job: Job) -> Counted:
+async def _work(job: Job) -> LoadResult:
     return await ClosedLoop(job).run()
 
 

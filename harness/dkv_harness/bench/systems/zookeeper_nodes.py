@@ -1,4 +1,4 @@
-"""ZooKeeper as a contender, with requests that are made beforehand so that the servers set the pace."""
+"""``ZooKeeperNodes`` is ZooKeeper's contender. Its requests are made beforehand, so the servers set the pace."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import ClassVar
 
 from dkv_harness.bench.contenders import STATUS_S
 from dkv_harness.bench.dialects import NONE
-from dkv_harness.bench.generator_process import Counted
+from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.http_contender import BATCH_BYTES_MAX
 from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.systems import zookeeper_load
@@ -53,7 +53,7 @@ class ZooKeeperNodes(AdaptedNodes):
         """The one of this package, because wrk does not speak ZooKeeper's protocol."""
         return zookeeper_load.NAME
 
-    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> Counted:
+    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> LoadResult:
         """A closed loop of sessions."""
         return await zookeeper_load.load(addresses, cell.connections, traffic, duration_s)
 

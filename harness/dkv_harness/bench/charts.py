@@ -1,4 +1,4 @@
-"""The plots that a run's data allow, in the order in which they are shown. Pure.
+"""This module chooses the charts that a run's data allow, for ``summary``; ``plots`` draws them. Pure.
 
 Which cells stand together is asked of the cells themselves: those that differ in one property make a curve along it.
 """
@@ -21,9 +21,6 @@ from dkv_harness.bench.wording import OURS, number
 T = TypeVar("T")
 
 
-# The sentence below a plot's title: what it shows, in figures computed from the very same samples. Pure.
-
-
 Systems = Mapping[str, Sequence[Sample]]
 
 
@@ -35,7 +32,7 @@ def rates(systems: Systems, where: str) -> str:
     for peer in sorted(systems.keys() - {OURS}, key=wording.order):
         values = statistics.ratios(statistics.pairs(systems[OURS], systems[peer], statistics.rate))
         if values:
-            beside.append(f"{number(values.median)} × {wording.look(peer).label}")
+            beside.append(f"{number(values.median)} × {wording.style(peer).label}")
     ours = spread(map(statistics.rate, systems[OURS])).median
     return ", ".join([f"{where} {OURS} does {number(ours)}/s", *beside])
 
@@ -43,7 +40,7 @@ def rates(systems: Systems, where: str) -> str:
 def shares(began: Mapping[str, float], ended: Mapping[str, float], where: str) -> str:
     """``From 3 to 7 nodes dkv keeps 71% of its rate, etcd (JSON) 65%``; "" if nobody is in both."""
     told = [
-        (wording.look(system).label, f"{statistics.ratio(ended[system], began[system]):.0%}")
+        (wording.style(system).label, f"{statistics.ratio(ended[system], began[system]):.0%}")
         for system in sorted(began.keys() & ended.keys(), key=wording.order)
     ]
     if not told:
@@ -56,7 +53,7 @@ def waits(by_rate: Mapping[int, Systems]) -> str:
     """``p99 at 2,000/s: dkv 9.11 ms, etcd (JSON) 21.3 ms``: at the highest rate of those that most systems have."""
     rate = max(by_rate, key=lambda place: (len(by_rate[place]), place))
     told = [
-        f"{wording.look(system).label} {number(spread(map(statistics.p99, samples)).median)} ms"
+        f"{wording.style(system).label} {number(spread(map(statistics.p99, samples)).median)} ms"
         for system, samples in sorted(by_rate[rate].items(), key=lambda item: wording.order(item[0]))
     ]
     return f"p99 at {rate:,}/s: {', '.join(told)}"
@@ -81,7 +78,7 @@ FOREST_ROWS_MAX = 60
 Cells = Mapping[Cell, Systems]
 
 
-def gallery(recording: Recording, rng: Random) -> tuple[Chart, ...]:
+def charts_of(recording: Recording, rng: Random) -> tuple[Chart, ...]:
     """All that the run's data allow, in the order in which they are shown."""
     cells = statistics.by_cell(recording.samples)
     closed = {cell: systems for cell, systems in cells.items() if cell.loop is Loop.CLOSED}
@@ -153,7 +150,7 @@ def _tails(cells: Cells) -> Iterator[Curves]:
         lines = tuple(_tail(system, systems[system]) for system in sorted(systems, key=wording.order))
         is_open = cell.loop is Loop.OPEN
         loop = f"open loop, {cell.offered_per_s:,}/s offered" if is_open else "closed loop"
-        said = ", ".join(f"{wording.look(line.system).label} {number(line.points[2].y.median)} ms" for line in lines)
+        said = ", ".join(f"{wording.style(line.system).label} {number(line.points[2].y.median)} ms" for line in lines)
         last = max([statistics.nines(99.9), *(place for line in lines for place, _ in line.curve[-1:])])
         ticks = tuple((statistics.nines(per_cent), name) for per_cent, name in statistics.TOLD)
         ticks += ((4.0, "p99.99"),) if last >= 4 else ()
@@ -247,7 +244,7 @@ def _forests(cells: Cells, rng: Random) -> Iterator[Forest]:
     wanted = {
         (cell, target.measure.peer): target.limit
         for target in targets.TARGETS
-        if isinstance(target.measure, targets.Beside) and target.measure.of is targets.Of.RATE
+        if isinstance(target.measure, targets.CellRatio) and target.measure.metric is targets.Metric.RATE
         for cell in target.measure.cells
     }
     for peer in peers:
@@ -258,7 +255,7 @@ def _forests(cells: Cells, rng: Random) -> Iterator[Forest]:
                 row = RatioRow(_row_label(cell), values, of_median(values.values, rng), wanted.get((cell, peer)))
                 rows.append(row)
         if rows:
-            label = wording.look(peer).label
+            label = wording.style(peer).label
             yield Forest(
                 f"ratios-{peer}",
                 f"{OURS} beside {label}: ratio of operations a second",
@@ -277,7 +274,7 @@ def _strips(recording: Recording) -> Iterator[Strip]:
     wanted = {
         (target.measure.series.name, target.measure.series.nodes, target.measure.series.keys): target.limit
         for target in targets.TARGETS
-        if isinstance(target.measure, targets.Once) and not target.measure.over
+        if isinstance(target.measure, targets.FigureValue) and not target.measure.over
     }
     for key, systems in statistics.by_figure(recording.figures).items():
         if key.name in GROWN or systems.keys() & wording.SHARDING:
@@ -291,7 +288,7 @@ def _strips(recording: Recording) -> Iterator[Strip]:
         if len(rows) < 2 and rows[0][1].count < statistics.ROUNDS_WANTED:
             continue
         limits = [wanted.get((key.name, nodes, keys)) for nodes in (key.nodes, 0) for keys in (key.keys, 0)]
-        said = ", ".join(f"{wording.look(system).label} {number(found.median)} {key.unit}" for system, found in rows)
+        said = ", ".join(f"{wording.style(system).label} {number(found.median)} {key.unit}" for system, found in rows)
         size = wording.count(key.nodes, "node") + (f", {wording.short(key.keys)} keys" if key.keys else "")
         yield Strip(
             f"{key.name}-{key.nodes}-nodes" + (f"-{wording.short(key.keys)}-keys" if key.keys else ""),

@@ -1,6 +1,6 @@
-"""Where contenders are measured: made, started beside each other, all but one standing still, stopped at the end.
+"""The ``Runner`` starts and stops contenders, and records what is measured. The matrix and every figure use it.
 
-Whatever is measured is kept at once. If a node breaks, the run ends: figures of a cluster that is half there would be
+Whatever is measured is kept at once. If a node breaks, that part of the run ends: figures of half a cluster would be
 taken for those of a whole one.
 """
 
@@ -16,30 +16,30 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from dkv_harness.bench.contenders import Contender, Unmeasurable
-from dkv_harness.bench.machine import PAUSES, Pauses
+from dkv_harness.bench.machine import PAUSES, StallDetector
 from dkv_harness.bench.measurements import Figure, Sample
-from dkv_harness.bench.progress import Watch
+from dkv_harness.bench.progress import Progress
 from dkv_harness.bench.recording import RunFiles
 from dkv_harness.errors import HarnessError
 
 Item = TypeVar("Item")
 
-STILL_S = 1.0
-"""From here on a pause is no load any more: the machine, or its disk, stood still."""
+STALL_S = 1.0
+"""A delay of this length is not caused by load: the machine, or its disk, has stalled."""
 ATTEMPTS = 5
-"""Of what met such a pause."""
+"""Of a measurement that met a stall."""
 
 Make = Callable[[str, int, str], Contender]
 """System, number of nodes, name of the directory → a contender that was not started."""
 
 
 @dataclass(frozen=True)
-class Workbench:
+class Runner:
     """``seed``: of all that is drawn. ``broken``: parts that came to no good end."""
 
     make: Make
     files: RunFiles
-    watch: Watch
+    progress: Progress
     seed: int
     broken: list[str] = field(default_factory=list)
     began_s: float = field(default_factory=time.monotonic)
@@ -58,29 +58,29 @@ class Workbench:
             self.broken.append(what)
             self.remark(f"{what} broke off: {error}")
 
-    async def steadily(self, what: str, block: Callable[[], Awaitable[Item]]) -> Item:
-        """What the block gives, done again where the machine stood still meanwhile. Raises HarnessError."""
+    async def retry_after_stalls(self, what: str, block: Callable[[], Awaitable[Item]]) -> Item:
+        """What the block gives, repeated if the machine stalled meanwhile. Raises HarnessError."""
         for attempt in range(1, ATTEMPTS + 1):
-            with Pauses(self.files.path) as pauses:
+            with StallDetector(self.files.path) as pauses:
                 try:
                     found = await block()
                 except HarnessError as error:
-                    if isinstance(error, Unmeasurable) or pauses.longest_s < STILL_S or attempt == ATTEMPTS:
+                    if isinstance(error, Unmeasurable) or pauses.longest_s < STALL_S or attempt == ATTEMPTS:
                         raise
                 else:
-                    if pauses.longest_s < STILL_S or attempt == ATTEMPTS:
+                    if pauses.longest_s < STALL_S or attempt == ATTEMPTS:
                         return found
-            self.watch.say(f"{what}: the machine stood still for {pauses.longest_s:.1f} s, so it is done again")
+            self.progress.say(f"{what}: the machine stalled for {pauses.longest_s:.1f} s, so it is done again")
             self.files.add(PAUSES, round(pauses.longest_s, 1))
         raise AssertionError("the last attempt has an end")
 
     @asynccontextmanager
     async def all_up(self, systems: Sequence[str], nodes: int, what: str) -> AsyncIterator[dict[str, Contender]]:
-        """All of them settled, and standing still. ``what``: a word for their directories. Raises HarnessError."""
+        """Start these systems, and pause each once it is settled. ``what`` names their folders. Raises HarnessError."""
         contenders: dict[str, Contender] = {}
         try:
             for system in systems:
-                self.watch.say(f"starting {nodes} nodes of {system}")
+                self.progress.say(f"starting {nodes} nodes of {system}")
                 contenders[system] = await self._started(system, nodes, what)
                 await contenders[system].pause_all()
             yield contenders
@@ -89,7 +89,7 @@ class Workbench:
 
     @asynccontextmanager
     async def up(self, system: str, nodes: int, what: str) -> AsyncIterator[Contender]:
-        """One alone, settled. Raises HarnessError."""
+        """Start one system, and wait until it is settled. Raises HarnessError."""
         contender = await self._started(system, nodes, what)
         try:
             yield contender
@@ -97,12 +97,12 @@ class Workbench:
             await self._end([contender])
 
     async def _started(self, system: str, nodes: int, what: str) -> Contender:
-        """Settled, in a directory that nobody had before: what a broken one left is there to be looked at."""
+        """Each attempt gets a new folder, so that the logs of a failed one stay."""
 
         async def start() -> Contender:
             names = (f"{system}-{nodes}-{what}{more}" for more in ("", *(f"-{number}" for number in range(2, 100))))
-            room = next(name for name in names if not (self.files.nodes / name).exists())
-            contender = self.make(system, nodes, room)
+            folder = next(name for name in names if not (self.files.nodes / name).exists())
+            contender = self.make(system, nodes, folder)
             try:
                 await contender.start()
                 await contender.wait_settled()
@@ -111,12 +111,12 @@ class Workbench:
                 raise
             return contender
 
-        contender = await self.steadily(f"start of {system}", start)
+        contender = await self.retry_after_stalls(f"start of {system}", start)
         self.files.describe(f"{contender.name}, {nodes} nodes", contender.configuration())
         return contender
 
     async def _end(self, contenders: Collection[Contender]) -> None:
-        """In a ``finally``. What nodes wrote is kept where something went wrong, except that somebody had enough."""
+        """In a ``finally``. The nodes' folders are kept after an error, but not after an interrupt."""
         ending = sys.exception()
         await asyncio.gather(*(contender.system.stop() for contender in contenders))
         broken = {contender: sentences for contender in contenders if (sentences := contender.system.crashes())}
@@ -125,31 +125,31 @@ class Workbench:
                 shutil.rmtree(contender.system.run_dir.path, ignore_errors=True)
         for contender, sentences in broken.items():
             self.remark(f"{contender.name}: {'; '.join(sentences)}")
-        if broken and ending is None:  # else there is something to be told already, or a person who wants to go
+        if broken and ending is None:  # else an error or an interrupt is under way
             contender, sentences = next(iter(broken.items()))
             raise HarnessError(
-                f"a node of {contender.name} broke, so what was measured may be of a system that was half there: "
+                f"a node of {contender.name} broke, so what was measured may be of half a cluster: "
                 f"{sentences[0].rstrip('.')}. Its logs are in {contender.system.run_dir.path}"
             )
 
     def sample(self, sample: Sample) -> None:
         """Keep it and show it."""
         self.files.sample(sample)
-        self.watch.sample(sample)
+        self.progress.sample(sample)
 
     def figure(self, system: str, name: str, number: int, value: float, unit: str, **more: Any) -> None:
         """Keep one and show it. ``number``: of its round; ``more``: nodes, keys and note, as a ``Figure`` has them."""
         figure = Figure(system=system, name=name, round=number, value=value, unit=unit, **more)
         self.files.figure(figure)
-        self.watch.figure(figure)
+        self.progress.figure(figure)
 
     def remark(self, sentence: str) -> None:
         """Something that whoever reads the results should know."""
         self.files.add("remarks", sentence)
-        self.watch.say(sentence)
+        self.progress.say(sentence)
 
 
 def in_turn(all_of_them: Sequence[Item], number: int) -> list[Item]:
-    """Another one first each time."""
+    """The items, rotated so that another one is first in each round."""
     first = number % len(all_of_them) if all_of_them else 0
     return [*all_of_them[first:], *all_of_them[:first]]
