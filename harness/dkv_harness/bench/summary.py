@@ -278,6 +278,8 @@ def _shown(systems: Mapping[str, Sequence[Sample]]) -> str:
 
 def _systems(run: Recording) -> str:
     found = {sample.system for sample in run.samples} | {figure.system for figure in run.figures}
+    if found and found <= {*wording.SHARDING}:
+        return "dkv with one Raft group and with several"
     return ", ".join(wording.style(system).label for system in sorted(found, key=wording.order)) or "nothing"
 
 
