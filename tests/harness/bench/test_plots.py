@@ -158,7 +158,7 @@ def contrast(one: str, other: str) -> float:
     return (light + 0.05) / (dark + 0.05)
 
 
-@pytest.mark.parametrize("look", [*wording.SYSTEMS.values(), *wording.OTHER_STYLES], ids=lambda style: style.label)
+@pytest.mark.parametrize("style", [*wording.SYSTEMS.values(), *wording.OTHER_STYLES], ids=lambda style: style.label)
 def test_colours_stand_out_on_both_pages(style: wording.Style) -> None:
     """WCAG 2.2, 1.4.11: 3 to 1 for whatever is not text."""
     assert contrast(style.light, plots.PAPER) >= 3
