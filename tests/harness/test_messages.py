@@ -27,6 +27,7 @@ VERBS = {
     "bench/load/stages.py": ("loadtests",),
     "bench/load/targets.py": ("loadtests",),
     "cli/bench.py": ("bench", "compare", "loadtests"),
+    "cluster/builds.py": ("bench",),
     "chaos": ("chaos",),
     "cli/chaos.py": ("chaos", "doctor"),
     "scenarios/commands.py": ("scenario",),
