@@ -1,16 +1,22 @@
-"""What ``dkv-harness bench`` does: options in, a run directory and an exit code out."""
+"""These functions do the work of the verbs ``bench`` and ``compare``, for ``cli/bench.py``.
+
+``bench`` makes a ``Plan`` of the options, measures its cells and then its groups of figures, and writes the summary.
+"""
 
 from __future__ import annotations
 
 import compileall
 import json
+import math
 import os
 import platform
 import random
+import resource
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -21,29 +27,39 @@ import uvloop
 import dkv
 from dkv.errors import BenchExit
 from dkv_harness import signals
-from dkv_harness.bench import costs, failovers, machine, matrix, recording, run, scaling, watches, wording, wrk
+from dkv_harness.bench import (
+    costs,
+    failovers,
+    machine,
+    matrix,
+    recording,
+    run,
+    scaling,
+    sharding,
+    watches,
+    wording,
+    wrk,
+)
 from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.measurements import Cell
-from dkv_harness.bench.progress import Watch, watching
+from dkv_harness.bench.progress import Progress, showing_progress
 from dkv_harness.bench.recording import RunFiles
 from dkv_harness.bench.run import MatrixRun, MatrixStage
+from dkv_harness.bench.runner import Runner
 from dkv_harness.bench.systems import lineup
-from dkv_harness.bench.systems.dkv_nodes import builds
 from dkv_harness.bench.systems.lineup import Programs
-from dkv_harness.bench.workbench import Workbench
+from dkv_harness.bench.systems.sharded_nodes import ShardedNodes
+from dkv_harness.cluster.builds import builds, part, this_build
 from dkv_harness.errors import HarnessError, Refused, UsageError, how_to_install
-
-# Python's bytecode of what is started again and again, as an installer leaves it.
-#
-# A checkout has none until its modules were imported once, and never has any where PYTHONDONTWRITEBYTECODE is set:
-# every start of a node would then compile two hundred modules, a third of the processor time that it takes.
-
 
 PACKAGES = ("dkv", "dkv_harness")
 
 
-def keep() -> str:
-    """Compile what is not. A sentence where that cannot be done (a directory of somebody else's), else ""."""
+def compile_bytecode() -> str:
+    """Compile the bytecode, as an installer does. Returns a sentence if that cannot be done, else "".
+
+    A checkout has none where PYTHONDONTWRITEBYTECODE is set, and compiling it is a third of a node's start.
+    """
     for package in PACKAGES:
         spec = find_spec(package)
         places = (spec.submodule_search_locations if spec else None) or ()
@@ -52,30 +68,33 @@ def keep() -> str:
     return ""
 
 
-# What is measured once at a time, beside the matrix: a table of groups, each of some figures had together.
-
-
 @dataclass(frozen=True, slots=True)
-class Group:
-    """``repetitions``: unless told otherwise. ``minutes``: about, for two systems. ``what``: for people."""
+class FigureGroup:
+    """Figures that are measured together. ``repetitions`` is the default, and ``minutes`` about what that takes."""
 
-    measure: Callable[[Workbench, Sequence[str], int], Awaitable[None]]
+    measure: Callable[[Runner, Sequence[str], int], Awaitable[None]]
     repetitions: int
     minutes: float
     what: str
 
 
-GROUPS: Mapping[str, Group] = {
-    "failover": Group(failovers.failovers, 20, 4, "kill -9 of the leader to the next acknowledged write"),
-    "first-write": Group(failovers.first_writes, 5, 4, "start of 3 and of 5 nodes to the first acknowledged write"),
-    "costs": Group(costs.costs, 5, 2, "processor time, disk and wire for each set"),
-    "keys": Group(costs.burdens, 1, 6, "memory and disk for each key, restart; 1e5 and 1e6 keys"),
-    "install": Group(failovers.installs, 3, 4, "p99 of sets while a snapshot of 1e6 keys is installed (dkv)"),
-    "openloop": Group(scaling.offered_rates, 5, 4, "latency of sets against the rate that is offered, in an open loop"),
-    "growth-nodes": Group(scaling.by_nodes, 5, 4, "sets a second with 3, 5 and 7 nodes, in turn"),
-    "growth-keys": Group(scaling.by_keys, 5, 7, "sets a second with 1e3, 1e5 and 1e6 keys, in turn"),
-    "watches": Group(watches.delays, 5, 1, "delay from a set to its event at 100 watchers (dkv, etcd)"),
-    "calm": Group(failovers.false_elections, 1, 11, "elections without a reason in ten minutes under full load (dkv)"),
+GROUPS: Mapping[str, FigureGroup] = {
+    "failover": FigureGroup(failovers.failovers, 20, 4, "kill -9 of the leader to the next acknowledged write"),
+    "first-write": FigureGroup(
+        failovers.first_writes, 5, 4, "start of 3 and of 5 nodes to the first acknowledged write"
+    ),
+    "costs": FigureGroup(costs.costs, 5, 2, "processor time, disk and wire for each set"),
+    "keys": FigureGroup(costs.key_costs, 1, 6, "memory and disk for each key, restart; 1e5 and 1e6 keys"),
+    "install": FigureGroup(failovers.installs, 3, 4, "p99 of sets while a snapshot of 1e6 keys is installed (dkv)"),
+    "openloop": FigureGroup(
+        scaling.offered_rates, 5, 4, "latency of sets against the rate that is offered, in an open loop"
+    ),
+    "growth-nodes": FigureGroup(scaling.by_nodes, 5, 4, "sets a second with 3, 5 and 7 nodes, in turn"),
+    "growth-keys": FigureGroup(scaling.by_keys, 5, 7, "sets a second with 1e3, 1e5 and 1e6 keys, in turn"),
+    "watches": FigureGroup(watches.delays, 5, 1, "delay from a set to its event at 100 watchers (dkv, etcd)"),
+    "calm": FigureGroup(
+        failovers.false_elections, 1, 11, "elections without a reason in ten minutes under full load (dkv)"
+    ),
 }
 
 
@@ -84,20 +103,74 @@ def chosen_figures(words: str) -> tuple[str, ...]:
     names = [word.strip() for word in words.split(",") if word.strip() and word.strip() != "none"]
     if names == ["all"]:
         return tuple(GROUPS)
-    if strangers := [name for name in names if name not in GROUPS]:
-        raise UsageError(f"there is no group of figures called {strangers[0]!r}: there are {', '.join(GROUPS)}")
+    if unknown := [name for name in names if name not in GROUPS]:
+        raise UsageError(f"there is no group of figures called {unknown[0]!r}: there are {', '.join(GROUPS)}")
     return tuple(dict.fromkeys(names))
 
 
 async def measure_figures(
-    bench: Workbench, systems: Sequence[str], groups: Sequence[str], repetitions: int | None
+    runner: Runner, systems: Sequence[str], groups: Mapping[str, FigureGroup], repetitions: int | None
 ) -> None:
-    """One group after the other, whatever becomes of each."""
-    for number, name in enumerate(groups):
-        left_s = 60.0 * sum(GROUPS[later].minutes for later in groups[number:])
-        bench.watch.begin(f"figures: {GROUPS[name].what}", left_s)
-        async with bench.part(f"figures {name}"):
-            await GROUPS[name].measure(bench, systems, repetitions or GROUPS[name].repetitions)
+    """Measure one group after the other, whatever becomes of each."""
+    left_s = 60.0 * sum(group.minutes for group in groups.values())
+    for name, group in groups.items():
+        runner.progress.begin(f"figures: {group.what}", left_s)
+        async with runner.part(f"figures {name}"):
+            await group.measure(runner, systems, repetitions or group.repetitions)
+        left_s -= 60.0 * group.minutes
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What the options ask for."""
+
+    systems: Sequence[str]
+    missing: Sequence[str]
+    """A sentence for each peer that is not installed."""
+    cells: Sequence[Cell]
+    groups: Mapping[str, FigureGroup]
+    make: Callable[[str, Path, int], Contender]
+    """Takes a system, its directory and its number of nodes."""
+    manifest: Mapping[str, Any]
+    """The fields that differ by the kind of run."""
+
+
+def _peers_plan(options: Mapping[str, Any]) -> Plan:
+    if find_spec("hdrh") is None:
+        raise Refused(f"latencies are kept by hdrhistogram, which is not installed: {how_to_install('bench')}")
+    programs = Programs(options["node_command"], options["etcd"], options["port_offset"], builds(options["build"]))
+    systems, missing = lineup.present(lineup.chosen(options["against"], programs.builds), programs)
+    cells = matrix.narrowed(matrix.MATRICES[options["matrix"]](), options["only"])
+    groups = {name: GROUPS[name] for name in chosen_figures(options["figures"])}
+    if not cells and not groups:
+        raise UsageError("nothing to measure: a --matrix, or --figures, or both")
+    manifest = {"versions": {"dkv": dkv.BUILD, "python": platform.python_version(), "wrk": wrk.version()}}
+    return Plan(systems, missing, cells, groups, partial(lineup.make, programs=programs), manifest)
+
+
+def _sharding_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
+    if useless := [name for name in ("against", "figures", "repetitions", "etcd") if name in given]:
+        raise UsageError(f"--matrix shards compares dkv with itself in one run: leave out --{useless[0]}")
+    if unknown := [name for name in options["only"] if name not in sharding.PARTS]:
+        raise UsageError(f"--matrix shards has no part called {unknown[0]!r}: there are {', '.join(sharding.PARTS)}")
+    if len(options["build"]) > 1:
+        raise UsageError("--matrix shards takes one --build: the version that one group is compared with")
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # Each client may connect to each node.
+    ours, block_s = this_build(options["node_command"]), options["seconds"] if "seconds" in given else sharding.BLOCK_S
+    systems = dict.fromkeys((wording.ONE_GROUP, *sharding.SHAPES), ours)
+    if options["build"]:
+        (systems[wording.BEFORE],) = builds(options["build"])
+    groups = {
+        name: FigureGroup(partial(sharding.measure, name, block_s), options["rounds"], *sharding.PARTS[name][1:])
+        for name in options["only"] or sharding.PARTS
+    }
+
+    def make(system: str, path: Path, count: int) -> Contender:
+        return ShardedNodes(path, count, replace(systems[system], name=system), options["port_offset"])
+
+    manifest = {"question": sharding.QUESTION, "versions": {"dkv": ours.version}, "seconds": block_s}
+    return Plan([*systems], (), (), groups, make, manifest)
 
 
 SEEDS = 2**31
@@ -105,54 +178,39 @@ OTHERS_PER_PROCESSOR = 0.5
 """Load average from which on a machine is not quiet."""
 
 
-def bench(*, as_json: bool, **options: Any) -> int:
-    """The exit code. Raises HarnessError for trouble that is not the systems'."""
-    if find_spec("hdrh") is None:
-        raise Refused(f"latencies are kept by hdrhistogram, which is not installed: {how_to_install('bench')}")
-    said = Programs(options["node_command"], options["etcd"], options["port_offset"], builds(options["build"]))
-    systems, missing = lineup.present(lineup.chosen(options["against"], said.builds), said)
-    cells = (
-        matrix.narrowed(matrix.MATRICES[options["matrix"]](), options["only"]) if options["matrix"] != "none" else ()
-    )
-    wanted = run.stages(cells, systems, options["rounds"], matrix.is_able)
-    groups = chosen_figures(options["figures"])
-    if not wanted and not groups:
-        raise UsageError("nothing to measure: a --matrix, or --figures, or both")
-    files, seed = _files(options, systems, missing)
-    if uncompiled := keep():
+def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
+    """Returns the exit code. ``given`` names the options that were typed. Raises HarnessError."""
+    plan = _sharding_plan(options, given) if options["matrix"] == "shards" else _peers_plan(options)
+    wanted = run.stages(plan.cells, plan.systems, options["rounds"], matrix.is_able)
+    files, seed = _files(options, plan)
+    if uncompiled := compile_bytecode():
         files.add("remarks", uncompiled)
     stages = run.remaining(wanted, files.taken)
 
-    def make(system: str, nodes: int, room: str) -> Contender:
-        return lineup.make(system, files.nodes / room, nodes, said)
+    def make(system: str, nodes: int, folder: str) -> Contender:
+        return plan.make(system, files.nodes / folder, nodes)
 
-    async def measure(bench: Workbench) -> None:
+    async def measure(runner: Runner) -> None:
         if stages:
             async with machine.calibrating(files) as calibrate:
-                await MatrixRun(bench, stages, options["seconds"], calibrate).run()
-        await measure_figures(bench, systems, groups, options["repetitions"])
+                await MatrixRun(runner, stages, options["seconds"], calibrate).run()
+        await measure_figures(runner, plan.systems, plan.groups, options["repetitions"])
 
     try:
-        with watching(as_json=as_json) as watch:
-            said_first = (
-                *missing,
-                *_busy(),
-                *_unable(cells, systems),
-                *_taken(wanted, stages),
-                *_announced(stages, groups, options),
-            )
-            for sentence in said_first:
-                watch.say(sentence)
-            workbench = Workbench(make, files, watch, seed)
-            code = _execute(lambda: measure(workbench), files, watch)
-            if workbench.broken:
-                files.note("ended", f"broken off: {', '.join(workbench.broken)}")
-            return code or (BenchExit.TROUBLE if workbench.broken else BenchExit.DONE)
+        with showing_progress(as_json=as_json) as progress:
+            notes = (*plan.missing, *_busy(), *_unable(plan.cells, plan.systems), *_taken(wanted, stages))
+            for sentence in (*notes, *_announced(stages, plan.groups, options)):
+                progress.say(sentence)
+            runner = Runner(make, files, progress, seed)
+            code = _execute(lambda: measure(runner), files, progress)
+            if runner.broken:
+                files.note("ended", f"broken off: {', '.join(runner.broken)}")
+            return code or (BenchExit.TROUBLE if runner.broken else BenchExit.DONE)
     finally:
         _present(files.path, as_json)
 
 
-def _files(options: Mapping[str, Any], systems: Sequence[str], missing: Sequence[str]) -> tuple[RunFiles, int]:
+def _files(options: Mapping[str, Any], plan: Plan) -> tuple[RunFiles, int]:
     """A new run's directory, or one more part of the run there; and the seed. Raises HarnessError."""
     into = options["into"]
     if into is not None and options["out"] is not None:
@@ -162,7 +220,7 @@ def _files(options: Mapping[str, Any], systems: Sequence[str], missing: Sequence
     seed = drawn if options["seed"] is None else options["seed"]
     began = datetime.now(UTC)
     out = into or options["out"] or Path("results") / began.strftime(f"%Y-%m-%d-%H%M%S-bench-{options['matrix']}")
-    return RunFiles(out, _manifest(options, seed, systems, missing), earlier), seed
+    return RunFiles(out, _manifest(options, seed, plan), earlier), seed
 
 
 def _taken(wanted: Sequence[MatrixStage], left: Sequence[MatrixStage]) -> Iterator[str]:
@@ -182,15 +240,16 @@ def _busy() -> Iterator[str]:
         )
 
 
-def _announced(stages: Sequence[MatrixStage], groups: Sequence[str], options: Mapping[str, Any]) -> Iterator[str]:
+def _announced(
+    stages: Sequence[MatrixStage], groups: Mapping[str, FigureGroup], options: Mapping[str, Any]
+) -> Iterator[str]:
     blocks = sum(len(stage.blocks) for stage in stages)
     minutes = run.estimate_s(stages, options["seconds"]) / 60
     if stages:
         rounds = wording.count(options["rounds"], "round")
         yield f"{blocks} blocks of {options['seconds']:g} s ({rounds} and a warm-up): about {max(1.0, minutes):.0f} min"
-    for name in groups:
-        group = GROUPS[name]
-        yield f"figures {name}, {group.what}: about {group.minutes:.0f} min for two systems"
+    for name, group in groups.items():
+        yield f"figures {name}, {group.what}: about {math.ceil(group.minutes)} min with the default options"
 
 
 def _unable(cells: Sequence[Cell], systems: Sequence[str]) -> list[str]:
@@ -199,13 +258,13 @@ def _unable(cells: Sequence[Cell], systems: Sequence[str]) -> list[str]:
     return [f"{system} has no {', '.join(names)}: left out there" for system, names in lacks.items() if names]
 
 
-def _execute(everything: Callable[[], Coroutine[Any, Any, None]], files: RunFiles, watch: Watch) -> int:
+def _execute(everything: Callable[[], Coroutine[Any, Any, None]], files: RunFiles, progress: Progress) -> int:
     files.note("ended", "broken off")
     try:
         signals.run(everything(), uvloop.new_event_loop)
     except KeyboardInterrupt:
         files.note("ended", "interrupted")
-        watch.say(
+        progress.say(
             "interrupted: every process was stopped; what was measured is kept. The same command with "
             f"--into {files.path} instead of --out measures what is left"
         )
@@ -230,19 +289,19 @@ def _present(out: Path, as_json: bool) -> None:
         print(f"{out}/summary.md")
 
 
-def _manifest(options: Mapping[str, Any], seed: int, systems: Sequence[str], missing: Sequence[str]) -> dict[str, Any]:
+def _manifest(options: Mapping[str, Any], seed: int, plan: Plan) -> dict[str, Any]:
     return {
         "kind": "bench",
-        **recording.part(["dkv-harness"]),
+        **part(["dkv-harness"]),
         "seed": seed,
-        "versions": {"dkv": dkv.BUILD, "python": platform.python_version(), "wrk": wrk.version()},
-        "systems": list(systems),
-        "missing": list(missing),
+        "systems": list(plan.systems),
+        "missing": list(plan.missing),
         "matrix": options["matrix"],
         "figures": options["figures"],
         "rounds": options["rounds"],
         "seconds": options["seconds"],
         "interleaving": "each round every system in turn, the others stopped (SIGSTOP); warm-ups, longer for a JVM",
+        **plan.manifest,
     }
 
 

@@ -14,11 +14,12 @@ from dkv_harness.bench import plots, recording, summary, targets, wording
 from dkv_harness.bench.measurements import Loop
 from dkv_harness.bench.statistics import Interval, spread
 from dkv_harness.bench.summary import markdown_table
-from dkv_harness.bench.targets import readings
+from dkv_harness.bench.targets import judge
 from dkv_harness.errors import Refused
 
 from tests.harness.bench import synthetic
 
+TARGETS = [target for target in targets.TARGETS if not target.is_of_sharding]
 SYSTEMS = ("dkv", "etcd")
 CELLS = [
     synthetic.set_cell(1),
@@ -49,9 +50,9 @@ def page(run: Path) -> str:
 def test_a_page_in_the_order_in_which_a_reader_asks(run: Path) -> None:
     headings = [line for line in page(run).splitlines() if line.startswith("#")]
     assert headings == [
-        "# Side by side: dkv, etcd (JSON)", "## What was asked for, and what was measured", "## Caveats",
+        "# Side by side: dkv, etcd (JSON)", "## Targets", "## Caveats",
         "## Plots", "## Operations", "### Set at the leader", "### Mixed loads at the leader",
-        "### Set at the leader, open loop", "## What happens once", "## Set-up",
+        "### Set at the leader, open loop", "## Single figures", "## Set-up",
     ]  # fmt: skip
     assert "\n**Question.** How fast is dkv beside its peers" in page(run)
 
@@ -65,7 +66,7 @@ def test_its_first_quote_is_the_sentence_of_the_index(run: Path) -> None:
 
 
 def test_every_target_and_every_plot_is_there(run: Path) -> None:
-    for target in targets.TARGETS:
+    for target in TARGETS:
         rows = (f"| {target.what} | {target.wanted} |", f"{target.what} ({target.wanted})")
         assert sum(row in page(run) for row in rows) == 1
     shown = re.findall(r"!\[[^]]+\]\(([^)]+)\)", page(run))
@@ -128,7 +129,7 @@ def test_parts_are_told_where_there_are_several(run: Path, tmp_path: Path) -> No
 
 def test_for_programs_with_quartiles(run: Path) -> None:
     found = json.loads((run / summary.JSON).read_bytes())
-    assert len(found["targets"]) == len(targets.TARGETS)
+    assert len(found["targets"]) == len(TARGETS)
     assert len(found["cells"]) == len(CELLS) * len(SYSTEMS)
     rate = found["cells"][0]["rate_per_s"]
     assert rate["low"] <= rate["q1"] <= rate["median"] <= rate["q3"] <= rate["high"]
@@ -159,7 +160,7 @@ def test_without_matplotlib_there_is_all_but_the_plots(tmp_path: Path, monkeypat
 
 def test_figures_alone_are_a_run(tmp_path: Path) -> None:
     summary.write(synthetic.write(tmp_path / "run", [], synthetic.figures(Random(1), SYSTEMS)))
-    assert "in turn, no rounds" in page(tmp_path / "run")
+    assert "in turn: of" in page(tmp_path / "run")
     assert "## Operations" not in page(tmp_path / "run")
 
 
@@ -227,11 +228,11 @@ def test_a_bar_in_a_cell_does_not_end_it() -> None:
 
 
 def test_targets_without_anything_to_tell_are_named_below_the_table() -> None:
-    asked = [targets.Target("sets", targets.Beside((synthetic.set_cell(many),), "etcd"), 1.0) for many in (64, 256)]
+    asked = [targets.Target("sets", targets.CellRatio((synthetic.set_cell(many),), "etcd"), 1.0) for many in (64, 256)]
     samples = synthetic.samples(Random(1), 5, ("dkv",), [synthetic.set_cell(64)])
     for measured, rows in ((samples, 3), ([], 0)):
         run = recording.Recording("run", {}, tuple(measured), ())
-        table, _, rest = summary.targets_table(readings(run, Random(1), asked)).rpartition("Not measured in this run: ")
+        table, _, rest = summary.targets_table(judge(run, Random(1), asked)).rpartition("Not measured in this run: ")
         assert (len(table.splitlines()) - (rows > 0), rest.count("sets (≥ 1.0 × etcd (JSON))")) == (
             rows,
             1 if rows else 2,

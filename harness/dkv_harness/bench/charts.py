@@ -1,27 +1,24 @@
-"""The plots that a run's data allow, in the order in which they are shown. Pure.
+"""This module chooses the charts that a run's data allow, for ``summary``; ``plots`` draws them. Pure.
 
 Which cells stand together is asked of the cells themselves: those that differ in one property make a curve along it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from random import Random
+from typing import TypeVar
 
 import msgspec
 
 from dkv_harness.bench import statistics, targets, wording
-from dkv_harness.bench.measurements import Cell, Loop, Sample
+from dkv_harness.bench.measurements import Cell, Figure, Loop, Sample
 from dkv_harness.bench.plots import Chart, Curves, Forest, Line, Point, RatioRow, Strip
 from dkv_harness.bench.recording import Recording
 from dkv_harness.bench.statistics import Interval, of_median, spread
 from dkv_harness.bench.wording import OURS, number
 
-if TYPE_CHECKING:
-    from random import Random
-
-
-# The sentence below a plot's title: what it shows, in figures computed from the very same samples. Pure.
+T = TypeVar("T")
 
 
 Systems = Mapping[str, Sequence[Sample]]
@@ -35,7 +32,7 @@ def rates(systems: Systems, where: str) -> str:
     for peer in sorted(systems.keys() - {OURS}, key=wording.order):
         values = statistics.ratios(statistics.pairs(systems[OURS], systems[peer], statistics.rate))
         if values:
-            beside.append(f"{number(values.median)} × {wording.look(peer).label}")
+            beside.append(f"{number(values.median)} × {wording.style(peer).label}")
     ours = spread(map(statistics.rate, systems[OURS])).median
     return ", ".join([f"{where} {OURS} does {number(ours)}/s", *beside])
 
@@ -43,7 +40,7 @@ def rates(systems: Systems, where: str) -> str:
 def shares(began: Mapping[str, float], ended: Mapping[str, float], where: str) -> str:
     """``From 3 to 7 nodes dkv keeps 71% of its rate, etcd (JSON) 65%``; "" if nobody is in both."""
     told = [
-        (wording.look(system).label, f"{statistics.ratio(ended[system], began[system]):.0%}")
+        (wording.style(system).label, f"{statistics.ratio(ended[system], began[system]):.0%}")
         for system in sorted(began.keys() & ended.keys(), key=wording.order)
     ]
     if not told:
@@ -56,7 +53,7 @@ def waits(by_rate: Mapping[int, Systems]) -> str:
     """``p99 at 2,000/s: dkv 9.11 ms, etcd (JSON) 21.3 ms``: at the highest rate of those that most systems have."""
     rate = max(by_rate, key=lambda place: (len(by_rate[place]), place))
     told = [
-        f"{wording.look(system).label} {number(spread(map(statistics.p99, samples)).median)} ms"
+        f"{wording.style(system).label} {number(spread(map(statistics.p99, samples)).median)} ms"
         for system, samples in sorted(by_rate[rate].items(), key=lambda item: wording.order(item[0]))
     ]
     return f"p99 at {rate:,}/s: {', '.join(told)}"
@@ -81,7 +78,7 @@ FOREST_ROWS_MAX = 60
 Cells = Mapping[Cell, Systems]
 
 
-def gallery(recording: Recording, rng: Random) -> tuple[Chart, ...]:
+def charts_of(recording: Recording, rng: Random) -> tuple[Chart, ...]:
     """All that the run's data allow, in the order in which they are shown."""
     cells = statistics.by_cell(recording.samples)
     closed = {cell: systems for cell, systems in cells.items() if cell.loop is Loop.CLOSED}
@@ -92,6 +89,7 @@ def gallery(recording: Recording, rng: Random) -> tuple[Chart, ...]:
         *_offered(cells),
         *_grown(recording),
         *_strips(recording),
+        *_sharding(recording),
     )
 
 
@@ -123,7 +121,7 @@ def _by_connections(cells: Cells) -> Iterator[Curves]:
         )
 
 
-def _lines(of: Mapping[int, Systems], quantity: statistics.Quantity) -> tuple[Line, ...]:
+def _lines(of: Mapping[int, Mapping[str, Sequence[T]]], quantity: Callable[[T], float]) -> tuple[Line, ...]:
     systems = sorted({system for those in of.values() for system in those}, key=wording.order)
     return tuple(
         Line(
@@ -152,7 +150,7 @@ def _tails(cells: Cells) -> Iterator[Curves]:
         lines = tuple(_tail(system, systems[system]) for system in sorted(systems, key=wording.order))
         is_open = cell.loop is Loop.OPEN
         loop = f"open loop, {cell.offered_per_s:,}/s offered" if is_open else "closed loop"
-        said = ", ".join(f"{wording.look(line.system).label} {number(line.points[2].y.median)} ms" for line in lines)
+        said = ", ".join(f"{wording.style(line.system).label} {number(line.points[2].y.median)} ms" for line in lines)
         last = max([statistics.nines(99.9), *(place for line in lines for place, _ in line.curve[-1:])])
         ticks = tuple((statistics.nines(per_cent), name) for per_cent, name in statistics.TOLD)
         ticks += ((4.0, "p99.99"),) if last >= 4 else ()
@@ -213,17 +211,6 @@ def _grown(recording: Recording) -> Iterator[Curves]:
             {system: spread(figure.value for figure in those).median for system, those in of[place].items()}
             for place in (places[0], places[-1])
         )
-        lines = tuple(
-            Line(
-                system,
-                tuple(
-                    Point(float(place), spread(figure.value for figure in of[place][system]))
-                    for place in places
-                    if system in of[place]
-                ),
-            )
-            for system in sorted({system for systems in of.values() for system in systems}, key=wording.order)
-        )
         rest = msgspec.structs.replace(wording.USUAL, **{axis: 0})
         yield Curves(
             name,
@@ -232,8 +219,23 @@ def _grown(recording: Recording) -> Iterator[Curves]:
             f"{axis}   ({_rest(rest, axis)}; all sizes in turn)",
             "operations/s",
             tuple((float(place), wording.short(place)) for place in places),
-            lines,
+            _lines({place: of[place] for place in places}, _value),
         )
+
+
+def _value(figure: Figure) -> float:
+    return figure.value
+
+
+def _sharding(recording: Recording) -> Iterator[Chart]:
+    figures = statistics.by_figure(recording.figures)
+    for systems in (systems for key, systems in figures.items() if key.name == "cpu-64"):
+        rows = tuple((system, spread(map(_value, systems[system]))) for system in sorted(systems))
+        yield Strip("cpu", "Processor time for a set", "All 5 nodes together, 64 clients", "µs", rows)
+    if of := {key.nodes: systems for key, systems in figures.items() if key.name == "projected-rate"}:
+        title, how = "Sets a second with a core for each node", "Projected from the busiest node's processor time"
+        ticks = tuple((nodes, str(nodes)) for nodes in of)
+        yield Curves("growth", title, how, "nodes", "sets a second", ticks, _lines(of, _value), log_x=False)
 
 
 def _forests(cells: Cells, rng: Random) -> Iterator[Forest]:
@@ -242,7 +244,7 @@ def _forests(cells: Cells, rng: Random) -> Iterator[Forest]:
     wanted = {
         (cell, target.measure.peer): target.limit
         for target in targets.TARGETS
-        if isinstance(target.measure, targets.Beside) and target.measure.of is targets.Of.RATE
+        if isinstance(target.measure, targets.CellRatio) and target.measure.metric is targets.Metric.RATE
         for cell in target.measure.cells
     }
     for peer in peers:
@@ -253,7 +255,7 @@ def _forests(cells: Cells, rng: Random) -> Iterator[Forest]:
                 row = RatioRow(_row_label(cell), values, of_median(values.values, rng), wanted.get((cell, peer)))
                 rows.append(row)
         if rows:
-            label = wording.look(peer).label
+            label = wording.style(peer).label
             yield Forest(
                 f"ratios-{peer}",
                 f"{OURS} beside {label}: ratio of operations a second",
@@ -270,12 +272,14 @@ WORDS = {"s": "seconds", "/s": "operations/s", "B": "bytes"}
 def _strips(recording: Recording) -> Iterator[Strip]:
     """Times and sizes that several systems have, or that were measured often enough to have a shape."""
     wanted = {
-        (target.measure.name, target.measure.nodes, target.measure.keys): target.limit
+        (target.measure.series.name, target.measure.series.nodes, target.measure.series.keys): target.limit
         for target in targets.TARGETS
-        if isinstance(target.measure, targets.Once) and not target.measure.peer
+        if isinstance(target.measure, targets.FigureValue) and not target.measure.over
     }
     for key, systems in statistics.by_figure(recording.figures).items():
-        if key.name in GROWN or all(len(those) < statistics.ROUNDS_MIN for those in systems.values()):
+        if key.name in GROWN or systems.keys() & wording.SHARDING:
+            continue  # They have charts of their own.
+        if all(len(those) < statistics.ROUNDS_MIN for those in systems.values()):
             continue  # a dot or two are no shape: the table has them
         rows = tuple(
             (system, spread(figure.value for figure in systems[system]))
@@ -284,7 +288,7 @@ def _strips(recording: Recording) -> Iterator[Strip]:
         if len(rows) < 2 and rows[0][1].count < statistics.ROUNDS_WANTED:
             continue
         limits = [wanted.get((key.name, nodes, keys)) for nodes in (key.nodes, 0) for keys in (key.keys, 0)]
-        said = ", ".join(f"{wording.look(system).label} {number(found.median)} {key.unit}" for system, found in rows)
+        said = ", ".join(f"{wording.style(system).label} {number(found.median)} {key.unit}" for system, found in rows)
         size = wording.count(key.nodes, "node") + (f", {wording.short(key.keys)} keys" if key.keys else "")
         yield Strip(
             f"{key.name}-{key.nodes}-nodes" + (f"-{wording.short(key.keys)}-keys" if key.keys else ""),

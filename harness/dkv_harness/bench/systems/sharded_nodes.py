@@ -1,0 +1,171 @@
+"""``ShardedNodes`` is the contender of ``--matrix shards``: dkv, sharded by its API and loaded by ``routed_load``.
+
+The pure functions below it read documents of ``/v1/shards``: how even a placement is, and what has moved.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from typing import Any
+
+import psutil
+
+from dkv.client import Client, DkvError
+from dkv.slots import HOME, SLOTS
+from dkv_harness.bench.routed_load import Counts, RoutedLoad, Work
+from dkv_harness.bench.systems.dkv_nodes import DkvNodes
+from dkv_harness.errors import HarnessError, Undecided
+
+SETTLE_S = 90.0
+"""For replicas and leaderships to find their places, on a machine with fewer cores than nodes."""
+POLL_S = 0.25
+"""Between two reads of the table: as often as the Python client reads it while slots move."""
+WARM_S = 0.3
+"""Load before anything is counted, in which nodes accept the connections and their queues fill."""
+
+Table = Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class RoutedBlock:
+    """Some time under load. ``cpu_s`` is by node."""
+
+    counts: Counts
+    duration_s: float
+    cpu_s: dict[str, float]
+    generator_cpu_s: float
+
+    @property
+    def count(self) -> int:
+        """Of requests that succeeded; at least one."""
+        return len(self.counts.latencies_s)
+
+
+class ShardedNodes(DkvNodes):
+    """Its methods raise HarnessError."""
+
+    _is_sharded = False
+
+    async def ask(self, question: Callable[[Client], Table]) -> Table:
+        def ask() -> Table:
+            with Client(map(self.address, self.system.nodes)) as client:
+                return question(client)
+
+        try:
+            return await asyncio.to_thread(ask)
+        except DkvError as error:
+            raise HarnessError(f"{self.name}: {error.message} Its logs are in {self.system.run_dir.path}") from error
+
+    async def shard(self, groups: int, replicas: int) -> Table:
+        await self.ask(lambda client: client.set_shards(groups=groups, replicas=replicas))
+        self._is_sharded = True
+        return await self.wait_placed()
+
+    async def balance(self, *, is_on: bool) -> None:
+        await self.ask(lambda client: client.set_shards(balance=is_on))
+
+    async def wait_placed(self) -> Table:
+        """Until two reads in a row show the same settled table, with a leader for each group."""
+        deadline, last = time.monotonic() + SETTLE_S, None
+        while time.monotonic() < deadline:
+            table = await self.ask(Client.shards)
+            groups = table["groups"] if table["version"] and table["settled"] else None
+            if groups and groups == last and all(group["leader"] for group in groups):
+                return table
+            last = groups
+            await asyncio.sleep(POLL_S)
+        raise Undecided(
+            f"{self.name} has not settled within {SETTLE_S:g} s; its logs are in {self.system.run_dir.path}"
+        )
+
+    @asynccontextmanager
+    async def loaded(self, work: Work, clients: int) -> AsyncIterator[RoutedLoad]:
+        if self._is_sharded:
+            leaders = _leaders(await self.wait_placed())
+        else:
+            leaders = [self.address((await self.leader() or await self.wait_settled()).name)] * SLOTS
+        generator = RoutedLoad(work, leaders)
+        await generator.start(clients)
+        following = asyncio.create_task(self._follow(generator))
+        try:
+            await asyncio.sleep(WARM_S)
+            yield generator
+        finally:
+            following.cancel()
+            await generator.stop()
+
+    async def _follow(self, generator: RoutedLoad) -> None:
+        """Redirects are not enough, because the leader of the home group relays instead."""
+        while self._is_sharded:
+            await asyncio.sleep(POLL_S)
+            with suppress(HarnessError):  # The generator counts the failures of a cluster that does not answer.
+                table = await self.ask(Client.shards)
+                if all(group["leader"] for group in table["groups"]):
+                    generator.leaders = _leaders(table)
+
+    def cpu_s(self) -> dict[str, float]:
+        """It looks for no children of the nodes: that search would hold up the generator for milliseconds."""
+        try:
+            return {name: sum(psutil.Process(pid).cpu_times()[:2]) for name, pid in self.pids().items()}
+        except psutil.NoSuchProcess as error:
+            raise HarnessError(f"a node of {self.name} has ended; its log is in {self.system.run_dir.path}") from error
+
+    async def measure(self, generator: RoutedLoad, meanwhile: Awaitable[object]) -> RoutedBlock:
+        """Count until ``meanwhile`` is done. The load ends then, so that no slow request is left out."""
+        before_s, own_s, began_s = self.cpu_s(), time.process_time(), time.monotonic()
+        counts = generator.counts = Counts(failures=generator.counts.failures)
+        await meanwhile
+        await generator.stop()
+        duration_s, own_s = time.monotonic() - began_s, time.process_time() - own_s
+        if not counts.latencies_s:
+            raise HarnessError(f"{self.name} acknowledged no write in {duration_s:.1f} s: {dict(counts.failures)}")
+        return RoutedBlock(
+            counts, duration_s, {name: now_s - before_s[name] for name, now_s in self.cpu_s().items()}, own_s
+        )
+
+
+def _leaders(table: Table) -> list[str]:
+    leaders = {group["id"]: group["leader"]["rest"] for group in table["groups"]}
+    return [leaders[group] for group in table["slots"]]
+
+
+def _replicas(table: Table) -> set[tuple[int, str]]:
+    """Without the home group, which is at every node."""
+    return {(group["id"], name) for group in table["groups"] if group["id"] != HOME for name in group["replicas"]}
+
+
+def _leaderships(table: Table) -> set[tuple[int, str]]:
+    return {(group["id"], group["leader"]["id"]) for group in table["groups"]}
+
+
+def unevenness(table: Table, nodes: Sequence[str]) -> dict[str, int]:
+    """Most minus fewest: of slots in a group, and of replicas and leaderships at a node."""
+
+    def at_nodes(pairs: Iterable[tuple[int, str]]) -> list[int]:
+        counts = Counter(name for _, name in pairs)
+        return [counts[name] for name in nodes]
+
+    counts = {
+        "slots": [group["slots"] for group in table["groups"]],
+        "replicas": at_nodes(_replicas(table)),
+        "leaderships": at_nodes(_leaderships(table)),
+    }
+    return {what: max(each) - min(each) for what, each in counts.items()}
+
+
+def moved_slots(before: Table, after: Table) -> list[int]:
+    """By their epochs, so that a slot counts even if it came back."""
+    return [slot for slot, epoch in enumerate(before["epochs"]) if after["epochs"][slot] != epoch]
+
+
+def moves(before: Table, after: Table, newcomer: str) -> dict[str, int]:
+    """How many replicas and leaderships the newcomer has taken, and how much else has moved."""
+    replicas = [name for _, name in _replicas(after) - _replicas(before)]
+    leaderships = [name for _, name in _leaderships(after) - _leaderships(before)]
+    others = sum(name != newcomer for name in replicas + leaderships) + len(moved_slots(before, after))
+    return {"replicas": replicas.count(newcomer), "leaderships": leaderships.count(newcomer), "others": others}
