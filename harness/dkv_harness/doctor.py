@@ -14,11 +14,11 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any
 
-from dkv_harness.cluster.awake_clock import WakingClock
+from dkv_harness.cluster.awake_clock import AwakeClock
 from dkv_harness.errors import HarnessError
-from dkv_harness.experiment.target import Rig
+from dkv_harness.experiment.target import Target
 from dkv_harness.faults.catalog import KINDS
-from dkv_harness.faults.fault import Family, Fault, Terrain
+from dkv_harness.faults.fault import ClusterShape, Family, Fault
 from dkv_harness.faults.shaping import Shaping
 from dkv_harness.faults.world import View, World
 
@@ -115,8 +115,8 @@ BY = {
 class Doctor:
     """``kernel_reason``: why the kernel's network cannot be had, "" if it is used. ``say`` hears of progress."""
 
-    def __init__(self, rig: Rig, kernel_reason: str, say: Callable[[str], None]) -> None:
-        self._rig, self._kernel_reason, self._say = rig, kernel_reason, say
+    def __init__(self, target: Target, kernel_reason: str, say: Callable[[str], None]) -> None:
+        self._target, self._kernel_reason, self._say = target, kernel_reason, say
         self._rng = random.Random(0)
         self._numbers = iter(range(1, 1000))
         self._world: World | None = None
@@ -124,11 +124,11 @@ class Doctor:
     async def examine(self) -> list[Finding]:
         """Every kind, in the catalog's order. Raises HarnessError if the cluster does not start."""
         self._say("starting a small cluster")
-        await self._rig.system.start()
+        await self._target.system.start()
         try:
             found: dict[str, Finding] = {}
             async with asyncio.TaskGroup() as group:
-                world = self._rig.world(WakingClock(asyncio.get_running_loop().time))
+                world = self._target.world(AwakeClock(asyncio.get_running_loop().time))
                 looking = group.create_task(self._look(world))
                 await world.seen_since(0.0)
                 for finding in await self._findings(world):
@@ -136,7 +136,7 @@ class Doctor:
                 looking.cancel()
             return [found[kind] for kind in KINDS]
         finally:
-            await self._rig.system.stop()
+            await self._target.system.stop()
 
     async def _findings(self, world: World) -> list[Finding]:
         n1, n2, n3 = world.view.nodes
@@ -171,9 +171,9 @@ class Doctor:
     async def _try(self, world: World, name: str, nodes: Sequence[str], *, heal: bool = True) -> Finding:
         kind = KINDS[name]
         finding = Finding(name, kind.family, State.WORKS, self._by(kind.family))
-        if not kind.needs <= self._rig.system.abilities:
+        if not kind.needs <= self._target.system.abilities:
             return replace(finding, state=State.NOT_AVAILABLE, why="this system has no means for it")
-        draft = kind.draw(self._rng, Terrain(NODES))
+        draft = kind.draw(self._rng, ClusterShape(NODES))
         parameters: dict[str, Any] = {key: QUICK.get(key, value) for key, value in draft.parameters.items()}
         if isinstance(kind, Shaping):
             parameters["shape"] = kind.strongest()
@@ -210,15 +210,15 @@ class Doctor:
     async def _look(self, world: World) -> None:
         while True:
             at_s = world.clock()
-            samples = await self._rig.system.observe()
+            samples = await self._target.system.observe()
             world.view = View(tuple(s.node for s in samples), {s.node: s for s in samples}, at_s)
             await asyncio.sleep(LOOK_S)
 
     async def _wait_ports(self, world: World) -> None:
         """Every node that was started again can be told of a fault again."""
-        if world.seams is not None:
+        if world.hooks is not None:
             for name in world.view.nodes:
-                await world.tell(name, world.seams.heal)
+                await world.tell(name, world.hooks.heal)
 
     async def _wait_ready(self, world: World) -> None:
         give_up = world.clock() + READY_S

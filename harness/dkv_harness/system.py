@@ -45,7 +45,7 @@ class Ability(StrEnum):
     """It is meant to survive damaged files, so ``all`` has the family ``corruption``. Others may name that family."""
 
 
-class Say(StrEnum):
+class MessageKind(StrEnum):
     """What Raft nodes say to each other: the figure in the paper, and what dkv has beside it, in its words."""
 
     APPEND_ENTRIES = "AppendEntries"
@@ -78,7 +78,7 @@ class Shape:
     duplicate: float = 0.0
     reorder: float = 0.0
     rate_bytes_s: float | None = None
-    messages: Mapping[Say, Shape] = field(default_factory=dict)
+    messages: Mapping[MessageKind, Shape] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from typing import Any
 
 from dkv_harness.cluster.damage import Aim, DamageKind
 from dkv_harness.faults.disks import DiskKind
-from dkv_harness.faults.fault import Draft, Fault, Injection, Kind, Terrain
+from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection, Kind
 from dkv_harness.faults.world import World
 from dkv_harness.plan.drawing import WARM_UP_S
 
@@ -32,7 +32,7 @@ class Mistake(Kind):
     def __init__(self, lasting: Lasting, stage: Stage) -> None:
         self._lasting, self._stage, self._stack = lasting, stage, AsyncExitStack()
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         raise NotImplementedError("a trial plans its faults itself")
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:

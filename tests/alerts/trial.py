@@ -16,7 +16,7 @@ from typing import NamedTuple
 import msgspec
 from dkv_harness.chaos.commands import Setting, execute
 from dkv_harness.cluster.awake_clock import Patience
-from dkv_harness.experiment.target import Rig
+from dkv_harness.experiment.target import Target
 from dkv_harness.faults.fault import Fault, Kind
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
@@ -105,7 +105,7 @@ def conduct(trial: Trial, directory: Path, queries: Sequence[str]) -> Outcome:
 
 @dataclass
 class Watcher:
-    """The run's ``Director``. It notes flaws and raises none, so that the history is judged in any case."""
+    """The run's ``Controller``. It notes flaws and raises none, so that the history is judged in any case."""
 
     trial: Trial
     pki: Pki
@@ -118,11 +118,11 @@ class Watcher:
     _missing: set[str] = field(default_factory=set)
     _stuck: set[str] | None = None
 
-    def direct(self, rig: Rig) -> Watcher:
-        assert isinstance(rig.system, DkvSystem)
-        self._system, self._missing = rig.system, self.trial.alerts
+    def direct(self, target: Target) -> Watcher:
+        assert isinstance(target.system, DkvSystem)
+        self._system, self._missing = target.system, self.trial.alerts
         if self.trial.kind is not None:
-            self.kinds = {self.trial.faults[0].kind: self.trial.kind(Stage(rig.system, self.pki))}
+            self.kinds = {self.trial.faults[0].kind: self.trial.kind(Stage(target.system, self.pki))}
         return self
 
     async def begin(self) -> None:

@@ -16,7 +16,7 @@ from pathlib import Path
 import uvloop
 from dkv_harness.chaos.run import Run
 from dkv_harness.experiment.files import Manifest, RunFiles
-from dkv_harness.experiment.online_checker import ChildJudge
+from dkv_harness.experiment.online_checker import SubprocessChecker
 from dkv_harness.experiment.target import build
 from dkv_harness.history.records import Validity
 from dkv_harness.plan.drawing import draw
@@ -51,8 +51,8 @@ async def whole(pair: Pair, path: Path, port_offset: int) -> float:
         versions={}, git="", command="", seed=plan.seed, system="dkv", nodes=(), network="hook", host={}, began=""
     )
     files = RunFiles(path, manifest, plan, operations)
-    rig = build("dkv", files.cluster, plan.nodes, kernel=None, port_offset=port_offset, settings=plan.settings)
-    verdict = await Run(rig, plan, operations, files, ChildJudge(), lambda _: None).run()
+    target = build("dkv", files.cluster, plan.nodes, kernel=None, port_offset=port_offset, settings=plan.settings)
+    verdict = await Run(target, plan, operations, files, SubprocessChecker(), lambda _: None).run()
     assert verdict.validity is Validity.VALID, verdict.sentence
     return float(verdict.statistics["late"]["succeeded"]) / plan.duration_s
 

@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from dkv_harness.experiment.target import Rig
+from dkv_harness.experiment.target import Target
 from dkv_harness.history.records import NodeSample
 from dkv_harness.system import Ability, Link, Mismatch, NotApplied, Shape, Unknown, Version
 
@@ -74,13 +74,20 @@ class FakeSystem:
         self._indexed = 0
         self.leader: str | None = None
 
-    def rig(self) -> Rig:
-        from tests.harness.fake_seams import FakeFiles, FakeGossip, FakeMembers, FakeSeams  # which know the system
+    def target(self) -> Target:
+        from tests.harness.fake_target import (  # which know the system
+            FakeFaultHooks,
+            FakeFiles,
+            FakeGossip,
+            FakeMembers,
+        )
 
         def client_at(node: str, timeout_s: float) -> FakeClient:
             return FakeClient(self, timeout_s, node)
 
-        return Rig(self, client_at, self, FakeSeams(self), FakeMembers(self), FakeGossip(self), files=FakeFiles(self))
+        return Target(
+            self, client_at, self, FakeFaultHooks(self), FakeMembers(self), FakeGossip(self), files=FakeFiles(self)
+        )
 
     # ---- System
 

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from contextlib import aclosing
 
 import pytest
-from dkv_harness.live.scene import Scene
-from dkv_harness.live.watcher import scenes
+from dkv_harness.live.dashboard import Dashboard
+from dkv_harness.live.monitor import dashboards
 
 from dkv.client import Client
 from tests.system.testbed import PATIENCE_S, Testbed
@@ -23,18 +23,18 @@ def test_a_leader_that_dies_leaves_a_gap(testbed: Testbed) -> None:
 
 
 async def watch(testbed: Testbed) -> None:
-    async with aclosing(scenes(testbed.run_dir)) as shown:
+    async with aclosing(dashboards(testbed.run_dir)) as shown:
 
-        async def until(condition: Callable[[Scene], bool]) -> Scene:
+        async def until(condition: Callable[[Dashboard], bool]) -> Dashboard:
             async with asyncio.timeout(PATIENCE_S):
-                return await anext(scene async for scene in shown if condition(scene))
+                return await anext(dashboard async for dashboard in shown if condition(dashboard))
 
-        await until(lambda scene: scene.health == "healthy")
+        await until(lambda dashboard: dashboard.health == "healthy")
         with Client(testbed.addresses) as client:
 
-            def is_busy(scene: Scene) -> bool:
-                client.set("colour", str(scene.at_s))  # again and again: the counters are read when they are read
-                return scene.traffic.writes.per_s > 0
+            def is_busy(dashboard: Dashboard) -> bool:
+                client.set("colour", str(dashboard.at_s))  # again and again: the counters are read when they are read
+                return dashboard.traffic.writes.per_s > 0
 
             busy = await until(is_busy)
         assert busy.traffic.writes.p99_s is not None
@@ -42,13 +42,13 @@ async def watch(testbed: Testbed) -> None:
         before = busy.reigns[-1]
         leader = before.leader
         killed_s = testbed.kill([leader])
-        after = await until(lambda scene: scene.reigns[-1].leader != leader)
+        after = await until(lambda dashboard: dashboard.reigns[-1].leader != leader)
         seen_s = time.monotonic()
-        await until(lambda scene: scene.disagreements == () and links_up(scene, leader) == {True})
+        await until(lambda dashboard: dashboard.disagreements == () and links_up(dashboard, leader) == {True})
     assert [happening.text for happening in after.happenings if happening.kind == "killed"] == [f"{leader} was killed"]
     assert after.reigns[-1].term > before.term
     assert 0 < after.gaps[-1].until_s - after.gaps[-1].since_s < seen_s - killed_s
 
 
-def links_up(scene: Scene, without: str) -> set[bool]:
-    return {wire.up for wire in scene.wires if without not in (wire.source, wire.target)}
+def links_up(dashboard: Dashboard, without: str) -> set[bool]:
+    return {wire.up for wire in dashboard.wires if without not in (wire.source, wire.target)}

@@ -28,7 +28,7 @@ from dkv.errors import NodeExit
 from dkv_harness import signals
 from dkv_harness.chaos import seeds
 from dkv_harness.chaos.backups import backups_for
-from dkv_harness.chaos.run import Director, Glance, Run
+from dkv_harness.chaos.run import Controller, Progress, Run
 from dkv_harness.chaos.shrink import Outcome, Shrinker
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.process import module_command
@@ -36,8 +36,8 @@ from dkv_harness.cluster.view import WIDE
 from dkv_harness.errors import NodeDied, Refused, Undecided, UsageError
 from dkv_harness.exits import VERDICTS, Results
 from dkv_harness.experiment.files import CLUSTER, Manifest, RunFiles, load_manifest, load_plan, load_verdict
-from dkv_harness.experiment.online_checker import ChildJudge
-from dkv_harness.experiment.target import Rig, abilities, adapter_for, build
+from dkv_harness.experiment.online_checker import SubprocessChecker
+from dkv_harness.experiment.target import Target, abilities, adapter_for, build
 from dkv_harness.faults.catalog import KINDS, asked
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
@@ -57,7 +57,7 @@ LINE_EVERY_S = 5.0
 _STYLE = {Validity.VALID: "bold green", Validity.INVALID: "bold red", Validity.UNKNOWN: "bold yellow"}
 
 T = TypeVar("T")
-Watch = Callable[[Glance], None]
+Watch = Callable[[Progress], None]
 
 
 def opening(plan: Plan, path: Path) -> str:
@@ -70,23 +70,23 @@ def opening(plan: Plan, path: Path) -> str:
     )
 
 
-def line(glance: Glance) -> str:
+def line(progress: Progress) -> str:
     """One line."""
-    counts = glance.counts
+    counts = progress.counts
     done = counts["ok"] + counts["fail"]
-    rate = done / glance.elapsed_s if glance.elapsed_s > 0 else 0.0
-    faults = ", ".join(glance.faults) or "none"
+    rate = done / progress.elapsed_s if progress.elapsed_s > 0 else 0.0
+    faults = ", ".join(progress.faults) or "none"
     return (
-        f"{glance.elapsed_s:5.1f}/{glance.duration_s:g} s  {glance.phase}  {rate:.0f} op/s  ok {counts['ok']}"
-        f" fail {counts['fail']} info {counts['info']}  faults: {faults}  leader {glance.leader or '–'}"
-        f" term {glance.term}  {_judged(glance)}"
+        f"{progress.elapsed_s:5.1f}/{progress.duration_s:g} s  {progress.phase}  {rate:.0f} op/s  ok {counts['ok']}"
+        f" fail {counts['fail']} info {counts['info']}  faults: {faults}  leader {progress.leader or '–'}"
+        f" term {progress.term}  {_judged(progress)}"
     )
 
 
-def _judged(glance: Glance) -> str:
-    behind = glance.told - glance.judged
-    return f"so far {glance.validity} ({behind} events to judge)" + (
-        f": {clean(glance.violation)}" if glance.violation else ""
+def _judged(progress: Progress) -> str:
+    behind = progress.told - progress.judged
+    return f"so far {progress.validity} ({behind} events to judge)" + (
+        f": {clean(progress.violation)}" if progress.violation else ""
     )
 
 
@@ -100,7 +100,7 @@ def watching(*, as_json: bool) -> Iterator[Watch]:
         from rich.live import Live
 
         with Live(console=Console(stderr=True), transient=True, auto_refresh=False) as live:
-            yield lambda glance: live.update(_lines(glance), refresh=True)
+            yield lambda progress: live.update(_lines(progress), refresh=True)
     else:
         yield _Sparse()
 
@@ -111,28 +111,28 @@ class _Sparse:
     def __init__(self) -> None:
         self._phase, self._due_s = "", 0.0
 
-    def __call__(self, glance: Glance) -> None:
+    def __call__(self, progress: Progress) -> None:
         now = time.monotonic()
-        if glance.phase != self._phase or now >= self._due_s:
-            self._phase, self._due_s = glance.phase, now + LINE_EVERY_S
-            print(line(glance), file=sys.stderr, flush=True)
+        if progress.phase != self._phase or now >= self._due_s:
+            self._phase, self._due_s = progress.phase, now + LINE_EVERY_S
+            print(line(progress), file=sys.stderr, flush=True)
 
 
-def _lines(glance: Glance) -> Any:
+def _lines(progress: Progress) -> Any:
     from rich.table import Table
     from rich.text import Text
 
-    counts = glance.counts
+    counts = progress.counts
     done = counts["ok"] + counts["fail"]
-    rate = done / glance.elapsed_s if glance.elapsed_s > 0 else 0.0
+    rate = done / progress.elapsed_s if progress.elapsed_s > 0 else 0.0
     table = Table.grid(padding=(0, 2))
     table.add_column(style="dim", no_wrap=True)
     table.add_column()
-    table.add_row(glance.phase, f"{glance.elapsed_s:.1f} of {glance.duration_s:g} s")
+    table.add_row(progress.phase, f"{progress.elapsed_s:.1f} of {progress.duration_s:g} s")
     table.add_row("clients", f"{rate:.0f} op/s · ok {counts['ok']} · fail {counts['fail']} · info {counts['info']}")
-    table.add_row("cluster", f"leader {glance.leader or '–'} · term {glance.term}")
-    table.add_row("faults", " · ".join(glance.faults) or "none just now")
-    table.add_row("verdict", Text(_judged(glance), style=_STYLE[glance.validity]))
+    table.add_row("cluster", f"leader {progress.leader or '–'} · term {progress.term}")
+    table.add_row("faults", " · ".join(progress.faults) or "none just now")
+    table.add_row("verdict", Text(_judged(progress), style=_STYLE[progress.validity]))
     return table
 
 
@@ -309,8 +309,10 @@ def _numbers(settings: Sequence[str]) -> dict[str, int]:
     return {name: int(number) for name, _, number in pairs}
 
 
-def execute(pair: Pair, out: Path, setting: Setting, direct: Callable[[Rig], Director] | None = None) -> Verdict:
-    """One run into ``out``, with its reports. ``direct`` makes its director, if it is to have one."""
+def execute(
+    pair: Pair, out: Path, setting: Setting, make_controller: Callable[[Target], Controller] | None = None
+) -> Verdict:
+    """One run into ``out``, with its reports. ``make_controller`` makes its director, if it is to have one."""
     plan, operations = pair
     versions = {"dkv": dkv.BUILD, "python": platform.python_version()}
     if plan.system != "dkv":
@@ -333,7 +335,7 @@ def execute(pair: Pair, out: Path, setting: Setting, direct: Callable[[Rig], Dir
         replicas=setting.replicas,
     )
     files = RunFiles(out, manifest, plan, operations)
-    rig = build(
+    target = build(
         plan.system,
         files.cluster,
         plan.nodes,
@@ -349,25 +351,25 @@ def execute(pair: Pair, out: Path, setting: Setting, direct: Callable[[Rig], Dir
     if not setting.as_json:
         print(opening(plan, out), file=sys.stderr, flush=True)
     with watching(as_json=setting.as_json) as watch:
-        return _run(rig, pair, files, watch, setting, direct(rig) if direct else None)
+        return _run(target, pair, files, watch, setting, make_controller(target) if make_controller else None)
 
 
 def _run(
-    rig: Rig, pair: Pair, files: RunFiles, watch: Watch, setting: Setting, director: Director | None = None
+    target: Target, pair: Pair, files: RunFiles, watch: Watch, setting: Setting, controller: Controller | None = None
 ) -> Verdict:
     async def body() -> Verdict:
         if setting.kernel is not None:
             await setting.kernel.heal()  # a run that was stopped at a violation leaves its cuts to the next one
         run = Run(
-            rig,
+            target,
             *pair,
             files,
-            ChildJudge(),
+            SubprocessChecker(),
             watch,
             keep_going=setting.keep_going,
             hold=setting.hold,
             backups=setting.backups,
-            director=director,
+            controller=controller,
         )
         return await run.run()
 

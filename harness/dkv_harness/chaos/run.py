@@ -1,7 +1,7 @@
 """One run of a plan: start, clients and nemesis and observer and judge together, heal, read everything, stop, judge.
 
 A violation ends it at once, unless it is to go on: every process is frozen, nothing more is written, and the data stay
-as they were. Law: whatever happens, no process of the system outlives the run.
+as they were. Invariant: whatever happens, no process of the system outlives the run.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from typing import Any, Protocol
 from dkv_harness.chaos.backups import BackupTaker
 from dkv_harness.chaos.renewals import Renewals
 from dkv_harness.chaos.shard_audit import ShardAudit
-from dkv_harness.cluster.awake_clock import WakingClock
+from dkv_harness.cluster.awake_clock import AwakeClock
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import checks as judge
 from dkv_harness.experiment.checks import presence
 from dkv_harness.experiment.files import RunFiles
-from dkv_harness.experiment.final_phase import Finale
-from dkv_harness.experiment.invariants import DURABLE, Safety
+from dkv_harness.experiment.final_phase import FinalPhase
+from dkv_harness.experiment.invariants import DURABLE, Invariants
 from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.online_checker import Judge
-from dkv_harness.experiment.target import Rig
+from dkv_harness.experiment.target import Target
 from dkv_harness.faults.fault import Fault, Kind
 from dkv_harness.faults.shards import AddGroup
 from dkv_harness.history.events import Event, EventType
@@ -36,10 +36,10 @@ from dkv_harness.history.records import Assumption, Check, FaultRecord, NodeSamp
 from dkv_harness.plan.operations import keys_of
 from dkv_harness.plan.plan import Operation, Plan
 from dkv_harness.system import NotApplied, Unknown
-from dkv_harness.workloads.clients import Clients, News, NodeReads, press
+from dkv_harness.workloads.clients import Clients, LastWrite, NodeReads, press
 from dkv_harness.workloads.operations import Known, stored_keys
 from dkv_harness.workloads.recorder import Order, Recorder
-from dkv_harness.workloads.watchers import Listeners
+from dkv_harness.workloads.watchers import Watchers
 
 READY_S = 30.0
 """For all nodes to vote and follow one leader before it begins."""
@@ -58,7 +58,7 @@ CRASHES_EVERY = 4
 
 
 @dataclass(frozen=True)
-class Glance:
+class Progress:
     """How a run goes, for whoever watches. ``phase``: what it is doing now, in words."""
 
     phase: str
@@ -74,7 +74,7 @@ class Glance:
     violation: str
 
 
-class Director(Protocol):
+class Controller(Protocol):
     """Paces a run by what only it can see, such as an alert. ``kinds`` are its own faults, which the plan may name."""
 
     kinds: Mapping[str, Kind]
@@ -98,23 +98,23 @@ class Run:
 
     def __init__(
         self,
-        rig: Rig,
+        target: Target,
         plan: Plan,
         operations: Sequence[Operation],
         files: RunFiles,
-        court: Judge,
-        watch: Callable[[Glance], None],
+        checker: Judge,
+        watch: Callable[[Progress], None],
         *,
         keep_going: bool = False,
         hold: bool = False,
         backups: int = 0,
-        director: Director | None = None,
+        controller: Controller | None = None,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._rig, self._plan, self._operations = rig, plan, operations
-        self._files, self._court, self._watch = files, court, watch
-        self._keep_going, self._hold, self._director = keep_going, hold, director
-        self._now = WakingClock(now)
+        self._target, self._plan, self._operations = target, plan, operations
+        self._files, self._checker, self._watch = files, checker, watch
+        self._keep_going, self._hold, self._controller = keep_going, hold, controller
+        self._now = AwakeClock(now)
         self._origin_s = self._now()
         self._events: list[Event] = []
         self._records: list[FaultRecord] = []
@@ -124,42 +124,42 @@ class Run:
         self._stopped_at_s: float | None = None
         self._crashed = False
         self._phase = "starting"
-        self._news, self._order = News(), Order(self.clock, rig.ordered_tokens)
-        listeners = (self._events.append, files.event, court.feed, self._note_key, self._news)
+        self._news, self._order = LastWrite(), Order(self.clock, target.ordered_tokens)
+        listeners = (self._events.append, files.event, checker.feed, self._note_key, self._news)
         self._recorder = Recorder(self.clock, listeners)
-        self._world = rig.world(self._now)
+        self._world = target.world(self._now)
         self._world.read_at = self._read_at
         self._world.press = self._press
-        safety = Safety(rig.exact_terms, rig.log_indexes)
+        safety = Invariants(target.exact_terms, target.log_indexes)
         self._observer = Observer(self._world, self.clock, files.sample, self._looked, safety)
         self._world.look = partial(self._observer.look, digests=True)
         self._nemesis = Nemesis(self._world, plan.seed, self.clock, self._note_fault)
         known = Known(order=self._order)
-        self._reads = NodeReads(self._recorder, plan.model, lambda node: rig.client_at(node, READ_S), known)
-        self._watchers = NodeReads(self._recorder, plan.model, lambda node: rig.client_at(node, WATCH_S), known)
+        self._reads = NodeReads(self._recorder, plan.model, lambda node: target.client_at(node, READ_S), known)
+        self._watchers = NodeReads(self._recorder, plan.model, lambda node: target.client_at(node, WATCH_S), known)
         self._clients = Clients(
             self._recorder,
             plan.model,
-            rig.system.client,
+            target.system.client,
             plan.timeout_s,
             plan.duration_s,
             known,
         )
         self._readers: set[asyncio.Task[list[str]]] = set()
         self._group = asyncio.TaskGroup()
-        self._listeners: Listeners | None = None
+        self._listeners: Watchers | None = None
         if plan.workload == "watch":
-            assert rig.watch is not None, "only a system that tells of changes is built for this workload"
-            self._listeners = Listeners(rig.watch, lambda: rig.system.nodes, self.clock)
-        self._renewals = Renewals(rig.certificates, plan, self.clock) if rig.certificates else None
+            assert target.watch is not None, "only a system that tells of changes is built for this workload"
+            self._listeners = Watchers(target.watch, lambda: target.system.nodes, self.clock)
+        self._renewals = Renewals(target.certificates, plan, self.clock) if target.certificates else None
         self._audit = self._sharded()
         self._backups: BackupTaker | None = None
-        if backups and rig.backups is not None:
-            self._backups = BackupTaker(rig.backups, self._world, plan, backups, files.path, self.clock)
+        if backups and target.backups is not None:
+            self._backups = BackupTaker(target.backups, self._world, plan, backups, files.path, self.clock)
 
     def _sharded(self) -> ShardAudit | None:
         """Prepare for a cluster that has several groups, or gets them by a fault."""
-        system, plan = self._rig.shards, self._plan
+        system, plan = self._target.shards, self._plan
         if system is None or (system.layout.groups == 1 and all(fault.kind != AddGroup.name for fault in plan.faults)):
             return None
         self._order.by_key = True
@@ -175,7 +175,7 @@ class Run:
     async def run(self) -> Verdict:
         """The whole of it. Raises HarnessError if the system does not start."""
         self._glance()
-        await self._rig.system.start()
+        await self._target.system.start()
         try:
             verdict = await self._run()
             self._files.verdict(verdict)
@@ -183,7 +183,7 @@ class Run:
                 await self._wait_cancelled()
         finally:
             self._files.close()
-            await self._rig.system.stop()
+            await self._target.system.stop()
         return verdict
 
     async def _wait_cancelled(self) -> None:
@@ -200,16 +200,16 @@ class Run:
     async def _run(self) -> Verdict:
         self._held.append(judge.healthy("healthy before", await self._ready()))
         self._held.append(judge.empty(await self._found()))
-        if self._director is not None:
-            self._nemesis.own_kinds, self._nemesis.prolong = self._director.kinds, self._director.prolong
-            await self._director.begin()
+        if self._controller is not None:
+            self._nemesis.own_kinds, self._nemesis.prolong = self._controller.kinds, self._controller.prolong
+            await self._controller.begin()
         self._origin_s = self._now()
         checks: list[Check] = []
         async with self._group as group:
             if self._listeners is not None:
                 await self._listeners.begin(group)
                 self._origin_s = self._now()
-            judging = group.create_task(self._court.run(self._files.header))
+            judging = group.create_task(self._checker.run(self._files.header))
             observing = group.create_task(self._observer.run())
             alarm = group.create_task(self._wait_violation())
             beating = group.create_task(self._now.beat())
@@ -225,7 +225,7 @@ class Run:
                 checks += await self._finish(observing)
             self._phase = "judging"
             self._glance()
-            checks += await self._court.finish()
+            checks += await self._checker.finish()
             for task in (judging, alarm, beating):
                 task.cancel()
             if self._listeners is not None:
@@ -235,14 +235,14 @@ class Run:
     async def _ready(self) -> Sequence[NodeSample]:
         give_up = self._now() + READY_S
         while True:
-            samples = await self._rig.system.observe()
+            samples = await self._target.system.observe()
             if judge.healthy("", samples).held or self._now() > give_up:
                 return samples
             await asyncio.sleep(READY_POLL_S)
 
     async def _found(self) -> list[str]:
         """Keys of the plan that are there before it began."""
-        client = self._rig.system.client(READ_S)
+        client = self._target.system.client(READ_S)
         found = []
         try:
             for key in keys_of(self._operations[: 10 * self._plan.clients])[:EMPTY_KEYS]:
@@ -265,7 +265,7 @@ class Run:
     async def _work(self) -> None:
         async with asyncio.TaskGroup() as group:
             nemesis = group.create_task(self._torment())
-            system, end_s = self._rig.system, self._plan.duration_s
+            system, end_s = self._target.system, self._plan.duration_s
             group.create_task(
                 self._watchers.keep_reading(lambda: system.nodes, lambda: [*self._recent], end_s, self._news)
             )
@@ -282,14 +282,14 @@ class Run:
             await self._nemesis.run_steadily(self._plan.faults, self._plan.duration_s)
         else:
             await self._nemesis.run(self._plan.faults)
-        if self._director is not None:
-            await self._director.end()
+        if self._controller is not None:
+            await self._controller.end()
             self._enough.set()
 
     async def _finish(self, observing: asyncio.Task[None]) -> list[Check]:
         """Heal, wait for progress, read everything everywhere; the checks that need it."""
-        parts = (self._rig, self._plan, self._recorder, self._reads, self._world, self._observer)
-        finale = Finale(*parts)
+        parts = (self._target, self._plan, self._recorder, self._reads, self._world, self._observer)
+        finale = FinalPhase(*parts)
         self._phase = "healing"
         await asyncio.gather(*self._readers)
         await finale.heal()
@@ -331,8 +331,8 @@ class Run:
             checks += await self._backups.checks(self._events)
         return checks
 
-    async def _hear_all(self, listeners: Listeners) -> Check:
-        client = self._rig.system.client(READ_S)
+    async def _hear_all(self, listeners: Watchers) -> Check:
+        client = self._target.system.client(READ_S)
         try:
             return await listeners.finish(client, pair(self._events), is_sharded=self._audit is not None)
         finally:
@@ -344,10 +344,10 @@ class Run:
             reader.cancel()
         running = [sample.node for sample in self._world.view.samples.values() if sample.process != "dead"]
         with suppress(HarnessError):
-            await self._rig.system.pause(running)
+            await self._target.system.pause(running)
 
     async def _wait_violation(self) -> None:
-        await self._court.violated.wait()
+        await self._checker.violated.wait()
         self._violated()
 
     def _violated(self) -> None:
@@ -369,7 +369,7 @@ class Run:
             *safety.checks(),
             *(self._audit.checks() if self._audit else []),
             *([self._order.check()] if self._order.is_promised else []),
-            judge.crashes(self._rig.system.crashes()),
+            judge.crashes(self._target.system.crashes()),
             work,
         ]
         if not self._stop.is_set():  # what was cut short was no test of its faults, and found something all the same
@@ -395,7 +395,7 @@ class Run:
             "undone": punctuality.undone,
         }
         found["succeeded_per_s"] = judge.per_s(punctuality.succeeded, elapsed_s)
-        found["network"] = self._rig.network.name if self._rig.network else ""
+        found["network"] = self._target.network.name if self._target.network else ""
         if self._stopped_at_s is not None:
             found["violation_seen_s"] = round(self._stopped_at_s, 3)
             times = [check.time_s for check in checks if check.validity is Validity.INVALID and check.time_s]
@@ -414,7 +414,7 @@ class Run:
         await asyncio.sleep(0)
 
     async def _press(self, node: str, writes: int, size_bytes: int) -> None:
-        await press(partial(self._rig.client_at, node), writes, size_bytes)
+        await press(partial(self._target.client_at, node), writes, size_bytes)
 
     def _note_key(self, event: Event) -> None:
         if event.key is not None and event.type is EventType.INVOKE:
@@ -428,7 +428,7 @@ class Run:
     def _looked(self) -> None:
         self._files.flush()
         if self._observer.looks % CRASHES_EVERY == 0:
-            self._crashed = self._crashed or bool(self._rig.system.crashes())
+            self._crashed = self._crashed or bool(self._target.system.crashes())
         # That a damaged disk forgot something is a violation, and the run goes on to show what is lost by it.
         excepted = DURABLE if self._world.damaged.hit else ""
         if any(check.name != excepted for check in self._violations()) or self._crashed:
@@ -438,7 +438,7 @@ class Run:
     def _violations(self) -> list[Check]:
         """What was found so far, in the history and beside it."""
         order = self._order.violation
-        judged = [check for check in self._court.word.checks if check.validity is Validity.INVALID]
+        judged = [check for check in self._checker.word.checks if check.validity is Validity.INVALID]
         audited = self._audit.violations if self._audit else []
         return [*judged, *audited, *self._observer.safety.violations.values(), *([order] if order else [])]
 
@@ -446,7 +446,7 @@ class Run:
         view, violations = self._world.view, self._violations()
         counts = self._recorder.counts
         self._watch(
-            Glance(
+            Progress(
                 phase=self._phase,
                 elapsed_s=max(0.0, self.clock()),
                 duration_s=self._plan.duration_s,
@@ -454,9 +454,9 @@ class Run:
                 faults=tuple(self._nemesis.active.values()),
                 leader=view.leader,
                 term=view.term,
-                judged=self._court.word.judged,
+                judged=self._checker.word.judged,
                 told=len(self._events),
-                validity=Validity.INVALID if violations else self._court.word.validity,
+                validity=Validity.INVALID if violations else self._checker.word.validity,
                 violation=next((check.sentence for check in violations), ""),
             )
         )

@@ -17,10 +17,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from dkv_harness.checker.actions import Model
+from dkv_harness.checker.delta_debugging import fewest
 from dkv_harness.checker.machine import Finding, Machine
 from dkv_harness.checker.orders import Move, Orders, Times
 from dkv_harness.checker.programs import Condition, Look, Program, Put, programs_of
-from dkv_harness.checker.shrinking import fewest
 from dkv_harness.checker.verdicts import Outcome
 from dkv_harness.checker.words import answerer, described, interval, shown
 from dkv_harness.history.events import EventType

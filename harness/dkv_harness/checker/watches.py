@@ -1,6 +1,6 @@
 """Whether watchers heard every change once and in order, by what was acknowledged and by what each other heard. Pure.
 
-Laws: for each key revisions rise, with no watcher twice the same; who listened from the beginning to the end heard what
+Invariants: for each key revisions rise, with no watcher twice the same; who listened from the beginning to the end heard what
 any other did; a write that was acknowledged was heard, one that certainly did not happen was not; and what was
 acknowledged before something else began was heard before it. Written values are unique, so that each tells its write.
 And no watcher stays behind for long while a majority that it can reach goes on.
@@ -36,7 +36,7 @@ class Heard:
 
 
 @dataclass(slots=True)
-class Listener:
+class Watcher:
     """What one watcher heard. ``trouble``: why it did not listen to the end; "" if it did."""
 
     name: str
@@ -50,30 +50,30 @@ class Listener:
         return keys
 
 
-def judge(listeners: Sequence[Listener], operations: Iterable[Operation]) -> Check:
+def judge(watchers: Sequence[Watcher], operations: Iterable[Operation]) -> Check:
     """``operations``: of registers; all that was done to the keys that were watched."""
     done: dict[str, list[Operation]] = {}
     for operation in operations:
         if operation.key is not None and operation.f != "read":
             done.setdefault(operation.key, []).append(operation)
-    for listener in listeners:
-        for key, heard in listener.by_key().items():
+    for watcher in watchers:
+        for key, heard in watcher.by_key().items():
             if (sentence := _unordered(heard)) or (sentence := _strange(heard, done.get(key, []))):
-                return _wrong(f"{listener.name} {sentence}", key, heard)
-    whole = [listener for listener in listeners if not listener.trouble]
-    for listener in whole:
-        mine = listener.by_key()
+                return _wrong(f"{watcher.name} {sentence}", key, heard)
+    whole = [watcher for watcher in watchers if not watcher.trouble]
+    for watcher in whole:
+        mine = watcher.by_key()
         for other in whole:
             for key, heard in other.by_key().items():
                 if missed := {event.revision for event in heard} - {event.revision for event in mine.get(key, [])}:
-                    sentence = f"{listener.name} missed {key} at revision {min(missed)}, of which {other.name} heard"
+                    sentence = f"{watcher.name} missed {key} at revision {min(missed)}, of which {other.name} heard"
                     return _wrong(sentence, key, heard)
         for key, changes in done.items():
             if sentence := _missing(mine.get(key, []), changes):
-                return _wrong(f"{listener.name} {sentence}", key, mine.get(key, []))
-    detail = {"heard": [len(listener.heard) for listener in listeners]}
-    if len(whole) < len(listeners):
-        troubles = "; ".join(f"{each.name}: {each.trouble}" for each in listeners if each.trouble)
+                return _wrong(f"{watcher.name} {sentence}", key, mine.get(key, []))
+    detail = {"heard": [len(watcher.heard) for watcher in watchers]}
+    if len(whole) < len(watchers):
+        troubles = "; ".join(f"{each.name}: {each.trouble}" for each in watchers if each.trouble)
         return Check(name=NAME, validity=Validity.UNKNOWN, sentence=troubles, detail=detail)
     return Check(name=NAME, validity=Validity.VALID, detail=detail)
 
@@ -97,24 +97,24 @@ def progress(operations: Iterable[Operation], reached: Collection[str], *, is_sh
     return sorted((written & served) - stalled)
 
 
-def behind(listeners: Sequence[Listener], operations: Iterable[Operation], seconds: Sequence[int]) -> Check:
+def behind(watchers: Sequence[Watcher], operations: Iterable[Operation], seconds: Sequence[int]) -> Check:
     """Invalid at the first write that a watcher lacked for ``BEHIND_S`` of ``seconds``, as ``progress`` gives them."""
     writes = sorted(
         (each.return_s, each.key, _written(each))
         for each in operations
         if each.known and each.f in WRITES and each.return_s is not None and each.key is not None
     )
-    heard_at = [{(event.key, event.value): event.time_s for event in listener.heard} for listener in listeners]
+    heard_at = [{(event.key, event.value): event.time_s for event in watcher.heard} for watcher in watchers]
     longest_s = 0
     for acknowledged_s, key, value in writes:
-        for listener, times in zip(listeners, heard_at, strict=True):
-            heard_s = times.get((key, value), acknowledged_s if listener.trouble else inf)
+        for watcher, times in zip(watchers, heard_at, strict=True):
+            heard_s = times.get((key, value), acknowledged_s if watcher.trouble else inf)
             lacked_s = bisect_left(seconds, heard_s - 1) - bisect_left(seconds, acknowledged_s)
             longest_s = max(longest_s, lacked_s)
             if lacked_s >= BEHIND_S:
                 when = "never heard" if heard_s == inf else f"heard only at {heard_s:.1f} s"
                 sentence = (
-                    f"{listener.name} stayed behind: it {when} that {key} was set to {value} at {acknowledged_s:.1f} "
+                    f"{watcher.name} stayed behind: it {when} that {key} was set to {value} at {acknowledged_s:.1f} "
                     f"s, while a majority that it could reach went on for {lacked_s} s"
                 )
                 return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=key, time_s=acknowledged_s)

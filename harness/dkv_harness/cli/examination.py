@@ -36,8 +36,8 @@ def examine(*, as_json: bool, port_offset: int) -> int:
     view = View(as_json=as_json)
     try:
         with tempfile.TemporaryDirectory(prefix="dkv-doctor-") as directory, view.progress() as say:
-            rig = build("dkv", Path(directory), NODES, kernel=kernel, port_offset=port_offset)
-            findings = signals.run(Doctor(rig, reason, say).examine(), uvloop.new_event_loop)
+            target = build("dkv", Path(directory), NODES, kernel=kernel, port_offset=port_offset)
+            findings = signals.run(Doctor(target, reason, say).examine(), uvloop.new_event_loop)
     finally:
         if kernel is not None:
             kernel.close()

@@ -18,7 +18,7 @@ GAP_S = 1.0
 """Longer than a busy machine keeps a process waiting."""
 
 
-class WakingClock:
+class AwakeClock:
     """Seconds, monotonic, since some moment; of a gap between two looks at it no more than GAP_S count.
 
     For any thread. ``lost_s``: what did not count, since the beats began (before that, nobody may have looked).
@@ -51,7 +51,7 @@ class Patience:
     """So many seconds, from now on, in which the testbed was awake. For a loop that looks at it again and again."""
 
     def __init__(self, seconds: float) -> None:
-        self._clock = WakingClock()
+        self._clock = AwakeClock()
         self._end_s = self._clock() + seconds
 
     @property

@@ -16,7 +16,7 @@ from dkv_harness.checker.checker import EXPLAINED_MAX, Checker
 from dkv_harness.checker.explanation import explain
 from dkv_harness.checker.models import MODELS
 from dkv_harness.checker.verdicts import Judgement
-from dkv_harness.experiment.online_checker import Word
+from dkv_harness.experiment.online_checker import CheckerReport
 from dkv_harness.history.events import Event, Header
 from dkv_harness.history.operations import HistoryError
 from dkv_harness.history.records import Check, Validity
@@ -31,7 +31,7 @@ NICE = 5
 """Nodes and clients go first; a judge that is a little late is still in time."""
 
 
-class JudgeProcess:
+class HistoryChecker:
     """A checker and what it says. ``workload``: the name of the model."""
 
     def __init__(self, workload: str) -> None:
@@ -56,7 +56,7 @@ class JudgeProcess:
         """Events that were fed and not judged."""
         return self._fed - self._judged
 
-    def word(self, *, last: bool = False) -> Word:
+    def report(self, *, last: bool = False) -> CheckerReport:
         """On everything fed so far; with the reason once it is invalid, and with the last word."""
         try:
             judgement = None if self._trouble else self._checker.verdict(None if last else LOOK_STEPS)
@@ -70,7 +70,7 @@ class JudgeProcess:
         else:
             check = _undecided(judgement)
         tells = last or check.validity is Validity.INVALID
-        return Word(judged=self._judged, validity=check.validity, checks=(check,) if tells else (), last=last)
+        return CheckerReport(judged=self._judged, validity=check.validity, checks=(check,) if tells else (), last=last)
 
     def _explain(self, judgement: Judgement) -> Check:
         """The key that broke first, in a sentence and its smallest part."""
@@ -101,7 +101,7 @@ def _undecided(judgement: Judgement) -> Check:
 def main() -> None:
     """Read, judge, tell; the end of the input asks for the last word."""
     os.nice(NICE)
-    jury: JudgeProcess | None = None
+    checker: HistoryChecker | None = None
     rest, due, events = b"", 0.0, msgspec.json.Decoder(Event)
     while True:
         ready, _, _ = select.select([sys.stdin], [], [], LOOK_S)
@@ -110,22 +110,22 @@ def main() -> None:
             if not data:
                 break
             *lines, rest = (rest + data).split(b"\n")
-            if jury is None and lines:
-                jury = JudgeProcess(msgspec.json.decode(lines.pop(0), type=Header).workload)
+            if checker is None and lines:
+                checker = HistoryChecker(msgspec.json.decode(lines.pop(0), type=Header).workload)
             for line in lines:
-                assert jury is not None, "the header comes first"
-                jury.feed(events.decode(line))
+                assert checker is not None, "the header comes first"
+                checker.feed(events.decode(line))
         now = time.monotonic()
-        if jury is not None and jury.behind and now >= due:
-            tell(jury.word())
+        if checker is not None and checker.behind and now >= due:
+            tell(checker.report())
             due = time.monotonic() + LOOK_S
-    if jury is not None:
-        tell(jury.word(last=True))
+    if checker is not None:
+        tell(checker.report(last=True))
 
 
-def tell(word: Word) -> None:
+def tell(report: CheckerReport) -> None:
     """A line."""
-    sys.stdout.buffer.write(msgspec.json.encode(word) + b"\n")
+    sys.stdout.buffer.write(msgspec.json.encode(report) + b"\n")
     sys.stdout.buffer.flush()
 
 

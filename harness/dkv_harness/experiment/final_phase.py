@@ -15,7 +15,7 @@ from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import checks as judge
 from dkv_harness.experiment import shard_checks
 from dkv_harness.experiment.observer import Observer
-from dkv_harness.experiment.target import Rig
+from dkv_harness.experiment.target import Target
 from dkv_harness.faults.catalog import chosen
 from dkv_harness.faults.fault import Family
 from dkv_harness.faults.membership import agreed_voters
@@ -108,10 +108,10 @@ MUTATIONS = {
 
 
 @dataclass
-class Finale:
+class FinalPhase:
     """The parts of a run that it needs."""
 
-    rig: Rig
+    target: Target
     plan: Plan
     recorder: Recorder
     reads: NodeReads
@@ -122,7 +122,7 @@ class Finale:
     _healing_s: float = field(default=0.0, init=False)
 
     def __post_init__(self) -> None:
-        self.bound_s = self.rig.recovery_s or self.bound_s
+        self.bound_s = self.target.recovery_s or self.bound_s
 
     async def heal(self) -> None:
         """Everything that any fault may have left. The bound begins here."""
@@ -143,7 +143,7 @@ class Finale:
     async def wait_write(self) -> float | None:
         """Seconds until a write was acknowledged; None if that took longer than the bound."""
         began, f = self.recorder.clock(), MUTATIONS[self.plan.model]
-        client, actor = self.rig.system.client(self.plan.timeout_s), self.recorder.actor()
+        client, actor = self.target.system.client(self.plan.timeout_s), self.recorder.actor()
         attempt, give_up = 0, self._give_up()
         try:
             while self.recorder.clock() < give_up:
@@ -184,14 +184,14 @@ class Finale:
         """Who was asked to go, and is no voter any more, is gone, though whoever asked never heard of it: killed while
         it left, a node comes back as a stranger and ends at once."""
         voters = agreed_voters(self.world)
-        for name in sorted(self.world.leaving.intersection(self.rig.system.nodes)):
+        for name in sorted(self.world.leaving.intersection(self.target.system.nodes)):
             if voters and name not in voters:
                 with suppress(HarnessError):
                     await self.world.changes.remove(name)
 
     async def read_all(self, keys: Sequence[str]) -> dict[str, list[str]]:
         """Every key at every node. Returns node → what it could not read until the bound."""
-        nodes = self.rig.system.nodes
+        nodes = self.target.system.nodes
         unread = await asyncio.gather(*(self._read_at(node, keys) for node in nodes))
         return dict(zip(nodes, unread, strict=True))
 
@@ -209,10 +209,10 @@ class Finale:
 
     async def settle_groups(self) -> list[Check]:
         """The checks of a sharded cluster at rest, asked until all hold or their bound is reached."""
-        system, checks = self.rig.shards, list[Check]()
+        system, checks = self.target.shards, list[Check]()
         may_drain = not {fault.kind for fault in self.plan.faults}.isdisjoint(chosen([Family.MEMBERS]))
         give_up, version = self.recorder.clock() + self.bound_s + may_drain * DRAINED_S, 0
-        while system is not None and self.observer.safety.groups:
+        while system is not None and self.observer.invariants.groups:
             samples = await self.observer.look(digests=True)
             table, now = await system.table(self.world.view.leader), self.recorder.clock()
             if table is not None:
@@ -241,25 +241,25 @@ class Finale:
 
     async def compare(self, last: Sequence[NodeSample]) -> list[Check]:
         """Whether all nodes hold the same data at rest. There is no such check of a system without digests."""
-        if self.rig.digests is None:
+        if self.target.digests is None:
             check = judge.equal_digests(last, self.bound_s)
             return [check] if check else []
         give_up = self._give_up()
         while True:
             now = self.recorder.clock()
-            check = judge.equal_copies(await self.rig.digests(), now - self._healing_s, now)
+            check = judge.equal_copies(await self.target.digests(), now - self._healing_s, now)
             if check.validity is Validity.VALID or now > give_up:
                 return [check]
             await asyncio.sleep(COMPARE_S)
 
     async def see_each_other(self) -> Check:
         """That gossip converges, asked until it has or its bound is reached."""
-        if self.rig.gossip is None:
+        if self.target.gossip is None:
             return not_applicable(self.plan.system)
         give_up = max(self._healing_s + self.seen_bound_s, self.recorder.clock() + LEAST_S)
         while True:
             samples = await self.observer.look(digests=False)
-            views = await self.rig.gossip.views() if samples else {}
+            views = await self.target.gossip.views() if samples else {}
             found, now = differences(samples, views), self.recorder.clock()
             if (samples and not found) or now > give_up:
                 return convergence(found, now - self._healing_s, self.seen_bound_s)
@@ -276,20 +276,20 @@ READ_S = 5.0
 
 
 async def epilogue(
-    rig: Rig, plan: Plan, observer: Observer, witness: RecordedClient, clock: Callable[[], float]
+    target: Target, plan: Plan, observer: Observer, witness: RecordedClient, clock: Callable[[], float]
 ) -> list[Check]:
     """The checks that need it. ``clock``: the history's."""
     keys = list(dict.fromkeys(event.key for event in witness.events if event.key is not None))
     recorder = Recorder(clock, (witness.events.append,), processes=witness.processes)
-    reads = NodeReads(recorder, plan.model, lambda node: rig.client_at(node, READ_S), Known())
-    finale = Finale(rig, plan, recorder, reads, observer.world, observer)
+    reads = NodeReads(recorder, plan.model, lambda node: target.client_at(node, READ_S), Known())
+    finale = FinalPhase(target, plan, recorder, reads, observer.world, observer)
     await finale.heal()
     first_write_s = await finale.wait_write()
     mended = await finale.wait_mended()
-    if rig.members is None:  # A former primary may serve, until it is demoted, what is about to be lost.
+    if target.members is None:  # A former primary may serve, until it is demoted, what is about to be lost.
         await finale.wait_healthy()
     unread = await finale.read_all(keys)
     groups = await finale.settle_groups()
     last = await finale.settle()
-    observer.safety.finish(last)
+    observer.invariants.finish(last)
     return [*mended, judge.progress(first_write_s, unread, finale.bound_s), *await finale.compare(last), *groups]

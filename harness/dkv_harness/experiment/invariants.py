@@ -35,7 +35,7 @@ DIGESTS_MAX = 200_000
 
 
 @dataclass
-class Safety:
+class Invariants:
     """``violations``: the first of each kind. ``exact_terms``: see ``dkv_harness.experiment.target``; without it neither
     elections nor leaders' logs nor disks are judged. Without ``log_indexes`` nothing is, and leaders are only noted."""
 
@@ -53,15 +53,15 @@ class Safety:
     committed: dict[str, NodeSample] = field(default_factory=dict)
     samples: int = 0
     group: int = HOME
-    groups: dict[int, Safety] = field(default_factory=dict)
+    groups: dict[int, Invariants] = field(default_factory=dict)
 
     def feed(self, sample: NodeSample, life: int) -> None:
         """``life``: which of the node's processes it was that said so."""
         if not sample.role:
             return
         self.samples += 1
-        for safety, replica in self._by_group(sample):
-            safety.feed(replica, life)
+        for invariants, replica in self._by_group(sample):
+            invariants.feed(replica, life)
         self._see_leader(sample)
         if not self.log_indexes:
             return
@@ -78,9 +78,9 @@ class Safety:
         if self.furthest is None:
             return
         for sample in last:
-            for safety, replica in self._by_group(sample):
+            for invariants, replica in self._by_group(sample):
                 if replica.role == "leader":  # A new replica may be catching up at any time.
-                    safety.finish([replica])
+                    invariants.finish([replica])
             if sample.role and sample.applied < self.furthest.commit:
                 self._violated(
                     PRESERVED,
@@ -98,11 +98,11 @@ class Safety:
         names = (*((ELECTION, COMPLETE, DURABLE) if self.exact_terms else ()), COMMIT, PREFIX, PRESERVED)
         return [self.violations.get(name, Check(name=name, validity=seen, sentence=sentence)) for name in names]
 
-    def _by_group(self, sample: NodeSample) -> Iterator[tuple[Safety, NodeSample]]:
+    def _by_group(self, sample: NodeSample) -> Iterator[tuple[Invariants, NodeSample]]:
         for its in sample.replicas:
             if its.group != HOME:
                 if its.group not in self.groups:
-                    self.groups[its.group] = Safety(violations=self.violations, group=its.group)
+                    self.groups[its.group] = Invariants(violations=self.violations, group=its.group)
                 said = {name: getattr(its, name) for name in ("role", "term", "commit", "applied", "last", "digest")}
                 yield self.groups[its.group], msgspec.structs.replace(sample, **said, settled=False, replicas=())
 

@@ -1,7 +1,7 @@
 """The plan's faults, each at its time: resolved, injected, probed, healed, and recorded.
 
 A fault that cannot be done (nobody is free for it, the cluster refuses) is recorded as one that did not fire; the run
-goes on. Law: what a fault did is undone by itself or, if the run was stopped, by ``World.heal_all``.
+goes on. Invariant: what a fault did is undone by itself or, if the run was stopped, by ``World.heal_all``.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import msgspec
 
 from dkv_harness.errors import HarnessError
 from dkv_harness.faults.catalog import KINDS
-from dkv_harness.faults.fault import Family, Fault, Injection, Kind, Terrain
+from dkv_harness.faults.fault import ClusterShape, Family, Fault, Injection, Kind
 from dkv_harness.faults.world import World, resolve
 from dkv_harness.history.records import FaultRecord, Phase
 from dkv_harness.systems.adapter import Role
@@ -147,8 +147,8 @@ class Nemesis:
         Before everything is taken away it waits for all of them, and for all nodes to be back: an outage on the heels
         of another would find nothing to lose.
         """
-        terrain = Terrain(len(self.world.view.nodes))
-        outage = kind.lost(fault, terrain) > terrain.spare
+        cluster = ClusterShape(len(self.world.view.nodes))
+        outage = kind.lost(fault, cluster) > cluster.spare
         give_up = self.clock() + (WHOLE_S if outage else FREE_S)
         while True:
             taken = tuple(self.world.claims) if kind.claims else ()

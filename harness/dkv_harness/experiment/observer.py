@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from dkv_harness.errors import HarnessError
-from dkv_harness.experiment.invariants import Safety
+from dkv_harness.experiment.invariants import Invariants
 from dkv_harness.faults.world import View, World
 from dkv_harness.history.records import NodeSample
 
@@ -25,7 +25,7 @@ class Observer:
     clock: Callable[[], float]
     record: Callable[[NodeSample], None]
     looked: Callable[[], None]
-    safety: Safety = field(default_factory=Safety)
+    invariants: Invariants = field(default_factory=Invariants)
     looks: int = 0
     _one_at_a_time: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
@@ -54,7 +54,7 @@ class Observer:
         for sample in samples:
             self.record(sample)
             if self.world.lives[sample.node] == lives[sample.node]:  # else nobody knows which process said so
-                self.safety.feed(sample, sample.pid or lives[sample.node])  # others than faults restart nodes, too
+                self.invariants.feed(sample, sample.pid or lives[sample.node])  # others than faults restart nodes, too
         if self.world.view.at_s <= at_s:
             self.world.view = View(tuple(s.node for s in samples), {s.node: s for s in samples}, at_s)
         assert now >= began, "the run's clock went backwards"

@@ -26,7 +26,7 @@ LINE_BYTES_MAX = 16 << 20
 """The longest word of the judge: a check with its operations."""
 
 
-class Word(msgspec.Struct, frozen=True, kw_only=True):
+class CheckerReport(msgspec.Struct, frozen=True, kw_only=True):
     """What the judge says. ``judged``: events it has taken into account. ``checks``: with the last word only, and with
     the first that says invalid."""
 
@@ -36,11 +36,11 @@ class Word(msgspec.Struct, frozen=True, kw_only=True):
     last: bool = False
 
 
-class Judge(Protocol):
+class OnlineChecker(Protocol):
     """``violated`` is set as soon as the history so far cannot be valid."""
 
     violated: asyncio.Event
-    word: Word
+    report: CheckerReport
 
     def feed(self, event: Event) -> None: ...
 
@@ -54,11 +54,11 @@ class Judge(Protocol):
 
 
 @dataclass
-class ChildJudge:
+class SubprocessChecker:
     """The judge of real runs: ``python -m dkv_harness.experiment.checker_process``."""
 
     violated: asyncio.Event = field(default_factory=asyncio.Event)
-    word: Word = field(default_factory=lambda: Word(judged=0, validity=Validity.VALID))
+    report: CheckerReport = field(default_factory=lambda: CheckerReport(judged=0, validity=Validity.VALID))
     _pending: bytearray = field(default_factory=bytearray)
     _encoder: msgspec.json.Encoder = field(default_factory=msgspec.json.Encoder)
     _child: asyncio.subprocess.Process | None = None
@@ -97,7 +97,7 @@ class ChildJudge:
         except TimeoutError:
             sentence = f"the judge found no end within {FINISH_S:g} s: `dkv-harness check` has more patience"
             return (Check(name="linearizability", validity=Validity.UNKNOWN, sentence=sentence),)
-        return self.word.checks
+        return self.report.checks
 
     async def _send(self, child: asyncio.subprocess.Process) -> None:
         assert child.stdin is not None, "the judge's pipe was asked for"
@@ -114,10 +114,10 @@ class ChildJudge:
     async def _listen(self, child: asyncio.subprocess.Process) -> None:
         assert child.stdout is not None, "the judge's pipe was asked for"
         while line := await child.stdout.readline():
-            self.word = msgspec.json.decode(line, type=Word)
-            if self.word.validity is Validity.INVALID:
+            self.report = msgspec.json.decode(line, type=CheckerReport)
+            if self.report.validity is Validity.INVALID:
                 self.violated.set()
-            if self.word.last:
+            if self.report.last:
                 self._finished.set()
         if not self._finished.is_set():
             raise HarnessError(f"the judge's process ended with {await child.wait()} before its last word")

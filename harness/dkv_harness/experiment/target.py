@@ -14,7 +14,7 @@ from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.links import Links
-from dkv_harness.faults.world import DataFiles, Seams, World
+from dkv_harness.faults.world import DataFiles, FaultHooks, World
 from dkv_harness.system import Ability, Backups, Certificates, Client, Gossip, Members, Network, System
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem, abilities_of
@@ -22,7 +22,7 @@ from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.systems.dkv_backups import DkvBackups
 from dkv_harness.systems.dkv_client import DkvClient, MakeClient
-from dkv_harness.systems.dkv_lock import LockClient, Shelf
+from dkv_harness.systems.dkv_lock import FencedRegisters, LockClient
 from dkv_harness.systems.dkv_txn import TxnClient
 from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.workloads.watchers import Watches
@@ -34,7 +34,7 @@ CONFIGURATION = "dkv.toml"
 
 
 @dataclass(frozen=True)
-class Rig:
+class Target:
     """``client_at``: (node, time-out) → a client that talks to this node alone.
 
     ``exact_terms``: whether a node's role and term are of one moment. etcd tells the term of the last entry that it
@@ -45,7 +45,7 @@ class Rig:
     system: System
     client_at: Callable[[str, float], Client]
     network: Network | None = None
-    seams: Seams | None = None
+    hooks: FaultHooks | None = None
     members: Members | None = None
     gossip: Gossip | None = None
     exact_terms: bool = True
@@ -64,7 +64,7 @@ class Rig:
         return World(
             self.system,
             Links(self.network),
-            self.seams,
+            self.hooks,
             self.members,
             clock=clock,
             shards=self.shards,
@@ -86,7 +86,7 @@ def build(
     tls: bool = False,
     tokens: bool = False,
     layout: Layout = ONE_GROUP,
-) -> Rig:
+) -> Target:
     """A real one under ``path``, not started. ``kernel``: the network to live in, if any. Raises HarnessError.
 
     ``settings``: of dkv's nodes (``[raft_options]``), with names as theirs. ``workload``: what its clients are for.
@@ -105,7 +105,7 @@ def build(
             layout=layout,
         )
         dkv.make_client = _maker(workload)
-        return dkv_rig(dkv)
+        return dkv_target(dkv)
     if layout != ONE_GROUP:
         raise UsageError(f"groups, replicas and zones are for dkv, not for {registry.name_of(system)}")
     if tls or tokens:
@@ -118,7 +118,7 @@ def build(
         kernel=kernel,
         port_offset=port_offset,
     )
-    return adapted_rig(adapted, kernel)
+    return adapted_target(adapted, kernel)
 
 
 def adapter_for(
@@ -142,7 +142,7 @@ def abilities(system: str | type[Adapter], *, has_kernel: bool) -> frozenset[Abi
 
 def _maker(workload: str) -> MakeClient:
     if workload == "lock":
-        return partial(LockClient, Shelf())
+        return partial(LockClient, FencedRegisters())
     return TxnClient if workload in ("txn", "store", "bank") else DkvClient
 
 
@@ -157,13 +157,13 @@ def _configured(path: Path, command: str, settings: Mapping[str, int]) -> str:
     return shlex.join([*words_of(command), "--config", str(file)])
 
 
-def dkv_rig(system: DkvSystem) -> Rig:
+def dkv_target(system: DkvSystem) -> Target:
     """The rig of a dkv cluster."""
 
     def client_at(node: str, timeout_s: float) -> Client:
         return system.make_client([_rest(system.run_dir, node)], timeout_s, lambda _: node, system.user)
 
-    return Rig(
+    return Target(
         system,
         client_at,
         system.network,
@@ -178,10 +178,10 @@ def dkv_rig(system: DkvSystem) -> Rig:
     )
 
 
-def adapted_rig(system: AdaptedSystem, network: Network | None) -> Rig:
+def adapted_target(system: AdaptedSystem, network: Network | None) -> Target:
     """The rig of a foreign system. Only what its adapter promises is judged."""
     adapter = system.adapter
-    return Rig(
+    return Target(
         system,
         system.client_at,
         network,

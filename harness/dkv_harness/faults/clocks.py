@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
 
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability, Shape
 
@@ -34,11 +34,11 @@ class ClockKind(Kind):
     def value(self, rng: random.Random) -> float:
         raise NotImplementedError
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         role = rng.choice(("leader", "follower"))
         return Draft(milli(rng.uniform(*SKEWED_S)), (role,), {self.setting: milli(self.value(rng))})
 
-    def lost(self, draft: Draft | Fault, terrain: Terrain) -> int:
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
         return 0
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
@@ -102,13 +102,13 @@ class HastyLeader(ClockRate):
 
     name, needs, nodes_min = "hasty-leader", ClockRate.needs | {Ability.SHAPE}, 2
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         parameters = {"rate": milli(rng.uniform(*HASTE)), "delay_s": milli(rng.uniform(*LATE_S))}
         return Draft(milli(rng.uniform(*HASTY_S)), ("leader",), parameters)
 
-    def lost(self, draft: Draft | Fault, terrain: Terrain) -> int:
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
         """As if so many were: with delays that add up, and several hasty clocks, nobody would ever be elected."""
-        return terrain.spare
+        return cluster.spare
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         late = Shape(delay_s=fault.parameters["delay_s"])

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.damage import Aim, DamageKind
 from dkv_harness.errors import Refused
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.process import some
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability
@@ -69,8 +69,8 @@ class Corruption(Kind):
     family, needs = Family.CORRUPTION, frozenset({Ability.PROCESS})
     nodes_min = 3
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
-        return Draft(milli(rng.uniform(*DOWN_S)), some(rng, terrain), {"stopped": rng.random() < STOPPED_SHARE})
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        return Draft(milli(rng.uniform(*DOWN_S)), some(rng, cluster), {"stopped": rng.random() < STOPPED_SHARE})
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         is_named = set(fault.targets) == set(nodes)

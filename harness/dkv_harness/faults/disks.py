@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from dkv_harness.errors import HarnessError
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability
 
@@ -27,7 +27,7 @@ class DiskKind(Kind):
     def parameters(self, rng: random.Random) -> Mapping[str, Any]:
         raise NotImplementedError
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         role = rng.choice(("leader", "follower"))
         return Draft(milli(rng.uniform(*SICK_S)), (role,), self.parameters(rng))
 

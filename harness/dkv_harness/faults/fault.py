@@ -1,7 +1,7 @@
 """A fault as data, and what a kind of fault is.
 
 A kind draws its parameters from a seed, knowing only how many nodes there are; whom it hits is a role ("leader",
-"follower", "any", "all", or a name), and becomes names only when it is injected. Law: a plan holds no run-time fact, a
+"follower", "any", "all", or a name), and becomes names only when it is injected. Invariant: a plan holds no run-time fact, a
 record holds nothing else.
 """
 
@@ -70,7 +70,7 @@ class Draft:
 
 
 @dataclass(frozen=True, slots=True)
-class Terrain:
+class ClusterShape:
     """All that a draw may know of the cluster. ``spare``: voters that it can lose and still write."""
 
     nodes: int
@@ -109,11 +109,11 @@ class Kind(ABC):
         return all(damaging) or (any(damaging) and (self.changes_voters or other.changes_voters))
 
     @abstractmethod
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft: ...
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft: ...
 
-    def lost(self, draft: Draft | Fault, terrain: Terrain) -> int:
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
         """How many voters no majority can count on while it lasts. More than ``spare``: a total outage."""
-        return min(terrain.nodes, len(draft.targets)) if "all" not in draft.targets else terrain.nodes
+        return min(cluster.nodes, len(draft.targets)) if "all" not in draft.targets else cluster.nodes
 
     @abstractmethod
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:

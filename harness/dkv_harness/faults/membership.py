@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from dkv_harness.errors import Refused
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.process import look_until, slow_down
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability
@@ -75,7 +75,7 @@ class MembersKind(Kind):
     family, needs = Family.MEMBERS, frozenset({Ability.MEMBERS})
     nodes_min, changes_voters = 3, True
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*CHANGED_S)), (rng.choice(("leader", "follower")),))
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
@@ -87,7 +87,7 @@ class Add(MembersKind):
 
     name = "add"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*CHANGED_S)))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
@@ -145,7 +145,7 @@ class SlowRemove(Remove):
 
     name, needs = "slow-remove", frozenset({Ability.MEMBERS, Ability.SHAPE})
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*CHANGED_S)), ("follower",), {"delay_s": milli(rng.uniform(*SLOW_S))})
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
@@ -165,10 +165,10 @@ class Transfer(MembersKind):
 
     name, claims, changes_voters = "transfer", False, False
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(0.2, 1.0)), ("follower",))
 
-    def lost(self, draft: Draft | Fault, terrain: Terrain) -> int:
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
         return 0
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:

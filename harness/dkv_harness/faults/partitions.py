@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, ClassVar
 
 from dkv_harness.cluster.links import both_ways
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import View, World
 from dkv_harness.system import Ability, Link
 
@@ -61,8 +61,8 @@ class Halves(Partition):
 
     name = "partition-halves"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
-        return Draft(self.duration(rng), ("any",) * (terrain.nodes // 2))
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        return Draft(self.duration(rng), ("any",) * (cluster.nodes // 2))
 
 
 class MinorityLeader(Partition):
@@ -70,8 +70,8 @@ class MinorityLeader(Partition):
 
     name = "partition-minority-leader"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
-        return Draft(self.duration(rng), ("leader", *["any"] * (terrain.spare - 1)))
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        return Draft(self.duration(rng), ("leader", *["any"] * (cluster.spare - 1)))
 
 
 class Ring(Partition):
@@ -80,11 +80,11 @@ class Ring(Partition):
     name = "partition-ring"
     nodes_min = 4
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(self.duration(rng), ("all",))
 
-    def lost(self, draft: Draft | Fault, terrain: Terrain) -> int:
-        return terrain.spare
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
+        return cluster.spare
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         return await super().inject(world, fault, tuple(rng.sample(nodes, len(nodes))), rng)
@@ -103,12 +103,12 @@ class Bridge(Partition):
 
     name = "partition-bridge"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
-        others = ["any"] * ((terrain.nodes - 1) // 2)
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        others = ["any"] * ((cluster.nodes - 1) // 2)
         return Draft(self.duration(rng), (rng.choice(("leader", "follower")), *others))
 
-    def lost(self, draft: Draft | Fault, terrain: Terrain) -> int:
-        return terrain.spare
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
+        return cluster.spare
 
     def cuts(self, fault: Fault, side: Sequence[str], nodes: Sequence[str]) -> Iterable[Link]:
         return both_ways(side[1:], [name for name in nodes if name not in side])
@@ -120,7 +120,7 @@ class IsolateLeader(Partition):
     name = "isolate-leader"
     target: ClassVar[str] = "leader"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(self.duration(rng), (self.target,))
 
 
@@ -136,12 +136,12 @@ class OneWay(Partition):
 
     name = "one-way"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         role = rng.choice(("leader", "follower"))
         parameters = {"sense": rng.choice(("deaf", "mute")), "towards": rng.choice(("all", "all", "one"))}
         return Draft(self.duration(rng), (role, "any"), parameters)
 
-    def lost(self, draft: Draft | Fault, terrain: Terrain) -> int:
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
         return 1
 
     def cuts(self, fault: Fault, side: Sequence[str], nodes: Sequence[str]) -> Iterable[Link]:

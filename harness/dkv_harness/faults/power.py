@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import HarnessError
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.process import OUTAGE_S, all_dead, slow_down, some, watch_closely
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability
@@ -42,8 +42,8 @@ class PowerLoss(Kind):
     needs = frozenset({Ability.DISK, Ability.PROCESS})
     torn: ClassVar[bool] = False
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
-        targets = ("all",) if rng.random() < ALL_SHARE else some(rng, terrain)
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        targets = ("all",) if rng.random() < ALL_SHARE else some(rng, cluster)
         parameters = {"volatile_s": milli(rng.uniform(*VOLATILE_S)), "torn": self.torn}
         if targets == ("all",) and rng.random() < ELECTION_SHARE:
             parameters["voting_s"] = milli(rng.uniform(*VOTING_S))
@@ -90,7 +90,7 @@ class SlowDiskPowerLoss(PowerLoss):
 
     name, nodes_min = "power-loss-slow-disks", 3
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         parameters = {
             "volatile_s": milli(rng.uniform(*SHORT_S)),
             "torn": False,
@@ -190,7 +190,7 @@ class KillAtFsync(CrashPoint):
 
     name = "kill-at-fsync"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         parameters = {"point": "fsync", "kill_at": rng.randint(1, 50), **_loss(rng)}
         return Draft(milli(rng.uniform(1.0, 3.0)), (rng.choice(("leader", "follower")),), parameters)
 
@@ -200,7 +200,7 @@ class LostAnswers(CrashPoint):
 
     name = "lost-answers"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         point = rng.choice(("apply.after", "apply.after", "apply.after", "answer.before"))
         parameters = {"point": point, "kill_at": rng.randint(1, 100), "volatile": False, "torn": False}
         return Draft(milli(rng.uniform(0.5, 1.5)), ("leader",), parameters)
@@ -241,7 +241,7 @@ class KillAtPoint(CrashPoint):
 
     name = "kill-at-point"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         point = rng.choice((*POINTS, *OFTEN))
         kill_at = rng.randint(1, 200) if point.startswith(FREQUENT) else 1
         parameters = {"point": point, "kill_at": kill_at, "election": point.startswith("vote."), **_loss(rng)}
@@ -255,7 +255,7 @@ class KillAtInstall(CrashPoint):
     name, nodes_min = "kill-at-install", 3
     needs = CrashPoint.needs | {Ability.CUT}
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         away_s = milli(rng.uniform(*AWAY_S))
         parameters = {"point": rng.choice(INSTALL), "kill_at": 1, "away_s": away_s, **_loss(rng)}
         return Draft(milli(away_s + rng.uniform(*INSTALL_S)), ("follower",), parameters)

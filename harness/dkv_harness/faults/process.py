@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability, Shape
 
@@ -32,9 +32,9 @@ ELECTED_S = 5.0
 """For an election: a time-out, votes over slow links or links that were cut, perhaps a second try."""
 
 
-def some(rng: random.Random, terrain: Terrain) -> tuple[str, ...]:
+def some(rng: random.Random, cluster: ClusterShape) -> tuple[str, ...]:
     """One node or several that the cluster can spare, every second time the leader among them."""
-    count = rng.randint(1, max(1, terrain.spare))
+    count = rng.randint(1, max(1, cluster.spare))
     first = "leader" if rng.random() < LEADER_SHARE else "follower"
     return (first, *["any"] * (count - 1))
 
@@ -54,8 +54,8 @@ class Kill(Kind):
 
     name, family, needs = "kill", Family.KILL, frozenset({Ability.PROCESS})
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
-        return Draft(milli(rng.uniform(*DOWN_S)), some(rng, terrain))
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        return Draft(milli(rng.uniform(*DOWN_S)), some(rng, cluster))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         await world.system.kill(nodes)
@@ -73,7 +73,7 @@ class KillFollower(Kill):
 
     name, nodes_min = "kill-follower", 2
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*DOWN_S)), ("follower",))
 
 
@@ -82,7 +82,7 @@ class KillLeader(Kill):
 
     name = "kill-leader"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*DOWN_S)), ("leader",))
 
 
@@ -91,7 +91,7 @@ class KillAll(Kill):
 
     name = "kill-all"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*OUTAGE_S)), ("all",))
 
 
@@ -102,7 +102,7 @@ class SlowElection(Kill):
     needs = frozenset({Ability.PROCESS, Ability.SHAPE})
     nodes_min = 3
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(1.5, 3.0)), ("leader",), {"delay_s": milli(rng.uniform(0.03, 0.25))})
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
@@ -123,8 +123,8 @@ class LeaderHunt(SlowElection):
 
     name, nodes_min = "leader-hunt", 5
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
-        targets = ("leader", *["any"] * (terrain.spare - 1))
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        targets = ("leader", *["any"] * (cluster.spare - 1))
         return Draft(milli(rng.uniform(2.0, 4.0)), targets, {"delay_s": milli(rng.uniform(0.03, 0.25))})
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
@@ -193,7 +193,7 @@ class RestartAll(Stop):
 
     name = "restart-all"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*OUTAGE_S)), ("all",))
 
 
@@ -202,8 +202,8 @@ class Pause(Kind):
 
     name, family, needs = "pause", Family.PAUSE, frozenset({Ability.PROCESS})
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
-        return Draft(milli(rng.uniform(*rng.choice(PAUSE_S))), some(rng, terrain))
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        return Draft(milli(rng.uniform(*rng.choice(PAUSE_S))), some(rng, cluster))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         await world.system.pause(nodes)
@@ -224,8 +224,8 @@ class PauseFollowers(Pause):
     name = "pause-followers"
     nodes_min = 2
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
-        return Draft(milli(rng.uniform(*MAROONED_S)), ("follower",) * (terrain.nodes - 1))
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        return Draft(milli(rng.uniform(*MAROONED_S)), ("follower",) * (cluster.nodes - 1))
 
 
 class PauseBlink(Pause):
@@ -233,7 +233,7 @@ class PauseBlink(Pause):
 
     name = "pause-blink"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         first = "leader" if rng.random() < LEADER_SHARE else "follower"
         parameters = {"frozen_s": milli(rng.uniform(0.05, 0.5)), "running_s": milli(rng.uniform(0.05, 0.3))}
         return Draft(milli(rng.uniform(*rng.choice(PAUSE_S))), (first,), parameters)

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
 
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
-from dkv_harness.system import Ability, Link, Say, Shape
+from dkv_harness.system import Ability, Link, MessageKind, Shape
 
 if TYPE_CHECKING:
     import random
@@ -24,7 +24,7 @@ class Shaping(Kind):
     bounds: ClassVar[dict[str, tuple[float, float]]]
     """Field of Shape → least and most."""
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         shape = self.shape(rng)
         target = rng.choice((("leader",), ("follower",), ("all",)))
         return Draft(milli(rng.uniform(*SHAPED_S)), target, {"shape": shape})
@@ -37,7 +37,7 @@ class Shaping(Kind):
         """The shape that is seen soonest."""
         return {name: most for name, (_, most) in self.bounds.items()}
 
-    def lost(self, draft: Draft | Fault, terrain: Terrain) -> int:
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
         return 0
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
@@ -106,11 +106,11 @@ class SomeMessages(Shaping):
     """One of them."""
 
     def shape(self, rng: random.Random) -> dict[str, Any]:
-        say, field = rng.choice(list(Say)), rng.choice(list(self.bounds))
+        say, field = rng.choice(list(MessageKind)), rng.choice(list(self.bounds))
         return {"messages": {str(say): {field: milli(rng.uniform(*self.bounds[field]))}}}
 
     def strongest(self) -> dict[str, Any]:
-        return {"messages": {str(Say.APPEND_ENTRIES): {"duplicate": 1.0}}}
+        return {"messages": {str(MessageKind.APPEND_ENTRIES): {"duplicate": 1.0}}}
 
 
 class LateEntries(Shaping):
@@ -121,6 +121,6 @@ class LateEntries(Shaping):
 
     name, family, needs = "late-entries", Family.MESSAGES, frozenset({Ability.SORT})
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
-        shape = {"messages": {str(Say.APPEND_ENTRIES): {"delay_s": milli(rng.uniform(0.1, 0.6))}}}
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        shape = {"messages": {str(MessageKind.APPEND_ENTRIES): {"delay_s": milli(rng.uniform(0.1, 0.6))}}}
         return Draft(milli(rng.uniform(*SHAPED_S)), ("follower",), {"shape": shape})

@@ -14,7 +14,7 @@ from dkv.slots import HOME, slot_of
 from dkv_harness.cluster.layout import GROUPS_MAX
 from dkv_harness.cluster.shards import Table, named
 from dkv_harness.errors import Refused, Undecided
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.membership import insist
 from dkv_harness.faults.partitions import IsolateLeader
 from dkv_harness.faults.process import DOWN_S, PAUSE_S, Kill, Pause
@@ -72,7 +72,7 @@ class ShardsKind(Kind):
 
     family, needs, claims = Family.SHARDS, frozenset({Ability.MEMBERS}), False
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*MOVING_S)))
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
@@ -166,7 +166,7 @@ class KillGroupLeader(Kill):
 
     name, family = "kill-group-leader", Family.SHARDS
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*DOWN_S)), (GROUP_LEADER,))
 
 
@@ -175,7 +175,7 @@ class PauseGroupLeader(Pause):
 
     name, family = "pause-group-leader", Family.SHARDS
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*rng.choice(PAUSE_S))), (GROUP_LEADER,))
 
 
@@ -190,11 +190,11 @@ class KillInMove(Kill):
 
     name, family, needs = "kill-in-move", Family.SHARDS, frozenset({Ability.PROCESS, Ability.MEMBERS})
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         after_s = milli(rng.choice(UNDER_WAY_S) * rng.uniform(0.5, 1.5))
         return Draft(milli(rng.uniform(*DOWN_S)), (), {"after_s": after_s})
 
-    def lost(self, draft: Draft | Fault, terrain: Terrain) -> int:
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
         return 1
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:

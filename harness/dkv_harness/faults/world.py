@@ -95,7 +95,7 @@ ANSWER_S = 15.0
 POLL_S = 0.05
 
 
-class Seams(Protocol):
+class FaultHooks(Protocol):
     """The nodes' fault ports. Each call replaces what the node was told before; raises HarnessError if it is silent."""
 
     async def clock(self, name: str, state: Mapping[str, Any]) -> None: ...
@@ -168,7 +168,7 @@ class World:
 
     system: System
     links: Links
-    seams: Seams | None = None
+    hooks: FaultHooks | None = None
     members: Members | None = None
     clock: Callable[[], float] = field(default=lambda: asyncio.get_running_loop().time())
     view: View = field(default_factory=View)
@@ -241,15 +241,15 @@ class World:
             return
         self.lives.update(names)
         await self.system.launch(names)
-        if self.seams is not None and (self.links.cuts or self.links.shapes):
+        if self.hooks is not None and (self.links.cuts or self.links.shapes):
             await self._wait_answers(names)
             await self.links.tell_again()
 
     @property
-    def ports(self) -> Seams:
+    def ports(self) -> FaultHooks:
         """The seams, for a fault that needs them."""
-        assert self.seams is not None, "a fault was planned for a system without fault ports"
-        return self.seams
+        assert self.hooks is not None, "a fault was planned for a system without fault ports"
+        return self.hooks
 
     @property
     def changes(self) -> Members:
@@ -321,10 +321,10 @@ class World:
         samples = await self.system.observe()
         living = [sample.node for sample in samples if sample.process != "dead"]
         await self.system.resume(living)
-        if self.seams is not None:
+        if self.hooks is not None:
             for name in living:
                 try:
-                    await self.seams.heal(name)
+                    await self.hooks.heal(name)
                 except HarnessError:
                     continue  # it ended meanwhile: what it was told went with it
         await self.launch([sample.node for sample in samples])

@@ -2,7 +2,7 @@
 
 One regular expression cuts the text into tokens, a stack puts them together: no recursion, so that no file can exhaust
 it. Our own, because what PyPI has is either built on a parser generator and two orders of magnitude slower
-(edn-format), or unfinished. Law: what is not understood raises ``EdnError`` with its line; nothing is guessed.
+(edn-format), or unfinished. Invariant: what is not understood raises ``EdnError`` with its line; nothing is guessed.
 
 Keywords become ``Keyword``, symbols ``Symbol``, lists and vectors tuples, sets frozensets, maps dicts (frozen when they
 are keys or members), tagged literals ``Tagged``; ratios as float, characters as str.

@@ -1,1 +1,1 @@
-"""A running cluster while one looks at it: one kernel (``story``) with two faces, ``top`` and ``ui``."""
+"""A running cluster while one looks at it: one kernel (``timeline``) with two faces, ``top`` and ``ui``."""

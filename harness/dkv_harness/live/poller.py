@@ -73,7 +73,7 @@ STANDS_S = 1.5
 """How long a node that has stopped answering is taken at its last word: a busy machine is no failure."""
 
 
-class Post:
+class Poller:
     """``node``: the supervisor's facts. ``links``: what it does to its links. ``on_end``: hears that it has ended."""
 
     def __init__(self, node: dict[str, Any], on_end: Callable[[], None], credentials: Credentials) -> None:

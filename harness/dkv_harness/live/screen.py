@@ -24,10 +24,10 @@ from dkv_harness.cluster import placement
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.view import View
 from dkv_harness.errors import Refused, UsageError
+from dkv_harness.live.dashboard import Card, Condition, Dashboard, duration, rate
 from dkv_harness.live.looks import KEPT_S, Gap
 from dkv_harness.live.meters import Route
-from dkv_harness.live.scene import Card, Scene, Standing, duration, rate
-from dkv_harness.live.watcher import scenes
+from dkv_harness.live.monitor import dashboards
 from dkv_harness.terminal import counted
 
 # The terminal's table of nodes: a row each, with its log and its leaderships drawn beside its facts.
@@ -37,7 +37,7 @@ from dkv_harness.terminal import counted
 
 TERM_STYLES = ("cyan", "blue", "green", "bright_blue")
 """Nothing like red or yellow: those say how a node stands."""
-STANDING_STYLE = {Standing.IMPAIRED: "yellow", Standing.FAILING: "red"}
+CONDITION_STYLE = {Condition.IMPAIRED: "yellow", Condition.FAILING: "red"}
 MARKS = {"killed": "×", "dead": "×", "stopped": "■", "paused": "‖", "running": "▲", "members": "+"}
 """What happened to a process, in its lane."""
 WIDE = 96
@@ -61,27 +61,27 @@ _FACTS: dict[str, _Cell] = {
 _NUMBERS = frozenset({"term", "lag", "applied", "cpu"})
 
 
-def table(scene: Scene, width: int, rows_max: int) -> list[Text]:
+def table(dashboard: Dashboard, width: int, rows_max: int) -> list[Text]:
     """A head, a row a node, and the times without a leader."""
-    shown = scene.cards[:rows_max]
+    shown = dashboard.cards[:rows_max]
     facts = _FACTS if width >= WIDE else _NARROW
     cells = {title: [visible(cell(card)) for card in shown] for title, cell in facts.items()}
     sizes = {title: max(map(cell_len, (title, *column))) for title, column in cells.items()}
     log = LOG if width >= WIDE else 0
     lane = max(LANE_MIN, width - sum(sizes.values()) - 2 * len(sizes) - (log + 2 if log else 0))
-    whose = "group 1" if scene.placement else "leader"
+    whose = "group 1" if dashboard.placement else "leader"
     head = ["  ".join(_set(title, title, sizes) for title in cells), f"{whose}, {KEPT_S / 60:g} minutes"]
     lines = [Text("  ".join([head[0], *([f"{'log':<{log}}"] if log else []), head[1]]), "dim")]
     for row, card in enumerate(shown):
         line = Text("  ".join(_set(title, column[row], sizes) for title, column in cells.items()))
-        line.stylize(STANDING_STYLE.get(card.standing) or term_style(card.term or 0))
+        line.stylize(CONDITION_STYLE.get(card.standing) or term_style(card.term or 0))
         if card.leads:
             line.stylize("bold reverse")
-        drawn = [_log(scene, card, log)] if log else []
-        lines.append(Text("  ").join([line, *drawn, _lane(scene, card, lane)]))
-    if len(scene.cards) > rows_max:
-        lines.append(Text(f"… and {counted(len(scene.cards) - rows_max, 'node')} more", "dim"))
-    return lines + _gaps(scene)
+        drawn = [_log(dashboard, card, log)] if log else []
+        lines.append(Text("  ").join([line, *drawn, _lane(dashboard, card, lane)]))
+    if len(dashboard.cards) > rows_max:
+        lines.append(Text(f"… and {counted(len(dashboard.cards) - rows_max, 'node')} more", "dim"))
+    return lines + _gaps(dashboard)
 
 
 def visible(text: str) -> str:
@@ -99,12 +99,12 @@ def _set(title: str, text: str, sizes: dict[str, int]) -> str:
     return room + text if title in _NUMBERS else text + room
 
 
-def _log(scene: Scene, card: Card, size: int) -> Text:
+def _log(dashboard: Dashboard, card: Card, size: int) -> Text:
     """All on one axis of indexes: ``█`` applied, ``▒`` committed, ``░`` appended; ``▌``: the checkpoint ends."""
     if card.term is None:
         return Text(" " * size)
-    low = min(other.first for other in scene.cards if other.term is not None)
-    high = max(other.last for other in scene.cards)
+    low = min(other.first for other in dashboard.cards if other.term is not None)
+    high = max(other.last for other in dashboard.cards)
     cells = []
     for number in range(size):
         index = low + (high - low) * (number + 0.5) / size
@@ -115,23 +115,25 @@ def _log(scene: Scene, card: Card, size: int) -> Text:
     return Text("".join(cells), term_style(card.term))
 
 
-def _lane(scene: Scene, card: Card, size: int) -> Text:
-    step_s, begin_s = KEPT_S / size, scene.at_s - KEPT_S
-    lane = [("·" if begin_s + (number + 1) * step_s > scene.since_s else " ", "dim") for number in range(size)]
-    for reign in scene.reigns:
+def _lane(dashboard: Dashboard, card: Card, size: int) -> Text:
+    step_s, begin_s = KEPT_S / size, dashboard.at_s - KEPT_S
+    lane = [("·" if begin_s + (number + 1) * step_s > dashboard.since_s else " ", "dim") for number in range(size)]
+    for reign in dashboard.reigns:
         if reign.leader == card.name:
             first, last = (int((at_s - begin_s) / step_s) for at_s in (reign.since_s, reign.until_s))
             for number in range(max(0, first), min(size - 1, last) + 1):
                 lane[number] = ("━", term_style(reign.term))
-    for happening in scene.happenings:
+    for happening in dashboard.happenings:
         if happening.node == card.name and happening.kind in MARKS and happening.at_s >= begin_s:
             lane[min(size - 1, int((happening.at_s - begin_s) / step_s))] = (MARKS[happening.kind], "bold")
     return Text.assemble(*lane)
 
 
-def _gaps(scene: Scene) -> list[Text]:
-    told = ", ".join(f"{_length(gap)} ({scene.at_s - gap.until_s:.0f} s ago)" for gap in reversed(scene.gaps[-4:]))
-    return [Text(f"without a leader: {told}", "red" if scene.gaps[-1].open else "dim")] if told else []
+def _gaps(dashboard: Dashboard) -> list[Text]:
+    told = ", ".join(
+        f"{_length(gap)} ({dashboard.at_s - gap.until_s:.0f} s ago)" for gap in reversed(dashboard.gaps[-4:])
+    )
+    return [Text(f"without a leader: {told}", "red" if dashboard.gaps[-1].open else "dim")] if told else []
 
 
 def _length(gap: Gap) -> str:
@@ -169,19 +171,19 @@ MOVES_MAX = 2
 FOOT = "q ends · `dkv-harness ui` shows the same as a page, with controls"
 
 
-def frame(scene: Scene, width: int, height: int) -> list[Text]:
+def frame(dashboard: Dashboard, width: int, height: int) -> list[Text]:
     """At most ``height`` lines of at most ``width`` cells, the last of which says how to get away."""
-    style = HEALTH_STYLE.get(scene.health, BAD)
-    lines = [Text(line, style) for line in folded(scene.headline, width)]
-    broken = [line for told in scene.broken for line in wrap(told, width)]
+    style = HEALTH_STYLE.get(dashboard.health, BAD)
+    lines = [Text(line, style) for line in folded(dashboard.headline, width)]
+    broken = [line for told in dashboard.broken for line in wrap(told, width)]
     room = max(BROKEN_MIN, height // 8)
     lines += [Text(line, LINKS) for line in (broken if len(broken) <= room else [*broken[: room - 1], "…"])]
     lines.append(Text())
-    if scene.cards:
-        lines += table(scene, width, max(1, height - AROUND))
-        lines += _groups(scene, max(1, height - len(lines) - BELOW_GROUPS))
-        lines += [Text(), *_clients(scene), *_opinions(scene, width), Text()]
-    lines = [*lines, *_feed(scene, width)][: height - 1]
+    if dashboard.cards:
+        lines += table(dashboard, width, max(1, height - AROUND))
+        lines += _groups(dashboard, max(1, height - len(lines) - BELOW_GROUPS))
+        lines += [Text(), *_clients(dashboard), *_opinions(dashboard, width), Text()]
+    lines = [*lines, *_feed(dashboard, width)][: height - 1]
     lines.append(Text(FOOT, DIM))
     for line in lines:
         line.plain = visible(line.plain)
@@ -201,11 +203,11 @@ def folded(text: str, width: int) -> Iterator[str]:
     yield from wrap(line, width)
 
 
-def _groups(scene: Scene, rows_max: int) -> list[Text]:
+def _groups(dashboard: Dashboard, rows_max: int) -> list[Text]:
     """Where not all of them have room, those without a leader and the weakest are shown."""
-    if (shown := scene.placement) is None:
+    if (shown := dashboard.placement) is None:
         return []
-    head, *rows = placement.lines(shown, (card.name for card in scene.cards))
+    head, *rows = placement.lines(shown, (card.name for card in dashboard.cards))
     urgent = sorted(shown.groups, key=lambda group: (group.leader is not None, group.can_lose))[:rows_max]
     lines = [Text(), Text(head, DIM)]
     for group, row in zip(shown.groups, rows, strict=True):
@@ -216,8 +218,8 @@ def _groups(scene: Scene, rows_max: int) -> list[Text]:
     return [*lines, Text(more + placement.legend(shown), DIM), *moving]
 
 
-def _clients(scene: Scene) -> list[Text]:
-    rows = scene.traffic.routes
+def _clients(dashboard: Dashboard) -> list[Text]:
+    rows = dashboard.traffic.routes
     if not rows:
         return [Text("no requests of clients just now", DIM)]
     return [_route(row) for row in rows[:ROUTES_MAX]]
@@ -233,14 +235,14 @@ def _route(row: Route) -> Text:
     return line
 
 
-def _opinions(scene: Scene, width: int) -> list[Text]:
-    told = [line for opinion in scene.disagreements[:OPINIONS_MAX] for line in wrap(opinion, width)]
+def _opinions(dashboard: Dashboard, width: int) -> list[Text]:
+    told = [line for opinion in dashboard.disagreements[:OPINIONS_MAX] for line in wrap(opinion, width)]
     return [Text(line, BAD) for line in told] or [Text("no disagreement among the nodes", DIM)]
 
 
-def _feed(scene: Scene, width: int) -> Iterator[Text]:
+def _feed(dashboard: Dashboard, width: int) -> Iterator[Text]:
     """Newest first, each behind its time."""
-    for happening in reversed(scene.happenings):
+    for happening in reversed(dashboard.happenings):
         at = clock(happening.at_s)
         for line in wrap(happening.text, max(1, width - len(at) - 2)):
             yield Text.assemble((at, DIM), "  ", (line, KIND_STYLE.get(happening.kind, "")))
@@ -270,14 +272,14 @@ def top(run_dir: RunDir, view: View, *, once: bool) -> None:
 
 async def _once(run_dir: RunDir, view: View) -> None:
     """As soon as there are two readings of the counters."""
-    async with aclosing(scenes(run_dir)) as shown:
+    async with aclosing(dashboards(run_dir)) as shown:
         first = await anext(shown)
-        scene = await anext(later async for later in shown if later.at_s - first.at_s > COUNTED_S)
+        dashboard = await anext(later async for later in shown if later.at_s - first.at_s > COUNTED_S)
     if view.as_json:
-        print(msgspec.json.encode(scene).decode())
+        print(msgspec.json.encode(dashboard).decode())
         return
     size = shutil.get_terminal_size(SIZE)
-    Console(highlight=False, width=size.columns).print(Group(*frame(scene, *size)))
+    Console(highlight=False, width=size.columns).print(Group(*frame(dashboard, *size)))
 
 
 async def _follow(run_dir: RunDir, view: View) -> None:
@@ -295,15 +297,15 @@ async def _follow(run_dir: RunDir, view: View) -> None:
 async def _draw(run_dir: RunDir) -> None:
     console = Console(highlight=False)
     with Live(console=console, screen=True, auto_refresh=False) as live:
-        async with aclosing(scenes(run_dir)) as shown:
-            async for scene in shown:
-                live.update(Group(*frame(scene, *console.size)), refresh=True)
+        async with aclosing(dashboards(run_dir)) as shown:
+            async for dashboard in shown:
+                live.update(Group(*frame(dashboard, *console.size)), refresh=True)
 
 
 async def _print(run_dir: RunDir) -> None:
-    async with aclosing(scenes(run_dir)) as shown:
-        async for scene in shown:
-            print(msgspec.json.encode(scene).decode(), flush=True)
+    async with aclosing(dashboards(run_dir)) as shown:
+        async for dashboard in shown:
+            print(msgspec.json.encode(dashboard).decode(), flush=True)
 
 
 @contextmanager

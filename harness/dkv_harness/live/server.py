@@ -19,8 +19,8 @@ from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.view import View
 from dkv_harness.errors import Refused, UsageError
-from dkv_harness.live.scene import Scene
-from dkv_harness.live.watcher import scenes
+from dkv_harness.live.dashboard import Dashboard
+from dkv_harness.live.monitor import dashboards
 from dkv_harness.report.page import embedded
 
 # Who may speak to the page's server: the page that it served, in this machine's browser.
@@ -52,7 +52,7 @@ def refusal(method: str, headers: Mapping[str, str], token: str) -> str | None:
 
 # The page: one HTML file with everything in it. It asks nothing of any network but of who served it.
 #
-# Pure. Law: what nodes say reaches the document as JSON, never as markup.
+# Pure. Invariant: what nodes say reaches the document as JSON, never as markup.
 
 
 SCRIPTS = ("document.js", "nodes.js", "links.js", "groups.js", "lanes.js", "news.js", "page.js")
@@ -62,13 +62,13 @@ LOGO = "logo.svg"
 """The project's own, out of ``dkv/docs``."""
 
 
-class First(msgspec.Struct, frozen=True):
+class First(msgspec.Struct, frozen=True, rename={"dashboard": "scene"}):
     """What the page knows before it hears anything. ``options``: of ``dkv-harness``, in the command lines it shows.
 
     ``token``: for its requests. ``server``: a name for this life of the server.
     """
 
-    scene: Scene
+    dashboard: Dashboard
     options: Sequence[str]
     token: str
     server: str
@@ -117,7 +117,7 @@ NODES = {
 """Verb → how many nodes it may be given."""
 
 
-class Deed(msgspec.Struct, frozen=True):
+class Command(msgspec.Struct, frozen=True):
     """``nodes``: their names. ``group`` says which leadership ``transfer`` is about."""
 
     verb: str
@@ -125,28 +125,30 @@ class Deed(msgspec.Struct, frozen=True):
     group: int | None = None
 
 
-class Told(msgspec.Struct, frozen=True):
+class Result(msgspec.Struct, frozen=True):
     """What the verb said. ``done``: whether it was done."""
 
     done: bool
     told: tuple[str, ...]
 
 
-def check(deed: Deed, names: Collection[str]) -> None:
+def check(command: Command, names: Collection[str]) -> None:
     """UsageError unless it is one of ours on nodes that exist: whatever is sent becomes no other command line."""
-    if len(deed.nodes) not in NODES.get(deed.verb, ()) or (deed.group is not None and deed.verb != "transfer"):
-        raise UsageError(f"the page has no such deed: {deed.verb} {' '.join(deed.nodes)}")
-    if strange := [name for name in deed.nodes if name not in names]:
+    if len(command.nodes) not in NODES.get(command.verb, ()) or (
+        command.group is not None and command.verb != "transfer"
+    ):
+        raise UsageError(f"the page has no such command: {command.verb} {' '.join(command.nodes)}")
+    if strange := [name for name in command.nodes if name not in names]:
         raise UsageError(f"no node is called {strange[0]}: there are {', '.join(names)}")
 
 
-async def do(run_dir: RunDir, deed: Deed) -> Told:
+async def do(run_dir: RunDir, command: Command) -> Result:
     """Run the verb, to its end."""
-    command = [*module_command("dkv_harness"), "--dir", str(run_dir.path), "-o", "json", deed.verb, *deed.nodes]
-    if deed.group is not None:
-        command += ["--group", str(deed.group)]
+    words = [*module_command("dkv_harness"), "--dir", str(run_dir.path), "-o", "json", command.verb, *command.nodes]
+    if command.group is not None:
+        words += ["--group", str(command.group)]
     process = await asyncio.create_subprocess_exec(
-        *command, stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE
+        *words, stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE
     )
     try:
         lines = (await process.communicate())[0].splitlines()
@@ -155,9 +157,9 @@ async def do(run_dir: RunDir, deed: Deed) -> Told:
             process.terminate()
     try:
         answer = json.loads(lines[-1])
-        return Told(answer["ok"], tuple(answer["done"] if answer["ok"] else [answer["error"]]))
+        return Result(answer["ok"], tuple(answer["done"] if answer["ok"] else [answer["error"]]))
     except (IndexError, KeyError, ValueError):
-        return Told(False, (f"the command ended with exit code {process.returncode} and said nothing",))
+        return Result(False, (f"the command ended with exit code {process.returncode} and said nothing",))
 
 
 HOST = "127.0.0.1"
@@ -167,38 +169,40 @@ FAREWELL_S = 0.5
 """For last answers; streams are ended before."""
 
 
-class Stage:
+class Broadcast:
     """The scene that is on, and whoever waits for the next. A browser that is slow misses some, and holds nobody up."""
 
-    def __init__(self, scene: Scene) -> None:
-        self.scene = scene
+    def __init__(self, dashboard: Dashboard) -> None:
+        self.dashboard = dashboard
         self.closed = False
         self._changed = asyncio.Condition()
 
-    async def show(self, scene: Scene | None) -> None:
+    async def show(self, dashboard: Dashboard | None) -> None:
         """The next one; None: the play is over."""
         async with self._changed:
-            self.scene, self.closed = scene or self.scene, scene is None
+            self.dashboard, self.closed = dashboard or self.dashboard, dashboard is None
             self._changed.notify_all()
 
-    async def after(self, scene: Scene) -> Scene | None:
+    async def after(self, dashboard: Dashboard) -> Dashboard | None:
         """The latest scene that is not this one; None at the end."""
         async with self._changed:
-            await self._changed.wait_for(lambda: self.closed or self.scene is not scene)
-            return None if self.closed else self.scene
+            await self._changed.wait_for(lambda: self.closed or self.dashboard is not dashboard)
+            return None if self.closed else self.dashboard
 
 
 class Server:
     """One page's server, for as many browsers as come. ``options``: in the command lines that the page shows."""
 
-    def __init__(self, run_dir: RunDir, stage: Stage, options: list[str]) -> None:
-        self._run_dir, self._stage, self._options = run_dir, stage, options
+    def __init__(self, run_dir: RunDir, broadcast: Broadcast, options: list[str]) -> None:
+        self._run_dir, self._broadcast, self._options = run_dir, broadcast, options
         self._token, self._name = secrets.token_urlsafe(), secrets.token_hex(8)
         assets = resources.files(__package__) / "assets"
         self._assets = {name: (assets / name).read_text("utf-8") for name in ASSETS}
         self._assets[LOGO] = (resources.files("dkv") / "docs" / LOGO).read_text("utf-8")
         app = web.Application(middlewares=[self._admit])
-        app.add_routes([web.get("/", self._page), web.get("/scenes", self._scenes), web.post("/deeds", self._deed)])
+        app.add_routes(
+            [web.get("/", self._page), web.get("/scenes", self._dashboards), web.post("/deeds", self._command)]
+        )
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=FAREWELL_S)
 
     async def start(self, host: str, port: int) -> str:
@@ -214,41 +218,41 @@ class Server:
 
     async def stop(self) -> None:
         """End the streams first, or the server would wait for them."""
-        await self._stage.show(None)
+        await self._broadcast.show(None)
         await self._runner.cleanup()
 
     @web.middleware
     async def _admit(self, request: web.Request, handler: web.Handler) -> web.StreamResponse:  # type: ignore[name-defined]
         if why := refusal(request.method, request.headers, self._token):
-            return _answer(Told(False, (why,)), 403)
+            return _answer(Result(False, (why,)), 403)
         response: web.StreamResponse = await handler(request)
         return response
 
     async def _page(self, _: web.Request) -> web.Response:
         nonce = secrets.token_urlsafe(16)
-        first = First(self._stage.scene, self._options, self._token, self._name)
+        first = First(self._broadcast.dashboard, self._options, self._token, self._name)
         headers = {"Content-Security-Policy": policy(nonce), "Cache-Control": "no-store"}
         return web.Response(text=render(first, nonce, self._assets), content_type="text/html", headers=headers)
 
-    async def _scenes(self, request: web.Request) -> web.StreamResponse:
+    async def _dashboards(self, request: web.Request) -> web.StreamResponse:
         """Server-Sent Events: the scene that is on, and each one after it."""
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"})
         await response.prepare(request)
-        scene: Scene | None = self._stage.scene
+        dashboard: Dashboard | None = self._broadcast.dashboard
         with suppress(ConnectionError):
             await response.write(f"retry: {RETRY_MS}\nevent: server\ndata: {self._name}\n\n".encode())
-            while scene is not None:
-                await response.write(b"data: " + msgspec.json.encode(scene) + b"\n\n")
-                scene = await self._stage.after(scene)
+            while dashboard is not None:
+                await response.write(b"data: " + msgspec.json.encode(dashboard) + b"\n\n")
+                dashboard = await self._broadcast.after(dashboard)
         return response
 
-    async def _deed(self, request: web.Request) -> web.Response:
+    async def _command(self, request: web.Request) -> web.Response:
         try:
-            deed = msgspec.json.decode(await request.read(), type=Deed)
-            check(deed, [card.name for card in self._stage.scene.cards])
+            command = msgspec.json.decode(await request.read(), type=Command)
+            check(command, [card.name for card in self._broadcast.dashboard.cards])
         except (msgspec.MsgspecError, UsageError) as error:
-            return _answer(Told(False, (str(error),)), 400)
-        told = await do(self._run_dir, deed)
+            return _answer(Result(False, (str(error),)), 400)
+        told = await do(self._run_dir, command)
         return _answer(told, 200 if told.done else 409)
 
 
@@ -259,20 +263,20 @@ def ui(run_dir: RunDir, view: View, port: int, options: list[str], host: str = H
 
 
 async def _serve(run_dir: RunDir, view: View, host: str, port: int, options: list[str]) -> None:
-    async with aclosing(scenes(run_dir)) as played:
-        stage = Stage(await anext(played))
-        server = Server(run_dir, stage, options)
+    async with aclosing(dashboards(run_dir)) as shown:
+        broadcast = Broadcast(await anext(shown))
+        server = Server(run_dir, broadcast, options)
         url = await server.start(host, port)
         try:
             if view.as_json:
                 view.line({"event": "ready", "url": url})
             else:
                 view.say(f"{url}  (Ctrl-C ends it; the cluster goes on)")
-            async for scene in played:
-                await stage.show(scene)
+            async for dashboard in shown:
+                await broadcast.show(dashboard)
         finally:
             await server.stop()
 
 
-def _answer(told: Told, status: int) -> web.Response:
+def _answer(told: Result, status: int) -> web.Response:
     return web.Response(body=msgspec.json.encode(told), status=status, content_type="application/json")

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from dkv_harness.faults.catalog import KINDS
-from dkv_harness.faults.fault import Draft, Family, Fault, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, milli
 from dkv_harness.faults.partitions import IsolateFollower
 from dkv_harness.faults.schedules.damaged_election import DamagedElection
 from dkv_harness.faults.shards import AddGroup, Moves, MoveSlots
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 # Each seed has its own pace, and epochs in which only a part of the allowed kinds happens, with weights of its own: a
 # hundred seeds are a hundred different bad days and not one average one, and yet a minute of each has every family.
 #
-# Law: at no time do the faults together take more voters than the cluster can spare, except one total outage at a
+# Invariant: at no time do the faults together take more voters than the cluster can spare, except one total outage at a
 # time, which is short and has healthy time before and after it.
 
 
@@ -117,7 +117,7 @@ def _weights(rng: random.Random, kinds: Sequence[str], families: Sequence[Family
 
 
 def schedule(
-    rng: random.Random, mix: Mix, terrain: Terrain, end_s: float, fixed: Sequence[Fault] = ()
+    rng: random.Random, mix: Mix, cluster: ClusterShape, end_s: float, fixed: Sequence[Fault] = ()
 ) -> tuple[Fault, ...]:
     """``fixed`` and drawn faults between the warm-up and ``end_s``, in the order of their starts; all end by then."""
     faults = list(fixed)
@@ -129,7 +129,7 @@ def schedule(
             due = _one_of_each(rng, mix.epochs[epoch]) + due
         is_due = len(due) > 0
         kind = due.pop() if is_due else _drawn(rng, mix.epochs[epoch])
-        fault = _fitting(kind, KINDS[kind].draw(rng, terrain), terrain, faults, now, end_s)
+        fault = _fitting(kind, KINDS[kind].draw(rng, cluster), cluster, faults, now, end_s)
         if fault is not None:
             faults.append(fault)
         elif is_due:
@@ -140,13 +140,13 @@ def schedule(
 
 
 def steady_schedule(
-    rng: random.Random, kinds: Sequence[str], terrain: Terrain, end_s: float, every_s: float
+    rng: random.Random, kinds: Sequence[str], cluster: ClusterShape, end_s: float, every_s: float
 ) -> tuple[Fault, ...]:
     """One fault every ``every_s``, for half of that time at most. The nemesis leaves out what comes too soon."""
     faults: list[Fault] = []
     while kinds and (start_s := milli(WARM_UP_S + len(faults) * every_s)) < end_s - SHORTEST_S:
         kind = rng.choice(kinds)
-        draft = KINDS[kind].draw(rng, terrain)
+        draft = KINDS[kind].draw(rng, cluster)
         duration_s = milli(min(draft.duration_s, every_s / 2, end_s - start_s))
         faults.append(_placed(draft, kind, len(faults) + 1, start_s, duration_s))
     return tuple(faults)
@@ -166,15 +166,15 @@ def _one_of_each(rng: random.Random, weights: dict[str, float]) -> list[str]:
 
 
 def _fitting(
-    kind: str, draft: Draft, terrain: Terrain, faults: Sequence[Fault], now: float, end_s: float
+    kind: str, draft: Draft, cluster: ClusterShape, faults: Sequence[Fault], now: float, end_s: float
 ) -> Fault | None:
     """The fault at the first moment from ``now`` on at which it fits; None if that is too far away."""
-    limit_s = TOTAL_S_MAX if KINDS[kind].lost(draft, terrain) > terrain.spare else end_s
+    limit_s = TOTAL_S_MAX if KINDS[kind].lost(draft, cluster) > cluster.spare else end_s
     ends = [milli(other.end_s + recover_s) for other in faults for recover_s in (0.0, RECOVER_S)]
     ends += [milli(other.end_s + MEND_S) for other in faults if KINDS[kind].excludes(KINDS[other.kind])]
     for start_s in (now, *sorted(end for end in ends if now < end <= now + WAIT_S_MAX)):
         fault = _placed(draft, kind, len(faults) + 1, start_s, milli(min(draft.duration_s, limit_s, end_s - start_s)))
-        if fault.duration_s >= SHORTEST_S and fits(fault, faults, terrain):
+        if fault.duration_s >= SHORTEST_S and fits(fault, faults, cluster):
             return fault
     return None
 
@@ -190,7 +190,7 @@ def _placed(draft: Draft, kind: str, number: int, start_s: float, duration_s: fl
     )
 
 
-def fits(fault: Fault, others: Sequence[Fault], terrain: Terrain) -> bool:
+def fits(fault: Fault, others: Sequence[Fault], cluster: ClusterShape) -> bool:
     """Whether a majority can exist as long as it must, with ``fault`` beside ``others``."""
     if sum(overlaps(fault, other, 0.0) for other in others) >= AT_ONCE_MAX:
         return False
@@ -199,13 +199,13 @@ def fits(fault: Fault, others: Sequence[Fault], terrain: Terrain) -> bool:
     if any(KINDS[fault.kind].excludes(KINDS[other.kind]) and overlaps(fault, other, MEND_S) for other in others):
         return False
     at_once = [other for other in others if overlaps(fault, other, RECOVER_S)]
-    lost = KINDS[fault.kind].lost(fault, terrain)
-    taken = [KINDS[other.kind].lost(other, terrain) for other in at_once]
-    if lost > terrain.spare:  # a total outage has no company that takes anything, or holds nodes
+    lost = KINDS[fault.kind].lost(fault, cluster)
+    taken = [KINDS[other.kind].lost(other, cluster) for other in at_once]
+    if lost > cluster.spare:  # a total outage has no company that takes anything, or holds nodes
         return not any(taken) and not any(KINDS[other.kind].claims for other in at_once)
-    if any(other > terrain.spare for other in taken):
+    if any(other > cluster.spare for other in taken):
         return lost == 0 and not KINDS[fault.kind].claims
-    return lost + sum(taken) <= terrain.spare
+    return lost + sum(taken) <= cluster.spare
 
 
 def overlaps(one: Fault, other: Fault, recover_s: float) -> bool:
@@ -257,10 +257,10 @@ def draw(
     chaos_s = milli(duration_s - quiet_s)
     if every_s is None:
         faults_mix = draw_mix(for_faults, kinds, chaos_s)
-        faults = schedule(for_faults, faults_mix, Terrain(nodes), chaos_s, _stranding(workload, kinds, chaos_s))
+        faults = schedule(for_faults, faults_mix, ClusterShape(nodes), chaos_s, _stranding(workload, kinds, chaos_s))
     else:
         faults_mix = Mix(every_s, chaos_s, (dict.fromkeys(kinds, 1.0),))
-        faults = steady_schedule(for_faults, kinds, Terrain(nodes), chaos_s, every_s)
+        faults = steady_schedule(for_faults, kinds, ClusterShape(nodes), chaos_s, every_s)
     work_mix = workloads.draw_mix(for_operations, workload, without)
     drawn = workloads.operations(for_operations, work_mix, clients, rate, duration_s)
     pace: dict[str, Any] = {} if every_s is None else {"every_s": every_s}

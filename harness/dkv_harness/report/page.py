@@ -1,6 +1,6 @@
 """The page: one HTML file with everything in it, that asks nothing of any network.
 
-Law: whatever comes out of a run (keys, values, errors, commands) reaches the document as JSON, never as markup.
+Invariant: whatever comes out of a run (keys, values, errors, commands) reaches the document as JSON, never as markup.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ from dkv_harness.errors import UsageError
 from dkv_harness.experiment.files import Manifest, RunFiles
 from dkv_harness.plan.drawing import draw
 from dkv_harness.scenarios import disasters
-from dkv_harness.scenarios.steps import CLIENTS, WORKLOAD, Script, Stage
+from dkv_harness.scenarios.steps import CLIENTS, WORKLOAD, Scenario, Script
 from dkv_harness.scenarios.upgrade import upgrade
 from dkv_harness.systems.dkv import DkvSystem
 
@@ -90,7 +90,7 @@ def _execute(script: Script, older: Build | None, options: dict[str, Any], as_js
 
     say(f"starting {nodes} nodes{f' of {older.name}' if older else ''}; everything goes to {out}")
     return present(
-        out, run_to_end(Stage(system, plan, files, say, manifest.groups).play(script)), [manifest.again], as_json
+        out, run_to_end(Scenario(system, plan, files, say, manifest.groups).run(script)), [manifest.again], as_json
     )
 
 

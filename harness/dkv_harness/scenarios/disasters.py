@@ -22,11 +22,11 @@ from dkv_harness.cluster.shards import Table
 from dkv_harness.experiment import copies
 from dkv_harness.history.events import EventType
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.scenarios.steps import WAIT_S, Stage, StepFailed
+from dkv_harness.scenarios.steps import WAIT_S, Scenario, StepFailed
 from dkv_harness.system import Client, NotApplied, Unknown
 from dkv_harness.systems import dkv_backups
 
-WITNESS = "witness"
+PROBE_KEY = "witness"
 """The key of the clients that stand beside the history."""
 PROBES = 4096
 """So many names fall into every slot."""
@@ -34,57 +34,57 @@ CLIENT_S = 1.0
 """Short, because every operation of a client whose cluster is gone takes so long."""
 
 
-async def restore(stage: Stage) -> None:
+async def restore(scenario: Scenario) -> None:
     """A backup is taken, more is written, and all nodes are lost."""
-    system, file = stage.system, stage.path / "cluster.backup"
+    system, file = scenario.system, scenario.path / "cluster.backup"
     founder, *lost = nodes = system.nodes
-    async with aclosing(Witness("a client from before the loss", system.client(CLIENT_S))) as veteran:
-        async with stage.load(CLIENT_S):
-            await veteran.settle(stage, nodes)
-            with stage.step("backup", (), "take a backup with `dkv backup`"):
-                began_s = stage.clock()
+    async with aclosing(ProbeClient("a client from before the loss", system.client(CLIENT_S))) as first_probe:
+        async with scenario.load(CLIENT_S):
+            await first_probe.settle(scenario, nodes)
+            with scenario.step("backup", (), "take a backup with `dkv backup`"):
+                began_s = scenario.clock()
                 await asyncio.to_thread(run_dkv, "backup", file, *security.flags(system.run_dir, system.roster))
-                ended_s = stage.clock()
-            await stage.served()
-            with stage.step("loss", nodes, f"lose {', '.join(nodes)}"):
+                ended_s = scenario.clock()
+            await scenario.served()
+            with scenario.step("loss", nodes, f"lose {', '.join(nodes)}"):
                 await system.kill(nodes)
-        with stage.step("restore", [founder], f"give {founder} an empty disk, and fill it with `dkv restore`"):
+        with scenario.step("restore", [founder], f"give {founder} an empty disk, and fill it with `dkv restore`"):
             data = system.run_dir.data(founder)
             data.rename(data.with_name("data-lost"))
             await dkv_backups.restore(file, system.run_dir, founder)
-            values = await _found(stage, founder, lost)
+            values = await _found(scenario, founder, lost)
         copy = copies.Copy("the restored backup", began_s, ended_s, values)
-        stage.checks.append(saved_state(copy, copies.writes_of(stage.events)))
-        await _go_on(stage, copy, lost, veteran, replaces=False)
+        scenario.checks.append(saved_state(copy, copies.writes_of(scenario.events)))
+        await _go_on(scenario, copy, lost, first_probe, replaces=False)
 
 
-async def recover(stage: Stage) -> None:
+async def recover(scenario: Scenario) -> None:
     """As few followers survive as have all groups among them. They owe the new cluster all that reads there found."""
-    system = stage.system
-    async with aclosing(Witness("a client from before the loss", system.client(CLIENT_S))) as veteran:
-        async with stage.load(CLIENT_S):
-            await veteran.settle(stage, system.nodes)
-            await stage.served()
-            table = None if system.layout == ONE_GROUP else await stage.settled()
-            leader, holders = await stage.leader(), _holders(table) if table else {"k0": system.nodes}
+    system = scenario.system
+    async with aclosing(ProbeClient("a client from before the loss", system.client(CLIENT_S))) as first_probe:
+        async with scenario.load(CLIENT_S):
+            await first_probe.settle(scenario, system.nodes)
+            await scenario.served()
+            table = None if system.layout == ONE_GROUP else await scenario.settled()
+            leader, holders = await scenario.leader(), _holders(table) if table else {"k0": system.nodes}
             survivors = fewest_with_all([name for name in system.nodes if name != leader], holders.values())
             lost = [name for name in system.nodes if name not in survivors]
-            began_s = min([await _caught_up_s(stage, name, [*holders]) for name in survivors])
-            with stage.step("loss", lost, f"lose {', '.join(lost)}, of which {leader} led"):
+            began_s = min([await _caught_up_s(scenario, name, [*holders]) for name in survivors])
+            with scenario.step("loss", lost, f"lose {', '.join(lost)}, of which {leader} led"):
                 await system.kill(lost)
         founder, *others = survivors
         lost += others  # They return with their old data, as if an operator had forgotten to empty them.
-        with stage.step(
+        with scenario.step(
             "recover", survivors, f"stop {', '.join(survivors)}, and make {founder} a cluster with `dkv recover`"
         ):
             await system.terminate(survivors)
-            ended_s = stage.clock()
+            ended_s = scenario.clock()
             directories = [f"--data-dir={system.run_dir.data(name)}" for name in survivors]
             await asyncio.to_thread(run_dkv, "recover", *directories, "--yes")
-            values = await _found(stage, founder, lost)
+            values = await _found(scenario, founder, lost)
         copy = copies.Copy(f"the recovery of {founder}", began_s, ended_s, values)
-        stage.checks.append(saved_state(copy, copies.writes_of(stage.events), table))
-        await _go_on(stage, copy, lost, veteran, replaces=True)
+        scenario.checks.append(saved_state(copy, copies.writes_of(scenario.events), table))
+        await _go_on(scenario, copy, lost, first_probe, replaces=True)
 
 
 def saved_state(copy: copies.Copy, writes: copies.Writes, table: Table | None = None) -> Check:
@@ -113,7 +113,7 @@ def _holders(table: Table) -> dict[str, Collection[str]]:
 
 
 @dataclass
-class Witness:
+class ProbeClient:
     """A client beside the history, which may use either cluster. ``served_by`` has the ones that it did use."""
 
     title: str
@@ -122,14 +122,14 @@ class Witness:
 
     async def visit(self, old: Collection[str]) -> None:
         """Read and write once. ``old`` names the nodes of the old cluster."""
-        for operation in (partial(self.client.read, WITNESS), partial(self.client.write, WITNESS, self.title)):
+        for operation in (partial(self.client.read, PROBE_KEY), partial(self.client.write, PROBE_KEY, self.title)):
             with suppress(NotApplied, Unknown):
                 await operation()
                 self.served_by.add("old" if self.client.node in old else "new")
 
-    async def settle(self, stage: Stage, old: Collection[str]) -> None:
+    async def settle(self, scenario: Scenario, old: Collection[str]) -> None:
         """Visit until it was served, since a client that belongs to neither cluster is a witness of nothing."""
-        async for _ in stage.polls():
+        async for _ in scenario.polls():
             await self.visit(old)
             if self.served_by:
                 return
@@ -139,37 +139,39 @@ class Witness:
         await self.client.close()
 
 
-async def _caught_up_s(stage: Stage, name: str, keys: Sequence[str]) -> float:
+async def _caught_up_s(scenario: Scenario, name: str, keys: Sequence[str]) -> float:
     """A moment by which the node had every acknowledged write: the start of linearizable reads that it answered."""
-    async for _ in stage.polls():
-        began_s = stage.clock()
-        if not await stage.reads.read(name, keys):
+    async for _ in scenario.polls():
+        began_s = scenario.clock()
+        if not await scenario.reads.read(name, keys):
             return began_s
     raise StepFailed(f"{name} answers no read")
 
 
-async def _found(stage: Stage, founder: str, lost: Sequence[str]) -> Mapping[str, str]:
+async def _found(scenario: Scenario, founder: str, lost: Sequence[str]) -> Mapping[str, str]:
     """Start the first node of the new cluster, and return what it holds."""
-    await stage.system.write_off(lost)
-    await stage.new_cluster()
-    await stage.start(founder)
-    values = await stage.system.contents(founder)
-    return {key: value for key, value in values.items() if key != WITNESS}
+    await scenario.system.write_off(lost)
+    await scenario.new_cluster()
+    await scenario.start(founder)
+    values = await scenario.system.contents(founder)
+    return {key: value for key, value in values.items() if key != PROBE_KEY}
 
 
-async def _go_on(stage: Stage, copy: copies.Copy, lost: Sequence[str], veteran: Witness, *, replaces: bool) -> None:
+async def _go_on(
+    scenario: Scenario, copy: copies.Copy, lost: Sequence[str], first_probe: ProbeClient, *, replaces: bool
+) -> None:
     """Grow to the old size under load, let the lost nodes return, and compare again."""
-    system = stage.system
-    async with stage.load(CLIENT_S):
+    system = scenario.system
+    async with scenario.load(CLIENT_S):
         for _ in lost:
             name = f"n{system.roster.next_number}"
-            with stage.step("join", [name], f"let {name} join with an empty disk"):
+            with scenario.step("join", [name], f"let {name} join with an empty disk"):
                 await asyncio.to_thread(membership.add, system.cluster)
         if system.layout != ONE_GROUP:
-            await stage.settled()
-        await stage.served()
-        await _return(stage, lost, veteran, replaces=replaces)
-    with stage.step("compare", system.nodes, "compare the saved keys at every node"):
+            await scenario.settled()
+        await scenario.served()
+        await _return(scenario, lost, first_probe, replaces=replaces)
+    with scenario.step("compare", system.nodes, "compare the saved keys at every node"):
         held = {name: await system.contents(name) for name in system.nodes}
     wrong = [
         f"{name} has {values.get(key, 'nothing')} for {key}, not {value}"
@@ -177,50 +179,50 @@ async def _go_on(stage: Stage, copy: copies.Copy, lost: Sequence[str], veteran: 
         for key, value in copy.values.items()
         if values.get(key) != value
     ]
-    stage.expect("saved state at every node", wrong, keys=len(copy.values), nodes=[*held])
+    scenario.expect("saved state at every node", wrong, keys=len(copy.values), nodes=[*held])
 
 
-async def _return(stage: Stage, lost: Sequence[str], veteran: Witness, *, replaces: bool) -> None:
+async def _return(scenario: Scenario, lost: Sequence[str], first_probe: ProbeClient, *, replaces: bool) -> None:
     """Each cluster is the only one that answers for a while, so that every client is tempted by the other one.
 
     A recovered cluster ``replaces`` the old one, whose nodes must stop. A restored one may run beside it.
     """
-    system, first_event = stage.system, len(stage.events)
+    system, first_event = scenario.system, len(scenario.events)
     await system.observe()
     new = system.nodes
     async with AsyncExitStack() as stack:
 
-        async def witness(title: str) -> Witness:
-            made = await stack.enter_async_context(aclosing(Witness(title, system.client(CLIENT_S))))
-            await made.settle(stage, lost)
+        async def probe(title: str) -> ProbeClient:
+            made = await stack.enter_async_context(aclosing(ProbeClient(title, system.client(CLIENT_S))))
+            await made.settle(scenario, lost)
             return made
 
-        witnesses = [veteran, await witness("a client that began in the new cluster")]
-        with stage.step("return", lost, f"start the lost {', '.join(lost)} while the new cluster is down"):
+        probes = [first_probe, await probe("a client that began in the new cluster")]
+        with scenario.step("return", lost, f"start the lost {', '.join(lost)} while the new cluster is down"):
             await system.kill(new)
             await system.launch(lost)
             await asyncio.to_thread(system.cluster.wait_ready, lost)
-            witnesses.append(await witness("a client that began in the old cluster"))
-            await _visits(witnesses, lost)
-        with stage.step("meeting", new, f"start {', '.join(new)} again, beside the old cluster"):
+            probes.append(await probe("a client that began in the old cluster"))
+            await _visits(probes, lost)
+        with scenario.step("meeting", new, f"start {', '.join(new)} again, beside the old cluster"):
             await system.launch(new)
             await asyncio.to_thread(system.cluster.wait_ready, new)
-            await stage.served()
-            await _visits(witnesses, lost)
+            await scenario.served()
+            await _visits(probes, lost)
             statuses = await system.statuses([*new, *lost])
         if replaces:
-            stage.expect("replaced nodes stop", await _not_stopping(stage, lost))
-        with stage.step("end", lost, "kill what is left of the old cluster, so that its clients look for others"):
+            scenario.expect("replaced nodes stop", await _not_stopping(scenario, lost))
+        with scenario.step("end", lost, "kill what is left of the old cluster, so that its clients look for others"):
             await system.kill(lost)
-            await _visits(witnesses, lost)
-    wrong = [f"{each.title} was served by both clusters" for each in witnesses if len(each.served_by) > 1]
+            await _visits(probes, lost)
+    wrong = [f"{each.title} was served by both clusters" for each in probes if len(each.served_by) > 1]
     wrong += [
         f"{event.node} answered a {event.f} of a client of the new cluster at {event.time_s:.3f} s"
-        for event in stage.events[first_event:]
+        for event in scenario.events[first_event:]
         if event.type is EventType.OK and event.node in lost
     ]
     wrong += strays(statuses, lost)
-    stage.expect("clusters never mix", wrong, served_by={each.title: sorted(each.served_by) for each in witnesses})
+    scenario.expect("clusters never mix", wrong, served_by={each.title: sorted(each.served_by) for each in probes})
 
 
 def strays(statuses: Mapping[str, Mapping[str, Any]], lost: Collection[str]) -> list[str]:
@@ -239,14 +241,14 @@ def strays(statuses: Mapping[str, Mapping[str, Any]], lost: Collection[str]) -> 
     return found
 
 
-async def _visits(witnesses: Iterable[Witness], old: Collection[str]) -> None:
-    await asyncio.gather(*(witness.visit(old) for witness in witnesses))
+async def _visits(probes: Iterable[ProbeClient], old: Collection[str]) -> None:
+    await asyncio.gather(*(probe.visit(old) for probe in probes))
 
 
-async def _not_stopping(stage: Stage, lost: Sequence[str]) -> list[str]:
+async def _not_stopping(scenario: Scenario, lost: Sequence[str]) -> list[str]:
     running = list(lost)
-    async for _ in stage.polls():
-        survey = await asyncio.to_thread(stage.system.cluster.survey)
+    async for _ in scenario.polls():
+        survey = await asyncio.to_thread(scenario.system.cluster.survey)
         if not (running := [name for name in lost if survey.member(name).pid is not None]):
             break
     return [f"{name} still runs after {WAIT_S:g} s beside the cluster that replaced its own" for name in running]

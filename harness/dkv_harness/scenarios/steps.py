@@ -13,16 +13,16 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
-from dkv_harness.cluster.awake_clock import WakingClock
+from dkv_harness.cluster.awake_clock import AwakeClock
 from dkv_harness.cluster.shards import Table
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import checks as judge
 from dkv_harness.experiment.files import RunFiles
-from dkv_harness.experiment.final_phase import Finale
-from dkv_harness.experiment.invariants import Safety
+from dkv_harness.experiment.final_phase import FinalPhase
+from dkv_harness.experiment.invariants import Invariants
 from dkv_harness.experiment.observer import Observer
-from dkv_harness.experiment.online_checker import ChildJudge
-from dkv_harness.experiment.target import dkv_rig
+from dkv_harness.experiment.online_checker import SubprocessChecker
+from dkv_harness.experiment.target import dkv_target
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Check, FaultRecord, Phase, Validity, Verdict
 from dkv_harness.plan.plan import Operation, Plan
@@ -47,7 +47,7 @@ STEPS = "every step worked"
 Script = Callable[["Stage"], Awaitable[None]]
 
 
-class Stage:
+class Scenario:
     """A script acts on ``system`` and adds to ``checks``. ``say`` tells a person of each step."""
 
     def __init__(
@@ -57,13 +57,13 @@ class Stage:
         self.checks: list[Check] = []
         self.events: list[Event] = []
         self._plan, self._files, self._say = plan, files, say
-        self._rig, self._court, self._now = dkv_rig(system), ChildJudge(), WakingClock()
+        self._target, self._checker, self._now = dkv_target(system), SubprocessChecker(), AwakeClock()
         self._origin_s = self._now()
         self._order = Order(self.clock, by_key=groups > 1)
         self._known = Known(order=self._order)
-        self._recorder = Recorder(self.clock, (self.events.append, files.event, self._court.feed))
-        self.reads = NodeReads(self._recorder, WORKLOAD, lambda node: self._rig.client_at(node, READ_S), self._known)
-        self._observer = Observer(self._rig.world(self._now), self.clock, files.sample, files.flush)
+        self._recorder = Recorder(self.clock, (self.events.append, files.event, self._checker.feed))
+        self.reads = NodeReads(self._recorder, WORKLOAD, lambda node: self._target.client_at(node, READ_S), self._known)
+        self._observer = Observer(self._target.world(self._now), self.clock, files.sample, files.flush)
         self._records: list[FaultRecord] = []
         self._steps: list[str] = []
         self._numbers = itertools.count()
@@ -73,18 +73,18 @@ class Stage:
         """Seconds since the script began."""
         return self._now() - self._origin_s
 
-    async def play(self, script: Script) -> Verdict:
+    async def run(self, script: Script) -> Verdict:
         """Raises HarnessError if the cluster does not start."""
         try:
             await self.system.start()
             self._origin_s = self._now()
             async with asyncio.TaskGroup() as group:
-                beside = [group.create_task(work) for work in (self._court.run(self._files.header), self._now.beat())]
+                beside = [group.create_task(work) for work in (self._checker.run(self._files.header), self._now.beat())]
                 observing = group.create_task(self._observer.run())
                 await self._observer.look(digests=True)
                 await self._act(script)
                 observing.cancel()
-                self.checks += await self._court.finish()
+                self.checks += await self._checker.finish()
                 for task in beside:
                     task.cancel()
             verdict = self._verdict()
@@ -167,7 +167,7 @@ class Stage:
         """
         await self._observer.look(digests=False)  # A look that is under way still belongs to the old cluster.
         self.checks += self._observer.safety.violations.values()
-        self._observer.safety = Safety()
+        self._observer.safety = Invariants()
         self._order.floor = self._order.newest
         self._prefix, self._keys = "new-k", set()
 
@@ -195,7 +195,7 @@ class Stage:
 
     async def _finish(self) -> None:
         self._say(f"{self.clock():5.1f} s  read every key at every node")
-        finale = Finale(self._rig, self._plan, self._recorder, self.reads, self._observer.world, self._observer)
+        finale = FinalPhase(self._target, self._plan, self._recorder, self.reads, self._observer.world, self._observer)
         await finale.heal()
         first_write_s = await finale.wait_write()
         self.checks.append(judge.progress(first_write_s, await finale.read_all(sorted(self._keys)), finale.bound_s))

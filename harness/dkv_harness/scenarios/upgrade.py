@@ -13,7 +13,7 @@ from dkv_harness.cluster.survey import FIRST_LEVEL
 from dkv_harness.errors import Undecided
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import MISMATCH, pair
-from dkv_harness.scenarios.steps import Stage
+from dkv_harness.scenarios.steps import Scenario
 from dkv_harness.systems.dkv import DkvSystem
 
 CLIENT_S = 5.0
@@ -36,43 +36,45 @@ class Release(NamedTuple):
         return f"{self.version} at feature level {self.feature_level}"
 
 
-async def upgrade(stage: Stage, node_command: str | None, layout: Layout) -> None:
+async def upgrade(scenario: Scenario, node_command: str | None, layout: Layout) -> None:
     """``node_command`` starts a node of the new version; None means this installation. ``layout`` comes last."""
-    system = stage.system
-    old, new = await _release(stage, system), await _new_release(stage, node_command)
+    system = scenario.system
+    old, new = await _release(scenario, system), await _new_release(scenario, node_command)
     await system.install(NODE_COMMAND if node_command is None else words_of(node_command))
     waiting, early = list(system.nodes), []
-    async with stage.load(CLIENT_S):
+    async with scenario.load(CLIENT_S):
         while waiting:
             early += [
                 f"{name} ran {release} before {waiting[0]} was upgraded"
                 for name, release in (await _releases(system)).items()
                 if release.feature_level > old.feature_level
             ]
-            leader = await stage.leader()
+            leader = await scenario.leader()
             name = next((name for name in waiting if name != leader), leader)
             role = "the leader" if name == leader else "a follower"
-            with stage.step("upgrade", [name], f"upgrade {name}, {role}, from {old.version} to {new.version}"):
+            with scenario.step("upgrade", [name], f"upgrade {name}, {role}, from {old.version} to {new.version}"):
                 await system.terminate([name])
-                await stage.start(name)
+                await scenario.start(name)
             waiting.remove(name)
-            await stage.served()
-        stage.expect("feature level", early or await _not_raised(stage, new), before=old._asdict(), after=new._asdict())
+            await scenario.served()
+        scenario.expect(
+            "feature level", early or await _not_raised(scenario, new), before=old._asdict(), after=new._asdict()
+        )
         if layout != ONE_GROUP:
-            await _shard(stage, layout)
-        await stage.served()
-    longest_s = max(each.return_s - each.invoke_s for each in pair(stage.events) if each.return_s is not None)
-    stage.expect("no client saw an error", errors(stage.events), longest_operation_s=round(longest_s, 3))
+            await _shard(scenario, layout)
+        await scenario.served()
+    longest_s = max(each.return_s - each.invoke_s for each in pair(scenario.events) if each.return_s is not None)
+    scenario.expect("no client saw an error", errors(scenario.events), longest_operation_s=round(longest_s, 3))
 
 
-async def _shard(stage: Stage, layout: Layout) -> None:
-    with stage.step("shard", (), f"spread the keys over {layout.groups} groups"):
+async def _shard(scenario: Scenario, layout: Layout) -> None:
+    with scenario.step("shard", (), f"spread the keys over {layout.groups} groups"):
         try:
-            async with stage.system.session(stage.system.nodes, CLIENT_S, as_admin=True) as client:
+            async with scenario.system.session(scenario.system.nodes, CLIENT_S, as_admin=True) as client:
                 await client.set_shards(groups=layout.groups_min, replicas=layout.replicas)
         except DkvError as error:
             raise Undecided(str(error)) from error
-        await stage.settled()
+        await scenario.settled()
 
 
 def errors(events: Iterable[Event]) -> list[str]:
@@ -88,35 +90,35 @@ async def _releases(system: DkvSystem) -> dict[str, Release]:
     return {name: Release.of(status) for name, status in (await system.statuses(system.nodes)).items()}
 
 
-async def _release(stage: Stage, system: DkvSystem) -> Release:
-    async for _ in stage.polls():
+async def _release(scenario: Scenario, system: DkvSystem) -> Release:
+    async for _ in scenario.polls():
         if status := (await system.statuses(["n1"]))["n1"]:
             return Release.of(status)
     raise Undecided(f"n1 in {system.run_dir.path} does not tell its version")
 
 
-async def _new_release(stage: Stage, node_command: str | None) -> Release:
+async def _new_release(scenario: Scenario, node_command: str | None) -> Release:
     """An upgraded cluster must arrive where a new one begins, so a new one is asked."""
-    run_dir = RunDir(stage.path / "reference")
-    reference = DkvSystem(run_dir, 1, node_command=node_command, port_offset=stage.system.port_offset)
+    run_dir = RunDir(scenario.path / "reference")
+    reference = DkvSystem(run_dir, 1, node_command=node_command, port_offset=scenario.system.port_offset)
     try:
         await reference.start()
-        return await _release(stage, reference)
+        return await _release(scenario, reference)
     finally:
         await reference.stop()
 
 
-async def _not_raised(stage: Stage, new: Release) -> list[str]:
+async def _not_raised(scenario: Scenario, new: Release) -> list[str]:
     """Nothing, if all nodes come to the new level and the cluster takes a transaction, which the first level lacks."""
     behind: dict[str, Release] = {}
-    async for _ in stage.polls(RAISED_S):
-        behind = {name: release for name, release in (await _releases(stage.system)).items() if release != new}
+    async for _ in scenario.polls(RAISED_S):
+        behind = {name: release for name, release in (await _releases(scenario.system)).items() if release != new}
         if not behind:
             break
     if behind:
         return [f"after {RAISED_S:g} s {name} runs {release}, not {new}" for name, release in behind.items()]
     try:
-        async with stage.system.session(stage.system.nodes, CLIENT_S) as client:
+        async with scenario.system.session(scenario.system.nodes, CLIENT_S) as client:
             await client.txn().compare("upgraded", exists=False).then(Set("upgraded", new.version)).commit()
     except DkvError as error:
         return [f"the upgraded cluster refuses a transaction: {error}"]

@@ -25,8 +25,8 @@ from dkv_harness.cluster.view import WIDE
 from dkv_harness.errors import UsageError
 from dkv_harness.exits import VERDICTS, Results
 from dkv_harness.experiment.files import Manifest, RunFiles
-from dkv_harness.experiment.online_checker import ChildJudge
-from dkv_harness.experiment.target import Rig, build
+from dkv_harness.experiment.online_checker import SubprocessChecker
+from dkv_harness.experiment.target import Target, build
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
 from dkv_harness.report import files as reports
@@ -110,18 +110,18 @@ def _execute(
     )
     files = RunFiles(out, manifest, plan, [])
     settings, offset = plan.settings, options["port_offset"]
-    rig = build(
+    target = build(
         "dkv", files.cluster, nodes, kernel=None, port_offset=offset, node_command=node_command, settings=settings
     )
 
     async def body() -> tuple[Verdict, list[Finding]]:
-        run = Sweep(rig, plan, crashes, files, ChildJudge(), _elector(rig, files.cluster), tell)
+        run = Sweep(target, plan, crashes, files, SubprocessChecker(), _elector(target, files.cluster), tell)
         return await run.run(), run.findings
 
     return run_to_end(body())
 
 
-def _elector(rig: Rig, path: Path) -> Callable[[str, str], Any]:
+def _elector(target: Target, path: Path) -> Callable[[str, str], Any]:
     """Asks a leader, as an operator does, and does not wait until another one leads: one of the two is to die."""
 
     def ask(leader: str, target: str) -> None:

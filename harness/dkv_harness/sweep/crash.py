@@ -43,7 +43,7 @@ LINKS = 1
 
 
 @dataclass(frozen=True)
-class Cast:
+class Roles:
     """``ahead``: survivors who know what was acknowledged, and are silent afterwards. ``idle``: silent before."""
 
     victim: str
@@ -51,17 +51,17 @@ class Cast:
     idle: tuple[str, ...]
 
 
-def casting(crash: Crash, leader: str, nodes: Sequence[str], died: Mapping[str, int]) -> Cast:
+def assign_roles(crash: Crash, leader: str, nodes: Sequence[str], died: Mapping[str, int]) -> Roles:
     """``died``: how often each has; of the followers it is the turn of who has least."""
     followers = sorted((name for name in nodes if name != leader), key=lambda name: died.get(name, 0))
     victim = leader if crash.role == LEADER else followers[0]
     others = [name for name in (leader, *followers) if name != victim]
     spare = (len(nodes) - 1) // 2
-    return Cast(victim, tuple(others[:spare]), tuple(others[len(others) - spare :]))
+    return Roles(victim, tuple(others[:spare]), tuple(others[len(others) - spare :]))
 
 
 @dataclass
-class Stage:
+class CrashInjector:
     """``look``: at all nodes, now. ``elect``: asks a leader to hand over to another node, and waits for nothing."""
 
     world: World
@@ -69,26 +69,26 @@ class Stage:
     traffic: Traffic
     look: Callable[[], Awaitable[Sequence[NodeSample]]]
     elect: Callable[[str, str], Awaitable[None]]
-    scene: Finding | None = None
+    current: Finding | None = None
     """What is known of the crash that is under way, or was the last."""
 
-    async def play(self, number: int, crash: Crash) -> Finding:
+    async def inject(self, number: int, crash: Crash) -> Finding:
         """From a whole cluster to the node's return. What is cut is whole again afterwards, or being mended."""
         clock, view = self.reads.recorder.clock, self.world.view
-        roles, began_s = casting(crash, view.leader, view.nodes, self.world.lives), clock()
-        self.scene = Finding(number=number, crash=crash, began_s=began_s, ended_s=began_s, node=roles.victim)
+        roles, began_s = assign_roles(crash, view.leader, view.nodes, self.world.lives), clock()
+        self.current = Finding(number=number, crash=crash, began_s=began_s, ended_s=began_s, node=roles.victim)
         self.traffic.crash = number
         await self._set(crash, roles)
         armed_s = clock()
         await self.world.tell(roles.victim, lambda n: self.world.ports.points(n, {crash.point: crash.kill_at}))
         if await self._dies(crash, view.leader, roles):
-            self.scene = replace(self.scene, died_s=clock() - armed_s)
-            self.scene = await self._return(self.scene, roles)
+            self.current = replace(self.current, died_s=clock() - armed_s)
+            self.current = await self._return(self.current, roles)
         else:
-            self.scene = replace(self.scene, end=End.NOT_REACHED, why=await self._spared(crash, roles.victim))
+            self.current = replace(self.current, end=End.NOT_REACHED, why=await self._spared(crash, roles.victim))
         await self.world.links.release(LINKS)
-        self.scene = replace(self.scene, ended_s=clock())
-        return self.scene
+        self.current = replace(self.current, ended_s=clock())
+        return self.current
 
     async def whole(self) -> bool:
         """Everybody votes and follows one leader, now or within WHOLE_S: before that no crash can begin."""
@@ -98,7 +98,7 @@ class Stage:
 
         return await self._until(healthy, WHOLE_S)
 
-    async def _set(self, crash: Crash, roles: Cast) -> None:
+    async def _set(self, crash: Crash, roles: Roles) -> None:
         """Nobody but the victim and those who are silent later will know what is acknowledged from now on. (To take in
         a snapshot is to know nothing: there the others all know.)"""
         disk = {"volatile": crash.how != KILL, "torn": crash.how == TORN}
@@ -107,7 +107,7 @@ class Stage:
             await self.world.links.cut(LINKS, around(roles.idle, self.world.view.nodes))
             await self._grown(lambda: self.traffic.known.order.writes, AT_STAKE, STAKE_S)
 
-    async def _dies(self, crash: Crash, leader: str, roles: Cast) -> bool:
+    async def _dies(self, crash: Crash, leader: str, roles: Roles) -> bool:
         """Whether it came to its point in time."""
 
         async def dead() -> bool:
@@ -123,7 +123,7 @@ class Stage:
                 return True
         return False
 
-    async def _dead(self, crash: Crash, leader: str, roles: Cast) -> bool:
+    async def _dead(self, crash: Crash, leader: str, roles: Roles) -> bool:
         """Whether the victim is; who votes only if there is something to vote for is given that."""
         if await self.world.dead([roles.victim]):
             return True
@@ -145,7 +145,7 @@ class Stage:
         passed = hits.get(crash.point, 0)
         return f"{victim} did not come there in time; it has passed the point {passed} times in its life"
 
-    async def _return(self, scene: Finding, roles: Cast) -> Finding:
+    async def _return(self, current: Finding, roles: Roles) -> Finding:
         """Start it again, until every key was read at it."""
         clock, nodes = self.reads.recorder.clock, self.world.view.nodes
         # Whoever knows nothing must not hear of it from those who do: the one cut before the other's end.
@@ -153,7 +153,7 @@ class Stage:
         await self.world.links.cut(LINKS, around(roles.ahead, nodes))
         began_s = clock()
         await self.world.launch([roles.victim])
-        left = keys_of(scene.number)
+        left = keys_of(current.number)
 
         async def over() -> bool:
             while left and not await self.reads.read(roles.victim, left[:1]):
@@ -162,9 +162,9 @@ class Stage:
 
         ended = await self._until(over, BACK_S)
         if not left:
-            return replace(scene, end=End.BACK, back_s=clock() - began_s)
+            return replace(current, end=End.BACK, back_s=clock() - began_s)
         why = "ended by itself when it was started again" if ended else f"did not serve {BACK_S:g} s after its start"
-        return replace(scene, end=End.NOT_BACK, why=f"{roles.victim} {why}")
+        return replace(current, end=End.NOT_BACK, why=f"{roles.victim} {why}")
 
     async def _grown(self, count: Callable[[], int], by: int, seconds: float) -> None:
         """Wait for so many more, no longer than that."""

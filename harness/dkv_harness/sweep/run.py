@@ -1,6 +1,6 @@
 """A whole sweep on one cluster: clients, observer and judge beside it, one crash after the other, and a verdict on all.
 
-Law: whatever happens, no process of the system outlives it. A violation ends it: the data stay as they were then.
+Invariant: whatever happens, no process of the system outlives it. A violation ends it: the data stay as they were then.
 """
 
 from __future__ import annotations
@@ -13,20 +13,20 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from dkv_harness.cluster.awake_clock import WakingClock
+from dkv_harness.cluster.awake_clock import AwakeClock
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.experiment import checks as judge
 from dkv_harness.experiment.files import RunFiles
-from dkv_harness.experiment.final_phase import Finale
-from dkv_harness.experiment.invariants import Safety
+from dkv_harness.experiment.final_phase import FinalPhase
+from dkv_harness.experiment.invariants import Invariants
 from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.online_checker import Judge
-from dkv_harness.experiment.target import Rig
+from dkv_harness.experiment.target import Target
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Assumption, Check, FaultRecord, Phase, Validity, Verdict
 from dkv_harness.plan.plan import Plan
 from dkv_harness.sweep import findings as found
-from dkv_harness.sweep.crash import Stage
+from dkv_harness.sweep.crash import CrashInjector
 from dkv_harness.sweep.findings import Crash, Finding
 from dkv_harness.workloads.clients import NodeReads
 from dkv_harness.workloads.operations import Known
@@ -39,22 +39,22 @@ Elect = Callable[[str, str], Awaitable[None]]
 
 
 class Sweep:
-    """``tell`` hears of each crash. ``elect``: as of ``Stage``. ``now``: seconds, monotonic."""
+    """``tell`` hears of each crash. ``elect``: as of ``CrashInjector``. ``now``: seconds, monotonic."""
 
     def __init__(
         self,
-        rig: Rig,
+        target: Target,
         plan: Plan,
         crashes: Sequence[Crash],
         files: RunFiles,
-        court: Judge,
+        checker: Judge,
         elect: Elect,
         tell: Callable[[Finding], None],
         now: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._rig, self._plan, self._crashes = rig, plan, crashes
-        self._files, self._court, self._tell = files, court, tell
-        self._now = WakingClock(now)
+        self._target, self._plan, self._crashes = target, plan, crashes
+        self._files, self._checker, self._tell = files, checker, tell
+        self._now = AwakeClock(now)
         self._origin_s = self._now()
         self._events: list[Event] = []
         self._held: list[Assumption] = []
@@ -64,13 +64,13 @@ class Sweep:
         order = Order(self.clock)
         known = Known(order=order)
         self._order = order
-        self._recorder = Recorder(self.clock, (self._events.append, files.event, court.feed))
-        self._world = rig.world(self._now)
-        self._observer = Observer(self._world, self.clock, files.sample, self._looked, Safety(rig.exact_terms))
-        self._reads = NodeReads(self._recorder, WORKLOAD, lambda node: rig.client_at(node, READ_S), known)
-        self._traffic = Traffic(self._recorder, rig.system.client, known)
+        self._recorder = Recorder(self.clock, (self._events.append, files.event, checker.feed))
+        self._world = target.world(self._now)
+        self._observer = Observer(self._world, self.clock, files.sample, self._looked, Invariants(target.exact_terms))
+        self._reads = NodeReads(self._recorder, WORKLOAD, lambda node: target.client_at(node, READ_S), known)
+        self._traffic = Traffic(self._recorder, target.system.client, known)
         look = partial(self._observer.look, digests=False)
-        self._stage = Stage(self._world, self._reads, self._traffic, look, elect)
+        self._stage = CrashInjector(self._world, self._reads, self._traffic, look, elect)
 
     def clock(self) -> float:
         """Seconds since the clients began."""
@@ -78,13 +78,13 @@ class Sweep:
 
     async def run(self) -> Verdict:
         """The whole of it. Raises HarnessError if the system does not start."""
-        await self._rig.system.start()
+        await self._target.system.start()
         try:
             verdict = await self._run()
             self._files.verdict(verdict)
         finally:
             self._files.close()
-            await self._rig.system.stop()
+            await self._target.system.stop()
         return verdict
 
     async def _run(self) -> Verdict:
@@ -92,7 +92,7 @@ class Sweep:
         await self._stage.whole()
         self._held.append(judge.healthy("healthy before", await self._observer.look(digests=True)))
         async with asyncio.TaskGroup() as group:
-            judging = group.create_task(self._court.run(self._files.header))
+            judging = group.create_task(self._checker.run(self._files.header))
             observing = group.create_task(self._observer.run())
             working = group.create_task(self._traffic.run())
             beating = group.create_task(self._now.beat())
@@ -105,7 +105,7 @@ class Sweep:
             working.cancel()
             if self._stop.is_set():
                 await self._freeze()
-            checks += await self._court.finish()
+            checks += await self._checker.finish()
             judging.cancel()
             beating.cancel()
         return self._verdict(checks, work, elapsed_s)
@@ -118,8 +118,8 @@ class Sweep:
             await asyncio.wait((work, stop), return_when=asyncio.FIRST_COMPLETED)
             work.cancel()
             stop.cancel()
-        if self._stage.scene is not None and self._stage.scene not in self.findings:
-            broken_off = replace(self._stage.scene, ended_s=self.clock(), why="something was violated meanwhile")
+        if self._stage.current is not None and self._stage.current not in self.findings:
+            broken_off = replace(self._stage.current, ended_s=self.clock(), why="something was violated meanwhile")
             self._found(broken_off)
 
     async def _play(self) -> None:
@@ -127,14 +127,14 @@ class Sweep:
             if not await self._stage.whole():
                 return  # what follows says why, and judges it
             try:
-                finding = await self._stage.play(number, crash)
+                finding = await self._stage.inject(number, crash)
             except Refused:  # somebody was not there to be told of a fault
-                if not self._rig.system.crashes():
+                if not self._target.system.crashes():
                     raise
                 self._stop.set()
                 return
             self._found(finding)
-            if finding.validity is Validity.INVALID or self._rig.system.crashes():
+            if finding.validity is Validity.INVALID or self._target.system.crashes():
                 self._stop.set()
 
     def _found(self, finding: Finding) -> None:
@@ -144,7 +144,7 @@ class Sweep:
 
     async def _finish(self, working: asyncio.Task[None], observing: asyncio.Task[None]) -> list[Check]:
         """Heal, wait for progress, read every key of every crash at every node."""
-        finale = Finale(self._rig, self._plan, self._recorder, self._reads, self._world, self._observer)
+        finale = FinalPhase(self._target, self._plan, self._recorder, self._reads, self._world, self._observer)
         await asyncio.wait((working,))
         await finale.heal()
         first_write_s = await finale.wait_write()
@@ -160,11 +160,11 @@ class Sweep:
         """Nothing is written any more: data and logs tell the rest."""
         running = [sample.node for sample in self._world.view.samples.values() if sample.process != "dead"]
         with suppress(HarnessError):
-            await self._rig.system.pause(running)
+            await self._target.system.pause(running)
 
     def _looked(self) -> None:
         self._files.flush()
-        if self._court.violated.is_set() or self._observer.safety.violations or self._order.violation:
+        if self._checker.violated.is_set() or self._observer.safety.violations or self._order.violation:
             self._stop.set()
 
     def _verdict(self, checks: list[Check], work: Check, elapsed_s: float) -> Verdict:
@@ -172,7 +172,7 @@ class Sweep:
             *checks,
             *self._observer.safety.checks(),
             self._order.check(),
-            judge.crashes(self._rig.system.crashes()),
+            judge.crashes(self._target.system.crashes()),
             *found.checks(self.findings, len(self._crashes)),
             work,
         ]

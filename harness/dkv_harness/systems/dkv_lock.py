@@ -24,7 +24,7 @@ WORK_S = 0.005
 ABSENT = Version(None, 0)
 
 
-class Shelf:
+class FencedRegisters:
     """The registers of one run."""
 
     def __init__(self) -> None:
@@ -43,12 +43,12 @@ class Shelf:
 class LockClient(DkvClient):
     """See ``base.Client``."""
 
-    def __init__(self, shelf: Shelf, addresses: Any, timeout_s: float, *rest: Any) -> None:
+    def __init__(self, registers: FencedRegisters, addresses: Any, timeout_s: float, *rest: Any) -> None:
         super().__init__(addresses, timeout_s, *rest)
-        self._shelf, self._timeout_s = shelf, timeout_s
+        self._registers, self._timeout_s = registers, timeout_s
 
     async def read(self, key: str) -> Version:
-        return self._shelf.get(key)
+        return self._registers.get(key)
 
     async def write(self, key: str, value: str) -> Version:
         _, written = await self._change(key, value, None)
@@ -70,12 +70,12 @@ class LockClient(DkvClient):
                 asyncio.timeout(self._timeout_s),
                 self._client.lock(f"of {key}", ttl=TTL_S, timeout=self._timeout_s) as lock,
             ):
-                seen = self._shelf.get(key)
+                seen = self._registers.get(key)
                 await asyncio.sleep(WORK_S)
                 lock.check()
                 if token is not None and token != seen.token:
                     raise Mismatch("LOCK_MISMATCH", self.node)
-                done = seen, self._shelf.put(key, value)
+                done = seen, self._registers.put(key, value)
         except TimeoutError as error:
             if done is None:
                 raise NotApplied("TIMEOUT", self.node) from error

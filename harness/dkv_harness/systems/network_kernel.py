@@ -78,7 +78,7 @@ def loss_script(losses: Mapping[Pair, float]) -> str:
 
 # Network namespaces of this process's making.
 #
-# A namespace lives as long as somebody is in it or holds its descriptor. Law: a thread that entered another namespace
+# A namespace lives as long as somebody is in it or holds its descriptor. Invariant: a thread that entered another namespace
 # ends there; it is never lent to anybody else.
 
 

@@ -1,6 +1,6 @@
 """What systems of real processes have in common: a supervisor is their parent, and verbs ask it.
 
-Every call that waits does so in a thread, since the harness's verbs are blocking ones. Law: ``_launch`` is called in
+Every call that waits does so in a thread, since the harness's verbs are blocking ones. Invariant: ``_launch`` is called in
 the thread that outlives the system, because the kernel ends the supervisor, and so every node, with that thread.
 """
 

@@ -84,7 +84,7 @@ class Clients:
 
 
 @dataclass
-class News:
+class LastWrite:
     """A listener of the history: ``key`` is the one whose change was acknowledged last; who waits is told at once."""
 
     key: str = ""
@@ -134,16 +134,16 @@ class NodeReads:
         nodes: Callable[[], Sequence[str]],
         keys: Callable[[], Sequence[str]],
         end_s: float,
-        news: News | None = None,
+        last_write: LastWrite | None = None,
     ) -> None:
         """At every node, one read after the other, until ``end_s``: whoever is cut off, or wakes, is asked too."""
-        known, news = set[str](), news or News()
+        known, last_write = set[str](), last_write or LastWrite()
         async with asyncio.TaskGroup() as group:
             while self.recorder.clock() < end_s:
                 for node in nodes():
                     if node not in known:
                         known.add(node)
-                        group.create_task(self._keep_reading_at(node, nodes, keys, end_s, news))
+                        group.create_task(self._keep_reading_at(node, nodes, keys, end_s, last_write))
                 await asyncio.sleep(NODE_READ_EVERY_S)
 
     async def _keep_reading_at(
@@ -152,17 +152,17 @@ class NodeReads:
         nodes: Callable[[], Sequence[str]],
         keys: Callable[[], Sequence[str]],
         end_s: float,
-        news: News,
+        last_write: LastWrite,
     ) -> None:
         client, actor = self.client_at(node), self.recorder.actor()
         turn = 0
         try:
             while self.recorder.clock() < end_s and node in nodes():
                 await asyncio.sleep(NODE_READ_EVERY_S)
-                await news.wait(NODE_READ_PATIENCE_S)
+                await last_write.wait(NODE_READ_PATIENCE_S)
                 if recent := keys()[-NODE_READ_KEYS:]:
                     turn += 1
-                    key = news.key if turn % 2 and news.key else recent[turn % len(recent)]
+                    key = last_write.key if turn % 2 and last_write.key else recent[turn % len(recent)]
                     await self._read(key, client, actor)
         finally:
             await client.close()

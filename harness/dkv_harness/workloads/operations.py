@@ -39,7 +39,7 @@ class Known:
             self.versions[key] = version
 
 
-class Deed:
+class Call:
     """``invoked``: the history's value of the invocation; ``run`` gives that of the completion."""
 
     def __init__(self, invoked: Any, run: Callable[[], Awaitable[Any]], effect: bool = True) -> None:
@@ -50,37 +50,37 @@ async def perform(operation: Operation, workload: str, client: Client, actor: Ac
     """Do it and record it; how it ended. Only what the system raises as its own answer is caught."""
     f, key = operation.f, operation.key
     if workload == "store":
-        f, deed = _wide_deed(operation, client, known)
+        f, call = _store_call(operation, client, known)
     elif workload == "bank":
-        deed = _bank_deed(operation, client)
+        call = _bank_call(operation, client)
     else:
-        deed = _deed(operation, workload, client, known)
-    actor.invoke(f, key, deed.invoked)
+        call = _call(operation, workload, client, known)
+    actor.invoke(f, key, call.invoked)
     try:
-        value = await deed.run()
+        value = await call.run()
     except NotApplied as error:
         code = CAS_MISMATCH if isinstance(error, Mismatch) else error.code
-        return actor.end(EventType.FAIL, f, key, deed.invoked, error.node or client.node, code)
+        return actor.end(EventType.FAIL, f, key, call.invoked, error.node or client.node, code)
     except Unknown as error:
         # A read changes nothing, whatever it would have told.
-        end = EventType.INFO if deed.effect else EventType.FAIL
-        return actor.end(end, f, key, deed.invoked, error.node or client.node, error.code)
+        end = EventType.INFO if call.effect else EventType.FAIL
+        return actor.end(end, f, key, call.invoked, error.node or client.node, error.code)
     return actor.end(EventType.OK, f, key, value, client.node)
 
 
-def _deed(operation: Operation, workload: str, client: Client, known: Known) -> Deed:
+def _call(operation: Operation, workload: str, client: Client, known: Known) -> Call:
     key, value = operation.key, operation.value
     if operation.f == "read":
-        return Deed(None, lambda: _read(client, key, workload, known), effect=False)
+        return Call(None, lambda: _read(client, key, workload, known), effect=False)
     if operation.f == "delete":
-        return Deed(None, lambda: _delete(client, key, known))
+        return Call(None, lambda: _delete(client, key, known))
     if operation.f == "write":
-        return Deed(value, lambda: _write(client, key, str(value), known))
+        return Call(value, lambda: _write(client, key, str(value), known))
     if operation.f == "cas":
         expected = known.versions.get(key, ABSENT)
-        return Deed([expected.value, value], lambda: _cas(client, key, expected, str(value), known))
+        return Call([expected.value, value], lambda: _cas(client, key, expected, str(value), known))
     change = _CHANGES[operation.f]
-    return Deed(value, lambda: _loop(client, key, value, change, known))
+    return Call(value, lambda: _loop(client, key, value, change, known))
 
 
 def stored_keys(key: str, workload: str) -> list[str]:
@@ -89,15 +89,15 @@ def stored_keys(key: str, workload: str) -> list[str]:
     return [f"{key}/{name}" for name in names] or [key]
 
 
-def _bank_deed(operation: Operation, client: Client) -> Deed:
+def _bank_call(operation: Operation, client: Client) -> Call:
     assert isinstance(client, TxnClient), "the bank workload is planned only for a system with transactions"
     if operation.f == "read":
-        return Deed(None, lambda: bank.balances(client, operation.key), effect=False)
+        return Call(None, lambda: bank.balances(client, operation.key), effect=False)
     asked = bank.draw(operation)
-    return Deed(asked, lambda: bank.transfer(client, operation.key, asked))
+    return Call(asked, lambda: bank.transfer(client, operation.key, asked))
 
 
-def _wide_deed(operation: Operation, client: Client, known: Known) -> tuple[str, Deed]:
+def _store_call(operation: Operation, client: Client, known: Known) -> tuple[str, Call]:
     assert isinstance(client, TxnClient), "the store workload is planned only for a system with transactions"
     f, asked, revisions = transactions.draw(operation, known.versions)
 
@@ -117,8 +117,8 @@ def _wide_deed(operation: Operation, client: Client, known: Known) -> tuple[str,
         return answer
 
     if f == "scan":
-        return f, Deed(asked, scan, effect=False)
-    return f, Deed(asked, transact if f == "txn" else lambda: client.delete_prefix(asked))
+        return f, Call(asked, scan, effect=False)
+    return f, Call(asked, transact if f == "txn" else lambda: client.delete_prefix(asked))
 
 
 async def _read(client: Client, key: str, workload: str, known: Known) -> Any:

@@ -1,7 +1,7 @@
 """Users' own clients as witnesses: what ``dkv.client`` says that it did, in the words of the history.
 
 A cas names a revision, the checker's model a value: whoever has seen the revision has told which value it was, so a cas
-on a revision that no witness ever saw cannot be judged, and is refused. Law: a process number is never used again after
+on a revision that no witness ever saw cannot be judged, and is refused. Invariant: a process number is never used again after
 an unknown outcome.
 """
 

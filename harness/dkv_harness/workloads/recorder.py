@@ -1,6 +1,6 @@
 """The history as it happens: one clock, process numbers, and everybody who wants to hear of events.
 
-Law: an invoke is told before anything is sent, an end after the answer came; a process does one thing at a time and is
+Invariant: an invoke is told before anything is sent, an end after the answer came; a process does one thing at a time and is
 never heard of again after an ``info``.
 """
 

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager
 
 from msgspec.structs import replace
 
-from dkv_harness.checker.watches import NAME, Heard, Listener, behind, judge, progress
+from dkv_harness.checker.watches import NAME, Heard, Watcher, behind, judge, progress
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.system import Change, Client, NotApplied, Unknown
@@ -29,40 +29,40 @@ Watches = Callable[[], AbstractAsyncContextManager[Watch]]
 """One client of all present nodes, whose watches begin at these nodes in turn."""
 
 
-class Listeners:
+class Watchers:
     """``nodes``: the names of the system's nodes at this moment. ``clock``: the history's."""
 
     def __init__(self, watches: Watches, nodes: Callable[[], Sequence[str]], clock: Callable[[], float]) -> None:
         self._watches, self._nodes, self._clock = watches, nodes, clock
         self._reached: Sequence[str] = ()
-        self._listeners: list[Listener] = []
+        self._watchers: list[Watcher] = []
         self._tasks: list[asyncio.Task[None]] = []
 
     async def begin(self, group: asyncio.TaskGroup) -> None:
         """Returns when all of them are connected."""
         self._reached = tuple(self._nodes())
         count = max(COUNT_MIN, len(self._reached))
-        self._listeners = [Listener(f"watcher {number}") for number in range(1, count + 1)]
-        began = [asyncio.Event() for _ in self._listeners]
+        self._watchers = [Watcher(f"watcher {number}") for number in range(1, count + 1)]
+        began = [asyncio.Event() for _ in self._watchers]
         group.create_task(self._listen_all(began))
         for event in began:
             await event.wait()
 
     async def _listen_all(self, began: Sequence[asyncio.Event]) -> None:
         async with self._watches() as watch, asyncio.TaskGroup() as group:
-            for listener, event in zip(self._listeners, began, strict=True):
-                self._tasks.append(group.create_task(self._listen(watch, listener, event)))
+            for watcher, event in zip(self._watchers, began, strict=True):
+                self._tasks.append(group.create_task(self._listen(watch, watcher, event)))
 
-    async def _listen(self, watch: Watch, listener: Listener, began: asyncio.Event) -> None:
+    async def _listen(self, watch: Watch, watcher: Watcher, began: asyncio.Event) -> None:
         try:
             async with watch(PREFIX) as changes:
                 began.set()
                 async for change in changes:
                     if change.key == LAST_KEY:
                         return
-                    listener.heard.append(Heard(change.key, change.value, change.revision, self._clock()))
+                    watcher.heard.append(Heard(change.key, change.value, change.revision, self._clock()))
         except (NotApplied, Unknown) as error:
-            listener.trouble = f"it was sent away ({error.code})"
+            watcher.trouble = f"it was sent away ({error.code})"
         finally:
             began.set()
 
@@ -76,16 +76,16 @@ class Listeners:
             except (NotApplied, Unknown):
                 await asyncio.sleep(POLL_S)
         await asyncio.wait(self._tasks, timeout=max(give_up - self._clock(), POLL_S))
-        late = [each.name for each, task in zip(self._listeners, self._tasks, strict=True) if not task.done()]
+        late = [each.name for each, task in zip(self._watchers, self._tasks, strict=True) if not task.done()]
         self.stop()
         watched = [each for each in operations if each.key is not None and each.key.startswith(PREFIX)]
-        check = judge(self._listeners, watched)
+        check = judge(self._watchers, watched)
         if check.validity is Validity.INVALID:
             return check
         if late:
             sentence = f"{late[0]} did not hear of the last change within {BOUND_S:g} s, on nodes that were well"
             return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self._clock())
-        lag = behind(self._listeners, watched, progress(watched, self._reached, is_sharded=is_sharded))
+        lag = behind(self._watchers, watched, progress(watched, self._reached, is_sharded=is_sharded))
         return lag if lag.validity is Validity.INVALID else replace(check, detail=check.detail | lag.detail)
 
     def stop(self) -> None:

@@ -6,16 +6,16 @@ import asyncio
 from collections.abc import Callable, Collection
 from pathlib import Path
 
-from dkv_harness.chaos.run import Glance, Run
+from dkv_harness.chaos.run import Progress, Run
 from dkv_harness.experiment.files import Manifest, RunFiles
-from dkv_harness.experiment.target import Rig
+from dkv_harness.experiment.target import Target
 from dkv_harness.faults.catalog import chosen, possible
 from dkv_harness.history.records import Verdict
 from dkv_harness.plan.drawing import draw
 from dkv_harness.plan.plan import Pair
 
 from tests.harness.fake_system import FakeSystem
-from tests.harness.local_judge import LocalJudge
+from tests.harness.local_checker import LocalChecker
 from tests.harness.virtual_time import run
 
 MANIFEST = Manifest(
@@ -43,18 +43,18 @@ def executed(
     bugs: Collection[str] = (),
     *,
     keep_going: bool = False,
-    glances: list[Glance] | None = None,
+    shown: list[Progress] | None = None,
     backups: int = 0,
-    rig: Callable[[FakeSystem], Rig] = FakeSystem.rig,
+    target: Callable[[FakeSystem], Target] = FakeSystem.target,
 ) -> Verdict:
     async def body() -> Verdict:
         system = FakeSystem(pair[0].nodes, pair[0].seed, bugs)
         files = RunFiles(path, MANIFEST, *pair)
-        watch = (glances if glances is not None else []).append
+        watch = (shown if shown is not None else []).append
         clock = asyncio.get_running_loop().time
-        judge = LocalJudge(pair[0].model)
+        judge = LocalChecker(pair[0].model)
         verdict = await Run(
-            rig(system), *pair, files, judge, watch, keep_going=keep_going, backups=backups, now=clock
+            target(system), *pair, files, judge, watch, keep_going=keep_going, backups=backups, now=clock
         ).run()
         assert not system.running, "no process outlives a run"
         return verdict

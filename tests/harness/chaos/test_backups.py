@@ -41,7 +41,9 @@ class FakeBackups:
 
 def judged(path: Path, bug: str, workload: str = "register", faults: str = "") -> Verdict:
     pair = planned(1, faults, workload)
-    return executed(path, pair, backups=3, rig=lambda system: replace(system.rig(), backups=FakeBackups(system, bug)))
+    return executed(
+        path, pair, backups=3, target=lambda system: replace(system.target(), backups=FakeBackups(system, bug))
+    )
 
 
 @pytest.mark.parametrize("workload", ["register", "append"])

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.chaos import commands
-from dkv_harness.chaos.run import Glance
+from dkv_harness.chaos.run import Progress
 from dkv_harness.history.records import Validity
 
 from tests.harness.chaos.runs import executed, planned
 
-GLANCE = Glance(
+PROGRESS = Progress(
     phase="chaos",
     elapsed_s=10.0,
     duration_s=60.0,
@@ -34,7 +34,7 @@ def test_the_first_line_tells_the_seed_and_the_place() -> None:
 
 
 def test_a_line_tells_everything() -> None:
-    told = commands.line(GLANCE)
+    told = commands.line(PROGRESS)
     for word in ("10.0/60 s", "100 op/s", "ok 900", "kill n2, delay n1,n3", "leader n4 term 7", "valid (20 events"):
         assert word in told
 
@@ -42,13 +42,13 @@ def test_a_line_tells_everything() -> None:
 def test_where_no_terminal_is_lines_come_when_the_phase_changes(capsys: pytest.CaptureFixture[str]) -> None:
     with commands.watching(as_json=False) as watch:
         for _ in range(10):
-            watch(GLANCE)
+            watch(PROGRESS)
     assert len(capsys.readouterr().err.splitlines()) == 1
 
 
 def test_nothing_disturbs_a_program(capsys: pytest.CaptureFixture[str]) -> None:
     with commands.watching(as_json=True) as watch:
-        watch(GLANCE)
+        watch(PROGRESS)
     captured = capsys.readouterr()
     assert (captured.out, captured.err) == ("", "")
 

@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.experiment import checks as judge
-from dkv_harness.experiment.invariants import DURABLE, Safety
+from dkv_harness.experiment.invariants import DURABLE, Invariants
 from dkv_harness.history.records import NodeSample, Validity, Verdict
 from dkv_harness.systems import crashes
 from dkv_harness.systems.crashes import Armed, Life
 from msgspec.structs import replace
 
 from tests.harness.chaos.runs import executed, planned
-from tests.harness.chaos.test_nemesis import fault
+from tests.harness.experiment.test_nemesis import fault
 
 
 def checks(verdict: Verdict) -> dict[str, Validity]:
@@ -68,11 +68,11 @@ def test_a_fault_that_changed_no_file_did_not_fire(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("identity", "violated"), [("n1.a", True), ("n1.b", False)])
 def test_only_a_new_identity_may_begin_again(identity: str, violated: bool) -> None:
-    safety = Safety()
+    invariants = Invariants()
     before = NodeSample(time_s=0, node="n1", process="running", role="follower", term=3, commit=9, last=9)
-    safety.feed(replace(before, identity="n1.a"), 1)
-    safety.feed(replace(before, identity=identity, term=0, commit=0, last=0), 1)
-    assert (DURABLE in safety.violations, bool(safety.violations)) == (violated, violated)
+    invariants.feed(replace(before, identity="n1.a"), 1)
+    invariants.feed(replace(before, identity=identity, term=0, commit=0, last=0), 1)
+    assert (DURABLE in invariants.violations, bool(invariants.violations)) == (violated, violated)
 
 
 @pytest.mark.parametrize(("start", "excused"), [(0, False), (10, True), (20, True), (30, False)])

@@ -29,7 +29,9 @@ def test_copies_at_rest(of_n2: list[str | None], validity: str, told: str, tmp_p
     async def digests() -> Mapping[str, str | None]:
         return {"n1": "revision 9", "n2": next(answers, of_n2[-1]), "n3": "revision 9"}
 
-    verdict = executed(tmp_path, planned(1, "", duration_s=3), rig=lambda fake: replace(fake.rig(), digests=digests))
+    verdict = executed(
+        tmp_path, planned(1, "", duration_s=3), target=lambda fake: replace(fake.target(), digests=digests)
+    )
     assert verdict.validity == validity
     assert told in verdict.sentence
 

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import msgspec
 import pytest
-from dkv_harness.chaos.run import Glance, Run
+from dkv_harness.chaos.run import Progress, Run
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.files import RunFiles, load_plan, load_verdict
@@ -21,7 +21,7 @@ from dkv_harness.system import NotApplied
 
 from tests.harness.chaos.runs import MANIFEST, executed, planned
 from tests.harness.fake_system import FakeClient, FakeSystem
-from tests.harness.local_judge import LocalJudge
+from tests.harness.local_checker import LocalChecker
 from tests.harness.virtual_time import run
 
 
@@ -40,8 +40,8 @@ def test_a_correct_system_is_valid_whatever_is_done_to_it(tmp_path: Path, worklo
 
 
 def test_what_a_run_leaves_behind(tmp_path: Path) -> None:
-    pair, glances = planned(4, "kill,partition"), list[Glance]()
-    verdict = executed(tmp_path / "run", pair, glances=glances)
+    pair, shown = planned(4, "kill,partition"), list[Progress]()
+    verdict = executed(tmp_path / "run", pair, shown=shown)
     assert load_plan(tmp_path / "run") == pair
     assert load_verdict(tmp_path / "run") == verdict
     history = histories.read(tmp_path / "run" / "history.jsonl")
@@ -50,7 +50,7 @@ def test_what_a_run_leaves_behind(tmp_path: Path) -> None:
     assert len(history.events) >= 2 * len(pair[1])
     assert (tmp_path / "run" / "faults.jsonl").read_text().count('"inject"') == len(pair[0].faults)
     assert (tmp_path / "run" / "nodes.jsonl").stat().st_size > 0
-    assert {glance.phase for glance in glances} >= {"starting", "chaos", "healing", "judging"}
+    assert {progress.phase for progress in shown} >= {"starting", "chaos", "healing", "judging"}
 
 
 @pytest.mark.parametrize("bugs", [(), ("lost write",)], ids=["whole", "stopped"])
@@ -92,14 +92,14 @@ BUGS = {
 
 @pytest.mark.parametrize(("bug", "workload", "faults", "check"), [(bug, *case) for bug, case in BUGS.items()])
 def test_each_bug_is_found_and_explained(tmp_path: Path, bug: str, workload: str, faults: str, check: str) -> None:
-    glances = list[Glance]()
-    verdict = executed(tmp_path / "run", planned(2, faults, workload), [bug], glances=glances)
+    shown = list[Progress]()
+    verdict = executed(tmp_path / "run", planned(2, faults, workload), [bug], shown=shown)
     assert verdict.validity is Validity.INVALID
     found = {violation.name: violation for violation in verdict.checks if violation.validity is Validity.INVALID}
     assert check in found
     assert found[check].sentence
     if check == "linearizability":
-        assert glances[-1].violation, "who watches is told what it is"
+        assert shown[-1].violation, "who watches is told what it is"
         assert found[check].key is not None
         assert 1 <= len(found[check].operations) <= 8
 
@@ -125,11 +125,11 @@ def test_final_reads_alone_find_it_too(tmp_path: Path, workload: str) -> None:
 
 
 def test_a_violation_ends_the_run_and_freezes_everything(tmp_path: Path) -> None:
-    glances = list[Glance]()
-    verdict = executed(tmp_path / "run", planned(2, ""), ["lost write"], glances=glances)
+    shown = list[Progress]()
+    verdict = executed(tmp_path / "run", planned(2, ""), ["lost write"], shown=shown)
     assert verdict.statistics["elapsed_s"] < 11.0
-    assert glances[-1].phase == "judging"
-    assert "reading everything at every node" not in {glance.phase for glance in glances}
+    assert shown[-1].phase == "judging"
+    assert "reading everything at every node" not in {progress.phase for progress in shown}
     assert 0 <= verdict.statistics["verdict_delay_s"] <= 2.0
     going_on = executed(tmp_path / "on", planned(2, ""), ["lost write"], keep_going=True)
     assert going_on.statistics["elapsed_s"] > 11.0
@@ -160,7 +160,7 @@ def test_a_store_that_does_not_answer_is_not_valid(tmp_path: Path) -> None:
         system.stuck = True
         files = RunFiles(tmp_path / "run", MANIFEST, *pair)
         clock = asyncio.get_running_loop().time
-        return await Run(system.rig(), *pair, files, LocalJudge("register"), lambda _: None, now=clock).run()
+        return await Run(system.target(), *pair, files, LocalChecker("register"), lambda _: None, now=clock).run()
 
     verdict = run(body())
     assert verdict.validity is Validity.INVALID
@@ -171,12 +171,12 @@ def test_a_run_that_serves_only_its_final_reads_is_unknown(tmp_path: Path, monke
     reach = FakeClient._reach
 
     async def refusing(client: FakeClient, *, effect: bool) -> object:
-        if not any(glance.phase == "last faults" or glance.elapsed_s > 6 for glance in glances[-1:]):
+        if not any(progress.phase == "last faults" or progress.elapsed_s > 6 for progress in shown[-1:]):
             raise NotApplied("NO_LEADER", "n1")
         return await reach(client, effect=effect)
 
-    glances = list[Glance]()
+    shown = list[Progress]()
     monkeypatch.setattr(FakeClient, "_reach", refusing)
-    verdict = executed(tmp_path / "run", planned(1, "", duration_s=6.0), glances=glances)
+    verdict = executed(tmp_path / "run", planned(1, "", duration_s=6.0), shown=shown)
     assert verdict.statistics["ok"] > 0
     assert (verdict.validity, failed(verdict)) == (Validity.UNKNOWN, [checks.WORK])

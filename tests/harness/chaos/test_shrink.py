@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from tests.harness.chaos.runs import MANIFEST, planned
 from tests.harness.fake_system import FakeSystem
-from tests.harness.local_judge import LocalJudge
+from tests.harness.local_checker import LocalChecker
 from tests.harness.virtual_time import run
 
 
@@ -45,8 +45,8 @@ def test_a_bug_that_needs_one_kind_of_fault_is_left_with_that_fault(tmp_path: Pa
         async def body() -> Outcome:
             files = RunFiles(tmp_path / str(runs), MANIFEST, *pair)
             clock = asyncio.get_running_loop().time
-            rig = FakeSystem(5, pair[0].seed, ["forgets"]).rig()
-            verdict = await Run(rig, *pair, files, LocalJudge("register"), lambda _: None, now=clock).run()
+            target = FakeSystem(5, pair[0].seed, ["forgets"]).target()
+            verdict = await Run(target, *pair, files, LocalChecker("register"), lambda _: None, now=clock).run()
             failed = verdict.validity is Validity.INVALID
             return Outcome(failed, verdict.statistics.get("violation_seen_s", pair[0].duration_s))
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from dkv_harness.checker.watches import Heard, Listener, behind, judge, progress
+from dkv_harness.checker.watches import Heard, Watcher, behind, judge, progress
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import MISMATCH, NEVER, Operation
 from dkv_harness.history.records import Validity
@@ -29,13 +29,13 @@ DONE = [
 HEARD = [("a", 1), ("b", 2), ("c", 3), (None, 5)]
 
 
-def listener(name: str, heard: list[tuple[str | None, int]], trouble: str = "") -> Listener:
-    return Listener(name, [Heard("k", value, revision, 1.0) for value, revision in heard], trouble)
+def watcher(name: str, heard: list[tuple[str | None, int]], trouble: str = "") -> Watcher:
+    return Watcher(name, [Heard("k", value, revision, 1.0) for value, revision in heard], trouble)
 
 
 @pytest.mark.parametrize("heard", [HEARD, [*HEARD[:3], ("perhaps", 4), HEARD[3]]])
 def test_every_change_once_in_order_is_right(heard: list[tuple[str | None, int]]) -> None:
-    check = judge([listener("w1", heard), listener("w2", heard)], DONE)
+    check = judge([watcher("w1", heard), watcher("w2", heard)], DONE)
     assert (check.validity, check.sentence) == (Validity.VALID, "")
 
 
@@ -55,7 +55,7 @@ def test_every_change_once_in_order_is_right(heard: list[tuple[str | None, int]]
     ],
 )
 def test_what_is_wrong_is_told(heard: list[tuple[str | None, int]], why: str) -> None:
-    check = judge([listener("w1", heard)], DONE)
+    check = judge([watcher("w1", heard)], DONE)
     assert check.validity is Validity.INVALID
     assert why in check.sentence
     assert check.key == "k"
@@ -63,15 +63,15 @@ def test_what_is_wrong_is_told(heard: list[tuple[str | None, int]], why: str) ->
 
 def test_what_another_one_heard_is_missed_though_nobody_knows_how_it_ended() -> None:
     more = [*HEARD[:3], ("perhaps", 4), HEARD[3]]
-    check = judge([listener("w1", HEARD), listener("w2", more)], DONE)
+    check = judge([watcher("w1", HEARD), watcher("w2", more)], DONE)
     assert check.sentence == "w1 missed k at revision 4, of which w2 heard"
 
 
 def test_who_was_sent_away_is_judged_by_what_it_heard() -> None:
-    away = listener("w2", HEARD[:1], "it was sent away (COMPACTED)")
-    check = judge([listener("w1", HEARD), away], DONE)
+    away = watcher("w2", HEARD[:1], "it was sent away (COMPACTED)")
+    check = judge([watcher("w1", HEARD), away], DONE)
     assert (check.validity, check.sentence) == (Validity.UNKNOWN, "w2: it was sent away (COMPACTED)")
-    assert judge([listener("w2", [HEARD[0], HEARD[0]], "away")], DONE).validity is Validity.INVALID
+    assert judge([watcher("w2", [HEARD[0], HEARD[0]], "away")], DONE).validity is Validity.INVALID
 
 
 def write(second: int, type: EventType = OK, node: str = "n1", error: str | None = None) -> Operation:
@@ -102,8 +102,8 @@ def test_a_watcher_is_behind_only_by_the_seconds_in_which_others_went_on(
 ) -> None:
     """From 5 s until ``back_s`` it hears nothing, and then everything."""
     done = [(each.value, each.return_s or 0.0) for each in operations if each.known]
-    prompt = Listener("w1", [Heard("k", value, 1, at_s) for value, at_s in done])
-    slow = Listener("w2", [Heard("k", value, 1, at_s if at_s < 5 else max(at_s, back_s)) for value, at_s in done])
+    prompt = Watcher("w1", [Heard("k", value, 1, at_s) for value, at_s in done])
+    slow = Watcher("w2", [Heard("k", value, 1, at_s if at_s < 5 else max(at_s, back_s)) for value, at_s in done])
     check = behind([prompt, slow], operations, progress(operations, ["n1"], is_sharded=is_sharded))
     assert (check.validity is Validity.INVALID) == is_behind
     if is_behind:

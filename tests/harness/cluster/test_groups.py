@@ -15,7 +15,7 @@ from dkv_harness.cluster.survey import changes, headline, serves
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.live.looks import Digest, Look
 from dkv_harness.live.screen import frame
-from dkv_harness.live.story import Story
+from dkv_harness.live.timeline import Story
 from msgspec.structs import replace
 
 from tests.harness.sharded import NODES, TABLE, survey

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from dkv_harness.cluster import links
 from dkv_harness.cluster.links import Broken
-from dkv_harness.system import Link, Say, Shape
+from dkv_harness.system import Link, MessageKind, Shape
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -59,17 +59,21 @@ def test_nobody_is_told_of_a_node_that_is_not_there() -> None:
 
 
 def test_what_is_done_to_some_messages_is_told_by_their_names() -> None:
-    told = links.documents(["n1"], [], {("n1", "n2"): Shape(delay_s=0.1, messages={Say.VOTE: Shape(duplicate=1.0)})})
+    told = links.documents(
+        ["n1"], [], {("n1", "n2"): Shape(delay_s=0.1, messages={MessageKind.VOTE: Shape(duplicate=1.0)})}
+    )
     assert told == {"n1": {"n2": {"send": {"delay_s": 0.1, "messages": {"Vote": {"duplicate": 1.0}}}}}}
 
 
 def test_our_node_has_the_same_names_for_messages() -> None:
-    assert set(Say) == set(NAMES.values())
+    assert set(MessageKind) == set(NAMES.values())
 
 
 shapes = st.builds(
     Shape,
-    messages=st.dictionaries(st.sampled_from(Say), st.builds(Shape, loss=st.sampled_from([0.0, 1.0])), max_size=2),
+    messages=st.dictionaries(
+        st.sampled_from(MessageKind), st.builds(Shape, loss=st.sampled_from([0.0, 1.0])), max_size=2
+    ),
     delay_s=st.sampled_from([0.0, 0.05]),
     loss=st.sampled_from([0.0, 0.2]),
     rate_bytes_s=st.sampled_from([None, 1e6]),

@@ -12,7 +12,7 @@ import pytest
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.faults.catalog import KINDS, asked, chosen, possible
-from dkv_harness.faults.fault import Draft, Fault, Injection, Terrain
+from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection
 from dkv_harness.faults.schedules import lone_witness, overtaken, thin_majority
 from dkv_harness.faults.schedules.figure_eight import WRITES
 from dkv_harness.faults.world import View, World, resolve
@@ -64,7 +64,7 @@ async def life(
     """The fault from draw to heal; what stood between."""
     rng = random.Random(seed)
     await system.start()
-    world = system.rig().world(asyncio.get_running_loop().time)
+    world = system.target().world(asyncio.get_running_loop().time)
 
     async def press(node: str, writes: int, size_bytes: int) -> None:
         (pressed if pressed is not None else []).append((node, writes))
@@ -72,7 +72,7 @@ async def life(
     world.press, world.look = press, partial(look, world)
     background = [asyncio.ensure_future(watch(world)), asyncio.ensure_future(write(system))]
     await asyncio.sleep(0.5)
-    fault = as_fault(kind, KINDS[kind].draw(rng, Terrain(len(system.nodes))))
+    fault = as_fault(kind, KINDS[kind].draw(rng, ClusterShape(len(system.nodes))))
     nodes = resolve(fault.targets, world.view, (), rng)
     injection = await KINDS[kind].inject(world, fault, nodes, rng)
     await asyncio.sleep(fault.duration_s)
@@ -114,13 +114,13 @@ def test_at_least_twenty_kinds_of_every_family() -> None:
 def test_draws_are_plain_data_and_repeatable(seed: int, nodes: int, kind: str) -> None:
     if not possible([kind], frozenset(Ability), nodes):
         return
-    terrain = Terrain(nodes)
-    draft, again = (KINDS[kind].draw(random.Random(seed), terrain) for _ in range(2))
+    cluster = ClusterShape(nodes)
+    draft, again = (KINDS[kind].draw(random.Random(seed), cluster) for _ in range(2))
     assert draft == again
     assert draft.duration_s > 0
     assert len(draft.targets) <= nodes
     assert not set(draft.targets) - {"leader", "follower", "any", "all"}
-    assert KINDS[kind].lost(draft, terrain) <= nodes
+    assert KINDS[kind].lost(draft, cluster) <= nodes
     as_fault(kind, draft)
 
 
@@ -270,12 +270,12 @@ def test_a_hasty_leader_is_cured_of_its_haste_and_the_links_of_their_delay() -> 
 def test_some_need_all_nodes(name: str) -> None:
     async def body() -> None:
         system = FakeSystem(3)
-        world = system.rig().world(asyncio.get_running_loop().time)
+        world = system.target().world(asyncio.get_running_loop().time)
         await look(world)
         kind = KINDS[name]
         with pytest.raises(Refused, match="taken by another fault"):
             await kind.inject(
-                world, as_fault(kind.name, kind.draw(random.Random(1), Terrain(3))), ("n1",), random.Random(1)
+                world, as_fault(kind.name, kind.draw(random.Random(1), ClusterShape(3))), ("n1",), random.Random(1)
             )
 
     run(body())

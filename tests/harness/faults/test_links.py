@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from dkv_harness.faults.links import Links, combine
-from dkv_harness.system import Link, Say, Shape
+from dkv_harness.system import Link, MessageKind, Shape
 
 from tests.harness.virtual_time import run
 
@@ -75,5 +75,8 @@ def test_what_two_shapes_make() -> None:
 
 def test_what_two_shapes_make_of_some_messages() -> None:
     late, twice = Shape(delay_s=0.1), Shape(duplicate=1.0)
-    both = combine(Shape(messages={Say.VOTE: late}), Shape(loss=0.5, messages={Say.VOTE: twice, Say.PRE_VOTE: late}))
-    assert both == Shape(loss=0.5, messages={Say.VOTE: combine(late, twice), Say.PRE_VOTE: late})
+    both = combine(
+        Shape(messages={MessageKind.VOTE: late}),
+        Shape(loss=0.5, messages={MessageKind.VOTE: twice, MessageKind.PRE_VOTE: late}),
+    )
+    assert both == Shape(loss=0.5, messages={MessageKind.VOTE: combine(late, twice), MessageKind.PRE_VOTE: late})

@@ -6,7 +6,7 @@ import re
 
 import pytest
 from dkv_harness.faults.schedules import late_answers
-from dkv_harness.system import Link, Say, Shape
+from dkv_harness.system import Link, MessageKind, Shape
 
 from tests.harness.fake_system import FakeSystem
 from tests.harness.faults.test_kinds import life
@@ -25,7 +25,7 @@ class Remembering(FakeSystem):
             self.shaped.append(dict(shapes))
         await super().shape(shapes)
 
-    def states(self, link: Link, say: Say) -> list[Shape]:
+    def states(self, link: Link, say: MessageKind) -> list[Shape]:
         """What the link did to such messages, one state after the other."""
         return [shapes.get(link, Shape()).messages.get(say, Shape()) for shapes in self.shaped]
 
@@ -39,13 +39,13 @@ def test_of_two_candidates_each_has_half_of_the_votes_and_has_them_twice(seed: i
     assert system.told == [f"kill {leader}"]
     voters = {name for name in system.nodes if name not in (leader, one, other)}
     twice = {(source, target) for source in voters for target in (one, other)} & {
-        link for link in system.shaped[0] if system.states(link, Say.VOTE)[0] == Shape(duplicate=1.0)
+        link for link in system.shaped[0] if system.states(link, MessageKind.VOTE)[0] == Shape(duplicate=1.0)
     }
     assert len(twice) == 2, "each voter is heard by one of them"
     assert {target for _, target in twice} == {one, other}
     for link in ((one, other), (other, one)):
-        assert system.states(link, Say.REQUEST_VOTE)[:2] == [Shape(loss=1.0)] * 2
-        held, passed, *_ = system.states(link, Say.PRE_VOTE_REPLY)
+        assert system.states(link, MessageKind.REQUEST_VOTE)[:2] == [Shape(loss=1.0)] * 2
+        held, passed, *_ = system.states(link, MessageKind.PRE_VOTE_REPLY)
         assert (held.delay_s > 0, passed) == (True, Shape())
 
 
@@ -57,10 +57,10 @@ def test_answers_come_when_the_first_leads_again(seed: int) -> None:
     assert set(pressed) == {(first, late_answers.WRITES)}
     assert len({first, second, witness}) == 3
     assert set(during) == {"running"}
-    answers = system.states((witness, first), Say.APPEND_REPLY)
+    answers = system.states((witness, first), MessageKind.APPEND_REPLY)
     assert [answer.delay_s > 0 for answer in answers] == [True, True, False, False]
-    assert system.states((first, second), Say.APPEND_ENTRIES) == [Shape()] * 4, "one node still hears it"
-    assert system.states((first, witness), Say.APPEND_ENTRIES)[2] == Shape(loss=1.0)
+    assert system.states((first, second), MessageKind.APPEND_ENTRIES) == [Shape()] * 4, "one node still hears it"
+    assert system.states((first, witness), MessageKind.APPEND_ENTRIES)[2] == Shape(loss=1.0)
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -70,9 +70,9 @@ def test_a_follower_dies_twice_while_the_leader_is_not_confirmed(seed: int) -> N
     leader, name = re.findall(r"n\d", injection.detail)
     assert fired is True
     assert system.told == [f"kill {name}"] * 2
-    probes = [shape.delay_s for shape in system.states((leader, name), Say.READ_PROBE)]
+    probes = [shape.delay_s for shape in system.states((leader, name), MessageKind.READ_PROBE)]
     assert 0 < probes[0] < probes[1] == probes[2]
     assert not any(probes[3:])
-    lost = [shape.loss for shape in system.states((leader, name), Say.READ_INDEX_REPLY)]
+    lost = [shape.loss for shape in system.states((leader, name), MessageKind.READ_INDEX_REPLY)]
     assert lost[:2] == [1.0, 1.0]
     assert not any(lost[2:]), "its second life hears the answer"

@@ -9,12 +9,12 @@ from importlib import resources
 
 import pytest
 from dkv_harness.cluster.survey import State, Trouble
+from dkv_harness.live.dashboard import Condition, cards
 from dkv_harness.live.looks import Look
-from dkv_harness.live.scene import Standing, cards
 from dkv_harness.live.screen import table
-from dkv_harness.live.story import Story
+from dkv_harness.live.timeline import Timeline
 
-from tests.harness.live_looks import look, report
+from tests.harness.live.looks import look, report
 
 
 def with_n3(**fields: object) -> Look:
@@ -30,27 +30,27 @@ def troubled(code: str, *, serves: bool) -> Look:
 @pytest.mark.parametrize(
     ("seen", "standing", "trouble"),
     [
-        (look(10), Standing.WELL, ""),
-        (look(10, ended={"n3": State.DEAD}), Standing.FAILING, ""),
-        (look(10, ended={"n3": State.KILLED}), Standing.FAILING, ""),
-        (look(10, ended={"n3": State.STOPPED}), Standing.IMPAIRED, ""),
-        (look(10, ended={"n3": State.PAUSED}), Standing.IMPAIRED, ""),
-        (with_n3(word=None, damage="a block is wrong"), Standing.FAILING, ""),
-        (troubled("disk_full", serves=False), Standing.FAILING, "disk full"),
-        (troubled("slow_disk", serves=True), Standing.IMPAIRED, "slow disk"),
-        (troubled("no_vote", serves=False), Standing.IMPAIRED, "no vote"),
+        (look(10), Condition.WELL, ""),
+        (look(10, ended={"n3": State.DEAD}), Condition.FAILING, ""),
+        (look(10, ended={"n3": State.KILLED}), Condition.FAILING, ""),
+        (look(10, ended={"n3": State.STOPPED}), Condition.IMPAIRED, ""),
+        (look(10, ended={"n3": State.PAUSED}), Condition.IMPAIRED, ""),
+        (with_n3(word=None, damage="a block is wrong"), Condition.FAILING, ""),
+        (troubled("disk_full", serves=False), Condition.FAILING, "disk full"),
+        (troubled("slow_disk", serves=True), Condition.IMPAIRED, "slow disk"),
+        (troubled("no_vote", serves=False), Condition.IMPAIRED, "no vote"),
     ],
 )
-def test_only_the_node_in_trouble_has_its_colour(seen: Look, standing: Standing, trouble: str) -> None:
-    well = (Standing.WELL, "")
+def test_only_the_node_in_trouble_has_its_colour(seen: Look, standing: Condition, trouble: str) -> None:
+    well = (Condition.WELL, "")
     assert [(card.standing, card.trouble) for card in cards(seen)] == [well, well, (standing, trouble)]
-    rows = table(Story().see(seen), 100, 5)[1:4]
+    rows = table(Timeline().see(seen), 100, 5)[1:4]
     is_red = [any(span.style == "red" for span in row.spans) for row in rows]
-    assert is_red == [False, False, standing is Standing.FAILING]
+    assert is_red == [False, False, standing is Condition.FAILING]
 
 
-@pytest.mark.parametrize(("role", "standing"), [("leader", Standing.FAILING), ("follower", Standing.IMPAIRED)])
-def test_a_node_without_a_leader_is_red_only_if_there_is_one(role: str, standing: Standing) -> None:
+@pytest.mark.parametrize(("role", "standing"), [("leader", Condition.FAILING), ("follower", Condition.IMPAIRED)])
+def test_a_node_without_a_leader_is_red_only_if_there_is_one(role: str, standing: Condition) -> None:
     seen = troubled("no_leader", serves=False)
     first, *others = seen.survey.members
     members = (replace(first, word=replace(report("n1", None).word, role=role)), *others)

@@ -8,22 +8,22 @@ from dkv_harness.cluster import links
 from dkv_harness.cluster.survey import State
 from dkv_harness.live.looks import Report
 from dkv_harness.live.screen import FOOT, frame
-from dkv_harness.live.story import Story
+from dkv_harness.live.timeline import Timeline
 from rich.cells import cell_len
 
-from tests.harness.live_looks import NAMES, look, report
+from tests.harness.live.looks import NAMES, look, report
 
 
 def drawn(width: int, height: int, nodes: int = 3) -> list[str]:
     names = tuple(f"n{number}" for number in range(1, nodes + 1))
     ended = {"n1": State.KILLED}
-    story = Story()
-    story.see(look(1_000_000, names=names))
-    story.see(look(1_000_050, None, ended=ended, names=names))
+    timeline = Timeline()
+    timeline.see(look(1_000_000, names=names))
+    timeline.see(look(1_000_050, None, ended=ended, names=names))
     behind = {"n3": report("n3", "n2", 8, applied_index=40)}
     cuts = links.around(["n2"], names)
-    scene = story.see(look(1_000_051, "n2", 8, ended=ended, names=names, cuts=cuts, reports=behind))
-    return [line.plain for line in frame(scene, width, height)]
+    dashboard = timeline.see(look(1_000_051, "n2", 8, ended=ended, names=names, cuts=cuts, reports=behind))
+    return [line.plain for line in frame(dashboard, width, height)]
 
 
 @pytest.mark.parametrize("nodes", [3, 9, 40])
@@ -65,22 +65,22 @@ def troubled(name: str) -> Report:
 
 @pytest.mark.parametrize("width", [80, 120])
 def test_the_answer_and_the_feed_name_the_cause(width: int) -> None:
-    story = Story()
-    story.see(look(1_000_000))
-    scene = story.see(look(1_000_001, reports={"n2": troubled("n2")}))
-    lines = [line.plain for line in frame(scene, width, 24)]
-    assert scene.health == "degraded"
+    timeline = Timeline()
+    timeline.see(look(1_000_000))
+    dashboard = timeline.see(look(1_000_001, reports={"n2": troubled("n2")}))
+    lines = [line.plain for line in frame(dashboard, width, 24)]
+    assert dashboard.health == "degraded"
     assert lines[0].startswith("DEGRADED · leader n1")
     assert FULL["message"] in " · ".join(lines[:2]).split(" · ")
-    assert lines[-2 - len(scene.happenings[:-1]) :][0].endswith(FULL["message"])
+    assert lines[-2 - len(dashboard.happenings[:-1]) :][0].endswith(FULL["message"])
 
 
 def test_names_stand_whole_and_in_line_whatever_is_in_them() -> None:
     """What turns a line round or moves the cursor is made visible; a combining mark takes no cell of its own."""
     names = ("n1", "no\u0308de-with-a-long-name", "n3\u202e\x1b[2J")
-    scene = Story().see(look(1_000_000))
-    cards = [msgspec.structs.replace(card, name=name) for card, name in zip(scene.cards, names, strict=True)]
-    rows = frame(msgspec.structs.replace(scene, cards=tuple(cards)), 80, 24)
+    dashboard = Timeline().see(look(1_000_000))
+    cards = [msgspec.structs.replace(card, name=name) for card, name in zip(dashboard.cards, names, strict=True)]
+    rows = frame(msgspec.structs.replace(dashboard, cards=tuple(cards)), 80, 24)
     shown = [line.plain for line in rows if " running " in line.plain]
     assert [line.split()[0] for line in shown] == ["n1", names[1], "n3\ufffd\ufffd[2J"]
     assert len({cell_len(line[: line.index("running")]) for line in shown}) == 1
@@ -90,10 +90,12 @@ def test_names_stand_whole_and_in_line_whatever_is_in_them() -> None:
 @pytest.mark.parametrize("width", [40, 60, 80])
 def test_no_sentence_loses_its_end(width: int) -> None:
     names = tuple(f"n{number}" for number in range(1, 7))
-    story = Story()
-    story.see(look(1_000_000, names=names))
-    scene = story.see(look(1_000_001, names=names, cuts=links.around(["n6"], names), reports={"n2": troubled("n2")}))
-    (cut,) = scene.broken
-    text = " ".join(line.plain for line in frame(scene, width, 100))
+    timeline = Timeline()
+    timeline.see(look(1_000_000, names=names))
+    dashboard = timeline.see(
+        look(1_000_001, names=names, cuts=links.around(["n6"], names), reports={"n2": troubled("n2")})
+    )
+    (cut,) = dashboard.broken
+    text = " ".join(line.plain for line in frame(dashboard, width, 100))
     assert " ".join(text.split()).count(cut) == 2, "above the nodes, and in the feed"
     assert FULL["message"] in " ".join(text.split())

@@ -12,7 +12,7 @@ import pytest
 from dkv_harness.checker.watches import BEHIND_S
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.catalog import KINDS, chosen, possible
-from dkv_harness.faults.fault import Family, Fault, Terrain
+from dkv_harness.faults.fault import ClusterShape, Family, Fault
 from dkv_harness.plan import drawing
 from dkv_harness.plan.drawing import draw
 from dkv_harness.plan.plan import Operation, Plan, from_json, from_lines, to_json, to_lines
@@ -35,11 +35,11 @@ def drawn(seed: int, nodes: int = 5, duration_s: float = 30.0, words: str = "all
     )
 
 
-def lost_at(faults: tuple[Fault, ...], terrain: Terrain, time_s: float) -> list[int]:
+def lost_at(faults: tuple[Fault, ...], cluster: ClusterShape, time_s: float) -> list[int]:
     return [
-        KINDS[fault.kind].lost(fault, terrain)
+        KINDS[fault.kind].lost(fault, cluster)
         for fault in faults
-        if fault.start_s <= time_s < fault.end_s and KINDS[fault.kind].lost(fault, terrain)
+        if fault.start_s <= time_s < fault.end_s and KINDS[fault.kind].lost(fault, cluster)
     ]
 
 
@@ -47,16 +47,16 @@ def lost_at(faults: tuple[Fault, ...], terrain: Terrain, time_s: float) -> list[
 @settings(max_examples=60, deadline=None, derandomize=True)
 def test_a_majority_can_exist_but_for_short_outages(seed: int, nodes: int, duration_s: float) -> None:
     plan, _ = drawn(seed, nodes, duration_s)
-    terrain = Terrain(nodes)
+    cluster = ClusterShape(nodes)
     for moment in [fault.start_s for fault in plan.faults]:  # what is lost changes upwards only when a fault begins
-        lost = lost_at(plan.faults, terrain, moment)
-        if sum(lost) > terrain.spare:
+        lost = lost_at(plan.faults, cluster, moment)
+        if sum(lost) > cluster.spare:
             assert len(lost) == 1, f"a total outage has company at {moment}: {plan.faults}"
     for fault in plan.faults:
-        if KINDS[fault.kind].lost(fault, terrain) > terrain.spare:
+        if KINDS[fault.kind].lost(fault, cluster) > cluster.spare:
             assert fault.duration_s <= drawing.TOTAL_S_MAX
             for other in plan.faults:
-                if other is not fault and KINDS[other.kind].lost(other, terrain):
+                if other is not fault and KINDS[other.kind].lost(other, cluster):
                     assert not drawing.overlaps(fault, other, drawing.RECOVER_S), (fault, other)
 
 
@@ -179,8 +179,8 @@ def test_no_faults_are_a_plan_too() -> None:
 
 
 def test_a_fault_that_fits_only_later_waits() -> None:
-    terrain, mix = Terrain(3), drawing.Mix(0.5, 10.0, ({"kill": 1.0},))
-    faults = drawing.schedule(random.Random(1), mix, terrain, 60.0)
+    cluster, mix = ClusterShape(3), drawing.Mix(0.5, 10.0, ({"kill": 1.0},))
+    faults = drawing.schedule(random.Random(1), mix, cluster, 60.0)
     assert len(faults) >= 5
     for one, next_one in itertools.pairwise(faults):
         assert next_one.start_s >= one.end_s + drawing.RECOVER_S - 0.001
@@ -210,4 +210,4 @@ def test_watchers_meet_a_cut_that_outlasts_their_bound(
     kinds = possible(chosen([words]), ALL, 3)
     plan, _ = draw(seed=1, duration_s=duration_s, nodes=3, kinds=kinds, workload=workload, clients=4, rate=5.0)
     assert any(fault.kind == "isolate-follower" and fault.duration_s > BEHIND_S for fault in plan.faults) == strands
-    assert len(lost_at(plan.faults, Terrain(3), 10.0)) <= 1
+    assert len(lost_at(plan.faults, ClusterShape(3), 10.0)) <= 1

@@ -18,7 +18,7 @@ from dkv_harness.workloads.random_clients import WORKLOAD
 
 from tests.harness.chaos.runs import MANIFEST
 from tests.harness.fake_system import FakeSystem
-from tests.harness.local_judge import LocalJudge
+from tests.harness.local_checker import LocalChecker
 from tests.harness.virtual_time import run
 
 BOTH, WAYS = ("leader", "follower"), ("kill", "power")
@@ -51,9 +51,9 @@ def swept(path: Path, crashes: Sequence[Crash], system: FakeSystem) -> tuple[Ver
             seed=0, duration_s=1.0, nodes=nodes, kinds=(), workload=WORKLOAD, clients=1, rate=1.0, system="fake"
         )
         told: list[Finding] = []
-        clock, judge = asyncio.get_running_loop().time, LocalJudge(WORKLOAD)
+        clock, judge = asyncio.get_running_loop().time, LocalChecker(WORKLOAD)
         files = RunFiles(path, MANIFEST, plan, [])
-        sweep = Sweep(system.rig(), plan, crashes, files, judge, elect, told.append, now=clock)
+        sweep = Sweep(system.target(), plan, crashes, files, judge, elect, told.append, now=clock)
         verdict = await sweep.run()
         assert not system.running, "no process outlives a sweep"
         assert told == sweep.findings

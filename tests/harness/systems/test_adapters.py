@@ -141,21 +141,21 @@ class Lingering(Adapter):
 
 @pytest.mark.asyncio
 async def test_healing_brings_back_a_node_whose_stop_was_broken_off(tmp_path: Path) -> None:
-    rig = build(Lingering, tmp_path / "cluster", 1, kernel=None, port_offset=int(PORT_OFFSET))
-    await rig.system.start()
+    target = build(Lingering, tmp_path / "cluster", 1, kernel=None, port_offset=int(PORT_OFFSET))
+    await target.system.start()
     try:
-        lives, told, go = (rig.system.layout[0].file(name) for name in ("lives", "told", "go"))
+        lives, told, go = (target.system.layout[0].file(name) for name in ("lives", "told", "go"))
         await until(lives.exists)
-        fault = asyncio.create_task(rig.system.terminate(["n1"]))
+        fault = asyncio.create_task(target.system.terminate(["n1"]))
         await until(told.exists)
         fault.cancel()
         asyncio.get_running_loop().call_later(0.5, go.touch)
-        await rig.world(time.monotonic).heal_all()
+        await target.world(time.monotonic).heal_all()
         assert go.exists(), "healed while the node was still on its way out"
         await until(lambda: len(lives.read_text().split()) == 2)
     finally:
-        await rig.system.stop()
-    assert rig.system.crashes() == []
+        await target.system.stop()
+    assert target.system.crashes() == []
 
 
 @pytest.mark.asyncio

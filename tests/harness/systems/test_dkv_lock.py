@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from dkv_harness.system import Mismatch, NotApplied, Version
-from dkv_harness.systems.dkv_lock import LockClient, Shelf
+from dkv_harness.systems.dkv_lock import FencedRegisters, LockClient
 
 from dkv.client import Locked, LockLost
 
@@ -33,14 +33,14 @@ class FakeClient:
             raise LockLost("late")
 
 
-def client(shelf, **more):
-    made = LockClient(shelf, ["127.0.0.1:1"], 5.0, str)
+def client(registers, **more):
+    made = LockClient(registers, ["127.0.0.1:1"], 5.0, str)
     made._client = FakeClient(**more)
     return made
 
 
 async def test_a_register_as_any_other():
-    one = client(Shelf())
+    one = client(FencedRegisters())
     assert await one.read("k") == Version(None, 0)
     first = await one.write("k", "a")
     assert await one.cas("k", first, "b") == Version("b", 2)
@@ -51,16 +51,16 @@ async def test_a_register_as_any_other():
 
 @pytest.mark.parametrize("holds", [True, False])
 async def test_two_holders_at_once_are_seen(holds):
-    shelf, guard = Shelf(), asyncio.Lock() if holds else None
-    first = shelf.put("k", "a")
-    both = [client(shelf, lock=guard).cas("k", first, value) for value in "bc"]
+    registers, guard = FencedRegisters(), asyncio.Lock() if holds else None
+    first = registers.put("k", "a")
+    both = [client(registers, lock=guard).cas("k", first, value) for value in "bc"]
     outcomes = await asyncio.gather(*both, return_exceptions=True)
     assert sum(isinstance(each, Version) for each in outcomes) == (1 if holds else 2)
 
 
 async def test_without_the_lock_nothing_is_changed():
-    shelf = Shelf()
+    registers = FencedRegisters()
     for more in ({"lost": True}, {"refuses": True}):
         with pytest.raises(NotApplied):
-            await client(shelf, **more).write("k", "a")
-    assert shelf.get("k") == Version(None, 0)
+            await client(registers, **more).write("k", "a")
+    assert registers.get("k") == Version(None, 0)

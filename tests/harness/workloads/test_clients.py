@@ -9,7 +9,7 @@ import pytest
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.plan.plan import Operation
 from dkv_harness.system import Client, NotApplied, Unknown, Version
-from dkv_harness.workloads.clients import APART_S, IMPATIENT_S, KEY, PATIENCE_S, Clients, News, NodeReads, press
+from dkv_harness.workloads.clients import APART_S, IMPATIENT_S, KEY, PATIENCE_S, Clients, LastWrite, NodeReads, press
 from dkv_harness.workloads.operations import Known
 from dkv_harness.workloads.recorder import Recorder
 
@@ -157,7 +157,7 @@ def test_every_node_is_read_all_the_time_also_those_that_come_later() -> None:
 
 def test_news_wake_everybody_once() -> None:
     async def body() -> tuple[list[float], str]:
-        loop, news = asyncio.get_running_loop(), News()
+        loop, news = asyncio.get_running_loop(), LastWrite()
         ok = Event(process=1, type=EventType.OK, f="write", key="k", value="v", time_s=0.0)
         loop.call_later(0.1, news, ok)
         loop.call_later(0.2, news, msgspec.structs.replace(ok, f="read", key="other"))

@@ -12,10 +12,10 @@ from dataclasses import dataclass, replace
 from itertools import combinations, permutations
 from typing import Any, NamedTuple
 
+from dkv_harness.checker.delta_debugging import fewest
 from dkv_harness.checker.promises.ladder import BY_KEY, OF_SESSIONS, Promise
 from dkv_harness.checker.promises.ledger import Ledger, Transaction
 from dkv_harness.checker.promises.solver import Solver
-from dkv_harness.checker.shrinking import fewest
 from dkv_harness.checker.words import shown
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Validity

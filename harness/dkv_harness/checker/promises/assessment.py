@@ -25,7 +25,7 @@ NO_SESSIONS = "the history does not tell which operations are of one client"
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class PromiseVerdict:
     """A promise that is violated has an ``anomaly``, and one that is unknown has a ``doubt``."""
 
     validity: Validity
@@ -38,10 +38,10 @@ class Assessment:
     """The ``standings`` of all promises, the strongest first."""
 
     asked: Promise
-    standings: dict[Promise, Standing]
+    standings: dict[Promise, PromiseVerdict]
 
     @property
-    def standing(self) -> Standing:
+    def standing(self) -> PromiseVerdict:
         """Of the promise that was asked for."""
         return self.standings[self.asked]
 
@@ -49,7 +49,7 @@ class Assessment:
         """Whether it is still unknown."""
         return self.standings[promise].validity is Validity.UNKNOWN
 
-    def note(self, promise: Promise, found: Standing) -> None:
+    def note(self, promise: Promise, found: PromiseVerdict) -> None:
         """Take down what was found, and what follows from it for weaker or stronger promises."""
         for other in Promise:
             follows = {Validity.VALID: promise.includes(other), Validity.INVALID: other.includes(promise)}
@@ -90,24 +90,24 @@ def assess(
     sessions: bool = True,
 ) -> Assessment:
     """``judgement`` is the checker's on linearizability. It does not count if there is a ``time_doubt``."""
-    found = Assessment(asked, dict.fromkeys(Promise, Standing(Validity.UNKNOWN, doubt=UNASKED)))
+    found = Assessment(asked, dict.fromkeys(Promise, PromiseVerdict(Validity.UNKNOWN, doubt=UNASKED)))
     ledger = None
     if judgement.validity is Validity.VALID:  # Its order keeps that of each process, even if times are in doubt.
-        found.note(Promise.SEQUENTIAL if time_doubt else Promise.LINEARIZABLE, Standing(Validity.VALID))
+        found.note(Promise.SEQUENTIAL if time_doubt else Promise.LINEARIZABLE, PromiseVerdict(Validity.VALID))
     else:
         ledger = _judge_weaker(found, checker, steps_max, sessions)
     if not found.is_open(Promise.LINEARIZABLE):
         return found
     if time_doubt or not judgement.refuted:
         why = time_doubt or next(doubt(key) for key in judgement.keys.values() if key.validity is Validity.UNKNOWN)
-        found.note(Promise.LINEARIZABLE, Standing(Validity.UNKNOWN, doubt=why))
+        found.note(Promise.LINEARIZABLE, PromiseVerdict(Validity.UNKNOWN, doubt=why))
         return found
     wanted = found.standing.validity is not Validity.VALID
     anomaly = anomaly_of(ledger, Promise.LINEARIZABLE, steps_max) if ledger and wanted else None
     if anomaly is None or not anomaly.cycle:
         told = explanations(checker, judgement)[0]
         anomaly = Anomaly("", told.sentence, told.operations)
-    found.note(Promise.LINEARIZABLE, Standing(Validity.INVALID, anomaly))
+    found.note(Promise.LINEARIZABLE, PromiseVerdict(Validity.INVALID, anomaly))
     return found
 
 
@@ -117,33 +117,33 @@ def _judge_weaker(found: Assessment, checker: Checker, steps_max: int, sessions:
     if checker.model.name == BANK.name:
         for key in dict.fromkeys(each.key for each in checker.operations):
             if wrong := Bank(checker.model, checker.history(key)).wrong_total():
-                found.note(Promise.SNAPSHOT_ISOLATION, Standing(Validity.INVALID, Anomaly("wrong total", *wrong)))
+                found.note(Promise.SNAPSHOT_ISOLATION, PromiseVerdict(Validity.INVALID, Anomaly("wrong total", *wrong)))
     try:
         ledger = ledger_of(checker.model, checker.operations)
     except BadRead as bad:
         anomaly = Anomaly(bad.name, f"{bad.name}: {bad}", bad.operations)
-        found.note(Promise.READ_COMMITTED, Standing(Validity.INVALID, anomaly))
+        found.note(Promise.READ_COMMITTED, PromiseVerdict(Validity.INVALID, anomaly))
         return None
     except HistoryError as error:
         for promise in weaker:
-            found.note(promise, Standing(Validity.UNKNOWN, doubt=str(error)))
+            found.note(promise, PromiseVerdict(Validity.UNKNOWN, doubt=str(error)))
         return None
     for promise in sorted(weaker, key=lambda promise: not found.asked.includes(promise)):
         if found.is_open(promise) and found.standing.validity is not Validity.VALID:
             if promise in OF_SESSIONS and not sessions:
-                found.note(promise, Standing(Validity.UNKNOWN, doubt=NO_SESSIONS))
+                found.note(promise, PromiseVerdict(Validity.UNKNOWN, doubt=NO_SESSIONS))
             else:
                 found.note(promise, _standing(ledger, promise, steps_max))
     return ledger
 
 
-def _standing(ledger: Ledger, promise: Promise, steps_max: int) -> Standing:
+def _standing(ledger: Ledger, promise: Promise, steps_max: int) -> PromiseVerdict:
     validity = Solver(ledger, promise, ambiguous=False).solve(steps_max)
     ambiguous = any(len(read.sources) != 1 for each in ledger.transactions for read in each.reads)
     if validity is not Validity.INVALID and ambiguous:
         validity = Solver(ledger, promise).solve(steps_max)
     if validity is Validity.INVALID:
-        return Standing(validity, anomaly_of(ledger, promise, steps_max))
+        return PromiseVerdict(validity, anomaly_of(ledger, promise, steps_max))
     if validity is Validity.VALID and ledger.exact:
-        return Standing(validity)
-    return Standing(Validity.UNKNOWN, doubt=INEXACT if validity is Validity.VALID else UNDECIDED)
+        return PromiseVerdict(validity)
+    return PromiseVerdict(Validity.UNKNOWN, doubt=INEXACT if validity is Validity.VALID else UNDECIDED)

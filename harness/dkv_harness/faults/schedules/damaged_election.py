@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from dkv_harness.cluster.damage import Aim
 from dkv_harness.errors import Refused
 from dkv_harness.faults.corruption import Corruption, damage, victims
-from dkv_harness.faults.fault import Draft, Fault, Injection, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection, milli
 from dkv_harness.faults.process import look_until, watch_closely
 from dkv_harness.faults.world import World
 
@@ -34,7 +34,7 @@ class DamagedElection(Corruption):
 
     name = "damaged-election"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         behind_s = milli(rng.uniform(*BEHIND_S))
         return Draft(milli(behind_s + ELECTION_S + SERVING_S), ("all",), {"behind_s": behind_s})
 
@@ -43,7 +43,7 @@ class DamagedElection(Corruption):
             raise Refused("some nodes are taken by another fault")
         (victim,) = await victims(world, fault, (), rng.sample(nodes, len(nodes)))
         followers = [name for name in nodes if name not in (victim, world.view.leader)]
-        behind = rng.sample(followers, Terrain(len(nodes)).spare)
+        behind = rng.sample(followers, ClusterShape(len(nodes)).spare)
         others = [name for name in nodes if name not in (victim, *behind)]
         # Of an even number, one more must start early for a majority. It is up to date, unlike these.
         first = [victim, *behind, *others[: 1 - len(nodes) % 2]]

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.process import leader_among, look_until, watch_closely
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability, Shape
@@ -43,7 +43,7 @@ class FigureEight(Kind):
     needs = frozenset({Ability.CUT, Ability.SHAPE, Ability.PROCESS})
     nodes_min = 3
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         parameters = {"delay_s": milli(rng.uniform(*DELAY_S)), "rate_bytes_s": float(rng.randint(*RATE_BYTES_S))}
         return Draft(milli(rng.uniform(3.0, 4.0)), ("all",), parameters)
 

@@ -12,19 +12,19 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.process import leader_among, watch_closely
 from dkv_harness.faults.world import World
-from dkv_harness.system import Ability, Say, Shape
+from dkv_harness.system import Ability, MessageKind, Shape
 
 if TYPE_CHECKING:
     import random
 
 WRITES, WRITE_BYTES, AT_ONCE = 60, 100, 3
 """More than the next leader takes before it hands over."""
-HELD = Shape(messages={Say.APPEND_REPLY: Shape(delay_s=30.0)})
+HELD = Shape(messages={MessageKind.APPEND_REPLY: Shape(delay_s=30.0)})
 """Longer than anything here, and over when the shape changes."""
-UNHEARD = Shape(messages={Say.APPEND_ENTRIES: Shape(loss=1.0)})
+UNHEARD = Shape(messages={MessageKind.APPEND_ENTRIES: Shape(loss=1.0)})
 COUNTED_S = 1.5
 """For what is counted to be seen, and for the others to elect another leader (0.6 to 1.2 s)."""
 
@@ -36,7 +36,7 @@ class LateAnswers(Kind):
     needs = frozenset({Ability.CUT, Ability.SORT, Ability.MEMBERS})
     nodes_min = 5
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(3.0, 4.0)), ("all",))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:

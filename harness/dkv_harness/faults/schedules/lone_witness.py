@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.process import leader_among, watch_closely
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability, Shape
@@ -42,7 +42,7 @@ class LoneWitness(Kind):
     needs = frozenset({Ability.SHAPE, Ability.PROCESS})
     nodes_min = 3
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(3.0, 4.0)), ("all",))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
-from dkv_harness.faults.fault import Draft, Fault, Injection, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection, milli
 from dkv_harness.faults.membership import MembersKind, replace_removed
 from dkv_harness.faults.process import watch_closely
 from dkv_harness.faults.world import World
@@ -36,18 +36,18 @@ class Purge(MembersKind):
     name = "purge"
     needs = frozenset({Ability.MEMBERS, Ability.CUT})
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(3.0, 4.0)), ("all",))
 
-    def lost(self, draft: Draft | Fault, terrain: Terrain) -> int:
-        return terrain.nodes
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
+        return cluster.nodes
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         leader = world.view.leader
         if leader not in nodes or len(nodes) < max(self.nodes_min, len(world.view.nodes)):
             raise Refused("nobody leads, or some nodes are taken by another fault")
         others = rng.sample([name for name in nodes if name != leader], len(nodes) - 1)
-        spare = Terrain(len(nodes)).spare
+        spare = ClusterShape(len(nodes)).spare
         company, missed = [leader, *others[: spare - 1]], others[spare - 1 :]
         # Until the company is a majority of those that stay.
         removed = missed[: len(nodes) - 2 * len(company) + 1]

@@ -10,10 +10,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dkv_harness.errors import Refused
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.process import CLOSE_S, look_until
 from dkv_harness.faults.world import World
-from dkv_harness.system import Ability, Link, Say, Shape
+from dkv_harness.system import Ability, Link, MessageKind, Shape
 
 if TYPE_CHECKING:
     import random
@@ -39,7 +39,7 @@ class SecondLife(Kind):
     needs = frozenset({Ability.SORT, Ability.PROCESS})
     nodes_min = 3
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(3.0, 4.0)), ("all",))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
@@ -49,21 +49,21 @@ class SecondLife(Kind):
         voters = [(leader, other) for other in nodes if other != leader]
         _, name = rng.choice(voters)
 
-        async def shape(probes: Shape, own: dict[Say, Shape]) -> None:
-            shapes: dict[Link, Shape] = dict.fromkeys(voters, Shape(messages={Say.READ_PROBE: probes}))
-            shapes[leader, name] = Shape(messages={Say.READ_PROBE: probes, **own})
+        async def shape(probes: Shape, own: dict[MessageKind, Shape]) -> None:
+            shapes: dict[Link, Shape] = dict.fromkeys(voters, Shape(messages={MessageKind.READ_PROBE: probes}))
+            shapes[leader, name] = Shape(messages={MessageKind.READ_PROBE: probes, **own})
             await world.links.shape(fault.number, shapes)
 
-        await shape(SLOW, {Say.READ_INDEX_REPLY: LOST})
+        await shape(SLOW, {MessageKind.READ_INDEX_REPLY: LOST})
         await world.system.kill([name])
         await self._live(world, name, leader, 0)
         await world.sleep(ASKED_S)
         known = world.view.commit
-        await shape(HELD, {Say.READ_INDEX_REPLY: LOST})
+        await shape(HELD, {MessageKind.READ_INDEX_REPLY: LOST})
         await world.system.kill([name])
-        await shape(HELD, {Say.APPEND_ENTRIES: Shape(delay_s=BEHIND_S)})
+        await shape(HELD, {MessageKind.APPEND_ENTRIES: Shape(delay_s=BEHIND_S)})
         await self._live(world, name, leader, known)
-        await shape(Shape(), {Say.APPEND_ENTRIES: Shape(delay_s=BEHIND_S)})
+        await shape(Shape(), {MessageKind.APPEND_ENTRIES: Shape(delay_s=BEHIND_S)})
         await world.sleep(ANSWERED_S)
         await world.links.release(fault.number)
         return Injection(nodes, detail=f"{leader} was asked by both lives of {name}", at_s=world.clock())

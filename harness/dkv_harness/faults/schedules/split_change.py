@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
-from dkv_harness.faults.fault import Draft, Fault, Injection, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection, milli
 from dkv_harness.faults.membership import MembersKind, replace_removed
 from dkv_harness.faults.process import leader_among, watch_closely
 from dkv_harness.faults.world import World
@@ -38,10 +38,10 @@ class SplitChange(MembersKind):
     needs = frozenset({Ability.MEMBERS, Ability.CUT, Ability.SHAPE})
     nodes_min = 4
 
-    def lost(self, draft: Draft | Fault, terrain: Terrain) -> int:
-        return terrain.nodes
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
+        return cluster.nodes
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(3.0, 4.0)), ("all",), {"delay_s": milli(rng.uniform(*DELAY_S))})
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:

@@ -11,10 +11,10 @@ from itertools import permutations
 from typing import TYPE_CHECKING
 
 from dkv_harness.errors import Refused
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.process import watch_closely
 from dkv_harness.faults.world import World
-from dkv_harness.system import Ability, Link, Say, Shape
+from dkv_harness.system import Ability, Link, MessageKind, Shape
 
 if TYPE_CHECKING:
     import random
@@ -26,7 +26,7 @@ HELD_S = 30.0
 COUNTED_S = 1.5
 """For votes, and for whoever takes them for enough: a leader whom half of the nodes answer steps down after 1.2 s."""
 LOST, TWICE, HELD = Shape(loss=1.0), Shape(duplicate=1.0), Shape(delay_s=HELD_S)
-PRE_VOTES = (Say.PRE_VOTE, Say.PRE_VOTE_REPLY)
+PRE_VOTES = (MessageKind.PRE_VOTE, MessageKind.PRE_VOTE_REPLY)
 
 
 class SplitVote(Kind):
@@ -36,7 +36,7 @@ class SplitVote(Kind):
     needs = frozenset({Ability.SORT, Ability.PROCESS})
     nodes_min = 5
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(2.0, 3.0)), ("all",))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
@@ -46,7 +46,7 @@ class SplitVote(Kind):
         others = rng.sample([name for name in nodes if name != leader], len(nodes) - 1)
         halves = others[::2], others[1::2]
         candidates = tuple(half[0] for half in halves)
-        await world.links.shape(fault.number, _shapes(halves, candidates, {Say.PRE_VOTE_REPLY: HELD}))
+        await world.links.shape(fault.number, _shapes(halves, candidates, {MessageKind.PRE_VOTE_REPLY: HELD}))
         await world.system.kill([leader])
         await world.sleep(ASKED_S)
         await world.links.shape(fault.number, _shapes(halves, candidates, {}))
@@ -61,13 +61,15 @@ class SplitVote(Kind):
         await world.launch(await world.dead(injection.nodes))
 
 
-def _shapes(halves: tuple[list[str], ...], candidates: tuple[str, ...], also: dict[Say, Shape]) -> dict[Link, Shape]:
+def _shapes(
+    halves: tuple[list[str], ...], candidates: tuple[str, ...], also: dict[MessageKind, Shape]
+) -> dict[Link, Shape]:
     """Between the halves only pre-votes pass; nobody but the candidates is answered to its own."""
     side = {name: number for number, half in enumerate(halves) for name in half}
-    apart = {say: LOST for say in Say if say not in PRE_VOTES}
+    apart = {say: LOST for say in MessageKind if say not in PRE_VOTES}
     shapes = {}
     for source, target in permutations(side, 2):
-        messages = {Say.VOTE: TWICE} if side[source] == side[target] else apart
-        answers = also if target in candidates else {Say.PRE_VOTE_REPLY: LOST}
+        messages = {MessageKind.VOTE: TWICE} if side[source] == side[target] else apart
+        answers = also if target in candidates else {MessageKind.PRE_VOTE_REPLY: LOST}
         shapes[source, target] = Shape(messages={**messages, **answers})
     return shapes

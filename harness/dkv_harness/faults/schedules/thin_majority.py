@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.process import look_until, watch_closely
 from dkv_harness.faults.world import World
-from dkv_harness.system import Ability, Say, Shape
+from dkv_harness.system import Ability, MessageKind, Shape
 
 if TYPE_CHECKING:
     import random
@@ -38,7 +38,7 @@ CONFIRMED_S = 1.5
 MENDED_S = 0.6
 """How late entries are after that, while snapshots are not: between a log's loss and its repair."""
 SILENCE = Shape(loss=1.0)
-MENDED = Shape(messages={Say.APPEND_ENTRIES: Shape(delay_s=MENDED_S)})
+MENDED = Shape(messages={MessageKind.APPEND_ENTRIES: Shape(delay_s=MENDED_S)})
 WATCHED_S = 2.5
 """For a refusal, a snapshot, and what comes of it: some delays, a retry after a second."""
 AFTER_S = 2.0
@@ -52,7 +52,7 @@ class ThinMajority(Kind):
     needs = frozenset({Ability.SHAPE, Ability.SORT, Ability.PROCESS})
     nodes_min = 3
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(3.0, 4.0)), ("all",), {"delay_s": milli(rng.uniform(*ANSWERS_S))})
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
@@ -60,7 +60,7 @@ class ThinMajority(Kind):
             raise Refused(f"only {', '.join(nodes)} could be had: the others are taken by another fault")
         first = world.view.leader if world.view.leader in nodes else nodes[0]
         others = [name for name in nodes if name != first]
-        away = rng.sample(others, Terrain(len(nodes)).spare)
+        away = rng.sample(others, ClusterShape(len(nodes)).spare)
         near = [name for name in others if name not in away]
         lines, answers = [(first, name) for name in near], [(name, first) for name in near]
         # Lost, not cut: what the kernel had taken over would still arrive when the leader is dead.

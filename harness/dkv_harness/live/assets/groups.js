@@ -11,12 +11,12 @@ const GROUP_FIGURES = {
 /** Steps of the golden ratio keep neighbours apart. The hues go from green to violet, since red and amber are trouble. */
 const groupColour = (id) => `hsl(${100 + ((id * 0.618) % 1) * 170} 42% ${id % 2 ? 34 : 42}%)`;
 
-function showGroups(scene) {
-  const { placement } = scene;
+function showGroups(dashboard) {
+  const { placement } = dashboard;
   document.body.classList.toggle('sharded', Boolean(placement));
   if (!placement) return;
   write(byId('settled'), `${placement.summary}; a click on a follower makes it lead`);
-  showSeats(placement, scene.cards.map((card) => card.name));
+  showSeats(placement, dashboard.cards.map((card) => card.name));
   const moving = new Set(placement.moving_slots);
   keep(byId('slots'), [...placement.slots.entries()], ([slot]) => slot, () => make('i'), (square, [slot, id]) => {
     write(square, id);

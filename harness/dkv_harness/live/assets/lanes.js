@@ -4,20 +4,20 @@ const SPAN_S = 120;
 const FLAGS = { killed: '×', dead: '×', stopped: '■', paused: '‖', running: '▲', members: '+' };
 const LABEL_SHARE = 0.08;
 
-function showLanes(scene) {
-  const share = (atS) => 1 - (scene.at_s - atS) / SPAN_S;
-  const shown = scene.happenings.filter((one) => share(one.at_s) >= 0);
-  const lanes = scene.cards.map((card) => make('div', {
+function showLanes(dashboard) {
+  const share = (atS) => 1 - (dashboard.at_s - atS) / SPAN_S;
+  const shown = dashboard.happenings.filter((one) => share(one.at_s) >= 0);
+  const lanes = dashboard.cards.map((card) => make('div', {
     className: 'row',
-    children: [make('bdi', { textContent: card.name }), make('span', { className: 'track', children: laneOf(card, scene, shown, share) })],
+    children: [make('bdi', { textContent: card.name }), make('span', { className: 'track', children: laneOf(card, dashboard, shown, share) })],
   }));
-  const over = make('div', { className: 'over', children: [...linkMarks(shown, share), ...gapMarks(scene, share)] });
+  const over = make('div', { className: 'over', children: [...linkMarks(shown, share), ...gapMarks(dashboard, share)] });
   const ticks = ['2 min ago', '1 min', 'now'].map((text) => make('span', { textContent: text }));
   byId('lanes').replaceChildren(...lanes, make('div', { className: 'ticks', children: ticks }), over);
 }
 
-function laneOf(card, scene, shown, share) {
-  const reigns = scene.reigns.filter((reign) => reign.leader === card.name && share(reign.until_s) > 0).map((reign) => {
+function laneOf(card, dashboard, shown, share) {
+  const reigns = dashboard.reigns.filter((reign) => reign.leader === card.name && share(reign.until_s) > 0).map((reign) => {
     const bar = make('i', { title: `${card.name} leads term ${reign.term}` });
     bar.style.left = percent(share(reign.since_s));
     bar.style.right = percent(1 - share(reign.until_s));
@@ -30,7 +30,7 @@ function laneOf(card, scene, shown, share) {
     return flag;
   });
   const watched = make('i', { className: 'watched' });
-  watched.style.left = percent(share(scene.since_s));
+  watched.style.left = percent(share(dashboard.since_s));
   return [watched, ...reigns, ...flags];
 }
 
@@ -44,9 +44,9 @@ function linkMarks(shown, share) {
 
 /** The newest are labelled first; one that would stand on another's label goes without. A gap that no look fell into
     may have been an orderly handover, so it is not red. */
-function gapMarks(scene, share) {
+function gapMarks(dashboard, share) {
   let free = 1 + LABEL_SHARE;
-  return scene.gaps.toReversed().flatMap((gap) => {
+  return dashboard.gaps.toReversed().flatMap((gap) => {
     const mark = make('div', { className: gap.seen ? 'gap' : 'gap unseen' });
     mark.style.left = percent(share(gap.since_s));
     mark.style.width = percent(share(gap.until_s) - Math.max(0, share(gap.since_s)));

@@ -1,21 +1,21 @@
 /* The answer on top, what is wrong below it, clients' traffic, and what happened. */
 
-function showAnswer(scene) {
-  const [word, ...facts] = scene.headline.split(' · ');
-  byId('answer').className = scene.health.replace(' ', '-');
+function showAnswer(dashboard) {
+  const [word, ...facts] = dashboard.headline.split(' · ');
+  byId('answer').className = dashboard.health.replace(' ', '-');
   byId('answer').replaceChildren(make('b', { textContent: word }), ...facts.map((fact) => make('bdi', { textContent: fact })));
   document.title = `${word.toLowerCase()} · dkv`;
   const troubles = [
-    ...scene.disagreements.map((text) => ({ text, className: '' })),
-    ...scene.broken.map((text) => ({ text, className: 'links' })),
+    ...dashboard.disagreements.map((text) => ({ text, className: '' })),
+    ...dashboard.broken.map((text) => ({ text, className: 'links' })),
   ];
-  if (!troubles.length && scene.cards.length) troubles.push({ text: 'no disagreement among the nodes', className: 'none' });
+  if (!troubles.length && dashboard.cards.length) troubles.push({ text: 'no disagreement among the nodes', className: 'none' });
   byId('troubles').replaceChildren(...troubles.map(({ text, className }) => make('li', { className, children: [make('bdi', { textContent: text })] })));
 }
 
-function showClients(scene) {
+function showClients(dashboard) {
   const row = (tag, texts) => make('tr', { children: texts.map((textContent) => make(tag, { textContent })) });
-  const routes = scene.traffic.routes.map((route) => row('td', [
+  const routes = dashboard.traffic.routes.map((route) => row('td', [
     route.route,
     rate(route.pace.per_s),
     duration(route.pace.p50_s),
@@ -28,12 +28,12 @@ function showClients(scene) {
 
 let newest = null;
 
-function showFeed(scene) {
-  const last = scene.happenings.at(-1);
+function showFeed(dashboard) {
+  const last = dashboard.happenings.at(-1);
   const mark = last && `${last.at_s} ${last.text}`;
   if (mark === newest) return;
   newest = mark;
-  byId('feed').replaceChildren(...scene.happenings.toReversed().map((one) => make('li', {
+  byId('feed').replaceChildren(...dashboard.happenings.toReversed().map((one) => make('li', {
     className: one.kind,
     children: [make('time', { textContent: clock(one.at_s) }), make('bdi', { textContent: one.text })],
   })));

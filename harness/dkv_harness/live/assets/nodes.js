@@ -1,24 +1,24 @@
 /* Cards of the nodes, the controls of the selected one, and their logs on one axis. */
 
-const DEEDS = [
+const CONTROLS = [
   { verb: 'kill', name: 'kill -9', able: (card) => card.pid },
   { verb: 'stop', name: 'stop', able: (card) => card.pid },
   { verb: 'start', name: 'start', able: (card) => !card.pid },
   { verb: 'pause', name: 'pause', able: (card) => card.state === 'running' },
   { verb: 'resume', name: 'resume', able: (card) => card.state === 'paused' },
-  { verb: 'isolate', name: 'isolate', able: (card, scene) => card.pid && scene.can_cut },
-  { verb: 'transfer', name: 'make it lead', able: (card, scene) => (scene.placement?.groups[0].seats[card.name] ?? card.role) === 'follower' },
-  { verb: 'heal', name: 'heal all', able: (_, scene) => scene.can_cut, ofAll: true },
+  { verb: 'isolate', name: 'isolate', able: (card, dashboard) => card.pid && dashboard.can_cut },
+  { verb: 'transfer', name: 'make it lead', able: (card, dashboard) => (dashboard.placement?.groups[0].seats[card.name] ?? card.role) === 'follower' },
+  { verb: 'heal', name: 'heal all', able: (_, dashboard) => dashboard.can_cut, ofAll: true },
 ];
 let selected = null;
 
-function showCards(scene) {
-  document.querySelector('main').style.setProperty('--name-length', Math.max(2, ...scene.cards.map((card) => card.name.length)));
-  if (!scene.cards.some((card) => card.name === selected)) selected = scene.cards[0]?.name ?? null;
-  keep(byId('cards'), scene.cards, (card) => card.name, createCard, updateCard);
-  byId('controls').hidden = !scene.cards.length;
-  const card = scene.cards.find((one) => one.name === selected);
-  if (card) keep(byId('buttons'), DEEDS, (deed) => deed.verb, createButton, (button, deed) => updateButton(button, deed, card, scene));
+function showCards(dashboard) {
+  document.querySelector('main').style.setProperty('--name-length', Math.max(2, ...dashboard.cards.map((card) => card.name.length)));
+  if (!dashboard.cards.some((card) => card.name === selected)) selected = dashboard.cards[0]?.name ?? null;
+  keep(byId('cards'), dashboard.cards, (card) => card.name, createCard, updateCard);
+  byId('controls').hidden = !dashboard.cards.length;
+  const card = dashboard.cards.find((one) => one.name === selected);
+  if (card) keep(byId('buttons'), CONTROLS, (control) => control.verb, createButton, (button, control) => updateButton(button, control, card, dashboard));
 }
 
 function createCard(card) {
@@ -43,18 +43,18 @@ function updateCard(element, card) {
   write(rest, card.rest);
 }
 
-function createButton(deed) {
-  const children = [deed.name, make('code')];
-  return make('button', { type: 'button', children, onclick: () => act(deed.verb, deed.ofAll ? [] : [selected]) });
+function createButton(control) {
+  const children = [control.name, make('code')];
+  return make('button', { type: 'button', children, onclick: () => act(control.verb, control.ofAll ? [] : [selected]) });
 }
 
-function updateButton(button, deed, card, scene) {
-  write(button.lastChild, commandLine(deed.verb, deed.ofAll ? [] : [card.name]));
-  button.disabled = !deed.able(card, scene);
+function updateButton(button, control, card, dashboard) {
+  write(button.lastChild, commandLine(control.verb, control.ofAll ? [] : [card.name]));
+  button.disabled = !control.able(card, dashboard);
 }
 
-function showLogs(scene) {
-  const known = scene.cards.filter((card) => card.term !== null);
+function showLogs(dashboard) {
+  const known = dashboard.cards.filter((card) => card.term !== null);
   const low = Math.min(...known.map((card) => card.first));
   const high = Math.max(...known.map((card) => card.last));
   write(byId('axis'), known.length ? `index ${grouped(low)} to ${grouped(high)}` : '');
@@ -67,7 +67,7 @@ function showLogs(scene) {
       make('span', { className: 'dim' }),
     ],
   });
-  keep(byId('logs'), scene.cards, (card) => card.name, create, (row, card) => {
+  keep(byId('logs'), dashboard.cards, (card) => card.name, create, (row, card) => {
     const [, track, lag] = row.children;
     const span = Math.max(1, high - low);
     for (const bar of track.children) {

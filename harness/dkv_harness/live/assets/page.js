@@ -1,12 +1,12 @@
-/* Draws each scene that comes, and sends what is clicked. */
+/* Draws each dashboard that comes, and sends what is clicked. */
 
 const first = JSON.parse(byId('first').textContent);
 let latest = first.scene;
 
-function show(scene) {
-  latest = scene;
-  document.body.classList.toggle('empty', !scene.cards.length);
-  for (const part of [showAnswer, showCards, showGroups, showLogs, showLinks, showLanes, showClients, showFeed]) part(scene);
+function show(dashboard) {
+  latest = dashboard;
+  document.body.classList.toggle('empty', !dashboard.cards.length);
+  for (const part of [showAnswer, showCards, showGroups, showLogs, showLinks, showLanes, showClients, showFeed]) part(dashboard);
 }
 
 /** What a person would type for it. */
@@ -31,11 +31,11 @@ async function act(verb, nodes, group) {
 }
 
 /** The browser connects again by itself. Another server there has another token: its page is wanted. */
-const scenes = new EventSource('scenes');
-scenes.onopen = () => { byId('lost').hidden = true; };
-scenes.onerror = () => { byId('lost').hidden = false; };
-scenes.onmessage = (event) => show(JSON.parse(event.data));
-scenes.addEventListener('server', (event) => { if (event.data !== first.server) location.reload(); });
+const stream = new EventSource('scenes');
+stream.onopen = () => { byId('lost').hidden = true; };
+stream.onerror = () => { byId('lost').hidden = false; };
+stream.onmessage = (event) => show(JSON.parse(event.data));
+stream.addEventListener('server', (event) => { if (event.data !== first.server) location.reload(); });
 
 document.querySelector('main').hidden = false;
 show(latest);

@@ -14,7 +14,7 @@ from dkv_harness.errors import Refused
 from tests.harness.fake_system import FakeNode, FakeSystem
 
 
-class FakeSeams:
+class FakeFaultHooks:
     """Fault ports: remember what they are told; only points do anything."""
 
     def __init__(self, system: FakeSystem) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from dkv_harness.sweep.crash import casting
+from dkv_harness.sweep.crash import assign_roles
 from dkv_harness.sweep.findings import Crash
 
 
@@ -12,7 +12,7 @@ from dkv_harness.sweep.findings import Crash
 def test_what_is_acknowledged_rests_on_who_dies(role: str, count: int) -> None:
     nodes = [f"n{number}" for number in range(1, count + 1)]
     for former in nodes:
-        roles = casting(Crash("fsync", 1, role, "kill"), "n2", nodes, {former: 1})
+        roles = assign_roles(Crash("fsync", 1, role, "kill"), "n2", nodes, {former: 1})
         majority = count // 2 + 1
         before = {*nodes} - {*roles.idle}
         after = {*nodes} - {*roles.ahead}

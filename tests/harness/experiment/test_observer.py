@@ -47,8 +47,8 @@ def test_a_node_that_a_person_restarted_may_begin_with_less() -> None:
         observer = Observer(world, world.clock, lambda _: None, lambda: None)
         await observer.look(digests=False)
         await observer.look(digests=False)
-        assert observer.safety.samples == 2
-        assert not observer.safety.violations
+        assert observer.invariants.samples == 2
+        assert not observer.invariants.violations
 
     run(body())
 
@@ -61,7 +61,7 @@ def test_an_older_word_never_comes_behind_a_newer_one() -> None:
         world = World(system, Links(None))
         observer = Observer(world, world.clock, lambda sample: terms.append(sample.term), lambda: None)
         await asyncio.gather(*(observer.look(digests=False) for _ in range(3)))
-        assert not observer.safety.violations
+        assert not observer.invariants.violations
         return terms
 
     assert run(body()) == [1, 2, 3]

@@ -7,7 +7,7 @@ import select
 import socket
 
 import pytest
-from dkv_harness.cluster.awake_clock import BEAT_S, GAP_S, WakingClock, is_heard
+from dkv_harness.cluster.awake_clock import BEAT_S, GAP_S, AwakeClock, is_heard
 from dkv_harness.experiment import checks
 
 from tests.harness.virtual_time import run
@@ -16,7 +16,7 @@ from tests.harness.virtual_time import run
 def test_it_stands_still_while_the_machine_does() -> None:
     machine_s = [100.0, 100.5, 101.5, 400.0, 400.5]
     times = iter(machine_s)
-    clock = WakingClock(lambda: next(times))
+    clock = AwakeClock(lambda: next(times))
     told = [clock() for _ in machine_s[1:]]
     assert told == [100.5, 101.5, 101.5 + GAP_S, 102.0 + GAP_S]
 
@@ -25,7 +25,7 @@ def test_time_that_was_lost_is_known_once() -> None:
     async def body() -> None:
         jumped_s = 0.0
         loop = asyncio.get_running_loop()
-        clock = WakingClock(lambda: loop.time() + jumped_s)
+        clock = AwakeClock(lambda: loop.time() + jumped_s)
         await asyncio.sleep(7.0)  # nobody looks, and nobody needs to
         beating = asyncio.create_task(clock.beat())
         await asyncio.sleep(5.0)

@@ -5,22 +5,22 @@ from __future__ import annotations
 import pytest
 from dkv_harness.cluster import links
 from dkv_harness.cluster.survey import State, Survey
+from dkv_harness.live.dashboard import NOTHING, Dashboard
 from dkv_harness.live.looks import KEPT_S, Digest, Look
-from dkv_harness.live.scene import NOTHING, Scene
-from dkv_harness.live.story import Story
+from dkv_harness.live.timeline import Timeline
 
-from tests.harness.live_looks import look, report
+from tests.harness.live.looks import look, report
 
 KILLED = {"n1": State.KILLED}
 
 
-def seen(*looks: Look) -> Scene:
-    story = Story()
-    return [story.see(one) for one in looks][-1]
+def seen(*looks: Look) -> Dashboard:
+    timeline = Timeline()
+    return [timeline.see(one) for one in looks][-1]
 
 
-def gaps(scene: Scene) -> list[tuple[float, float, bool, bool]]:
-    return [(round(gap.since_s, 3), round(gap.until_s, 3), gap.seen, gap.open) for gap in scene.gaps]
+def gaps(dashboard: Dashboard) -> list[tuple[float, float, bool, bool]]:
+    return [(round(gap.since_s, 3), round(gap.until_s, 3), gap.seen, gap.open) for gap in dashboard.gaps]
 
 
 FOLLOWERS = {name: report(name, "n1", contact_s=0.4) for name in ("n2", "n3")}
@@ -58,8 +58,8 @@ def test_gaps_without_a_leader(looks: list[Look], found: list[tuple[float, float
 
 
 def test_a_leadership_is_one_of_a_term() -> None:
-    scene = seen(look(10), look(11), look(12, "n1", 8), look(13, "n2", 9))
-    assert [(r.leader, r.term, r.since_s, r.until_s) for r in scene.reigns] == [
+    dashboard = seen(look(10), look(11), look(12, "n1", 8), look(13, "n2", 9))
+    assert [(r.leader, r.term, r.since_s, r.until_s) for r in dashboard.reigns] == [
         ("n1", 7, 10, 11),
         ("n1", 8, 12, 12),
         ("n2", 9, 13, 13),
@@ -68,14 +68,14 @@ def test_a_leadership_is_one_of_a_term() -> None:
 
 def test_the_feed_is_on_one_clock_and_says_what_changed() -> None:
     cut = links.both_ways(["n2"], ["n3"])
-    scene = seen(
+    dashboard = seen(
         look(10),
         look(11, None, ended=KILLED),
         look(12, "n2", 8, ended=KILLED),
         look(13, "n2", 8, ended=KILLED, cuts=cut),
         look(14, "n2", 8, ended=KILLED),
     )
-    assert [(happening.at_s, happening.kind, happening.text) for happening in scene.happenings] == [
+    assert [(happening.at_s, happening.kind, happening.text) for happening in dashboard.happenings] == [
         (10, "watch", "first look: HEALTHY · leader n1 · term 7 · can lose 1 more of 3"),
         (11, "killed", "n1 was killed"),
         (11, "leader", "no leader is known (it was n1)"),
@@ -88,8 +88,8 @@ def test_the_feed_is_on_one_clock_and_says_what_changed() -> None:
 def test_members_come_and_go() -> None:
     four = ("n1", "n2", "n3", "n4")
     votes = {"n1": report("n1", "n1", voters=four)}
-    scene = seen(look(10), look(11, names=four), look(12, names=four, reports=votes), look(13))
-    assert [happening.text for happening in scene.happenings[1:]] == [
+    dashboard = seen(look(10), look(11, names=four), look(12, names=four, reports=votes), look(13))
+    assert [happening.text for happening in dashboard.happenings[1:]] == [
         "n4 was added",
         "n4 votes now",
         "n4 is no longer part of this cluster",
@@ -129,11 +129,11 @@ def test_no_cluster_is_a_scene_too() -> None:
 
 def test_a_card_says_how_a_node_stands_and_a_wire_how_a_link_does() -> None:
     behind = {"n3": report("n3", "n1", 6, applied_index=90, last_index=95)}
-    scene = seen(look(10, reports=behind, ended={"n2": State.DEAD}, cuts=frozenset({("n1", "n3")})))
-    cards = {card.name: card for card in scene.cards}
+    dashboard = seen(look(10, reports=behind, ended={"n2": State.DEAD}, cuts=frozenset({("n1", "n3")})))
+    cards = {card.name: card for card in dashboard.cards}
     assert (cards["n3"].term, cards["n3"].lag, cards["n3"].applied, cards["n3"].last) == (6, 10, 90, 95)
     assert (cards["n2"].state, cards["n2"].term, cards["n2"].lag) == ("dead", None, None)
-    wires = {(wire.source, wire.target): wire for wire in scene.wires}
+    wires = {(wire.source, wire.target): wire for wire in dashboard.wires}
     assert len(wires) == 6
     assert wires["n1", "n3"].cut
     assert not wires["n3", "n1"].cut

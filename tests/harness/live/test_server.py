@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 from dkv_harness.errors import UsageError
 from dkv_harness.live import server
-from dkv_harness.live.server import ASSETS, LOGO, Deed, First, policy, refusal, render
-from dkv_harness.live.story import Story
+from dkv_harness.live.server import ASSETS, LOGO, Command, First, policy, refusal, render
+from dkv_harness.live.timeline import Timeline
 
 from tests.harness.command import VERB_S, Harness
-from tests.harness.live_looks import look
+from tests.harness.live.looks import look
 
 OURS = {"Host": "127.0.0.1:8000", "Origin": "http://127.0.0.1:8000", "X-DKV-Token": "secret"}
 FORWARDED = "localhost:9"
@@ -56,28 +56,28 @@ def test_whom_the_gate_admits(method: str, headers: dict[str, str], admitted: bo
 @pytest.mark.parametrize(
     ("deed", "allowed"),
     [
-        (Deed("kill", ("n1",)), True),
-        (Deed("cut", ("n1", "n2")), True),
-        (Deed("heal"), True),
-        (Deed("heal", ("n1", "n2")), True),
-        (Deed("heal", ("n1",)), False),
-        (Deed("kill", ()), False),
-        (Deed("kill", ("n9",)), False),
-        (Deed("kill", ("--help",)), False),
-        (Deed("clean"), False),
+        (Command("kill", ("n1",)), True),
+        (Command("cut", ("n1", "n2")), True),
+        (Command("heal"), True),
+        (Command("heal", ("n1", "n2")), True),
+        (Command("heal", ("n1",)), False),
+        (Command("kill", ()), False),
+        (Command("kill", ("n9",)), False),
+        (Command("kill", ("--help",)), False),
+        (Command("clean"), False),
     ],
 )
-def test_what_can_be_done_from_the_page(deed: Deed, allowed: bool) -> None:
+def test_what_can_be_done_from_the_page(command: Command, allowed: bool) -> None:
     if allowed:
-        server.check(deed, ["n1", "n2"])
+        server.check(command, ["n1", "n2"])
     else:
         with pytest.raises(UsageError):
-            server.check(deed, ["n1", "n2"])
+            server.check(command, ["n1", "n2"])
 
 
 def test_the_page_asks_nothing_of_any_network_and_takes_no_word_for_markup() -> None:
     assets = {**dict.fromkeys((*ASSETS, LOGO), ""), "page.html": "%%nonce%%|%%first%%|%%script%%"}
-    page = render(First(Story().see(look(10)), ["</script><b>"], "t", "s"), "abc", assets)
+    page = render(First(Timeline().see(look(10)), ["</script><b>"], "t", "s"), "abc", assets)
     nonce, first, _ = page.split("|")
     assert nonce == "abc"
     assert "<" not in first
@@ -94,12 +94,12 @@ class Browser:
     def page(self) -> str:
         return self._exchange("GET", "/", {})[1]
 
-    def act(self, deed: dict[str, Any], token: str) -> tuple[int, dict[str, Any]]:
+    def act(self, command: dict[str, Any], token: str) -> tuple[int, dict[str, Any]]:
         headers = {"Origin": f"http://{FORWARDED}", "X-DKV-Token": token}
-        status, text = self._exchange("POST", "/deeds", headers, json.dumps(deed))
+        status, text = self._exchange("POST", "/deeds", headers, json.dumps(command))
         return status, json.loads(text)
 
-    def scenes(self) -> Generator[dict[str, Any]]:
+    def dashboards(self) -> Generator[dict[str, Any]]:
         with closing(http.client.HTTPConnection(self.host, timeout=VERB_S)) as connection:
             connection.request("GET", "/scenes")
             with connection.getresponse() as response:
@@ -136,7 +136,7 @@ def test_several_browsers_look_and_one_acts(harness: Harness) -> None:
         first = json.loads(page.partition('id="first">')[2].partition("</script>")[0])
         assert first["scene"]["headline"].startswith("HEALTHY · leader n1")
         assert first["options"] == ["--dir", str(harness.directory)]
-        with closing(browser.scenes()) as one, closing(browser.scenes()) as other:
+        with closing(browser.dashboards()) as one, closing(browser.dashboards()) as other:
             assert next(one)["health"] == next(other)["health"] == "healthy"
             act(browser, first["token"], [one, other])
 
@@ -148,8 +148,8 @@ def act(browser: Browser, token: str, looking: list[Generator[dict[str, Any]]]) 
     status, answer = browser.act({"verb": "pause", "nodes": ["n2"]}, token)
     assert (status, answer["done"]) == (200, True)
     assert answer["told"][0].startswith("paused n2 (pid ")
-    for scenes in looking:
-        assert any(scene["cards"][1]["state"] == "paused" for scene in scenes)
+    for dashboards in looking:
+        assert any(dashboard["cards"][1]["state"] == "paused" for dashboard in dashboards)
     assert browser.act({"verb": "start", "nodes": ["n1"]}, token) == (
         409,
         {"done": False, "told": ["n1 runs already"]},

@@ -43,7 +43,7 @@ def tormented(
             began, ended = still_s
             return loop.time() - max(0.0, min(loop.time(), ended) - began)
 
-        nemesis = Nemesis(system.rig().world(clock), 1, clock, records.append)
+        nemesis = Nemesis(system.target().world(clock), 1, clock, records.append)
         looking = asyncio.ensure_future(look(nemesis))
         await asyncio.sleep(0.2)
         await nemesis.run(faults)

@@ -22,8 +22,8 @@ def test_one_frame_and_a_screen_that_q_ends(harness: Harness) -> None:
     frame = harness.run("top", "--once").out.splitlines()
     assert frame[0].startswith("HEALTHY · leader n1 · term 1 · can lose 1 more of 3")
     assert [line.split()[:3] for line in frame if line.startswith("n2")] == [["n2", "running", "follower"]]
-    scene = harness.run("-o", "json", "top", "--once").last
-    assert [card["name"] for card in scene["cards"]] == ["n1", "n2", "n3"]
+    dashboard = harness.run("-o", "json", "top", "--once").last
+    assert [card["name"] for card in dashboard["cards"]] == ["n1", "n2", "n3"]
     assert on_a_terminal(harness, "top", until=b"can lose 1 more of 3", then=b"q") == 0
 
 

@@ -8,7 +8,7 @@ import pytest
 from dkv_harness.chaos.shard_audit import Marker
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.errors import UsageError
-from dkv_harness.experiment.invariants import Safety
+from dkv_harness.experiment.invariants import Invariants
 from dkv_harness.experiment.shard_checks import Epochs, at_rest
 from dkv_harness.faults.catalog import asked
 from dkv_harness.history.records import Check, Validity
@@ -76,11 +76,11 @@ def test_epochs_grow_although_a_copy_may_be_old(version: int, group: int, epoch:
     ],
 )
 def test_each_group_keeps_rafts_rules_for_itself(change: dict[str, Any], names: list[str]) -> None:
-    safety = Safety()
+    invariants = Invariants()
     for sample in (*samples(), *samples(("n3", 2), **change)):
-        safety.feed(sample, 1)
-    assert list(safety.violations) == names
-    assert all(check.sentence.startswith("in group 2, ") for check in safety.violations.values())
+        invariants.feed(sample, 1)
+    assert list(invariants.violations) == names
+    assert all(check.sentence.startswith("in group 2, ") for check in invariants.violations.values())
 
 
 def test_only_the_revisions_of_one_key_are_compared() -> None:

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from dkv_harness.cluster.placement import placement
+from dkv_harness.live.dashboard import Dashboard, answer, cards, state, wires
 from dkv_harness.live.looks import KEPT_S, Digest, Happening, Look, Reign, gaps, happenings, reigned
 from dkv_harness.live.meters import Meters, Traffic, traffic
-from dkv_harness.live.scene import Scene, answer, cards, state, wires
 
 # What nodes see differently, a sentence each. Empty is good.
 #
@@ -79,7 +79,7 @@ def _differ(digests: Mapping[str, str]) -> bool:
 HAPPENINGS_KEPT = 200
 
 
-class Story:
+class Timeline:
     """Feed it with looks in their order; each gives a scene."""
 
     def __init__(self) -> None:
@@ -92,7 +92,7 @@ class Story:
         self._opinions: dict[str, float] = {}
         self._digests: dict[int, Digests] = {}
 
-    def see(self, look: Look) -> Scene:
+    def see(self, look: Look) -> Dashboard:
         """What is to be shown now."""
         self._since_s = self._since_s or look.at_s
         if self._last is not None and look.supervisor != self._last.supervisor:
@@ -103,7 +103,7 @@ class Story:
         self._remember(look)
         self._measure(look)
         self._last = look
-        return Scene(
+        return Dashboard(
             at_s=look.at_s,
             since_s=self._since_s,
             health=state(look),

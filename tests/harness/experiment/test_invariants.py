@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from dkv_harness.experiment.invariants import COMMIT, COMPLETE, DURABLE, ELECTION, PREFIX, PRESERVED, Safety
+from dkv_harness.experiment.invariants import COMMIT, COMPLETE, DURABLE, ELECTION, PREFIX, PRESERVED, Invariants
 from dkv_harness.history.records import NodeSample, Validity
 
 
@@ -40,12 +40,12 @@ VIOLATIONS: dict[str, list[tuple[NodeSample, int]]] = {
 }
 
 
-def judged(samples: list[tuple[NodeSample, int]], safety: Safety | None = None) -> Safety:
-    safety = safety or Safety()
+def judged(samples: list[tuple[NodeSample, int]], invariants: Invariants | None = None) -> Invariants:
+    invariants = invariants or Invariants()
     for one, life in samples:
-        safety.feed(one, life)
-    safety.finish(LAST)
-    return safety
+        invariants.feed(one, life)
+    invariants.finish(LAST)
+    return invariants
 
 
 def test_a_healthy_record() -> None:
@@ -62,20 +62,20 @@ def test_each_violation_is_found_and_nothing_else(name: str) -> None:
 
 
 def test_where_terms_are_not_exact_no_election_is_judged() -> None:
-    safety = judged([*HEALTHY, *VIOLATIONS[ELECTION]], Safety(exact_terms=False))
-    checks = safety.checks()
-    assert safety.leaders, "they are counted all the same"
+    invariants = judged([*HEALTHY, *VIOLATIONS[ELECTION]], Invariants(exact_terms=False))
+    checks = invariants.checks()
+    assert invariants.leaders, "they are counted all the same"
     assert not {ELECTION, COMPLETE, DURABLE} & {check.name for check in checks}
     assert {check.validity for check in checks} == {Validity.VALID}
 
 
 def test_a_commit_beside_a_later_leader() -> None:
-    safety = Safety()
+    invariants = Invariants()
     for late in (sample(0.7, "n4", term=1, commit=21, last=21), sample(0.8, "n2", term=2, commit=30, last=30)):
         for one, life in (*HEALTHY, (late, 0)):
-            safety.feed(one, life)
-    assert COMPLETE in safety.violations, "the leader of term 2 began with a log that ended at 20"
-    assert "index 21 committed" in safety.violations[COMPLETE].sentence
+            invariants.feed(one, life)
+    assert COMPLETE in invariants.violations, "the leader of term 2 began with a log that ended at 20"
+    assert "index 21 committed" in invariants.violations[COMPLETE].sentence
 
 
 def test_what_is_not_on_the_disk_yet_may_be_forgotten() -> None:
@@ -86,6 +86,6 @@ def test_what_is_not_on_the_disk_yet_may_be_forgotten() -> None:
 
 
 def test_silence_is_not_safety() -> None:
-    safety = Safety()
-    safety.feed(NodeSample(time_s=0, node="n1", process="dead"), 0)
-    assert {check.validity for check in safety.checks()} == {Validity.UNKNOWN}
+    invariants = Invariants()
+    invariants.feed(NodeSample(time_s=0, node="n1", process="dead"), 0)
+    assert {check.validity for check in invariants.checks()} == {Validity.UNKNOWN}

@@ -22,10 +22,10 @@ from dkv_harness.cluster.roster import NODES_MAX
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import Member, State, Survey, damage_of, decisions, sightings
 from dkv_harness.errors import HarnessError
+from dkv_harness.live.dashboard import Dashboard
 from dkv_harness.live.looks import Look
-from dkv_harness.live.poller import Post
-from dkv_harness.live.scene import Scene
-from dkv_harness.live.story import Story
+from dkv_harness.live.poller import Poller
+from dkv_harness.live.timeline import Timeline
 
 LOOK_S = 0.5
 HUNT_S, HUNT_MAX_S = 0.05, 5.0
@@ -38,12 +38,12 @@ SHOW_S = 1.0
 """Between two scenes if nothing happens."""
 
 
-class Watcher:
+class Monitor:
     """``close`` it at the end."""
 
     def __init__(self, run_dir: RunDir) -> None:
         self._run_dir = run_dir
-        self._posts: dict[str, Post] = {}
+        self._pollers: dict[str, Poller] = {}
         self._alarm = asyncio.Event()
         self._ends: dict[str, float] = {}
         self._pool = ThreadPoolExecutor(NODES_MAX)
@@ -56,13 +56,13 @@ class Watcher:
         try:
             facts = await loop.run_in_executor(self._pool, ask, self._run_dir, "state")
         except HarnessError:
-            self._keep_posts(())
+            self._keep_pollers(())
             return Look(self._now_s(), Survey(()))
         nodes = facts["nodes"]
-        self._keep_posts(nodes)
+        self._keep_pollers(nodes)
         states = {node["name"]: state_of(node) for node in nodes}
-        posts = [self._posts[name] for name, state in states.items() if state is State.RUNNING]
-        if answers := [answer for post in posts if (answer := post.ask(self._pool, self._now_s())) is not None]:
+        pollers = [self._pollers[name] for name, state in states.items() if state is State.RUNNING]
+        if answers := [answer for poller in pollers if (answer := poller.ask(self._pool, self._now_s())) is not None]:
             await asyncio.wait(answers, timeout=self._patience_s)
             self._patience_s = WAIT_S
         return self._composed(facts["pid"], nodes, states)
@@ -76,7 +76,7 @@ class Watcher:
 
     def close(self) -> None:
         """Hang up; a thread that still waits for a node ends with its patience."""
-        self._keep_posts(())
+        self._keep_pollers(())
         self._pool.shutdown(wait=False, cancel_futures=True)
 
     def _now_s(self) -> float:
@@ -86,27 +86,27 @@ class Watcher:
         self._ends[name] = self._now_s()
         self._alarm.set()
 
-    def _keep_posts(self, nodes: Iterable[dict[str, Any]]) -> None:
+    def _keep_pollers(self, nodes: Iterable[dict[str, Any]]) -> None:
         """One for each process: a node that was started again has nothing to do with what it said before."""
         kept = {}
         for node in nodes:
-            post = self._posts.pop(node["name"], None)
-            if post is None or post.pid != node["pid"]:
-                if post is not None:
-                    post.close()
-                post = Post(node, partial(self._hear_end, node["name"]), security.credentials(self._run_dir))
-            kept[node["name"]] = post
-        for post in self._posts.values():
-            post.close()
-        self._posts = kept
+            poller = self._pollers.pop(node["name"], None)
+            if poller is None or poller.pid != node["pid"]:
+                if poller is not None:
+                    poller.close()
+                poller = Poller(node, partial(self._hear_end, node["name"]), security.credentials(self._run_dir))
+            kept[node["name"]] = poller
+        for poller in self._pollers.values():
+            poller.close()
+        self._pollers = kept
 
     def _composed(self, supervisor: int, nodes: list[dict[str, Any]], states: dict[str, State]) -> Look:
         now_s = self._now_s()
-        posts = {name: post for name, post in self._posts.items() if states[name] is State.RUNNING}
-        reports = {name: report for name, post in posts.items() if (report := post.report(now_s)) is not None}
-        views = {name: posts[name].view for name in reports}
+        pollers = {name: poller for name, poller in self._pollers.items() if states[name] is State.RUNNING}
+        reports = {name: report for name, poller in pollers.items() if (report := poller.report(now_s)) is not None}
+        views = {name: pollers[name].view for name in reports}
         seen = sightings([node["name"] for node in nodes], views)
-        broken = links.understood({name: post.links for name, post in posts.items()})
+        broken = links.understood({name: poller.links for name, poller in pollers.items()})
         members = tuple(
             Member(
                 name=node["name"],
@@ -115,8 +115,8 @@ class Watcher:
                 pid=node["pid"],
                 exit_code=node["exit_code"],
                 word=report.word if (report := reports.get(node["name"])) else None,
-                memory_bytes=posts[node["name"]].memory_bytes if node["name"] in posts else None,
-                cpu_percent=posts[node["name"]].cpu_percent if node["name"] in posts else None,
+                memory_bytes=pollers[node["name"]].memory_bytes if node["name"] in pollers else None,
+                cpu_percent=pollers[node["name"]].cpu_percent if node["name"] in pollers else None,
                 gossip_rpc=node["gossip_rpc"],
                 gossip=seen.nodes.get(node["name"], {}),
                 zone=node.get("zone", ""),
@@ -127,39 +127,39 @@ class Watcher:
         survey = Survey(members, broken.cuts, seen.strangers)
         if survey.leader is not None:
             survey = replace(survey, autopilot=decisions(views[survey.leader.name]))
-        table = shards.newest((posts[name].table for name in reports), survey.leader.name if survey.leader else None)
+        table = shards.newest((pollers[name].table for name in reports), survey.leader.name if survey.leader else None)
         return Look(
             now_s,
             replace(survey, table=table),
             supervisor,
             reports,
-            meters={name: post.meters for name, post in posts.items() if post.meters is not None},
-            digests={name: post.digest for name, post in posts.items() if post.digest is not None},
+            meters={name: poller.meters for name, poller in pollers.items() if poller.meters is not None},
+            digests={name: poller.digest for name, poller in pollers.items() if poller.digest is not None},
             broken=broken,
             ends=dict(self._ends),
             can_cut=bool(nodes) and all(node["fault"] for node in nodes),
         )
 
 
-async def scenes(run_dir: RunDir) -> AsyncGenerator[Scene]:
+async def dashboards(run_dir: RunDir) -> AsyncGenerator[Dashboard]:
     """For ever: one a second, and one at once when something happened."""
-    watcher, story = Watcher(run_dir), Story()
-    shown: Scene | None = None
+    monitor, timeline = Monitor(run_dir), Timeline()
+    shown: Dashboard | None = None
     try:
         while True:
-            scene = story.see(await watcher.look())
-            if shown is None or _has_news(shown, scene) or scene.at_s - shown.at_s > SHOW_S - HUNT_S:
-                shown = scene
-                yield scene
-            await watcher.rest(HUNT_S if _is_electing(scene) else LOOK_S)
+            dashboard = timeline.see(await monitor.look())
+            if shown is None or _has_news(shown, dashboard) or dashboard.at_s - shown.at_s > SHOW_S - HUNT_S:
+                shown = dashboard
+                yield dashboard
+            await monitor.rest(HUNT_S if _is_electing(dashboard) else LOOK_S)
     finally:
-        watcher.close()
+        monitor.close()
 
 
-def _is_electing(scene: Scene) -> bool:
+def _is_electing(dashboard: Dashboard) -> bool:
     """Nobody leads, and not for long."""
-    return any(gap.open and gap.until_s - gap.since_s < HUNT_MAX_S for gap in scene.gaps[-1:])
+    return any(gap.open and gap.until_s - gap.since_s < HUNT_MAX_S for gap in dashboard.gaps[-1:])
 
 
-def _has_news(shown: Scene, scene: Scene) -> bool:
-    return shown.happenings[-1:] != scene.happenings[-1:] or shown.health != scene.health
+def _has_news(shown: Dashboard, dashboard: Dashboard) -> bool:
+    return shown.happenings[-1:] != dashboard.happenings[-1:] or shown.health != dashboard.health

@@ -17,7 +17,7 @@ from dkv_harness.live.meters import Pace, Traffic
 NOTHING = "NO CLUSTER · nothing runs here: `dkv-harness up` starts one"
 
 
-class Standing(StrEnum):
+class Condition(StrEnum):
     """How a node is, which decides its colour. An impaired one was set aside on purpose, or serves with a trouble."""
 
     WELL = "well"
@@ -48,7 +48,7 @@ class Card(msgspec.Struct, frozen=True):
     memory_bytes: int | None = None
     cpu_percent: float | None = None
     leads: bool = False
-    standing: Standing = Standing.WELL
+    standing: Condition = Condition.WELL
     trouble: str = ""
 
 
@@ -64,7 +64,7 @@ class Wire(msgspec.Struct, frozen=True):
     loss: float = 0.0
 
 
-class Scene(msgspec.Struct, frozen=True):
+class Dashboard(msgspec.Struct, frozen=True):
     """``at_s``: when; ``since_s``: since when somebody looks. ``happenings``: oldest first.
 
     ``broken``: cut and slowed links in words.
@@ -111,7 +111,7 @@ def cards(look: Look) -> tuple[Card, ...]:
 
 def _card(look: Look, member: Member) -> Card:
     report = look.reports.get(member.name)
-    standing, trouble = _standing(look.survey, member)
+    standing, trouble = _condition(look.survey, member)
     about = Card(
         name=member.name,
         rest=member.rest,
@@ -139,19 +139,19 @@ def _card(look: Look, member: Member) -> Card:
     )
 
 
-def _standing(survey: Survey, member: Member) -> tuple[Standing, str]:
+def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
     """And the trouble that is the reason, unless the node's state or role says it."""
     if member.state in (State.PAUSED, State.STOPPED):
-        return Standing.IMPAIRED, ""
+        return Condition.IMPAIRED, ""
     if member.word is None:
-        return Standing.FAILING, ""
+        return Condition.FAILING, ""
     troubles = [trouble for name, trouble in survey.troubles if name == member.name]
     if not troubles:
-        return Standing.WELL, ""
+        return Condition.WELL, ""
     # Where nobody leads, the nodes that wait for a leader must not look like those that are the cause.
     waiting = (NO_VOTE,) if survey.leader else (NO_VOTE, NO_LEADER)
     failing = [trouble for trouble in troubles if not trouble.serves and trouble.code not in waiting]
-    return Standing.FAILING if failing else Standing.IMPAIRED, (failing or troubles)[0].code.replace("_", " ")
+    return Condition.FAILING if failing else Condition.IMPAIRED, (failing or troubles)[0].code.replace("_", " ")
 
 
 def _silence(member: Member) -> str:
