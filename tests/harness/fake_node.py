@@ -135,7 +135,7 @@ class Handler(BaseHTTPRequestHandler):
                 "term": state["term"],
                 "commit_index": state["index"],
                 "applied_index": state["index"],
-                "voters": [f"{voter}.0a1b2c3d" for voter in state["voters"]],
+                "voters": list(state["voters"]),
             },
         )
 

@@ -6,7 +6,8 @@ from collections.abc import Collection
 from typing import Any
 
 from dkv_harness.cluster.shards import Group, Replica, Table
-from dkv_harness.cluster.survey import Member, State, Survey, Word
+from dkv_harness.cluster.status import NodeStatus
+from dkv_harness.cluster.survey import Member, State, Survey
 from dkv_harness.history.records import NodeSample, ReplicaSample
 from msgspec.structs import replace
 
@@ -33,8 +34,8 @@ def survey(dead: Collection[str] = (), table: Table = TABLE) -> Survey:
         replicas = tuple(
             Replica(group, role, 1, 7, 7, 7, HOLDERS[group], 64, 3) for group, role in _roles(node).items()
         )
-        word = Word(replicas[0].role, 1, 7, 7, NODES, replicas=replicas)
-        return Member(node, "", State.KILLED) if node in dead else Member(node, "", State.RUNNING, 1, word=word)
+        status = NodeStatus(replicas[0].role, 1, 7, 7, NODES, groups=replicas)
+        return Member(node, "", State.KILLED) if node in dead else Member(node, "", State.RUNNING, 1, status=status)
 
     return Survey(tuple(map(member, NODES)), table=table)
 

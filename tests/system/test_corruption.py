@@ -60,12 +60,12 @@ def test_a_plan_and_a_block_damage_a_minority_and_the_block_ends_when_it_is_mend
         cluster.corrupt("n1", "melt")
     with pytest.raises(Refused, match="no minority"), cluster.corrupt("n1,n2"):
         pass
-    former = cluster.cluster.survey().member("n1").word
+    former = cluster.cluster.survey().member("n1").status
     with cluster.client(PATIENCE_S) as client:
         client.set("colour", "green")
         with cluster.corrupt("n1", "lose-file", file="journal"):
             assert client.get("colour") == "green"
-    now = cluster.cluster.survey().member("n1").word
+    now = cluster.cluster.survey().member("n1").status
     assert former is not None
     assert now is not None
     assert now.identity != former.identity

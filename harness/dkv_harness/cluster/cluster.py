@@ -77,8 +77,8 @@ class Cluster:
         """Send a signal. Returns what happened, a sentence a node."""
         chosen = self._choose_running(selector)
         ask(self.run_dir, "signal", ANSWER_S + GRACE_S, names=_names(chosen), signal=number)
-        word = signal.Signals(number).name
-        return [f"sent {word} to {member.name} (pid {member.pid}{_role(member)})" for member in chosen]
+        name = signal.Signals(number).name
+        return [f"sent {name} to {member.name} (pid {member.pid}{_role(member)})" for member in chosen]
 
     def pause(self, selector: str) -> list[str]:
         """SIGSTOP: the process stands still, its connections stay open."""
@@ -178,10 +178,10 @@ def _names(members: Iterable[Member]) -> list[str]:
 
 
 def _role(member: Member) -> str:
-    if member.word and member.word.replicas[1:]:
-        led = [str(replica.id) for replica in member.word.replicas if replica.role == "leader"]
+    if member.status and member.status.groups[1:]:
+        led = [str(replica.id) for replica in member.status.groups if replica.role == "leader"]
         return f", leader of group{'s' if led[1:] else ''} {', '.join(led)}" if led else ", follower"
-    return f", {member.word.role}" if member.word else ""
+    return f", {member.status.role}" if member.status else ""
 
 
 def _stopped(member: Member, killed: bool) -> str:

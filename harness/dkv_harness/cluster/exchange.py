@@ -1,4 +1,8 @@
-"""One HTTP exchange with a node, and the same with many nodes at once. Only the standard library: it starts fast."""
+"""``exchange`` is the testbed's one blocking HTTP client: it sends a request to a node and returns the whole reply.
+
+The verbs, the observer, the live views and the backups of a chaos run use it, alone or for many nodes at once. It needs
+only the standard library, so that commands start fast.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +10,7 @@ import http.client
 import json
 import select
 import ssl
+import threading
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -35,6 +40,8 @@ class Reply:
     status: int
     body: Any
     headers: dict[str, str] = field(default_factory=dict)
+    raw: bytes = field(default=b"", repr=False)
+    """The body as it came."""
 
     @property
     def error(self) -> str:
@@ -80,15 +87,22 @@ def _trusting(authority: str) -> ssl.SSLContext:
 
 
 class KeptConnections:
-    """One idle connection for each URL, for any number of threads. A TLS handshake costs each side milliseconds."""
+    """Idle connections by address, for any number of threads. A TLS handshake costs each side milliseconds.
+
+    An address has at most as many as were in use at one time.
+    """
 
     def __init__(self) -> None:
-        self._idle: dict[str, http.client.HTTPConnection] = {}
+        self._idle: dict[str, list[http.client.HTTPConnection]] = {}
+        self._is_closed = False
+        self._lock = threading.Lock()
 
-    def take(self, url: str) -> http.client.HTTPConnection | None:
+    def take(self, address: str) -> http.client.HTTPConnection | None:
         """None if there is none, or if the node has closed it meanwhile."""
-        if (connection := self._idle.pop(url, None)) is None:
-            return None
+        with self._lock:
+            if not self._idle.get(address):
+                return None
+            connection = self._idle[address].pop()
         poll = select.poll()
         poll.register(connection.sock, select.POLLIN)
         if poll.poll(0):
@@ -96,13 +110,20 @@ class KeptConnections:
             return None
         return connection
 
-    def keep(self, url: str, connection: http.client.HTTPConnection) -> bool:
+    def keep(self, address: str, connection: http.client.HTTPConnection) -> bool:
         """Whether it is kept; if not, the caller closes it."""
-        return connection.sock is not None and self._idle.setdefault(url, connection) is connection
+        with self._lock:
+            if is_kept := connection.sock is not None and not self._is_closed:
+                self._idle.setdefault(address, []).append(connection)
+        return is_kept
 
     def close(self) -> None:
-        while self._idle:
-            self._idle.popitem()[1].close()
+        """Never waits: a connection that is in use is closed when its exchange ends."""
+        with self._lock:
+            self._is_closed = True
+            while self._idle:
+                for connection in self._idle.popitem()[1]:
+                    connection.close()
 
 
 def exchange(
@@ -114,9 +135,10 @@ def exchange(
     headers: Mapping[str, str] | None = None,
     credentials: Credentials = ANONYMOUS,
     kept: KeptConnections | None = None,
+    bytes_max: int = BODY_BYTES_MAX,
 ) -> Reply:
     """Ask the node at ``host:port``. ``timeout_s`` holds for each wait on the socket. Raises Unanswered."""
-    connection = (kept.take(address + path) if kept else None) or credentials.connection(address, timeout_s)
+    connection = (kept.take(address) if kept else None) or credentials.connection(address, timeout_s)
     sent = is_kept = False
     try:
         if connection.sock is None:
@@ -129,9 +151,14 @@ def exchange(
         if not is_heard(connection.sock, timeout_s):
             raise TimeoutError(f"no answer within {timeout_s:g} s")
         response = connection.getresponse()
-        text = response.read(BODY_BYTES_MAX)
-        is_kept = kept is not None and response.isclosed() and kept.keep(address + path, connection)
-        return Reply(response.status, _json(text), {name.lower(): value for name, value in response.getheaders()})
+        with response:
+            raw = response.read(bytes_max)
+            if len(raw) == bytes_max:
+                raise http.client.HTTPException(f"the reply has {bytes_max} bytes or more")
+            if response.length:
+                raise http.client.IncompleteRead(raw, response.length)
+        is_kept = kept is not None and kept.keep(address, connection)
+        return Reply(response.status, _json(raw), {name.lower(): value for name, value in response.getheaders()}, raw)
     except (OSError, http.client.HTTPException) as error:
         raise Unanswered(f"{address}: {error or type(error).__name__}", sent=sent) from error
     finally:
@@ -165,6 +192,16 @@ def exchange_all(
         return []
     with ThreadPoolExecutor(min(PARALLEL_MAX, len(wanted))) as pool:
         return list(pool.map(ask, wanted))
+
+
+def body_of(reply: Reply | None, **expected: Any) -> Mapping[str, Any]:
+    """The JSON object of a reply with status 200, else an empty one.
+
+    It is empty too unless its fields have the ``expected`` values: another process may have got the node's port.
+    """
+    if reply is None or reply.status != 200 or not isinstance(reply.body, dict):
+        return {}
+    return reply.body if all(reply.body.get(key) == value for key, value in expected.items()) else {}
 
 
 def _json(text: bytes) -> Any:

@@ -87,7 +87,7 @@ def _votes(survey: Survey, name: str) -> bool:
 
 
 def _one(cluster: Cluster, selector: str) -> Member:
-    chosen = cluster.choose(selector, lambda member: member.word is not None, cluster.survey_for(selector))
+    chosen = cluster.choose(selector, lambda member: member.status is not None, cluster.survey_for(selector))
     if len(chosen) != 1:
         raise Refused(f"one node at a time: {selector!r} selects {len(chosen)}")
     if chosen[0].pid is None:
@@ -108,7 +108,7 @@ def _leader(survey: Survey) -> Member:
 
 
 def _best_follower(survey: Survey, leader: Member) -> Member:
-    able = [(m.word.applied, m) for m in survey.members if m.word and m.name in survey.voters and m != leader]
+    able = [(m.status.applied_index, m) for m in survey.members if m.status and m.name in survey.voters and m != leader]
     if not able:
         raise Refused("there is no other voter that could lead")
     return max(able, key=lambda pair: pair[0])[1]

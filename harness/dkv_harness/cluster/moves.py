@@ -40,7 +40,11 @@ def move_leader(cluster: Cluster, group: int, name: str | None) -> list[str]:
     """Without a name it goes to the follower that has applied most."""
     survey, _ = _sharded(cluster, group)
     its = survey.groups[group]
-    able = [(m.word.applied, m.name) for m in its.members if m.word and m.name in its.voters and m is not its.leader]
+    able = [
+        (m.status.applied_index, m.name)
+        for m in its.members
+        if m.status and m.name in its.voters and m is not its.leader
+    ]
     if name is None and not able:
         raise Refused(f"group {group} has no other voter that could lead")
     target = survey.member(name or max(able)[1]).name
@@ -111,7 +115,7 @@ def settle(cluster: Cluster, groups_min: int = 1, watched: Sequence[str] = ()) -
 def after_change(cluster: Cluster) -> list[str]:
     """Wait until the groups have followed a change of members. With a node down that may never be, so nobody waits."""
     began, survey = time.monotonic(), cluster.survey()
-    if not survey.groups or any(member.word is None for member in survey.members):
+    if not survey.groups or any(member.status is None for member in survey.members):
         return []
     try:
         settle(cluster)

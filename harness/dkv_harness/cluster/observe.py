@@ -1,4 +1,7 @@
-"""Looking at a running cluster from outside: the supervisor's facts, each node's ``/status``, the kernel's counters."""
+"""``survey`` looks at a running cluster from outside, for the verbs of ``dkv-harness`` and for ``Cluster``'s waits.
+
+It puts together the supervisor's facts, each node's ``/status`` and the operating system's counters.
+"""
 
 from __future__ import annotations
 
@@ -8,18 +11,16 @@ from typing import Any
 
 from dkv_harness.cluster import security, shards
 from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.exchange import Credentials, Reply, Unanswered, exchange, get_all
+from dkv_harness.cluster.exchange import Credentials, body_of, get_all
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.status import NodeStatus, status_of
 from dkv_harness.cluster.survey import (
-    FIRST_LEVEL,
     Member,
+    Sightings,
     State,
     Survey,
-    Word,
-    damage_of,
     decisions,
     sightings,
-    troubles_of,
 )
 
 STATUS_S = 1.0
@@ -37,17 +38,13 @@ def survey(run_dir: RunDir, *, detailed: bool = False) -> Survey:
     paths = ("/status", "/nodes") if detailed else ("/status",)
     credentials = security.credentials(run_dir)
     replies = get_all([(node["rest"], path) for path in paths for node in running], STATUS_S, credentials)
-    words = {node["name"]: _word(node, reply) for node, reply in zip(running, replies, strict=False)}
-    damages = {node["name"]: _damage(node, reply) for node, reply in zip(running, replies, strict=False)}
+    told = {node["name"]: status_of(reply, pid=node["pid"]) for node, reply in zip(running, replies, strict=False)}
     views = zip(running, replies[len(running) :], strict=False)
-    bodies = {node["name"]: reply.body for node, reply in views if reply and words[node["name"]]}
+    bodies = {node["name"]: body_of(reply) for node, reply in views if told[node["name"]]}
     seen = sightings([node["name"] for node in facts], bodies)
     usage = _usage([node["pid"] for node in running]) if detailed else {}
-    members = tuple(_member(node, words.get(node["name"]), usage, credentials.scheme) for node in facts)
-    found = Survey(
-        tuple(replace(m, gossip=seen.nodes.get(m.name, {}), damage=damages.get(m.name, "")) for m in members),
-        strangers=seen.strangers,
-    )
+    members = (member_of(node, state_of(node), told.get(node["name"]), seen, usage.get(node["pid"])) for node in facts)
+    found = Survey(tuple(replace(member, scheme=credentials.scheme) for member in members), strangers=seen.strangers)
     autopilot = decisions(bodies.get(found.leader.name)) if found.leader else ()
     return replace(found, autopilot=autopilot, table=_table(found, credentials))
 
@@ -61,63 +58,29 @@ def _table(found: Survey, credentials: Credentials) -> shards.Table | None:
 
 def is_ours(node: dict[str, Any], credentials: Credentials) -> bool:
     """Whether the supervisor's child is who answers at the node's address: another process may have got its port."""
-    try:
-        return _is_from(exchange(node["rest"], "GET", "/status", timeout_s=STATUS_S, credentials=credentials), node)
-    except Unanswered:
-        return False
+    (reply,) = get_all([(node["rest"], "/status")], STATUS_S, credentials)
+    return status_of(reply, pid=node["pid"]) is not None
 
 
-def _is_from(reply: Reply, node: dict[str, Any]) -> bool:
-    return reply.status == 200 and isinstance(reply.body, dict) and reply.body.get("pid") == node["pid"]
-
-
-def name_of(identity: str) -> str:
-    """``n1.3f9a2c1b`` → ``n1``: names have no dot, so this is the identity without its incarnation."""
-    return identity.partition(".")[0]
-
-
-def _damage(node: dict[str, Any], reply: Reply | None) -> str:
-    return damage_of(reply.body.get("damage")) if reply is not None and _is_from(reply, node) else ""
-
-
-def _word(node: dict[str, Any], reply: Reply | None) -> Word | None:
-    """None if it did not answer, or is still starting."""
-    if reply is None or not _is_from(reply, node):
-        return None
-    body = reply.body
-    try:
-        return Word(
-            role=str(body["role"]),
-            term=int(body["term"]),
-            commit=int(body["commit_index"]),
-            applied=int(body["applied_index"]),
-            voters=tuple(sorted(name_of(str(identity)) for identity in body.get("voters", ()))),
-            troubles=troubles_of(body.get("troubles", ())),
-            clock_s=body["wall_ms"] / 1000 - time.time() if "wall_ms" in body else None,
-            version=str(body.get("version", "")),
-            feature_level=int(body.get("feature_level", FIRST_LEVEL)),
-            replicas=shards.replicas_of(body),
-            identity=str(body.get("identity", "")),
-        )
-    except (KeyError, TypeError, ValueError):
-        return None
-
-
-def _member(node: dict[str, Any], word: Word | None, usage: dict[int, tuple[int, float]], scheme: str) -> Member:
-    memory_bytes, cpu_percent = usage.get(node["pid"], (None, None))
+def member_of(
+    node: dict[str, Any], state: State, status: NodeStatus | None, seen: Sightings, usage: tuple[int, float] | None
+) -> Member:
+    """``node`` has the supervisor's facts, and ``usage`` the resident bytes and the per cent of one core."""
+    memory_bytes, cpu_percent = usage or (None, None)
     return Member(
         name=node["name"],
         rest=node["rest"],
-        state=state_of(node),
+        state=state,
         pid=node["pid"],
         exit_code=node["exit_code"],
-        word=word,
+        status=status if status and status.role else None,
         memory_bytes=memory_bytes,
         cpu_percent=cpu_percent,
         log_start=node["log_start"],
         gossip_rpc=node["gossip_rpc"],
-        scheme=scheme,
+        gossip=seen.nodes.get(node["name"], {}),
         zone=node.get("zone", ""),
+        damage=str(status.damage) if status and status.damage else "",
     )
 
 

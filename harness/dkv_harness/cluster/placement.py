@@ -62,7 +62,7 @@ def placement(survey: Survey) -> Placement | None:
 def _row(survey: Survey, group: Group) -> Row:
     its = survey.groups[group.id]
     leader = its.leader
-    said = leader.word.replicas if leader and leader.word else ()
+    said = leader.status.groups if leader and leader.status else ()
     return Row(
         id=group.id,
         leader=leader.name if leader else None,
@@ -80,7 +80,7 @@ def _seat(member: Member, group: Group, leader: Member | None) -> str:
         return LEADER
     if member.name in group.adding:
         return ADDING
-    if member.word is None:
+    if member.status is None:
         return SILENT
     return REMOVING if member.name in group.removing else FOLLOWER
 

@@ -101,10 +101,6 @@ def table_of(body: Any) -> Table | None:
         return None
 
 
-def replicas_of(status: Any) -> tuple[Replica, ...]:
-    return msgspec.convert(status.get("groups", ()), tuple[Replica, ...])
-
-
 def newest(tables: Iterable[Table | None], leader: str | None) -> Table | None:
     """Among equals it is that of group 1's leader, which decides and so knows the reasons."""
     return max(filter(None, tables), key=lambda table: (table.version, table.node == leader), default=None)

@@ -254,7 +254,7 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
 
 
 def _all_vote(survey: Survey, names: list[str]) -> bool:
-    return set(names) <= set(survey.voters) and all(survey.member(name).word for name in names)
+    return set(names) <= set(survey.voters) and all(survey.member(name).status for name in names)
 
 
 def wait_supervisor(run_dir: RunDir, supervisor: subprocess.Popen[bytes], patience: Patience) -> None:

@@ -7,14 +7,15 @@ testbed (``status``, ``top``, the page, what ``up`` tells as it runs) have their
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from functools import cached_property
 from typing import Any
 
 from dkv.slots import HOME, SLOTS
-from dkv_harness.cluster.shards import Group, Replica, Table
+from dkv_harness.cluster.shards import Group, Table
+from dkv_harness.cluster.status import NO_LEADER, NO_VOTE, NodeStatus, Trouble
 from dkv_harness.errors import Refused
 
 # How the nodes see one another by gossip, put together from their ``GET /nodes``.
@@ -118,13 +119,9 @@ class State(StrEnum):
     DEAD = "dead"
 
 
-FIRST_LEVEL = 1
-"""The feature level of a node that tells none, as those of version 0.1."""
 LED_SHOWN_MAX = 4
 LAG_MAX = 10_000
 """Entries. A node that keeps up under the heaviest load is some hundred behind at the moment that it is asked."""
-DISK_FULL, NO_LEADER, NO_VOTE = "disk_full", "no_leader", "no_vote"
-"""Codes of the nodes' own troubles. Every election brings the second, every new member the third."""
 DAMAGED = "damaged"
 """The code of that trouble, and what is shown as such a node's role."""
 CLOCK_S_MAX = 5.0
@@ -132,61 +129,8 @@ CLOCK_S_MAX = 5.0
 
 
 @dataclass(frozen=True, slots=True)
-class Trouble:
-    """In a clause that names the node. ``serves``: it does what it should all the same. ``code`` is for programs."""
-
-    code: str
-    message: str
-    serves: bool = True
-
-
-def troubles_of(told: Iterable[Mapping[str, Any]]) -> tuple[Trouble, ...]:
-    """A node's own, as ``/status`` has them: one that fails no check of ``/readyz`` takes no service away."""
-    return tuple(Trouble(str(each["code"]), str(each["message"]), each.get("check") is None) for each in told)
-
-
-def damage_of(told: Mapping[str, Any] | None) -> str:
-    """The field ``damage`` of ``/status`` in words; "" if there is none."""
-    if not told:
-        return ""
-    what = str(told.get("what") or "its files are damaged").rstrip(".")
-    return f"{what}; it waits to join anew: {told['waiting_for']}" if told.get("waiting_for") else what
-
-
-@dataclass(frozen=True, slots=True)
-class Word:
-    """What a node says of itself on ``/status``. ``clock_s``: how far its clock is ahead of ours, None if not told."""
-
-    role: str
-    term: int
-    commit: int
-    applied: int
-    voters: tuple[str, ...] = ()
-    """Names, as this node knows them; empty if it does not say."""
-    troubles: tuple[Trouble, ...] = ()
-    clock_s: float | None = None
-    version: str = ""
-    feature_level: int = FIRST_LEVEL
-    replicas: tuple[Replica, ...] = ()
-    identity: str = ""
-
-    def in_group(self, group: int) -> Word | None:
-        """What it says of its replica of that group, if it has one."""
-        for its in self.replicas:
-            if its.id == group:
-                indexes = its.commit_index, its.applied_index
-                return Word(its.role, its.term, *indexes, its.voters, self.troubles, replicas=(its,))
-        return None
-
-    @property
-    def is_silent(self) -> bool:
-        """It answers us, and none of the other nodes: its disk takes nothing, so it can promise nothing."""
-        return any(trouble.code == DISK_FULL for trouble in self.troubles)
-
-
-@dataclass(frozen=True, slots=True)
 class Member:
-    """One node. ``word`` is None if it did not answer; ``memory_bytes`` and ``cpu_percent`` if not measured.
+    """One node. ``status`` is None if it did not answer or has no role yet; the two usage figures if not measured.
 
     ``gossip``: how the others see it, empty if nobody was asked or nobody knows it. ``gossip_rpc``: "" if it has none.
     """
@@ -196,7 +140,7 @@ class Member:
     state: State
     pid: int | None = None
     exit_code: int | None = None
-    word: Word | None = None
+    status: NodeStatus | None = None
     memory_bytes: int | None = None
     cpu_percent: float | None = None
     log_start: int = 0
@@ -205,7 +149,7 @@ class Member:
     scheme: str = "http"
     zone: str = ""
     damage: str = ""
-    """What it says is wrong with its files. It has no ``word`` meanwhile, and counts for no majority."""
+    """What it says is wrong with its files. It has no ``status`` meanwhile, and counts for no majority."""
 
     @property
     def url(self) -> str:
@@ -236,7 +180,7 @@ class Survey:
     def _of_group(self, group: Group) -> Survey:
         named = {*group.replicas, *group.adding, *group.removing}
         holders = (member for member in self.members if member.name in named)
-        return Survey(tuple(replace(m, word=m.word and m.word.in_group(group.id)) for m in holders), self.cuts)
+        return Survey(tuple(replace(m, status=m.status and m.status.in_group(group.id)) for m in holders), self.cuts)
 
     @property
     def group_leaders(self) -> dict[int, str | None]:
@@ -258,23 +202,23 @@ class Survey:
     @property
     def leader(self) -> Member | None:
         """Who leads the highest term heard of, if that node answers."""
-        leaders = [(m.word.term, m) for m in self.members if m.word is not None and m.word.role == "leader"]
+        leaders = [(m.status.term, m) for m in self.members if m.status is not None and m.status.role == "leader"]
         return max(leaders, key=lambda pair: pair[0])[1] if leaders else None
 
     @property
     def term(self) -> int:
         """The highest term that any node told of, 0 if none answers."""
-        return max((m.word.term for m in self.members if m.word is not None), default=0)
+        return max((m.status.term for m in self.members if m.status is not None), default=0)
 
     @property
     def voters(self) -> tuple[str, ...]:
-        """By the leader's word; without one by the word of whoever has applied most; else all nodes."""
+        """As the leader has them; without one as the node that has applied most; else all nodes."""
         leader = self.leader
-        words = [m.word for m in self.members if m.word is not None and m.word.voters]
-        if leader is not None and leader.word is not None and leader.word.voters:
-            return leader.word.voters
-        if words:
-            return max(words, key=lambda word: word.applied).voters
+        known = [m.status for m in self.members if m.status is not None and m.status.voters]
+        if leader is not None and leader.status is not None and leader.status.voters:
+            return leader.status.voters
+        if known:
+            return max(known, key=lambda status: status.applied_index).voters
         return self.names
 
     @property
@@ -294,7 +238,7 @@ class Survey:
     @property
     def _spare_voters(self) -> int:
         voters, reaches = self.voters, list[int]()
-        there = [m.name for m in self.members if m.name in voters and m.word is not None and not m.word.is_silent]
+        there = [m.name for m in self.members if m.name in voters and m.status is not None and not m.status.is_silent]
         while there:
             reach, best = max((self._reach(name, there), name) for name in there)
             reaches.append(reach)
@@ -319,19 +263,19 @@ class Survey:
         led = [str(group) for group, name in self.group_leaders.items() if name == member.name]
         if self.groups and led:
             return f"leads {','.join(led)}" if len(led) <= LED_SHOWN_MAX else f"leads {len(led)} groups"
-        return member.word.role if member.word else DAMAGED if member.damage else ""
+        return member.status.role if member.status else DAMAGED if member.damage else ""
 
     def lag(self, member: Member) -> int | None:
         """Entries that are committed somewhere and not yet applied at this node, in all its groups."""
-        commit = max((m.word.commit for m in self.members if m.word is not None), default=0)
+        commit = max((m.status.commit_index for m in self.members if m.status is not None), default=0)
         others = (its for number, its in self.groups.items() if number != HOME and member.name in its.names)
         elsewhere = sum(its.lag(its.member(member.name)) or 0 for its in others)
-        return None if member.word is None else max(0, commit - member.word.applied) + elsewhere
+        return None if member.status is None else max(0, commit - member.status.applied_index) + elsewhere
 
     @property
     def troubles(self) -> list[tuple[str, Trouble]]:
         """(node, what is wrong with it): the leader's first, then in order."""
-        clocks = sorted(m.word.clock_s for m in self.members if m.word is not None and m.word.clock_s is not None)
+        clocks = sorted(m.status.clock_s for m in self.members if m.status is not None and m.status.clock_s is not None)
         usual_s = clocks[(len(clocks) - 1) // 2] if clocks else 0.0
         found = [(m.name, trouble) for m in self.members for trouble in self._troubles(m, usual_s)]
         leader = self.leader.name if self.leader is not None else None
@@ -339,14 +283,14 @@ class Survey:
 
     def _troubles(self, member: Member, usual_s: float) -> Iterator[Trouble]:
         if member.damage:
-            yield Trouble(DAMAGED, f"{member.name} is damaged: {member.damage}", serves=False)
-        if member.word is None:
+            yield Trouble(DAMAGED, f"{member.name} is damaged: {member.damage}", check="started")
+        if member.status is None:
             return
-        yield from member.word.troubles
+        yield from member.status.troubles
         lag = self.lag(member) or 0
         if lag > LAG_MAX:
             yield Trouble("lag", f"{member.name} is {lag} entries behind")
-        apart_s = 0.0 if member.word.clock_s is None else member.word.clock_s - usual_s
+        apart_s = 0.0 if member.status.clock_s is None else member.status.clock_s - usual_s
         if abs(apart_s) > CLOCK_S_MAX:
             side = "ahead of" if apart_s > 0 else "behind"
             yield Trouble("clock", f"{member.name}'s clock is {abs(apart_s):.0f} s {side} the others'")
@@ -369,7 +313,7 @@ def quorum(voters: int) -> int:
 
 def health(survey: Survey) -> Health:
     """DEGRADED: it serves, and something that should run or be heard does not, or is not."""
-    if all(member.word is None for member in survey.members):
+    if all(member.status is None for member in survey.members):
         return Health.DOWN
     if survey.can_lose < 0:
         return Health.NO_QUORUM
@@ -378,7 +322,7 @@ def health(survey: Survey) -> Health:
     whole = (
         not survey.cuts
         and not survey.troubles
-        and all(member.word is not None and member.name in survey.voters for member in survey.members)
+        and all(member.status is not None and member.name in survey.voters for member in survey.members)
     )
     return Health.HEALTHY if whole else Health.DEGRADED
 
@@ -394,7 +338,7 @@ def serves(survey: Survey) -> bool:
 def causes(survey: Survey) -> list[str]:
     """What is wrong with nodes, a clause for each kind of trouble."""
     found: dict[str, list[tuple[str, Trouble]]] = {}  # by what is said of the node
-    silent = [member.name for member in survey.members if member.word is not None and member.word.is_silent]
+    silent = [member.name for member in survey.members if member.status is not None and member.status.is_silent]
     for name, trouble in survey.troubles:
         # Where nobody leads the headline says so, and a full disk is reason enough to hear of no leader.
         if trouble.code != NO_LEADER or (survey.leader is not None and name not in silent):
@@ -408,7 +352,7 @@ def causes(survey: Survey) -> list[str]:
 def quorum_runs(survey: Survey) -> bool:
     """Enough voters have a process that goes on, whether they answer yet or not: else nobody can lead."""
     voters = [m for m in survey.members if m.name in survey.voters and m.state is State.RUNNING and not m.damage]
-    running = [voter for voter in voters if voter.word is None or not voter.word.is_silent]
+    running = [voter for voter in voters if voter.status is None or not voter.status.is_silent]
     return len(running) >= quorum(len(survey.voters))
 
 
@@ -449,13 +393,13 @@ def _groups_told(survey: Survey) -> str:
 
 def versions(survey: Survey) -> str:
     """Which versions run, and on which nodes if they differ; "" if no node tells."""
-    words = {member.name: member.word for member in survey.members if member.word and member.word.version}
+    known = {member.name: member.status for member in survey.members if member.status and member.status.version}
     nodes: dict[str, list[str]] = {}
-    for name, word in words.items():
-        nodes.setdefault(word.version, []).append(name)
+    for name, status in known.items():
+        nodes.setdefault(status.version, []).append(name)
     if not nodes:
         return ""
-    level = f"feature level {max(word.feature_level for word in words.values())}"
+    level = f"feature level {max(status.feature_level for status in known.values())}"
     if len(nodes) == 1:
         return f"version {next(iter(nodes))} · {level}"
     each = "; ".join(f"{version} on {', '.join(names)}" for version, names in nodes.items())
@@ -519,8 +463,8 @@ def member_changes(was: Member | None, now: Member) -> list[str]:
         return [f"{now.name} was added"]
     if was.pid is not None and now.pid is not None and was.pid != now.pid:
         return [f"{now.name} was restarted (pid {was.pid} → {now.pid})"]
-    if was.word and now.word and was.word.identity != now.word.identity:
-        return [f"{now.name} has joined anew, as {now.word.identity}"]
+    if was.status and now.status and was.status.identity != now.status.identity:
+        return [f"{now.name} has joined anew, as {now.status.identity}"]
     if was.state == now.state:
         return []
     if now.state is State.RUNNING:
@@ -540,7 +484,10 @@ def document(survey: Survey) -> dict[str, Any]:
         "term": survey.term,
         "voters": list(survey.voters),
         "can_lose": survey.can_lose,
-        "troubles": [{"node": name, **asdict(trouble)} for name, trouble in survey.troubles],
+        "troubles": [
+            {"node": name, "code": its.code, "message": its.message, "serves": its.serves}
+            for name, its in survey.troubles
+        ],
         "nodes": [_row(survey, member) for member in survey.members],
         "strangers": [asdict(stranger) for stranger in survey.strangers],
         "autopilot": [dict(decision) for decision in survey.autopilot],
@@ -548,23 +495,23 @@ def document(survey: Survey) -> dict[str, Any]:
 
 
 def _row(survey: Survey, member: Member) -> dict[str, Any]:
-    word = member.word
+    status = member.status
     return {
         "name": member.name,
         "url": member.url,
         "state": member.state.value,
         "pid": member.pid,
         "exit_code": member.exit_code,
-        "version": (word.version or None) if word else None,
-        "feature_level": word.feature_level if word else None,
-        "role": word.role if word else None,
-        "identity": (word.identity or None) if word else None,
+        "version": (status.version or None) if status else None,
+        "feature_level": status.feature_level if status else None,
+        "role": status.role if status else None,
+        "identity": (status.identity or None) if status else None,
         "damage": member.damage or None,
         "gossip": {status: list(names) for status, names in member.gossip.items()},
         "gossip_rpc": member.gossip_rpc or None,
-        "term": word.term if word else None,
-        "commit": word.commit if word else None,
-        "applied": word.applied if word else None,
+        "term": status.term if status else None,
+        "commit": status.commit_index if status else None,
+        "applied": status.applied_index if status else None,
         "lag": survey.lag(member),
         "memory_bytes": member.memory_bytes,
         "cpu_percent": member.cpu_percent,

@@ -192,15 +192,15 @@ def table_of(
 
 
 def _cells(survey: Survey, member: Member) -> dict[str, str | None]:
-    word, state = member.word, member.state
+    status, state = member.status, member.state
     return {
         "name": member.name,
         "state": f"{state} ({member.exit_code})" if state is State.DEAD else str(state),
         "role": survey.role(member) or ("no answer" if state is State.RUNNING else NONE),
         "gossip": described(member.gossip) or NONE,
-        "term": _shown(word.term if word else None),
-        "commit": _shown(word.commit if word else None),
-        "applied": _shown(word.applied if word else None),
+        "term": _shown(status.term if status else None),
+        "commit": _shown(status.commit_index if status else None),
+        "applied": _shown(status.applied_index if status else None),
         "lag": _shown(survey.lag(member)),
         "pid": _shown(member.pid),
         "memory": _shown(member.memory_bytes, " MiB", 2**20),

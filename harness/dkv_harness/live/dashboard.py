@@ -10,7 +10,8 @@ from enum import StrEnum
 import msgspec
 
 from dkv_harness.cluster.placement import Placement
-from dkv_harness.cluster.survey import NO_LEADER, NO_VOTE, Member, State, Survey, described, headline, health
+from dkv_harness.cluster.status import NO_LEADER, NO_VOTE
+from dkv_harness.cluster.survey import Member, State, Survey, described, headline, health
 from dkv_harness.live.looks import Gap, Happening, Look, Reign
 from dkv_harness.live.meters import Pace, Traffic
 
@@ -110,7 +111,7 @@ def cards(look: Look) -> tuple[Card, ...]:
 
 
 def _card(look: Look, member: Member) -> Card:
-    report = look.reports.get(member.name)
+    status = look.statuses.get(member.name)
     standing, trouble = _condition(look.survey, member)
     about = Card(
         name=member.name,
@@ -125,17 +126,17 @@ def _card(look: Look, member: Member) -> Card:
         standing=standing,
         trouble=trouble,
     )
-    if report is None or member.word is None:
+    if status is None or member.status is None:
         return about
     return msgspec.structs.replace(
         about,
-        term=report.term,
+        term=status.term,
         lag=look.survey.lag(member),
-        first=report.first_index,
-        checkpoint=report.checkpoint_index,
-        applied=report.applied_index,
-        commit=report.commit_index,
-        last=max(report.last_index, report.applied_index),
+        first=status.first_index,
+        checkpoint=status.checkpoint_index,
+        applied=status.applied_index,
+        commit=status.commit_index,
+        last=max(status.last_index, status.applied_index),
     )
 
 
@@ -143,7 +144,7 @@ def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
     """And the trouble that is the reason, unless the node's state or role says it."""
     if member.state in (State.PAUSED, State.STOPPED):
         return Condition.IMPAIRED, ""
-    if member.word is None:
+    if member.status is None:
         return Condition.FAILING, ""
     troubles = [trouble for name, trouble in survey.troubles if name == member.name]
     if not troubles:
@@ -164,8 +165,8 @@ def wires(look: Look) -> tuple[Wire, ...]:
     """Every ordered pair of nodes."""
     names, found = look.survey.names, []
     for source in names:
-        report = look.reports.get(source)
-        peers = {peer.name: peer for peer in report.peers.values()} if report else {}
+        status = look.statuses.get(source)
+        peers = {peer.name: peer for peer in status.peers.values()} if status else {}
         for target in names:
             if source == target:
                 continue

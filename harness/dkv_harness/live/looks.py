@@ -1,7 +1,6 @@
-"""What one look at a cluster found, before anything is made of it.
+"""A ``Look`` is what ``Monitor`` found in one round of asking a cluster; ``Timeline`` makes a dashboard of it.
 
-Pure. A look is put together from answers that are a moment old at most; only what a node says of itself (``Report``) is
-asked for each time.
+Pure. Its answers are a moment old at most: only each node's status is asked for every time.
 """
 
 from __future__ import annotations
@@ -9,84 +8,21 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import Any
 
 import msgspec
 
-from dkv.slots import HOME
 from dkv_harness.cluster.links import Broken
-from dkv_harness.cluster.shards import Replica
+from dkv_harness.cluster.status import Digest, NodeStatus
 from dkv_harness.cluster.survey import (
     Member,
     Survey,
-    Word,
     headline,
     leader_changes,
     member_changes,
     new_decisions,
     trouble_changes,
-    troubles_of,
 )
 from dkv_harness.live.meters import Meters
-
-
-class Leader(msgspec.Struct, frozen=True):
-    """Whom a node takes for the leader."""
-
-    id: str
-
-
-class Peer(msgspec.Struct, frozen=True):
-    """Another node as this one's link to it has it. ``rtt_s``: a message there and its answer, lately."""
-
-    name: str
-    link: str = ""
-    rtt_s: float | None = None
-
-
-class Report(msgspec.Struct, frozen=True):
-    """``GET /status``, as far as it is shown. ``role`` is "" while the node starts, or waits with ``damage``."""
-
-    pid: int
-    role: str = ""
-    term: int = 0
-    leader: Leader | None = None
-    leader_contact_s: float = 0.0
-    first_index: int = 0
-    last_index: int = 0
-    commit_index: int = 0
-    applied_index: int = 0
-    checkpoint_index: int = 0
-    voters: tuple[str, ...] = ()
-    peers: dict[str, Peer] = {}
-    troubles: tuple[dict[str, str | None], ...] = ()
-    groups: tuple[Replica, ...] = ()
-    identity: str = ""
-    damage: dict[str, Any] | None = None
-    wall_ms: int | None = None
-    clock_s: float | None = None
-    """How far its clock is ahead of ours: for whoever heard it to say."""
-
-    @property
-    def word(self) -> Word | None:
-        """The same, as a survey has it."""
-        voters = tuple(sorted(voter.partition(".")[0] for voter in self.voters))
-        if not self.role:
-            return None
-        indexes = self.commit_index, self.applied_index
-        troubles = troubles_of(self.troubles)
-        return Word(
-            self.role, self.term, *indexes, voters, troubles, self.clock_s, replicas=self.groups, identity=self.identity
-        )
-
-
-class Digest(msgspec.Struct, frozen=True):
-    """``GET /hashkv``: equal index must mean equal digest."""
-
-    index: int
-    digest: str
-    id: int = HOME
-    groups: tuple[Digest, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +36,7 @@ class Look:
     at_s: float
     survey: Survey
     supervisor: int = 0
-    reports: Mapping[str, Report] = field(default_factory=dict)
+    statuses: Mapping[str, NodeStatus] = field(default_factory=dict)
     meters: Mapping[str, Meters] = field(default_factory=dict)
     digests: Mapping[str, Digest] = field(default_factory=dict)
     broken: Broken = field(default_factory=Broken)
@@ -218,8 +154,8 @@ def gaps(reigns: tuple[Reign, ...], now_s: float) -> tuple[Gap, ...]:
 def _last_sign_s(reign: Reign, look: Look) -> float:
     """When it was seen last, or heard by a node that still follows it, or ended."""
     heard = [
-        look.at_s - report.leader_contact_s
-        for report in look.reports.values()
-        if report.leader is not None and (report.leader.id, report.term) == (reign.leader, reign.term)
+        look.at_s - (status.leader_contact_s or 0.0)
+        for status in look.statuses.values()
+        if status.leader is not None and (status.leader.id, status.term) == (reign.leader, reign.term)
     ]
     return max(reign.until_s, look.ends.get(reign.leader, 0.0), *heard)

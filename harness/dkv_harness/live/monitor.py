@@ -17,10 +17,10 @@ from typing import Any
 
 from dkv_harness.cluster import links, security, shards
 from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.observe import state_of
+from dkv_harness.cluster.observe import member_of, state_of
 from dkv_harness.cluster.roster import NODES_MAX
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import Member, State, Survey, damage_of, decisions, sightings
+from dkv_harness.cluster.survey import State, Survey, decisions, sightings
 from dkv_harness.errors import HarnessError
 from dkv_harness.live.dashboard import Dashboard
 from dkv_harness.live.looks import Look
@@ -103,36 +103,24 @@ class Monitor:
     def _composed(self, supervisor: int, nodes: list[dict[str, Any]], states: dict[str, State]) -> Look:
         now_s = self._now_s()
         pollers = {name: poller for name, poller in self._pollers.items() if states[name] is State.RUNNING}
-        reports = {name: report for name, poller in pollers.items() if (report := poller.report(now_s)) is not None}
-        views = {name: pollers[name].view for name in reports}
+        statuses = {name: status for name, poller in pollers.items() if (status := poller.status(now_s)) is not None}
+        views = {name: pollers[name].view for name in statuses}
         seen = sightings([node["name"] for node in nodes], views)
         broken = links.understood({name: poller.links for name, poller in pollers.items()})
+        usage = {name: poller.usage for name, poller in pollers.items()}
+        named = {node["name"]: node for node in nodes}
         members = tuple(
-            Member(
-                name=node["name"],
-                rest=node["rest"],
-                state=states[node["name"]],
-                pid=node["pid"],
-                exit_code=node["exit_code"],
-                word=report.word if (report := reports.get(node["name"])) else None,
-                memory_bytes=pollers[node["name"]].memory_bytes if node["name"] in pollers else None,
-                cpu_percent=pollers[node["name"]].cpu_percent if node["name"] in pollers else None,
-                gossip_rpc=node["gossip_rpc"],
-                gossip=seen.nodes.get(node["name"], {}),
-                zone=node.get("zone", ""),
-                damage=damage_of(report.damage) if report else "",
-            )
-            for node in nodes
+            member_of(node, states[name], statuses.get(name), seen, usage.get(name)) for name, node in named.items()
         )
         survey = Survey(members, broken.cuts, seen.strangers)
         if survey.leader is not None:
             survey = replace(survey, autopilot=decisions(views[survey.leader.name]))
-        table = shards.newest((pollers[name].table for name in reports), survey.leader.name if survey.leader else None)
+        table = shards.newest((pollers[name].table for name in statuses), survey.leader.name if survey.leader else None)
         return Look(
             now_s,
             replace(survey, table=table),
             supervisor,
-            reports,
+            statuses,
             meters={name: poller.meters for name, poller in pollers.items() if poller.meters is not None},
             digests={name: poller.digest for name, poller in pollers.items() if poller.digest is not None},
             broken=broken,

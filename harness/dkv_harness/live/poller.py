@@ -1,12 +1,12 @@
-"""The listening post at one node's process: what it said last, and when it is to be asked again."""
+"""A ``Poller`` keeps the last answers of one node's process for ``Monitor``, and asks again when they are due.
+
+It asks in a thread of its own, so a node that stands still holds up no other.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import http.client
-import json
-import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from concurrent.futures import Executor
 from contextlib import suppress
 from typing import Any
@@ -15,62 +15,17 @@ import msgspec
 import psutil
 
 from dkv_harness.cluster import shards
-from dkv_harness.cluster.awake_clock import is_heard
-from dkv_harness.cluster.exchange import ANONYMOUS, BODY_BYTES_MAX, Credentials
+from dkv_harness.cluster.exchange import ANONYMOUS, Credentials, KeptConnections, Reply, Unanswered, body_of, exchange
 from dkv_harness.cluster.process import watch
+from dkv_harness.cluster.status import Digest, NodeStatus, digest_of, status_of
 from dkv_harness.live import meters
-from dkv_harness.live.looks import Digest, Report
 from dkv_harness.live.meters import Meters
 
-# One node's line: GET requests one after the other on a connection that is kept, in a thread that may wait.
-#
-# A node that stands still keeps its own thread waiting, and nobody else.
-
-
-PATIENCE_S = 1.0
-"""For each answer."""
-
-
-class Line:
-    """To ``host:port``. ``get`` is for one thread at a time; ``close`` for any, and never waits."""
-
-    def __init__(self, address: str, credentials: Credentials = ANONYMOUS) -> None:
-        self._connection = credentials.connection(address, PATIENCE_S)
-        self._headers = credentials.headers
-        self._busy = threading.Lock()
-        self._over = False
-
-    def get(self, paths: Iterable[str]) -> dict[str, bytes]:
-        """Path → body, of those answered with 200. After the first silence nothing more is asked."""
-        found = {}
-        with self._busy:
-            try:
-                for path in paths:
-                    self._connection.request("GET", path, headers=self._headers)
-                    if not is_heard(self._connection.sock, PATIENCE_S):
-                        raise TimeoutError
-                    response = self._connection.getresponse()
-                    body = response.read(BODY_BYTES_MAX)
-                    if response.status == 200:
-                        found[path] = body
-            except (OSError, http.client.HTTPException):
-                self._connection.close()
-        if self._over:
-            self.close()
-        return found
-
-    def close(self) -> None:
-        """Hang up; whoever is still listening does it when they are through."""
-        self._over = True
-        if self._busy.acquire(blocking=False):
-            self._connection.close()
-            self._busy.release()
-
-
+ANSWER_S = 1.0
 DUE_S = {"/status": 0.0, "/faults": 0.9, shards.PATH: 0.4, "/nodes": 1.9, "/hashkv": 1.9, "/metrics": 1.9}
 """Path → how old its last answer may get. A scrape costs a node 4 ms, the others well below one."""
 STANDS_S = 1.5
-"""How long a node that has stopped answering is taken at its last word: a busy machine is no failure."""
+"""How long a node that has stopped answering is shown with its last status: a busy machine is no failure."""
 
 
 class Poller:
@@ -83,26 +38,23 @@ class Poller:
         self.meters: Meters | None = None
         self.digest: Digest | None = None
         self.links: dict[str, Any] = {}
-        self.memory_bytes: int | None = None
-        self.cpu_percent: float | None = None
-        self._report: Report | None = None
+        self.usage: tuple[int, float] | None = None
+        """Resident bytes, and per cent of one core."""
+        self._status: NodeStatus | None = None
         self._heard_s = 0.0
         self._asked_s: dict[str, float] = {}
-        self._rest = Line(node["rest"], credentials)
-        self._fault = Line(node["fault"]) if node["fault"] else None
+        self._node, self._credentials, self._kept = node, credentials, KeptConnections()
         self._process: psutil.Process | None = None
         self._answer: asyncio.Future[None] | None = None
         self._on_end = on_end
         self._unwatch = None if self.pid is None else watch(self.pid, self._hear_end)
         """None: the process has ended."""
 
-    def report(self, now_s: float) -> Report | None:
-        """What it says of itself; None if that is too long ago, or the word of another process on its port."""
-        if self._report is None or self._unwatch is None or self._report.pid != self.pid:
+    def status(self, now_s: float) -> NodeStatus | None:
+        """The last one, unless it is too old or the process has ended."""
+        if self._status is None or self._unwatch is None or (age_s := now_s - self._heard_s) >= STANDS_S:
             return None
-        if (age_s := now_s - self._heard_s) >= STANDS_S:
-            return None
-        return msgspec.structs.replace(self._report, leader_contact_s=self._report.leader_contact_s + age_s)
+        return msgspec.structs.replace(self._status, leader_contact_s=(self._status.leader_contact_s or 0.0) + age_s)
 
     def ask(self, pool: Executor, now_s: float) -> asyncio.Future[None] | None:
         """Begin to ask for all that is due; None while it has not answered the last time."""
@@ -112,11 +64,9 @@ class Poller:
         return self._answer
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connections, without waiting for a node that does not answer."""
         self._stop_watching()
-        self._rest.close()
-        if self._fault is not None:
-            self._fault.close()
+        self._kept.close()
 
     def _hear_end(self) -> None:
         self._stop_watching()
@@ -130,30 +80,34 @@ class Poller:
     def _ask(self, now_s: float) -> None:
         due = [path for path, age_s in DUE_S.items() if now_s - self._asked_s.get(path, 0.0) >= age_s]
         self._asked_s.update(dict.fromkeys(due, now_s))
-        found = self._rest.get(path for path in due if path != "/faults")
-        if self._fault is not None and "/faults" in due:
-            found |= self._fault.get(["/faults"])
+        self._get(self._node["rest"], [path for path in due if path != "/faults"], self._credentials, now_s)
+        if self._node["fault"] and "/faults" in due:
+            self._get(self._node["fault"], ["/faults"], ANONYMOUS, now_s)
         if "/metrics" in due:
             self._weigh()
-        for path, body in found.items():
-            with suppress(ValueError, LookupError):  # of a stranger on the node's port: no word of ours
-                self._take(path, body, now_s)
 
-    def _take(self, path: str, body: bytes, now_s: float) -> None:
+    def _get(self, address: str, paths: list[str], credentials: Credentials, now_s: float) -> None:
+        """After the first request without an answer nothing more is asked."""
+        with suppress(Unanswered):
+            for path in paths:
+                reply = exchange(address, "GET", path, timeout_s=ANSWER_S, credentials=credentials, kept=self._kept)
+                if reply.status == 200:
+                    self._take(path, reply, now_s)
+
+    def _take(self, path: str, reply: Reply, now_s: float) -> None:
         if path == "/status":
-            report, self._heard_s = msgspec.json.decode(body, type=Report), now_s
-            clock_s = None if report.wall_ms is None else report.wall_ms / 1000 - now_s
-            self._report = msgspec.structs.replace(report, clock_s=clock_s)
+            self._status, self._heard_s = status_of(reply, pid=self.pid), now_s
         elif path == "/hashkv":
-            self.digest = msgspec.json.decode(body, type=Digest)
+            self.digest = digest_of(reply)
         elif path == "/metrics":
-            self.meters = meters.read(body.decode(), now_s)
+            with suppress(ValueError, LookupError):  # Another process may have got the node's port.
+                self.meters = meters.read(reply.raw.decode(), now_s)
         elif path == shards.PATH:
-            self.table = msgspec.json.decode(body, type=shards.Table)
+            self.table = shards.table_of(reply.body)
         elif path == "/nodes":
-            self.view = json.loads(body)
+            self.view = reply.body
         else:
-            self.links = json.loads(body)["links"]
+            self.links = body_of(reply).get("links", {})
 
     def _weigh(self) -> None:
         """Memory, and the processor's share since the last time."""
@@ -162,6 +116,6 @@ class Poller:
                 self._process = psutil.Process(self.pid)
                 self._process.cpu_percent()
                 return
-            self.memory_bytes, self.cpu_percent = self._process.memory_info().rss, self._process.cpu_percent()
+            self.usage = self._process.memory_info().rss, self._process.cpu_percent()
         except psutil.Error:
-            self.memory_bytes = self.cpu_percent = None
+            self.usage = None

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from dkv_harness.cluster.placement import placement
+from dkv_harness.cluster.status import Digest
 from dkv_harness.live.dashboard import Dashboard, answer, cards, state, wires
-from dkv_harness.live.looks import KEPT_S, Digest, Happening, Look, Reign, gaps, happenings, reigned
+from dkv_harness.live.looks import KEPT_S, Happening, Look, Reign, gaps, happenings, reigned
 from dkv_harness.live.meters import Meters, Traffic, traffic
 
 # What nodes see differently, a sentence each. Empty is good.
@@ -30,21 +31,21 @@ Digests = Mapping[int, Mapping[str, str]]
 def opinions(look: Look) -> list[str]:
     """Who sees another leader or other voters than the leader does."""
     leader = look.survey.leader
-    if leader is None or leader.word is None:
+    if leader is None or leader.status is None:
         return []
     held: dict[str, list[str]] = {}
-    for name, report in look.reports.items():
-        if name == leader.name or report.word is None:
+    for name, status in look.statuses.items():
+        if name == leader.name or not status.role:
             continue
-        if report.word.role == "leader":
-            held.setdefault(f"leads as well (term {report.term})", []).append(name)
-        elif report.leader is None:
-            held.setdefault(f"knows of no leader (term {report.term})", []).append(name)
-        elif report.leader.id != leader.name:
-            held.setdefault(f"takes {report.leader.id} for the leader (term {report.term})", []).append(name)
-        if (voters := report.word.voters) != leader.word.voters:
+        if status.role == "leader":
+            held.setdefault(f"leads as well (term {status.term})", []).append(name)
+        elif status.leader is None:
+            held.setdefault(f"knows of no leader (term {status.term})", []).append(name)
+        elif status.leader.id != leader.name:
+            held.setdefault(f"takes {status.leader.id} for the leader (term {status.term})", []).append(name)
+        if (voters := status.voters) != leader.status.voters:
             held.setdefault(f"counts other voters ({', '.join(voters)})", []).append(name)
-    by = f"{leader.name} leads term {leader.word.term}"
+    by = f"{leader.name} leads term {leader.status.term}"
     return [f"{by}, but {name} {opinion}" for opinion, names in held.items() for name in [" and ".join(names)]]
 
 

@@ -12,13 +12,13 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
 
 from dkv.slots import HOME, SLOTS, slot_of
 from dkv_harness.cluster import membership, security
 from dkv_harness.cluster.dkv_command import run_dkv
 from dkv_harness.cluster.layout import ONE_GROUP
 from dkv_harness.cluster.shards import Table
+from dkv_harness.cluster.status import NodeStatus
 from dkv_harness.experiment import copies
 from dkv_harness.history.events import EventType
 from dkv_harness.history.records import Check, Validity
@@ -225,19 +225,15 @@ async def _return(scenario: Scenario, lost: Sequence[str], first_probe: ProbeCli
     scenario.expect("clusters never mix", wrong, served_by={each.title: sorted(each.served_by) for each in probes})
 
 
-def strays(statuses: Mapping[str, Mapping[str, Any]], lost: Collection[str]) -> list[str]:
+def strays(statuses: Mapping[str, NodeStatus], lost: Collection[str]) -> list[str]:
     """Where a lost node and the new cluster take each other for their own, by each node's ``/status``."""
     found = []
     for name, status in statuses.items():
-        if name in lost or "cluster" not in status:
+        if name in lost or not status.cluster:
             continue
-        members = (*status["voters"], *status["learners"])
+        members = (*status.voters, *status.learners)
         found += [f"{name} counts the lost {old} as a member" for old in lost if old in members]
-        found += [
-            f"the lost {old} is of {name}'s cluster"
-            for old in lost
-            if statuses[old].get("cluster") == status["cluster"]
-        ]
+        found += [f"the lost {old} is of {name}'s cluster" for old in lost if statuses[old].cluster == status.cluster]
     return found
 
 

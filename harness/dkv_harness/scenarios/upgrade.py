@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Iterable
+from typing import NamedTuple
 
 from dkv.client import DkvError, Set
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
-from dkv_harness.cluster.survey import FIRST_LEVEL
+from dkv_harness.cluster.status import NodeStatus
 from dkv_harness.errors import Undecided
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import MISMATCH, pair
@@ -29,8 +29,8 @@ class Release(NamedTuple):
     feature_level: int
 
     @classmethod
-    def of(cls, status: Mapping[str, Any]) -> Release:
-        return cls(status.get("version", "nothing"), status.get("feature_level", FIRST_LEVEL))
+    def of(cls, status: NodeStatus) -> Release:
+        return cls(status.version or "nothing", status.feature_level)
 
     def __str__(self) -> str:
         return f"{self.version} at feature level {self.feature_level}"
@@ -92,7 +92,7 @@ async def _releases(system: DkvSystem) -> dict[str, Release]:
 
 async def _release(scenario: Scenario, system: DkvSystem) -> Release:
     async for _ in scenario.polls():
-        if status := (await system.statuses(["n1"]))["n1"]:
+        if (status := (await system.statuses(["n1"]))["n1"]).version:
             return Release.of(status)
     raise Undecided(f"n1 in {system.run_dir.path} does not tell its version")
 

@@ -1,4 +1,7 @@
-"""dkv as a system under test: the harness's own verbs on one side, the client that users use on the other."""
+"""``DkvSystem`` is dkv as a system under test, for every experiment and for ``doctor``.
+
+It drives the nodes with the testbed's own verbs (``dkv_harness.cluster``), and its clients are those that users have.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ import asyncio
 import random
 import subprocess
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from typing import Any
@@ -21,6 +24,7 @@ from dkv_harness.cluster.exchange import (
     KeptConnections,
     Reply,
     Unanswered,
+    body_of,
     exchange,
     exchange_all,
 )
@@ -28,7 +32,8 @@ from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.links import documents
 from dkv_harness.cluster.roster import HERE, Place, Roster
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import damage_of, statuses
+from dkv_harness.cluster.status import Digest, NodeStatus, digest_of, status_of
+from dkv_harness.cluster.survey import statuses
 from dkv_harness.errors import Undecided, in_words
 from dkv_harness.history.records import NodeSample, ReplicaSample
 from dkv_harness.system import Ability, Change, Link, Network, NotApplied, Shape, Unknown
@@ -47,7 +52,7 @@ from dkv_harness.systems.supervised import Supervised
 
 
 class HookNetwork:
-    """See ``base.Network``. ``nodes``: who is a member now. ``untold``: who did not take the last word, and why."""
+    """See ``system.Network``. ``nodes``: who is a member now. ``untold``: who did not take the last word, and why."""
 
     name = "hook"
 
@@ -59,17 +64,17 @@ class HookNetwork:
         self.untold: Mapping[str, str] = {}
 
     async def cut(self, links: Sequence[Link]) -> None:
-        """See ``base.Network``. Nodes that do not run are passed over: a new process is told by the next call."""
+        """See ``system.Network``. Nodes that do not run are passed over: a new process is told by the next call."""
         self._cuts = frozenset(links)
         await self._tell()
 
     async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        """See ``base.Network``; passes over nodes as ``cut`` does."""
+        """See ``system.Network``; passes over nodes as ``cut`` does."""
         self._shapes = dict(shapes)
         await self._tell()
 
     async def heal(self) -> None:
-        """See ``base.Network``."""
+        """See ``system.Network``."""
         self._cuts, self._shapes = frozenset(), {}
         await self._tell()
 
@@ -122,7 +127,7 @@ class SplitNetwork:
 
 
 class DkvSystem(Supervised):
-    """See ``base.System``, ``Members`` and ``Gossip``. ``kernel``: the nodes live in it; without one their hook cuts.
+    """See ``system.System``, ``Members`` and ``Gossip``. ``kernel``: the nodes live in it; without one their hook cuts.
 
     ``ports``: the nodes' fault ports, by name. ``network``: cuts and shapes.
     """
@@ -226,25 +231,26 @@ class DkvSystem(Supervised):
         found.pop(startup.PROBE_KEY, None)
         return found
 
-    async def statuses(self, names: Sequence[str]) -> dict[str, Mapping[str, Any]]:
-        """The ``/status`` of each of these nodes; it is empty for one that does not answer."""
-        requests = [(self.roster.node(name).rest, "GET", "/status", None) for name in names]
-        replies = await asyncio.to_thread(
-            exchange_all, requests, observe.STATUS_S, self.cluster.credentials, self._kept
-        )
-        return {name: _body(reply, id=name) for name, reply in zip(names, replies, strict=True)}
+    async def statuses(self, names: Sequence[str]) -> dict[str, NodeStatus]:
+        """The status of each of these nodes; it is empty for one that does not answer."""
+        replies = await self._get_all((self.roster.node(name).rest, "/status") for name in names)
+        return {name: status_of(reply, id=name) or NodeStatus() for name, reply in zip(names, replies, strict=True)}
+
+    async def _get_all(self, wanted: Iterable[tuple[str, str]]) -> list[Reply | None]:
+        requests = [(address, "GET", path, None) for address, path in wanted]
+        return await asyncio.to_thread(exchange_all, requests, observe.STATUS_S, self.cluster.credentials, self._kept)
 
     async def transact_at(self, names: Sequence[str], body: Mapping[str, Any]) -> list[Mapping[str, Any]]:
         """Send one transaction to these nodes at once, as a client that hedges. Returns the answers that came."""
         requests = [(self._facts[name]["rest"], "POST", "/v1/txn", body) for name in names]
         replies = await asyncio.to_thread(exchange_all, requests, ASKED_S, self.user)
-        return [told for reply in replies if (told := _body(reply))]
+        return [told for reply in replies if (told := body_of(reply))]
 
     async def install(self, command: Sequence[str]) -> None:
         """Nodes that start from now on are started by this command."""
         await self._ask("install", command=list(command))
 
-    # ---- base.Certificates
+    # ---- system.Certificates
 
     async def renew_certificates(self) -> None:
         await asyncio.to_thread(security.renew, self.run_dir, self.roster)
@@ -280,19 +286,16 @@ class DkvSystem(Supervised):
         processes = await self._processes()
         asked = [name for name, (_, process) in processes.items() if process == "running"]
         paths = ("/status", "/hashkv") if digests else ("/status",)
-        requests = [(processes[name][0]["rest"], "GET", path, None) for path in paths for name in asked]
-        replies = await asyncio.to_thread(
-            exchange_all, requests, observe.STATUS_S, self.cluster.credentials, self._kept
-        )
+        replies = await self._get_all((processes[name][0]["rest"], path) for path in paths for name in asked)
         told = dict(zip(asked, replies, strict=False))
         hashes = dict(zip(asked, replies[len(asked) :], strict=False))
-        bodies = {name: _body(told.get(name), pid=facts["pid"]) for name, (facts, _) in processes.items()}
-        for name, body in bodies.items():
-            if "config" in body:
-                (self._refusing.discard if body["config"].get("on_damage") == "mend" else self._refusing.add)(name)
-        return [
-            sample(name, process, bodies[name], _body(hashes.get(name))) for name, (_, process) in processes.items()
-        ]
+        samples = []
+        for name, (facts, process) in processes.items():
+            status = status_of(told.get(name), pid=facts["pid"]) or NodeStatus()
+            if status.config:
+                (self._refusing.discard if status.config.get("on_damage") == "mend" else self._refusing.add)(name)
+            samples.append(_sample(name, process, status, digest_of(hashes.get(name))))
+        return samples
 
     def crashes(self) -> Sequence[str]:
         """As of ``Supervised``, and every report of damage that the testbed did not do: a crash is no damage."""
@@ -327,9 +330,8 @@ class DkvSystem(Supervised):
 
     async def table(self, at: str) -> shards.Table | None:
         """This node's copy; None if it does not answer."""
-        requests = [(self._facts[at]["rest"], "GET", shards.PATH, None)] if at in self._facts else []
-        replies = await asyncio.to_thread(exchange_all, requests, observe.STATUS_S, self.cluster.credentials)
-        return shards.table_of(_body(replies[0], node=at)) if replies else None
+        replies = await self._get_all([(self._facts[at]["rest"], shards.PATH)] if at in self._facts else [])
+        return shards.table_of(body_of(replies[0], node=at)) if replies else None
 
     async def move(self, at: str, order: Mapping[str, Any]) -> None:
         await self._command(at, "POST", moves.MOVES, order)
@@ -341,20 +343,17 @@ class DkvSystem(Supervised):
         address = self.roster.node(at).rest
         await asyncio.to_thread(moves.command, address, method, path, body, MOVE_S, self.cluster.credentials)
 
-    # ---- base.Gossip
+    # ---- system.Gossip
 
     async def views(self) -> Mapping[str, Mapping[str, str]]:
         """By ``/nodes``; a reply counts if it is of the node that was asked."""
         processes = await self._processes()
         asked = [name for name, (_, process) in processes.items() if process == "running"]
-        requests = [(processes[name][0]["rest"], "GET", "/nodes", None) for name in asked]
-        replies = await asyncio.to_thread(
-            exchange_all, requests, observe.STATUS_S, self.cluster.credentials, self._kept
-        )
-        told = {name: _body(reply, node=name) for name, reply in zip(asked, replies, strict=False)}
+        replies = await self._get_all((processes[name][0]["rest"], "/nodes") for name in asked)
+        told = {name: body_of(reply, node=name) for name, reply in zip(asked, replies, strict=False)}
         return {name: statuses(body) for name, body in told.items() if body}
 
-    # ---- base.Members
+    # ---- system.Members
 
     async def add(self) -> str:
         """A new node, until it votes. Returns its name."""
@@ -400,51 +399,41 @@ class DkvSystem(Supervised):
         return call() if self._kernel is None else network_kernel.inside(self._kernel.network(name), call)
 
 
-def sample(name: str, process: str, status: Mapping[str, Any], digest: Mapping[str, Any]) -> NodeSample:
-    """What a node says of itself; one that says nothing, is still starting or is damaged has no role."""
-    if "role" not in status:
-        return NodeSample(time_s=0.0, node=name, process=process, damage=damage_of(status.get("damage")))
+def _sample(name: str, process: str, status: NodeStatus, digest: Digest | None) -> NodeSample:
+    """A node that does not answer, is still starting or is damaged has no role."""
+    if not status.role:
+        return NodeSample(time_s=0.0, node=name, process=process, damage=str(status.damage or ""))
+    digests = {each.id: each for each in digest.groups} if digest else {}
     return NodeSample(
         time_s=0.0,
         node=name,
         process=process,
-        role=status["role"],
-        term=status["term"],
-        leader=(status["leader"] or {}).get("id", ""),
-        commit=status["commit_index"],
-        applied=digest.get("index", status["applied_index"]),
-        last=status["last_index"],
-        voters=tuple(sorted(status["voters"])),
-        digest=digest.get("digest", ""),
-        vote=status.get("vote") or "",
-        settled=status.get("phase") == "idle",
-        pid=status.get("pid", 0),
-        identity=status.get("identity", ""),
-        replicas=_replicas(status, digest),
+        role=status.role,
+        term=status.term,
+        leader=status.leader.id if status.leader else "",
+        commit=status.commit_index,
+        applied=digest.index if digest else status.applied_index,
+        last=status.last_index,
+        voters=status.voters,
+        digest=digest.digest if digest else "",
+        vote=status.vote or "",
+        settled=status.phase == "idle",
+        pid=status.pid,
+        identity=status.identity,
+        replicas=tuple(_replica_sample(replica, digests.get(replica.id)) for replica in status.groups),
     )
 
 
-def _replicas(status: Mapping[str, Any], digest: Mapping[str, Any]) -> tuple[ReplicaSample, ...]:
-    digests = {each["id"]: each for each in digest.get("groups", ())}
-    return tuple(
-        ReplicaSample(
-            group=replica.id,
-            role=replica.role,
-            term=replica.term,
-            commit=replica.commit_index,
-            applied=digests.get(replica.id, {}).get("index", replica.applied_index),
-            last=replica.last_index,
-            voters=tuple(sorted(replica.voters)),
-            digest=digests.get(replica.id, {}).get("digest", ""),
-            slots=replica.slots,
-            prepared=replica.prepared,
-        )
-        for replica in shards.replicas_of(status)
+def _replica_sample(replica: shards.Replica, digest: Digest | None) -> ReplicaSample:
+    return ReplicaSample(
+        group=replica.id,
+        role=replica.role,
+        term=replica.term,
+        commit=replica.commit_index,
+        applied=digest.index if digest else replica.applied_index,
+        last=replica.last_index,
+        voters=tuple(sorted(replica.voters)),
+        digest=digest.digest if digest else "",
+        slots=replica.slots,
+        prepared=replica.prepared,
     )
-
-
-def _body(reply: Reply | None, **expected: Any) -> Mapping[str, Any]:
-    """The reply's document; empty if there is none, or not ``expected`` (another process has got the port)."""
-    if reply is None or reply.status != 200 or not isinstance(reply.body, dict):
-        return {}
-    return reply.body if all(reply.body.get(key) == value for key, value in expected.items()) else {}

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import http.client
 import shutil
 from collections.abc import Mapping
-from contextlib import closing
 from pathlib import Path
 
 from dkv_harness.cluster.dkv_command import run_dkv
-from dkv_harness.cluster.exchange import Credentials
+from dkv_harness.cluster.exchange import Credentials, Unanswered, exchange
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Refused
 from dkv_harness.system import NotApplied, Unrestorable
@@ -58,16 +56,14 @@ class DkvBackups:
 
 def _fetch(address: str, credentials: Credentials) -> bytes:
     try:
-        with closing(credentials.connection(address, SILENCE_S)) as connection:
-            connection.request("GET", "/v1/backup", headers=credentials.headers)
-            with connection.getresponse() as reply:
-                if reply.status != 200:
-                    raise NotApplied(f"status {reply.status}")
-                if reply.length is None or reply.length > BACKUP_BYTES_MAX:
-                    raise NotApplied(f"its length is not told, or is more than {BACKUP_BYTES_MAX} bytes")
-                return reply.read()  # This raises IncompleteRead if the node dies meanwhile.
-    except (http.client.HTTPException, OSError) as error:
-        raise NotApplied(str(error) or type(error).__name__) from error
+        reply = exchange(
+            address, "GET", "/v1/backup", timeout_s=SILENCE_S, credentials=credentials, bytes_max=BACKUP_BYTES_MAX
+        )
+    except Unanswered as error:
+        raise NotApplied(str(error)) from error
+    if reply.status != 200:
+        raise NotApplied(f"status {reply.status}")
+    return reply.raw
 
 
 async def restore(file: Path, run_dir: RunDir, name: str) -> None:

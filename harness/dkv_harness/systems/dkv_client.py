@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 @mypyc_attr(allow_interpreted_subclasses=True)  # Transactions and locks have clients of their own.
 class DkvClient:
-    """See ``base.Client``: an operation is one series of attempts under one id, as any user's."""
+    """See ``system.Client``: an operation is one series of attempts under one id, as any user's."""
 
     def __init__(
         self,

@@ -41,7 +41,7 @@ class FencedRegisters:
 
 
 class LockClient(DkvClient):
-    """See ``base.Client``."""
+    """See ``system.Client``."""
 
     def __init__(self, registers: FencedRegisters, addresses: Any, timeout_s: float, *rest: Any) -> None:
         super().__init__(addresses, timeout_s, *rest)

@@ -27,7 +27,7 @@ Transacted = tuple[dict[str, Any], dict[str, Version]]
 
 
 class TxnClient(DkvClient):
-    """See ``base.Client``."""
+    """See ``system.Client``."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)

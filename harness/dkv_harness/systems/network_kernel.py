@@ -210,7 +210,7 @@ TOKEN_BYTES = 8
 
 
 class KernelNetwork:
-    """See ``base.Network``. Nodes are numbered as in the roster: n7 is 10.0.0.7. Close it when they have ended."""
+    """See ``system.Network``. Nodes are numbered as in the roster: n7 is 10.0.0.7. Close it when they have ended."""
 
     name = "kernel"
 
@@ -262,7 +262,7 @@ class KernelNetwork:
         return [tool("nsenter"), f"--net={linux.path_of_network(self._networks[name])}", "--"]
 
     async def cut(self, links: Sequence[Link]) -> None:
-        """See ``base.Network``; one ``nft`` whatever the number of links (about 10 ms)."""
+        """See ``system.Network``; one ``nft`` whatever the number of links (about 10 ms)."""
         await self._tell(cut_script(map(self._pair, links)))
 
     async def shape(self, shapes: Mapping[Link, Shape]) -> None:
@@ -272,7 +272,7 @@ class KernelNetwork:
         await self._tell(loss_script({self._pair(link): shape.loss for link, shape in shapes.items()}))
 
     async def heal(self) -> None:
-        """See ``base.Network``."""
+        """See ``system.Network``."""
         await self._tell(cut_script(()) + loss_script({}))
 
     async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:

@@ -5,15 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-import msgspec
 import pytest
 from dkv_harness.cluster import corruption, roster
 from dkv_harness.cluster.damage import Aim
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import Member, State, Survey, Word, changes, damage_of, headline, quorum_runs
+from dkv_harness.cluster.status import Damage, NodeStatus
+from dkv_harness.cluster.survey import Member, State, Survey, changes, headline, quorum_runs
 from dkv_harness.errors import Refused, UsageError
-from dkv_harness.live.looks import Report
 
 
 def stopped(path: Path, count: int, layout: Layout) -> RunDir:
@@ -67,15 +66,12 @@ def test_there_must_be_such_a_node(tmp_path: Path) -> None:
 
 
 def voter(name: str, role: str = "follower", identity: str = "") -> Member:
-    word = Word(role, 7, 10, 10, ("n1", "n2", "n3"), identity=identity)
-    return Member(name, "127.0.0.1:1", State.RUNNING, pid=1, word=word)
+    status = NodeStatus(role, 7, 10, 10, ("n1", "n2", "n3"), identity=identity)
+    return Member(name, "127.0.0.1:1", State.RUNNING, pid=1, status=status)
 
 
 def test_a_damaged_node_is_shown_and_counts_for_no_majority() -> None:
-    report = msgspec.json.decode(
-        b'{"pid": 1, "damage": {"what": "a bad block", "waiting_for": "no leader"}}', type=Report
-    )
-    damaged = replace(voter("n3"), word=report.word, damage=damage_of(report.damage))
+    damaged = replace(voter("n3"), status=None, damage=str(Damage("a bad block", "no leader")))
     survey = Survey((voter("n1", "leader"), voter("n2"), damaged))
     assert survey.role(damaged) == "damaged"
     assert headline(survey).endswith(

@@ -7,14 +7,13 @@ from typing import Any
 
 import pytest
 from dkv_harness.cluster import links
+from dkv_harness.cluster.status import NodeStatus, Trouble
 from dkv_harness.cluster.survey import (
     Health,
     Member,
     State,
     Stranger,
     Survey,
-    Trouble,
-    Word,
     changes,
     described,
     document,
@@ -24,17 +23,17 @@ from dkv_harness.cluster.survey import (
     quorum,
     serves,
     sightings,
-    troubles_of,
     versions,
 )
 from dkv_harness.system import Link
+from msgspec import structs
 
 
 def member(number: int, role: str | None = "follower", term: int = 7, **fields: object) -> Member:
     """A node that runs; ``role`` None: it does not answer."""
     voters = ("n1", "n2", "n3")
-    word = None if role is None else Word(role, term, commit=10, applied=10 - number, voters=voters)
-    found = Member(f"n{number}", f"127.0.0.1:3000{number}", State.RUNNING, pid=100 + number, word=word)
+    status = None if role is None else NodeStatus(role, term, commit_index=10, applied_index=10 - number, voters=voters)
+    found = Member(f"n{number}", f"127.0.0.1:3000{number}", State.RUNNING, pid=100 + number, status=status)
     return replace(found, **fields)  # type: ignore[arg-type]
 
 
@@ -54,8 +53,8 @@ DARK = Survey((member(1, None), member(2, None), member(3, None)))
         (DARK, Health.DOWN, "DOWN · 2 of 3 voters must come back before it can serve"),
     ],
 )
-def test_headline(survey: Survey, word: Health, line: str) -> None:
-    assert health(survey) == word
+def test_headline(survey: Survey, status: Health, line: str) -> None:
+    assert health(survey) == status
     assert headline(survey) == line
 
 
@@ -99,9 +98,9 @@ def test_the_lag_is_counted_from_the_highest_commit() -> None:
 
 
 FIVE = tuple(
-    replace(node, word=replace(node.word, voters=("n1", "n2", "n3", "n4", "n5")))
+    replace(node, status=structs.replace(node.status, voters=("n1", "n2", "n3", "n4", "n5")))
     for node in (member(1, "leader"), *map(member, range(2, 6)))
-    if node.word is not None
+    if node.status is not None
 )
 
 
@@ -129,23 +128,23 @@ def test_the_headline_of_splinters() -> None:
     assert told.endswith("1 of 5 voters must be heard again or come back before it can serve")
 
 
-def troubled(number: int, *troubles: Trouble, role: str = "follower", **word: object) -> Member:
+def troubled(number: int, *troubles: Trouble, role: str = "follower", **status: object) -> Member:
     """A node with something to tell."""
     found = member(number, role)
-    assert found.word is not None
-    return replace(found, word=replace(found.word, troubles=troubles, **word))  # type: ignore[arg-type]
+    assert found.status is not None
+    return replace(found, status=structs.replace(found.status, troubles=troubles, **status))
 
 
 def low(name: str) -> Trouble:
-    return Trouble("disk_nearly_full", f"{name}'s disk is nearly full: sets are refused, deletes go on", serves=False)
+    return Trouble("disk_nearly_full", f"{name}'s disk is nearly full: sets are refused, deletes go on", check="disk")
 
 
 def full(name: str) -> Trouble:
-    return Trouble("disk_full", f"{name}'s disk is full: writes are refused", serves=False)
+    return Trouble("disk_full", f"{name}'s disk is full: writes are refused", check="disk")
 
 
 def deaf(name: str) -> Trouble:
-    return Trouble("no_leader", f"{name} hears of no leader", serves=False)
+    return Trouble("no_leader", f"{name} hears of no leader", check="leader")
 
 
 LEADS = "leader n1 · term 7 · can lose"
@@ -221,17 +220,6 @@ def test_what_is_wrong_with_a_node_is_said_and_nothing_is_healthy_then(
 
 def test_nobody_waits_for_an_election_among_full_disks() -> None:
     assert not electing(Survey(tuple(troubled(number, full(f"n{number}")) for number in (1, 2, 3))))
-
-
-def test_troubles_are_read_as_nodes_write_them() -> None:
-    written = [
-        {"code": "disk_full", "message": "n1's disk is full", "check": "disk"},
-        {"code": "snapshot", "message": "n1 is far behind", "check": None},
-    ]
-    assert [(trouble.code, trouble.serves) for trouble in troubles_of(written)] == [
-        ("disk_full", False),
-        ("snapshot", True),
-    ]
 
 
 @pytest.mark.parametrize(("voters", "needed"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3)])
@@ -345,6 +333,6 @@ def test_strangers_are_those_that_are_not_ours_and_there() -> None:
     ],
 )
 def test_which_versions_run(running: list[str], line: str) -> None:
-    words = [Word("follower", 1, 1, 1, version=version) if version else None for version in running]
-    members = (Member(f"n{number}", "", State.RUNNING, word=word) for number, word in enumerate(words, 1))
+    statuses = [NodeStatus("follower", 1, 1, 1, version=version) if version else None for version in running]
+    members = (Member(f"n{number}", "", State.RUNNING, status=status) for number, status in enumerate(statuses, 1))
     assert versions(Survey(tuple(members))) == line

@@ -6,7 +6,8 @@ import re
 
 import pytest
 from dkv_harness.cli import examination
-from dkv_harness.cluster.survey import Member, State, Survey, Word
+from dkv_harness.cluster.status import NodeStatus
+from dkv_harness.cluster.survey import Member, State, Survey
 from dkv_harness.cluster.view import View
 from dkv_harness.doctor import Finding, counted
 from dkv_harness.doctor import State as Verdict
@@ -18,7 +19,7 @@ SURVEY = Survey(
             "127.0.0.1:30001",
             State.RUNNING,
             pid=17_532,
-            word=Word("follower", 7, 1_000_000, 999_990, ("n1", "n2")),
+            status=NodeStatus("follower", 7, 1_000_000, 999_990, ("n1", "n2")),
             memory_bytes=61 << 20,
             cpu_percent=10.0,
             gossip={"alive": ("n2", "n3"), "failed": ("n4",)},
@@ -71,8 +72,8 @@ def test_names_and_addresses_are_whole_where_much_is_to_be_told(
 ) -> None:
     terminal(monkeypatch, 80)
     split = {"alive": ("n1", "n2"), "failed": ("n3", "n4"), "leaving": ("n5",)}
-    word = Word("follower", 123_456, 10**12, 1, ("n99",))
-    member = Member("n99", "10.0.0.99:34899", State.DEAD, exit_code=-15, word=word, gossip=split)
+    status = NodeStatus("follower", 123_456, 10**12, 1, ("n99",))
+    member = Member("n99", "10.0.0.99:34899", State.DEAD, exit_code=-15, status=status, gossip=split)
     View(as_json=False).survey(Survey((member,)))
     (row,) = (line for line in printed(capsys) if line.startswith("n99"))
     assert row.rstrip().endswith("10.0.0.99:34899")

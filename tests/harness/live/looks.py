@@ -7,18 +7,20 @@ from dataclasses import replace
 
 import msgspec
 from dkv_harness.cluster.links import Broken
+from dkv_harness.cluster.shards import Leader
+from dkv_harness.cluster.status import Digest, NodeStatus, Peer
 from dkv_harness.cluster.survey import Member, State, Survey
-from dkv_harness.live.looks import Digest, Leader, Look, Peer, Report
+from dkv_harness.live.looks import Look
 from dkv_harness.system import Link
 
 NAMES = ("n1", "n2", "n3")
 
 
-def report(name: str, leader: str | None, term: int = 7, contact_s: float = 0.1, **fields: object) -> Report:
+def status(name: str, leader: str | None, term: int = 7, contact_s: float = 0.1, **fields: object) -> NodeStatus:
     """What ``name`` says of itself; it leads if it is ``leader``."""
     role = "leader" if leader == name else "follower"
     peers = {f"{peer}.0a": Peer(peer, "up", 0.001) for peer in NAMES if peer != name}
-    found = Report(
+    found = NodeStatus(
         pid=int(name[1:]),
         role=role,
         term=term,
@@ -39,25 +41,25 @@ def look(
     term: int = 7,
     *,
     ended: Mapping[str, State] | None = None,
-    reports: Mapping[str, Report] | None = None,
+    statuses: Mapping[str, NodeStatus] | None = None,
     digests: Mapping[str, Digest] | None = None,
     cuts: frozenset[Link] = frozenset(),
     ends: Mapping[str, float] | None = None,
     names: tuple[str, ...] = NAMES,
 ) -> Look:
-    """Every node follows ``leader``, but for those that have ``ended`` and those whose ``reports`` say otherwise."""
+    """Every node follows ``leader``, but for those that have ``ended`` and those whose ``statuses`` say otherwise."""
     ended = ended or {}
-    told = {name: report(name, leader, term) for name in names if name not in ended} | dict(reports or {})
+    told = {name: status(name, leader, term) for name in names if name not in ended} | dict(statuses or {})
     members = tuple(
         Member(
             name,
             f"127.0.0.1:3000{name[1:]}",
             ended.get(name, State.RUNNING),
             pid=None if name in ended else int(name[1:]),
-            word=told[name].word if name in told else None,
+            status=told.get(name),
             gossip={"alive": ("n1",)},
         )
         for name in names
     )
-    found = Look(at_s, Survey(members, cuts), supervisor=1, reports=told, digests=digests or {}, can_cut=True)
+    found = Look(at_s, Survey(members, cuts), supervisor=1, statuses=told, digests=digests or {}, can_cut=True)
     return replace(found, broken=Broken(cuts), ends=ends or {})

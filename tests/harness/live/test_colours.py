@@ -8,13 +8,14 @@ from dataclasses import replace
 from importlib import resources
 
 import pytest
-from dkv_harness.cluster.survey import State, Trouble
+from dkv_harness.cluster.status import Trouble
+from dkv_harness.cluster.survey import State
 from dkv_harness.live.dashboard import Condition, cards
 from dkv_harness.live.looks import Look
 from dkv_harness.live.screen import table
 from dkv_harness.live.timeline import Timeline
 
-from tests.harness.live.looks import look, report
+from tests.harness.live.looks import look, status
 
 
 def with_n3(**fields: object) -> Look:
@@ -24,7 +25,7 @@ def with_n3(**fields: object) -> Look:
 
 
 def troubled(code: str, *, serves: bool) -> Look:
-    return with_n3(word=replace(report("n3", "n1").word, troubles=(Trouble(code, "n3 has it", serves),)))
+    return with_n3(status=status("n3", "n1", troubles=(Trouble(code, "n3 has it", None if serves else "disk"),)))
 
 
 @pytest.mark.parametrize(
@@ -35,7 +36,7 @@ def troubled(code: str, *, serves: bool) -> Look:
         (look(10, ended={"n3": State.KILLED}), Condition.FAILING, ""),
         (look(10, ended={"n3": State.STOPPED}), Condition.IMPAIRED, ""),
         (look(10, ended={"n3": State.PAUSED}), Condition.IMPAIRED, ""),
-        (with_n3(word=None, damage="a block is wrong"), Condition.FAILING, ""),
+        (with_n3(status=None, damage="a block is wrong"), Condition.FAILING, ""),
         (troubled("disk_full", serves=False), Condition.FAILING, "disk full"),
         (troubled("slow_disk", serves=True), Condition.IMPAIRED, "slow disk"),
         (troubled("no_vote", serves=False), Condition.IMPAIRED, "no vote"),
@@ -53,12 +54,12 @@ def test_only_the_node_in_trouble_has_its_colour(seen: Look, standing: Condition
 def test_a_node_without_a_leader_is_red_only_if_there_is_one(role: str, standing: Condition) -> None:
     seen = troubled("no_leader", serves=False)
     first, *others = seen.survey.members
-    members = (replace(first, word=replace(report("n1", None).word, role=role)), *others)
+    members = (replace(first, status=status("n1", None, role=role)), *others)
     assert cards(replace(seen, survey=replace(seen.survey, members=members)))[2].standing is standing
 
 
 def test_a_leader_of_an_older_term_is_not_shown_as_the_leader() -> None:
-    seen = look(10, "n2", 8, reports={"n1": report("n1", "n1", 7)})
+    seen = look(10, "n2", 8, statuses={"n1": status("n1", "n1", 7)})
     assert [card.name for card in cards(seen) if card.leads] == ["n2"]
 
 

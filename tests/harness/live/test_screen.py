@@ -5,13 +5,13 @@ from __future__ import annotations
 import msgspec
 import pytest
 from dkv_harness.cluster import links
+from dkv_harness.cluster.status import NodeStatus
 from dkv_harness.cluster.survey import State
-from dkv_harness.live.looks import Report
 from dkv_harness.live.screen import FOOT, frame
 from dkv_harness.live.timeline import Timeline
 from rich.cells import cell_len
 
-from tests.harness.live.looks import NAMES, look, report
+from tests.harness.live.looks import NAMES, look, status
 
 
 def drawn(width: int, height: int, nodes: int = 3) -> list[str]:
@@ -20,9 +20,9 @@ def drawn(width: int, height: int, nodes: int = 3) -> list[str]:
     timeline = Timeline()
     timeline.see(look(1_000_000, names=names))
     timeline.see(look(1_000_050, None, ended=ended, names=names))
-    behind = {"n3": report("n3", "n2", 8, applied_index=40)}
+    behind = {"n3": status("n3", "n2", 8, applied_index=40)}
     cuts = links.around(["n2"], names)
-    dashboard = timeline.see(look(1_000_051, "n2", 8, ended=ended, names=names, cuts=cuts, reports=behind))
+    dashboard = timeline.see(look(1_000_051, "n2", 8, ended=ended, names=names, cuts=cuts, statuses=behind))
     return [line.plain for line in frame(dashboard, width, height)]
 
 
@@ -59,15 +59,15 @@ def test_the_gap_is_told_and_the_feed_begins_with_the_newest() -> None:
 FULL = {"code": "disk_full", "message": "n2's disk is full: writes are refused", "check": "disk"}
 
 
-def troubled(name: str) -> Report:
-    return report(name, None, troubles=(FULL,))
+def troubled(name: str) -> NodeStatus:
+    return status(name, None, troubles=(FULL,))
 
 
 @pytest.mark.parametrize("width", [80, 120])
 def test_the_answer_and_the_feed_name_the_cause(width: int) -> None:
     timeline = Timeline()
     timeline.see(look(1_000_000))
-    dashboard = timeline.see(look(1_000_001, reports={"n2": troubled("n2")}))
+    dashboard = timeline.see(look(1_000_001, statuses={"n2": troubled("n2")}))
     lines = [line.plain for line in frame(dashboard, width, 24)]
     assert dashboard.health == "degraded"
     assert lines[0].startswith("DEGRADED · leader n1")
@@ -93,7 +93,7 @@ def test_no_sentence_loses_its_end(width: int) -> None:
     timeline = Timeline()
     timeline.see(look(1_000_000, names=names))
     dashboard = timeline.see(
-        look(1_000_001, names=names, cuts=links.around(["n6"], names), reports={"n2": troubled("n2")})
+        look(1_000_001, names=names, cuts=links.around(["n6"], names), statuses={"n2": troubled("n2")})
     )
     (cut,) = dashboard.broken
     text = " ".join(line.plain for line in frame(dashboard, width, 100))

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 from dkv_harness.cluster import links
+from dkv_harness.cluster.status import Digest
 from dkv_harness.cluster.survey import State, Survey
 from dkv_harness.live.dashboard import NOTHING, Dashboard
-from dkv_harness.live.looks import KEPT_S, Digest, Look
+from dkv_harness.live.looks import KEPT_S, Look
 from dkv_harness.live.timeline import Timeline
 
-from tests.harness.live.looks import look, report
+from tests.harness.live.looks import look, status
 
 KILLED = {"n1": State.KILLED}
 
@@ -23,8 +24,8 @@ def gaps(dashboard: Dashboard) -> list[tuple[float, float, bool, bool]]:
     return [(round(gap.since_s, 3), round(gap.until_s, 3), gap.seen, gap.open) for gap in dashboard.gaps]
 
 
-FOLLOWERS = {name: report(name, "n1", contact_s=0.4) for name in ("n2", "n3")}
-DEAF = {name: report(name, None) for name in ("n2", "n3")}
+FOLLOWERS = {name: status(name, "n1", contact_s=0.4) for name in ("n2", "n3")}
+DEAF = {name: status(name, None) for name in ("n2", "n3")}
 
 
 @pytest.mark.parametrize(
@@ -32,12 +33,12 @@ DEAF = {name: report(name, None) for name in ("n2", "n3")}
     [
         ([look(10), look(11)], []),
         # The followers heard the dead leader 0.4 s before this look: the gap began then.
-        ([look(10), look(11, "n1", ended=KILLED, reports=FOLLOWERS)], [(10.6, 11.0, True, True)]),
+        ([look(10), look(11, "n1", ended=KILLED, statuses=FOLLOWERS)], [(10.6, 11.0, True, True)]),
         ([look(10), look(11, None, ended=KILLED), look(12, None, ended=KILLED)], [(10.0, 12.0, True, True)]),
         ([look(10), look(11, None, ended=KILLED), look(11.2, "n2", 8, ended=KILLED)], [(10.0, 11.2, True, False)]),
         ([look(10), look(10.5, "n2", 8)], [(10.0, 10.5, False, False)]),
         ([look(10), look(10.5, "n2", 8, ended=KILLED, ends={"n1": 10.45})], [(10.45, 10.5, False, False)]),
-        ([look(10), look(11, None, reports=DEAF), look(12)], []),
+        ([look(10), look(11, None, statuses=DEAF), look(12)], []),
         ([look(10, None)], []),
         ([look(10), look(11, "n2", 8), look(12 + KEPT_S, "n2", 8)], []),
     ],
@@ -87,8 +88,8 @@ def test_the_feed_is_on_one_clock_and_says_what_changed() -> None:
 
 def test_members_come_and_go() -> None:
     four = ("n1", "n2", "n3", "n4")
-    votes = {"n1": report("n1", "n1", voters=four)}
-    dashboard = seen(look(10), look(11, names=four), look(12, names=four, reports=votes), look(13))
+    votes = {"n1": status("n1", "n1", voters=four)}
+    dashboard = seen(look(10), look(11, names=four), look(12, names=four, statuses=votes), look(13))
     assert [happening.text for happening in dashboard.happenings[1:]] == [
         "n4 was added",
         "n4 votes now",
@@ -98,15 +99,15 @@ def test_members_come_and_go() -> None:
 
 
 def test_only_opinions_that_last_are_told() -> None:
-    behind = {"n3": report("n3", "n2", 6), "n2": report("n2", "n2", 6)}
-    assert seen(look(10, reports=behind)).disagreements == ()
-    assert seen(look(10, reports=behind), look(11), look(12, reports=behind)).disagreements == ()
-    assert seen(look(10, reports=behind), look(11, reports=behind), look(12, reports=behind)).disagreements == (
+    behind = {"n3": status("n3", "n2", 6), "n2": status("n2", "n2", 6)}
+    assert seen(look(10, statuses=behind)).disagreements == ()
+    assert seen(look(10, statuses=behind), look(11), look(12, statuses=behind)).disagreements == ()
+    assert seen(look(10, statuses=behind), look(11, statuses=behind), look(12, statuses=behind)).disagreements == (
         "n1 leads term 7, but n2 leads as well (term 6)",
         "n1 leads term 7, but n3 takes n2 for the leader (term 6)",
     )
-    alone = {"n3": report("n3", "n1", voters=("n1", "n3"))}
-    assert seen(look(10, reports=alone), look(12, reports=alone)).disagreements == (
+    alone = {"n3": status("n3", "n1", voters=("n1", "n3"))}
+    assert seen(look(10, statuses=alone), look(12, statuses=alone)).disagreements == (
         "n1 leads term 7, but n3 counts other voters (n1, n3)",
     )
 
@@ -128,8 +129,8 @@ def test_no_cluster_is_a_scene_too() -> None:
 
 
 def test_a_card_says_how_a_node_stands_and_a_wire_how_a_link_does() -> None:
-    behind = {"n3": report("n3", "n1", 6, applied_index=90, last_index=95)}
-    dashboard = seen(look(10, reports=behind, ended={"n2": State.DEAD}, cuts=frozenset({("n1", "n3")})))
+    behind = {"n3": status("n3", "n1", 6, applied_index=90, last_index=95)}
+    dashboard = seen(look(10, statuses=behind, ended={"n2": State.DEAD}, cuts=frozenset({("n1", "n3")})))
     cards = {card.name: card for card in dashboard.cards}
     assert (cards["n3"].term, cards["n3"].lag, cards["n3"].applied, cards["n3"].last) == (6, 10, 90, 95)
     assert (cards["n2"].state, cards["n2"].term, cards["n2"].lag) == ("dead", None, None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from dkv_harness.cluster.status import NodeStatus
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.scenarios.disasters import strays
 from dkv_harness.scenarios.upgrade import errors
@@ -26,4 +27,9 @@ def test_a_lost_race_is_no_error_of_an_upgrade() -> None:
     ],
 )
 def test_a_lost_node_stays_outside(learners: list[str], lost: dict[str, Any], found: list[str]) -> None:
-    assert strays({"n1": {"cluster": "new", "voters": ["n1"], "learners": learners}, "n2": lost}, ["n2"]) == found
+    assert (
+        strays(
+            {"n1": NodeStatus(cluster="new", voters=("n1",), learners=(*learners,)), "n2": NodeStatus(**lost)}, ["n2"]
+        )
+        == found
+    )

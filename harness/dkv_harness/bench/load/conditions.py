@@ -28,7 +28,7 @@ def of_testbed(run_dir: RunDir) -> list[Condition]:
     for member in survey.members:
         if member.state is not State.RUNNING:
             faults.append(f"{member.name} {member.state}")
-        elif member.word is None:
+        elif member.status is None:
             faults.append(f"{member.name} does not answer")
     faults += [f"{name}: {trouble.code}" for name, trouble in survey.troubles if trouble.code != NO_LEADER]
     return [_leading(survey.leader.name if survey.leader else None), *map(Condition, faults)]
