@@ -194,7 +194,7 @@ class Doctor:
         if kind.family is Family.PARTITION and self._kernel_reason:
             return replace(finding, state=State.SUBSTITUTE, why=self._kernel_reason)
         if kind.family in (Family.CLOCK, Family.DISK):
-            return replace(finding, why="by the node's own word")
+            return replace(finding, why="as the node reports")
         return replace(finding, why="" if fired else "done; its effect cannot be seen from outside")
 
     async def _wait_dead(self, world: World, nodes: Sequence[str]) -> None:

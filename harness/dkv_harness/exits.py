@@ -1,4 +1,6 @@
-"""How the verbs end that give verdicts. Invariant: exit code 1 says that the system is wrong, and nothing else ever does.
+"""These functions end the commands that give verdicts.
+
+Invariant: exit code 1 says that the system is wrong, and nothing else ever does.
 
 Python itself exits with 1 after a traceback, and so do libraries that could not write; a script would take that for a
 violation.

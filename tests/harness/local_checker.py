@@ -1,4 +1,4 @@
-"""The judge of real runs, without a process of its own: for runs in virtual time."""
+"""The online checker of real runs, without a process of its own: for runs in virtual time."""
 
 from __future__ import annotations
 

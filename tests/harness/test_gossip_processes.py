@@ -65,7 +65,7 @@ def test_status_tells_how_gossip_sees_each_node_and_who_else_is_there(harness: H
     assert "failed" in next(line for line in shown.splitlines() if line.startswith("n3"))
     assert [decision["reason"] for decision in status["autopilot"]] == ["it left"]
     assert "autopilot: remove n9 (12:00), because it left" in shown
-    assert "gossip knows agent too, which is no node here: alive, 127.0.0.1:7946, role=web" in shown
+    assert "gossip knows agent too, which is not a node of this testbed: alive, 127.0.0.1:7946, role=web" in shown
 
 
 def test_a_cluster_of_an_older_version(harness: Harness) -> None:

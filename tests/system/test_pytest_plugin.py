@@ -131,6 +131,9 @@ def test_faults_by_plan_and_by_hand(dkv_cluster: MakeCluster) -> None:
     assert later.statistics["operations"] > verdict.statistics["operations"]
     assert done > 0
     assert {"linearizable", "progress", "equal digests", "crashes"} <= {check.name for check in verdict.checks}
+    left_out = {check.name for check in verdict.checks if "not applicable" in check.detail}
+    assert left_out == {"gossip converges", "revision order"}
+    assert {"healthy before", "healthy after"} <= {each.name for each in verdict.assumptions if each.held}
     assert verdict.statistics["operations"] >= 2 * done
 
 

@@ -22,6 +22,7 @@ def valid(path: Path, *arguments: str) -> dict[str, Any]:
     done = harness.run("scenario", *arguments, "--out", str(path), "-o", "json")
     assert done.code == 0, done.out + done.err
     assert harness.processes() == []
+    assert "gossip converges" in {check["name"] for check in done.last["checks"]}
     assert f"dkv-harness scenario {arguments[0]}" in (path / "report.txt").read_text()
     return {check["name"]: check.get("detail") for check in done.last["checks"]}
 

@@ -96,6 +96,6 @@ async def test_the_fixture_with_roles_and_tasks(dkv_cluster: MakeCluster) -> Non
         async with cluster.kill("follower"):
             assert await client.get("owner") == "abc"[won.index(True)]
         assert await client.delete("owner")
-    with pytest.raises(UsageError, match="etcd cannot suffer cut"), cluster.cut("leader"):
+    with pytest.raises(UsageError, match="cannot be injected into etcd"), cluster.cut("leader"):
         pass
     assert "equal digests" in [check.name for check in cluster.history.assert_linearizable().checks]

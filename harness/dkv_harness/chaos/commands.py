@@ -1,41 +1,40 @@
-"""What ``dkv-harness chaos`` does: a run, a replay, a shrinking. Options in, exit code out."""
+"""``chaos`` is the command ``dkv-harness chaos``: one run, many seeds, a replay, or the shrinking of a failed run."""
 
 from __future__ import annotations
 
-import asyncio
 import json
-import os
-import platform
 import random
 import shlex
 import shutil
-import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-import msgspec
-import uvloop
-
-import dkv
 from dkv.errors import NodeExit
-from dkv_harness import signals
 from dkv_harness.chaos import seeds
 from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.run import Controller, Progress, Run
 from dkv_harness.chaos.shrink import Outcome, Shrinker
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.process import module_command
-from dkv_harness.cluster.view import WIDE
 from dkv_harness.errors import NodeDied, Refused, Undecided, UsageError
-from dkv_harness.exits import VERDICTS, Results
-from dkv_harness.experiment.files import CLUSTER, Manifest, RunFiles, load_manifest, load_plan, load_verdict
+from dkv_harness.exits import VERDICTS
+from dkv_harness.experiment.command import STYLE, present, run_to_end
+from dkv_harness.experiment.files import (
+    CLUSTER,
+    Manifest,
+    RunFiles,
+    load_manifest,
+    load_plan,
+    load_verdict,
+    new_manifest,
+)
 from dkv_harness.experiment.online_checker import SubprocessChecker
 from dkv_harness.experiment.target import Target, abilities, adapter_for, build
 from dkv_harness.faults.catalog import KINDS, asked
@@ -54,9 +53,7 @@ from dkv_harness.terminal import clean, counted
 
 LINE_EVERY_S = 5.0
 """Where no terminal is: often enough for somebody who reads a CI log."""
-_STYLE = {Validity.VALID: "bold green", Validity.INVALID: "bold red", Validity.UNKNOWN: "bold yellow"}
 
-T = TypeVar("T")
 Watch = Callable[[Progress], None]
 
 
@@ -84,7 +81,7 @@ def line(progress: Progress) -> str:
 
 
 def _judged(progress: Progress) -> str:
-    behind = progress.told - progress.judged
+    behind = progress.recorded - progress.judged
     return f"so far {progress.validity} ({behind} events to judge)" + (
         f": {clean(progress.violation)}" if progress.violation else ""
     )
@@ -92,7 +89,7 @@ def _judged(progress: Progress) -> str:
 
 @contextmanager
 def watching(*, as_json: bool) -> Iterator[Watch]:
-    """While inside: something to tell glances to. Nothing is shown where a program reads."""
+    """While inside: a function that shows the progress. Nothing is shown where a program reads."""
     if as_json:
         yield lambda _: None
     elif sys.stderr.isatty():
@@ -132,57 +129,8 @@ def _lines(progress: Progress) -> Any:
     table.add_row("clients", f"{rate:.0f} op/s · ok {counts['ok']} · fail {counts['fail']} · info {counts['info']}")
     table.add_row("cluster", f"leader {progress.leader or '–'} · term {progress.term}")
     table.add_row("faults", " · ".join(progress.faults) or "none just now")
-    table.add_row("verdict", Text(_judged(progress), style=_STYLE[progress.validity]))
+    table.add_row("verdict", Text(_judged(progress), style=STYLE[progress.validity]))
     return table
-
-
-def summary(path: Path, verdict: Verdict, report: Path | None, commands: Sequence[str]) -> None:
-    """The end, for people: what was done, what was judged, the sentence, what to type next."""
-    from rich import box
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
-
-    console = Console(highlight=False, markup=False, emoji=False)
-    if not console.is_terminal:
-        console.width = WIDE
-    table = Table(box=box.SIMPLE_HEAD, padding=(0, 2, 0, 0), show_edge=False)
-    table.add_column("check", no_wrap=True)
-    table.add_column("verdict", no_wrap=True)
-    table.add_column("why")
-    for check in verdict.checks:
-        if "not applicable" not in check.detail:
-            table.add_row(check.name, Text(check.validity, style=_STYLE[check.validity]), clean(check.sentence))
-    for assumption in verdict.assumptions:
-        word = Text("held", style="green") if assumption.held else Text("did not hold", style="bold yellow")
-        table.add_row(f"assumption: {assumption.name}", word, clean(assumption.sentence))
-    console.print(table)
-    console.print(figures(verdict.statistics))
-    console.print(Text(f"{verdict.validity.upper()}: {clean(verdict.sentence)}", style=_STYLE[verdict.validity]))
-    for command in commands:
-        console.print(f"  {clean(command)}")
-    console.print(f"  {clean(str(report or path))}")
-
-
-def figures(statistics: dict[str, Any]) -> str:
-    """Two lines of numbers."""
-    latency = " · ".join(
-        f"{f} p50 {numbers['p50']:g} ms p99 {numbers['p99']:g} ms" for f, numbers in statistics["latency_ms"].items()
-    )
-    faults = ", ".join(f"{count} {kind}" for kind, count in statistics["faults"].items())
-    return (
-        f"{statistics['operations']} operations in {statistics['elapsed_s']:g} s:"
-        f" {statistics['ok']} ok, {statistics['fail']} fail,"
-        f" {statistics['info']} unknown; {latency}\n"
-        f"{counted(statistics['leaders'], 'leader')} seen, last term {statistics['last_term']}; "
-        f"faults: {faults or 'none'}"
-    )
-
-
-def document(path: Path, verdict: Verdict, report: Path | None) -> dict[str, Any]:
-    """The end, for programs."""
-    told: dict[str, Any] = msgspec.to_builtins(verdict)
-    return {"ok": verdict.validity is Validity.VALID, "run": str(path), "report": report and str(report), **told}
 
 
 SEEDS = 2**31
@@ -239,7 +187,7 @@ def chaos(*, as_json: bool, **options: Any) -> int:
 
 
 def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) -> Setting:
-    """As ``former``, where nothing is asked for. Enters the kernel's network if it is wanted, or can be had."""
+    """As ``former``, where nothing is asked for. Enters the kernel's network if it is wanted, or available."""
     system = former.system if former else options["system"]
     if system != "dkv" and (
         flags := [f"--{name}" for name in ("tls", "tokens", "backups", "groups", "replicas") if options[name]]
@@ -277,7 +225,7 @@ def _known(run: Path, setting: Setting) -> Pair:
     able = abilities(pair[0].system, has_kernel=setting.kernel is not None)
     for kind in dict.fromkeys(fault.kind for fault in pair[0].faults):
         if kind not in KINDS or not KINDS[kind].needs <= able:
-            raise UsageError(f"{run} has {kind} among its faults, which {pair[0].system} cannot suffer here")
+            raise UsageError(f"{run} has {kind} among its faults, which cannot be injected into {pair[0].system} here")
     return pair
 
 
@@ -312,21 +260,15 @@ def _numbers(settings: Sequence[str]) -> dict[str, int]:
 def execute(
     pair: Pair, out: Path, setting: Setting, make_controller: Callable[[Target], Controller] | None = None
 ) -> Verdict:
-    """One run into ``out``, with its reports. ``make_controller`` makes its director, if it is to have one."""
+    """One run into ``out``, with its reports. ``make_controller`` makes its controller, if it is to have one."""
     plan, operations = pair
-    versions = {"dkv": dkv.BUILD, "python": platform.python_version()}
+    versions = {}
     if plan.system != "dkv":
         versions["system"] = adapter_for(plan.system, plan.workload, setting.node_command).version()
-    manifest = Manifest(
-        versions=versions,
-        git=_git(),
-        command=shlex.join(["dkv-harness", *sys.argv[1:]]),
-        seed=plan.seed,
-        system=plan.system,
-        nodes=tuple(f"n{number}" for number in range(1, plan.nodes + 1)),
+    manifest = new_manifest(
+        plan,
+        versions,
         network=setting.network,
-        host={"system": platform.platform(), "processors": os.cpu_count()},
-        began=datetime.now(UTC).isoformat(timespec="seconds"),
         node_command=setting.node_command,
         tls=setting.tls,
         tokens=setting.tokens,
@@ -374,50 +316,6 @@ def _run(
         return await run.run()
 
     return run_to_end(body())
-
-
-def run_to_end(work: Coroutine[Any, Any, T]) -> T:
-    """Run it on a new event loop, and raise what went wrong without the task groups around it."""
-
-    async def main() -> T:
-        asyncio.get_running_loop().set_exception_handler(_unhandled)
-        return await work
-
-    try:
-        return signals.run(main(), uvloop.new_event_loop)
-    except BaseExceptionGroup as group:
-        raise _cause(group) from group
-    finally:
-        work.close()  # An early signal keeps it from ever starting.
-
-
-def _unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """A node that dies under a TLS connection has the loop print tracebacks. The client gets its error anyway."""
-    message, error = context.get("message"), context.get("exception")
-    is_closed = message == "Fatal error on SSL protocol" and "the handler is closed" in str(error)
-    is_reset = message == "Future exception was never retrieved" and isinstance(error, ConnectionError)
-    if not (is_closed or is_reset):
-        loop.default_exception_handler(context)
-
-
-def _cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The one thing that went wrong: task groups wrap it once for every level."""
-    inner = group.exceptions[0]
-    return _cause(inner) if isinstance(inner, BaseExceptionGroup) else inner
-
-
-def present(out: Path, verdict: Verdict, commands: Sequence[str], as_json: bool) -> int:
-    """Write the reports, show the verdict and the ``commands`` to type next, and return the exit code."""
-    report: Path | None = None
-    results = Results()
-    with results.writing("the report"):
-        report = reports.write(out)
-    with results.writing("the verdict"):
-        if as_json:
-            print(json.dumps(document(out, verdict, report)))
-        else:
-            summary(out, verdict, report, commands)
-    return results.code(VERDICTS[verdict.validity])
 
 
 def _many(options: dict[str, Any], out: Path, setting: Setting) -> int:
@@ -495,7 +393,7 @@ class _Trials:
         try:
             verdict = execute(pair, path, self._setting)
         except (Refused, Undecided) as error:  # a cluster that did not start shows nothing, and ends nothing
-            self._say(f"a run counts as none: {error}")
+            self._say(f"a run is not counted: {error}")
             shutil.rmtree(path)
             return Outcome(False)
         failed = {check.name for check in verdict.checks if check.validity is Validity.INVALID}
@@ -515,18 +413,3 @@ def _sayer(as_json: bool) -> Callable[[str], None]:
         print(json.dumps({"event": sentence}) if as_json else sentence, flush=True)
 
     return say
-
-
-def _git() -> str:
-    """The checkout's commit, "" where there is none."""
-    try:
-        done = subprocess.run(
-            ["git", "-C", str(Path(__file__).parent), "describe", "--always", "--dirty"],
-            capture_output=True,
-            text=True,
-            timeout=5.0,
-            check=False,
-        )
-    except (OSError, subprocess.TimeoutExpired):
-        return ""
-    return done.stdout.strip()

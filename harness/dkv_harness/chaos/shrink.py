@@ -1,4 +1,4 @@
-"""A smaller plan that still fails: delta debugging (Zeller's ddmin) with real runs as the test.
+"""``Shrinker`` looks for a smaller plan that still fails, for ``chaos --shrink``: delta debugging with real runs.
 
 Real processes do not repeat themselves exactly, so each candidate is run up to ``reruns`` times, and counts as failing
 if one run fails; what is said of the result is "failed k of n", never more.
@@ -8,13 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
 
+from dkv_harness.checker.delta_debugging import minimize
 from dkv_harness.faults.fault import milli
 from dkv_harness.plan import plan
 from dkv_harness.plan.plan import Pair
-
-T = TypeVar("T")
 
 MARGIN_S = 1.5
 """After the violation: a rerun may be a little later."""
@@ -92,7 +90,9 @@ class Shrinker:
             return self._fails(f"faults {_listed(numbers)}", plan.with_faults(pair, numbers))
 
         numbers = [fault.number for fault in pair[0].faults]
-        return plan.with_faults(pair, ddmin(numbers, fails))
+        if not numbers or fails([]):  # Asked first, because one run then settles it.
+            return plan.with_faults(pair, [])
+        return plan.with_faults(pair, minimize(numbers, lambda fewer: bool(fewer) and fails(fewer)))
 
     def _shorter_faults(self, pair: Pair) -> Pair:
         for number in [fault.number for fault in pair[0].faults]:
@@ -116,29 +116,6 @@ class Shrinker:
                 break
             pair = fewer
         return pair
-
-
-def ddmin(items: Sequence[T], fails: Callable[[Sequence[T]], bool]) -> list[T]:
-    """A part of ``items`` that fails and of which, as far as was tried, nothing can be left out."""
-    best, parts = list(items), 2
-    if not best or fails([]):
-        return []
-    while len(best) >= 2:
-        size = -(-len(best) // parts)
-        chunks = [best[start : start + size] for start in range(0, len(best), size)]
-        smaller = next((chunk for chunk in chunks if len(chunks) > 1 and fails(chunk)), None)
-        if smaller is not None:
-            best, parts = list(smaller), 2
-            continue
-        without = [[item for item in best if item not in chunk] for chunk in chunks] if len(chunks) > 2 else []
-        rest = next((others for others in without if fails(others)), None)
-        if rest is not None:
-            best, parts = rest, max(parts - 1, 2)
-        elif parts >= len(best):
-            break
-        else:
-            parts = min(len(best), parts * 2)
-    return best
 
 
 def _listed(numbers: Sequence[int]) -> str:

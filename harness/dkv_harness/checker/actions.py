@@ -2,8 +2,8 @@
 
 Six kinds of action are all that the search knows. Two only look: ``SEES`` a value, ``SEES_NOT`` one (a told mismatch).
 Four change: ``SETS`` whatever was there, ``SWAPS`` one certain value, ``ENDS`` anything but one certain value (a delete
-that found something), ``STEPS`` from a state to the next (an append). Invariant: what certainly did not happen, and what
-looked without being told what it saw, becomes no action: it constrains nothing.
+that found something), ``STEPS`` from a state to the next (an append). Invariant: what certainly did not happen, and
+what looked without being told what it saw, becomes no action: it constrains nothing.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Delta debugging: a part of a list that still shows something."""
+"""``minimize`` is delta debugging: it finds a small part of a list that still shows a failure.
+
+The checker's explanations use it on operations, and ``chaos --shrink`` on faults. It is Zeller's ddmin with the
+complements only.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-def fewest(items: Sequence[T], suffice: Callable[[Sequence[T]], bool]) -> list[T]:
+def minimize(items: Sequence[T], suffice: Callable[[Sequence[T]], bool]) -> list[T]:
     """Leave out halves, quarters and at last single items, as long as the rest will ``suffice``."""
     kept, size = list(items), len(items)
     while size:

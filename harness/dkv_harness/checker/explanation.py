@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Collection, Iterable, Sequence, Sized
 from dataclasses import replace
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 from dkv_harness.checker import cycles, ranks
 from dkv_harness.checker.actions import OBSERVERS, Action, Kind, Model, value_of
 from dkv_harness.checker.cycles import Contradiction, Link
+from dkv_harness.checker.delta_debugging import minimize
 from dkv_harness.checker.minimal import Reduction, shortest_prefix, until
 from dkv_harness.checker.ranks import Decline, Flaw, OutOfBounds, Refutation
 from dkv_harness.checker.serial import Serial
@@ -356,18 +358,12 @@ def _fewest(model: Model, actions: Sequence[Action]) -> list[Action]:
         if not gone or _refuted(model, kept, gone):
             break
         size *= 2
-    size, trials = max(1, len(kept) // 2), 0
-    while size:
-        start = 0
-        while start < len(kept) and trials < TRIALS_MAX:
-            trials += 1
-            fewer, without = kept[:start] + kept[start + size :], gone + kept[start : start + size]
-            if _refuted(model, fewer, without):
-                kept, gone = fewer, without
-            else:
-                start += size
-        size //= 2
-    return kept
+    trials = itertools.count()
+
+    def suffice(fewer: Sequence[Action]) -> bool:
+        return next(trials) < TRIALS_MAX and _refuted(model, fewer, set(actions).difference(fewer))
+
+    return minimize(kept, suffice)
 
 
 def _refuted(model: Model, actions: Sequence[Action], gone: Collection[Action]) -> bool:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
-from typing import Any, ClassVar, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Any, ClassVar, NamedTuple, Protocol
 
-from dkv_harness.checker.actions import Model
 from dkv_harness.checker.orders import STATES_SHOWN_MAX, Orders
 from dkv_harness.checker.words import answerer, described, shown
 from dkv_harness.history.events import EventType
@@ -23,13 +22,28 @@ class Finding(NamedTuple):
     operations: Sequence[Operation]
 
 
+class Start(Protocol):
+    """What a machine needs of its ``Model``: the name, and the state in which a history begins."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def initial(self) -> Any: ...
+
+    @property
+    def initials(self) -> Mapping[str, Any]: ...
+
+    def initial_of(self, key: Any) -> Any: ...
+
+
 class Machine(ABC):
     """The history of one object. Making one raises HistoryError for operations that the model does not have."""
 
     NAMES: ClassVar[tuple[str, ...]] = ()
     """The operations of the model. If there are none, any is accepted."""
 
-    def __init__(self, model: Model, operations: Sequence[Operation]) -> None:
+    def __init__(self, model: Start, operations: Sequence[Operation]) -> None:
         for operation in operations:
             if self.NAMES and operation.f not in self.NAMES:
                 raise HistoryError(

@@ -17,8 +17,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from dkv_harness.checker.actions import Model
-from dkv_harness.checker.delta_debugging import fewest
-from dkv_harness.checker.machine import Finding, Machine
+from dkv_harness.checker.delta_debugging import minimize
+from dkv_harness.checker.machine import Finding, Machine, Start
 from dkv_harness.checker.orders import Move, Orders, Times
 from dkv_harness.checker.programs import Condition, Look, Program, Put, programs_of
 from dkv_harness.checker.verdicts import Outcome
@@ -67,7 +67,7 @@ class Store(Machine):
         size = 2
         while size < end and not self._contradict(ordered[end - size : end]):
             size *= 2
-        kept = {each: self._programs[each] for each in fewest(ordered[max(0, end - size) : end], self._contradict)}
+        kept = {each: self._programs[each] for each in minimize(ordered[max(0, end - size) : end], self._contradict)}
         for operation in [each for each in kept if each.answered]:
             kept[operation] = [self._essence(kept, operation)]
         return Finding(self._sentence(kept), [*kept, *self._origins(kept)])
@@ -98,7 +98,7 @@ class Store(Machine):
             return tuple(step for place, step in enumerate(program) if isinstance(step, Put) or place in places)
 
         looks = [place for place, step in enumerate(program) if isinstance(step, Look)]
-        return only(fewest(looks, lambda places: self._refuted({**kept, operation: [only(places)]})))
+        return only(minimize(looks, lambda places: self._refuted({**kept, operation: [only(places)]})))
 
     def _sentence(self, kept: Programs) -> str:
         culprit = [each for each in kept if each.answered and any(_looks(kept[each]))][-1]
@@ -194,7 +194,7 @@ class _Layout:
         return run
 
 
-def _search(model: Model, kept: Programs, excused: Programs) -> Orders:
+def _search(model: Start, kept: Programs, excused: Programs) -> Orders:
     layout, moves = _Layout(kept), []
     makers: dict[Put, list[Move]] = defaultdict(list)
     readers: dict[Put, list[Move]] = defaultdict(list)

@@ -1,9 +1,9 @@
 """Whether watchers heard every change once and in order, by what was acknowledged and by what each other heard. Pure.
 
-Invariants: for each key revisions rise, with no watcher twice the same; who listened from the beginning to the end heard what
-any other did; a write that was acknowledged was heard, one that certainly did not happen was not; and what was
-acknowledged before something else began was heard before it. Written values are unique, so that each tells its write.
-And no watcher stays behind for long while a majority that it can reach goes on.
+Invariants: for each key revisions rise, with no watcher twice the same; who listened from the beginning to the end
+heard what any other did; a write that was acknowledged was heard, one that certainly did not happen was not; and what
+was acknowledged before something else began was heard before it. Written values are unique, so that each tells its
+write. And no watcher stays behind for long while a majority that it can reach goes on.
 """
 
 from __future__ import annotations
@@ -163,7 +163,7 @@ def _missing(heard: Sequence[Heard], done: Sequence[Operation]) -> str:
     certain = sum(operation.f == "delete" and operation.known and operation.result is True for operation in done)
     perhaps = sum(operation.f == "delete" and operation.type is EventType.INFO for operation in done)
     if not certain <= deleted <= certain + perhaps:
-        return f"heard of {deleted} deletions, and {certain} were acknowledged, of {perhaps} nobody knows"
+        return f"heard of {deleted} deletions, but {certain} were acknowledged and {perhaps} have an unknown outcome"
     return ""
 
 

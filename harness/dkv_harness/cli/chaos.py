@@ -81,7 +81,7 @@ def _seeds(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int
 )
 @click.option("--replicas", type=click.IntRange(1), help="Nodes that hold each group but the first. Default: 5.")
 @click.option("--time", "duration_s", type=Number(3.0, LONGEST_S), default=60.0, show_default=True, help="Seconds.")
-@click.option("--seed", type=int, help="Default: a new one; it is told.")
+@click.option("--seed", type=int, help="Default: a new one, which is printed.")
 @click.option("--seeds", callback=_seeds, metavar="1-200,305", help="A run for each, and a summary of all.")
 @click.option(
     "--known",
@@ -135,17 +135,25 @@ def _seeds(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int
 )
 @click.option("--network", type=click.Choice(["auto", "kernel", "hook"]), default="auto", show_default=True)
 @click.option("--node-command", help="What starts a node, before its flags.")
-@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As of `up`.")
+@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
 @click.option("--out", type=click.Path(path_type=Path), help="Directory for the run (default: runs/TIME-seed).")
-@click.option("--replay", type=click.Path(exists=True, file_okay=False, path_type=Path), help="A run to do again.")
-@click.option("--shrink", type=click.Path(exists=True, file_okay=False, path_type=Path), help="A failed run.")
-@click.option("--reruns", type=click.IntRange(1), default=2, show_default=True, help="Of each candidate of --shrink.")
+@click.option(
+    "--replay", type=click.Path(exists=True, file_okay=False, path_type=Path), help="Repeat the run in this directory."
+)
+@click.option(
+    "--shrink",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="Look for a smaller plan that fails as the run in this directory did.",
+)
+@click.option(
+    "--reruns", type=click.IntRange(1), default=2, show_default=True, help="Runs of each candidate of --shrink."
+)
 @click.option(
     "--shrink-time", "shrink_s", type=Number(1.0), default=600.0, show_default=True, help="Seconds for --shrink."
 )
 @click.option("--keep-going", is_flag=True, help="A violation does not end the run.")
 @click.option("--hold", is_flag=True, help="After a violation leave the frozen processes there until Ctrl-C.")
-@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
+@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
 @click.pass_context
 def chaos(context: click.Context, /, output: str | None, **options: Any) -> None:
     """Torment a real cluster under load, judge what its clients saw, and say what went wrong.
@@ -186,8 +194,8 @@ def _refuse_what_a_plan_holds(context: click.Context) -> None:
 
 
 @click.command("doctor", epilog=exit_codes("dkv-harness doctor"))
-@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As of `up`.")
-@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
+@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
+@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
 @click.pass_context
 def doctor(context: click.Context, /, output: str | None, port_offset: int) -> None:
     """Try every kind of fault on this machine: works, substitute, or not available; about 15 seconds."""

@@ -110,7 +110,7 @@ def _by_key(context: click.Context, parameter: click.Parameter, told: str | None
 @click.option(
     "--page", type=click.Path(dir_okay=False, path_type=Path), help="Draw the one FILE there, as a page of HTML."
 )
-@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
+@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
 @click.pass_context
 def check(
     context: click.Context,

@@ -80,7 +80,13 @@ class Verbs(click.Group):
 
 @click.group(cls=Verbs, epilog=exit_codes("dkv-harness"), context_settings={"help_option_names": ["-h", "--help"]})
 @click.option("--dir", "directory", help="Run directory (default: $DKV_RUN_DIR, else .dkv).")
-@click.option("-o", "--output", type=click.Choice(["table", "json"]), default="table", help="For people or programs.")
+@click.option(
+    "-o",
+    "--output",
+    type=click.Choice(["table", "json"]),
+    default="table",
+    help="Text for people, or JSON for programs.",
+)
 @click.version_option(dkv.__version__, prog_name="dkv-harness")
 @click.pass_context
 def verbs(context: click.Context, directory: str | None, output: str) -> None:
@@ -93,7 +99,9 @@ def verb(name: str) -> Callable[[Body], click.Command]:
 
     def decorate(body: Body) -> click.Command:
         @click.option("--dir", "directory", help="Run directory (default: $DKV_RUN_DIR, else .dkv).")
-        @click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
+        @click.option(
+            "-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs."
+        )
         @functools.wraps(body)
         def run(directory: str | None, output: str | None, **arguments: Any) -> None:
             given = click.get_current_context().obj
@@ -318,7 +326,7 @@ def ui(view: View, run_dir: RunDir, port: int, bind: str) -> None:
     default=LOG_LINES,
     show_default=True,
     type=click.IntRange(0),
-    help="How many to begin with.",
+    help="How many of the last lines to show.",
 )
 def show_logs(view: View, run_dir: RunDir, selector: str, follow: bool, lines: int) -> None:
     """The last lines of nodes' logs, also of nodes that are dead."""
@@ -372,7 +380,7 @@ def _process_verb(name: str, summary: str, act: Callable[[Cluster, str], list[st
 _process_verb("stop", "End nodes gracefully (SIGTERM).", Cluster.stop)
 _process_verb("start", "Start nodes that do not run, from their data, and wait until they are ready.", Cluster.start)
 _process_verb("restart", "Stop nodes, all at once, and start them again.", Cluster.restart)
-_process_verb("pause", "Freeze nodes (SIGSTOP): they are silent and do not know it.", Cluster.pause)
+_process_verb("pause", "Freeze nodes (SIGSTOP): they answer nothing until they are resumed.", Cluster.pause)
 _process_verb("resume", "Let paused nodes go on (SIGCONT).", Cluster.resume)
 _process_verb(
     "leave",
@@ -477,7 +485,9 @@ def heal(view: View, run_dir: RunDir, ends: tuple[str, ...]) -> None:
 
 @verb("corrupt")
 @click.argument("name", metavar="NODE")
-@click.option("--kind", type=click.Choice([kind.value for kind in DamageKind]), help="What happens. [default: drawn]")
+@click.option(
+    "--kind", type=click.Choice([kind.value for kind in DamageKind]), help="The kind of damage. [default: drawn]"
+)
 @click.option(
     "--file", metavar="NAME", help="Within the data directory. [default: drawn, mostly one that was written lately]"
 )
@@ -487,7 +497,7 @@ def heal(view: View, run_dir: RunDir, ends: tuple[str, ...]) -> None:
     help="The byte whose bit flips, whose block is overwritten, or at which the file ends. [default: drawn from the "
     "bytes that hold data]",
 )
-@click.option("--seed", type=int, help="Decides what is drawn. [default: a new one; it is told]")
+@click.option("--seed", type=int, help="Decides what is drawn. [default: a new one, which is printed]")
 @click.option("--force", is_flag=True, help="Do it although a group would have no healthy majority left.")
 def corrupt(
     view: View,

@@ -15,7 +15,7 @@ from dkv_harness.exits import wants_json
 
 @click.command("report", epilog=exit_codes("dkv-harness"))
 @click.argument("run", type=click.Path(exists=True, file_okay=False, path_type=Path))
-@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
+@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
 @click.pass_context
 def report(context: click.Context, run: Path, output: str | None) -> None:
     """Write report.html, report.txt and junit.xml of the chaos run in the directory RUN."""

@@ -28,12 +28,12 @@ from dkv_harness.exits import ended, wants_json
     help="Shard over so many groups; in an upgrade, at its end. Default: 1.",
 )
 @click.option("--replicas", type=click.IntRange(3, 9), help="Nodes that hold each group but the first. Default: 5.")
-@click.option("--tls", is_flag=True, help="As of `chaos`, without renewals.")
-@click.option("--tokens", is_flag=True, help="As of `chaos`.")
+@click.option("--tls", is_flag=True, help="As in `dkv-harness chaos`, without renewals.")
+@click.option("--tokens", is_flag=True, help="As in `dkv-harness chaos`.")
 @click.option("--node-command", help="What starts a node, before its flags; in an upgrade, one of the new version.")
-@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As of `up`.")
+@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
 @click.option("--out", type=click.Path(path_type=Path), help="Directory for the run (default: runs/TIME-NAME).")
-@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
+@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
 @click.pass_context
 def scenario(context: click.Context, /, output: str | None, **options: Any) -> None:
     """Go through an operator's procedure on a cluster of its own, under load, and judge it.

@@ -15,22 +15,30 @@ from dkv_harness.exits import ended, wants_json
 @click.command("sweep", epilog=exit_codes("dkv-harness sweep"))
 @click.option("--nodes", type=click.IntRange(3, 9), default=3, show_default=True)
 @click.option(
-    "--fsyncs", type=click.IntRange(0, 1000), default=50, show_default=True, help="Die at the 1st, 2nd, … fsync."
+    "--fsyncs",
+    type=click.IntRange(0, 1000),
+    default=50,
+    show_default=True,
+    help="Crash at the 1st, 2nd, … fsync, up to this one.",
 )
-@click.option("--points", default="all", show_default=True, help="Names with commas, all, or none.")
+@click.option("--points", default="all", show_default=True, help="Crash points: names with commas, all, or none.")
 @click.option("--on", type=click.Choice(["leader", "follower", "both"]), default="both", show_default=True)
 @click.option(
     "--power/--no-power",
     default=None,
-    help="What was not flushed is lost as well, or never is. [default: each point both ways; fsyncs take turns]",
+    help="Whether a crash also loses what was not flushed. [default: each point both ways; fsyncs take turns]",
 )
-@click.option("--only", multiple=True, metavar="CRASH", help="Just this one, by its name, as fsync@7/leader/power.")
-@click.option("--node-command", help="What starts a node, before its flags.")
-@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As of `up`.")
 @click.option(
-    "--out", type=click.Path(path_type=Path), help="Directory for the run (default: one that goes if all is valid)."
+    "--only", multiple=True, metavar="CRASH", help="Only this crash, by its name, such as fsync@7/leader/power."
 )
-@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
+@click.option("--node-command", help="What starts a node, before its flags.")
+@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path),
+    help="Directory for the run (default: a temporary one, deleted if all is valid).",
+)
+@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
 @click.pass_context
 def sweep(context: click.Context, /, output: str | None, **options: Any) -> None:
     """Let a node die at every named point and at one fsync after the other, and see that it forgot nothing.

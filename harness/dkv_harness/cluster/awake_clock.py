@@ -1,7 +1,7 @@
-"""Time in which the testbed stood still counts for nobody: the machine slept, a container froze, others had the
-processor.
+"""``AwakeClock`` counts only the time in which the testbed was running; every bound on the nodes is measured by it.
 
-Its nodes stood still with it, and no bound on what they do may count that time: a red run must be theirs.
+When the machine sleeps or a container is frozen, the nodes stand still with the testbed. Counting that time against
+them would give false alarms.
 """
 
 from __future__ import annotations

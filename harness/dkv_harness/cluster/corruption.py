@@ -33,7 +33,7 @@ def corrupt(run_dir: RunDir, name: str, aim: Aim, seed: int, *, force: bool) -> 
     try:
         damage = damage_node(run_dir, name, aim, random.Random(seed))
     except Refused as refusal:
-        raise Refused(f"{name} cannot be damaged so: {refusal}") from refusal
+        raise Refused(f"{name} cannot be damaged in this way: {refusal}") from refusal
     told = [f"{name}: {damage.sentence}, by seed {seed}"]
     if danger:
         told.append(f"WARNING: {danger}, so acknowledged writes may be lost")

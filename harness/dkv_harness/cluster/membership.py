@@ -1,4 +1,8 @@
-"""Verbs that change who is in the cluster, and who leads it: by HTTP to the nodes, as any operator would do it."""
+"""The verbs ``add``, ``leave``, ``remove`` and ``transfer`` change the members or the leader, by HTTP as an operator
+does.
+
+The command line calls them, and so do the membership faults, through ``DkvSystem``.
+"""
 
 from __future__ import annotations
 
@@ -103,7 +107,7 @@ def _known(survey: Survey, name: str) -> str:
 
 def _leader(survey: Survey) -> Member:
     if survey.leader is None:
-        raise Refused("nobody leads, and only a leader can do that; `dkv-harness status` tells why")
+        raise Refused("there is no leader, and only a leader can do that; `dkv-harness status` tells why")
     return survey.leader
 
 

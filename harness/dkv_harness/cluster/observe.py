@@ -51,7 +51,7 @@ def survey(run_dir: RunDir, *, detailed: bool = False) -> Survey:
 
 def _table(found: Survey, credentials: Credentials) -> shards.Table | None:
     """The leader's. Without one it is the newest of all that answer."""
-    asked = [found.leader] if found.leader else [member for member in found.members if member.word]
+    asked = [found.leader] if found.leader else [member for member in found.members if member.status]
     replies = get_all([(member.rest, shards.PATH) for member in asked], TABLE_S, credentials)
     return shards.newest((shards.table_of(reply.body) for reply in replies if reply), None)
 

@@ -140,12 +140,12 @@ def _each(cluster: Cluster, request: Callable[[str], tuple[str, str, Any]]) -> l
         raise Refused(f"{', '.join(deaf)} was started without a fault port (`up --no-fault-port`): nothing was done")
     replies = exchange_all([(node["fault"], *request(node["name"])) for node in running], FAULT_S)
     failures = [
-        f"{node['name']} did not take it: {reply.error if reply else 'no answer at its fault port'}"
+        f"{node['name']} did not accept the fault: {reply.error if reply else 'no answer at its fault port'}"
         for node, reply in zip(running, replies, strict=True)
         if not _took(reply)
     ]
     if len(failures) == len(running):
-        raise Refused("; ".join(failures) or "no node runs: there is nobody to tell")
+        raise Refused("; ".join(failures) or "no node is running, so no link can be changed")
     return [f"WARNING: {failure}" for failure in failures]
 
 

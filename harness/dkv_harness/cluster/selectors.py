@@ -80,7 +80,7 @@ def _leader(_: Sequence[str], able: Sequence[str], leader: str | None, __: rando
     if leader is None:
         raise Refused("nobody leads; `dkv-harness status` tells why")
     if leader not in able:
-        raise Refused(f"the leader, {leader}, is in no state for that")
+        raise Refused(f"the leader, {leader}, is not in a state that allows this")
     return [leader]
 
 

@@ -1,4 +1,4 @@
-"""What nodes say of sharding, as values: the table of ``GET /v1/shards`` and their replicas in ``/status``. Pure."""
+"""These structs are what nodes say of sharding: the table of ``GET /v1/shards``, and the replicas in ``/status``."""
 
 from __future__ import annotations
 

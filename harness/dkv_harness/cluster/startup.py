@@ -170,7 +170,7 @@ def passed_over(plan: Plan, port_offset: int, fault_ports: bool | None) -> list[
     told, known = [], plan.roster
     asked, got = (ports.ports_of(1, offset).rest for offset in (port_offset, known.offset))
     if plan.is_known and port_offset not in (0, known.offset):
-        told.append(f"WARNING: its ports go on beginning at {got}: --port-offset is for new ones")
+        told.append(f"WARNING: its ports still begin at {got}: --port-offset is for new ones")
     elif not plan.is_known and asked != got:
         told.append(f"WARNING: the ports from {asked} on are taken; these nodes' begin at {got}")
     if plan.is_known and fault_ports not in (None, known.fault_ports):
@@ -267,7 +267,7 @@ def wait_supervisor(run_dir: RunDir, supervisor: subprocess.Popen[bytes], patien
 
 def _last_words(run_dir: RunDir, what: str) -> str:
     log = run_dir.supervisor_log.read_text("utf-8", errors="replace").splitlines()[-SUPERVISOR_LOG_LINES:]
-    return f"{what}; its last words:\n" + "\n".join(f"  {line}" for line in log)
+    return f"{what}; its last output:\n" + "\n".join(f"  {line}" for line in log)
 
 
 def _is_there(run_dir: RunDir, pid: int) -> bool:

@@ -167,7 +167,7 @@ class Supervisor:
             writer.write(json.dumps(await self._answer(verb, request)).encode() + b"\n")
             await writer.drain()
         except (ValueError, KeyError, TypeError, OSError) as error:
-            _say("a request was cut off or made no sense", verb=verb, error=str(error))
+            _say("a request was cut off or malformed", verb=verb, error=str(error))
         finally:
             writer.close()
             if verb == "down":  # only now, so that whoever asked has the answer

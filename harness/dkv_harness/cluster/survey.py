@@ -1,8 +1,8 @@
-"""How the cluster stands, as one value: what the supervisor knows of each process and what each node says of itself.
+"""A ``Survey`` is the state of a whole cluster: the supervisor's facts of each process, and each node's status.
 
-Pure. The leader is who claims it in the highest term among those that answer; the voters are those that it names. What
-is wrong with a node it says itself; what takes a look at all of them, lag and clocks, is found here. All faces of the
-testbed (``status``, ``top``, the page, what ``up`` tells as it runs) have their word from ``health`` and ``headline``.
+``status``, ``top``, the live page and ``up`` all describe a cluster by ``health`` and ``headline``. Pure. The leader is
+the node that claims the highest term among those that answer, and the voters are those that it names. A node reports
+its own troubles; lag and clock skew need a comparison of all nodes, and are found here.
 """
 
 from __future__ import annotations

@@ -221,7 +221,9 @@ def _unasked(survey: Survey) -> list[str]:
 
 def _introduced(stranger: Stranger) -> str:
     about = (described(stranger.seen), stranger.address, *(f"{key}={value}" for key, value in stranger.tags.items()))
-    return clean(f"gossip knows {stranger.name} too, which is no node here: {', '.join(filter(None, about))}")
+    return clean(
+        f"gossip knows {stranger.name} too, which is not a node of this testbed: {', '.join(filter(None, about))}"
+    )
 
 
 def _shown(number: float | None, unit: str = "", scale: int = 1) -> str:

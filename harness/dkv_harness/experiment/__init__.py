@@ -1,1 +1,1 @@
-"""What chaos runs, sweeps, scenarios and fixtures share: start a cluster, record, observe, heal, read, judge."""
+"""``Experiment`` and its parts, which chaos runs, sweeps, scenarios and the pytest fixtures share."""

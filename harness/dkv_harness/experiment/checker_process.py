@@ -1,6 +1,7 @@
-"""The judge's process: history lines in on stdin, words out on stdout, until the input ends and the last word is said.
+"""This is the online checker's process, which ``SubprocessChecker`` starts beside an experiment.
 
-Run by ``dkv_harness.experiment.online_checker`` as ``python -m dkv_harness.experiment.checker_process``.
+It reads history lines on stdin and writes a ``CheckerReport`` a line on stdout. When its input ends, it writes the last
+one.
 """
 
 from __future__ import annotations
@@ -28,11 +29,11 @@ LOOK_STEPS = 100_000
 """Of a key, at each look, some tenths of a second; a key that takes more is looked at again, and in full at the end."""
 READ_BYTES = 1 << 20
 NICE = 5
-"""Nodes and clients go first; a judge that is a little late is still in time."""
+"""Nodes and clients go first; a checker that is a little late is still in time."""
 
 
 class HistoryChecker:
-    """A checker and what it says. ``workload``: the name of the model."""
+    """A checker and its reports. ``workload``: the name of the model."""
 
     def __init__(self, workload: str) -> None:
         self._model = MODELS[workload]
@@ -57,14 +58,14 @@ class HistoryChecker:
         return self._fed - self._judged
 
     def report(self, *, last: bool = False) -> CheckerReport:
-        """On everything fed so far; with the reason once it is invalid, and with the last word."""
+        """On everything fed so far; with the reason once it is invalid, and in the last report."""
         try:
             judgement = None if self._trouble else self._checker.verdict(None if last else LOOK_STEPS)
         except HistoryError as error:
             judgement, self._trouble = None, str(error)
         self._judged = self._fed
         if judgement is None:
-            check = Check(name=NAME, validity=Validity.UNKNOWN, sentence=f"the history makes no sense: {self._trouble}")
+            check = Check(name=NAME, validity=Validity.UNKNOWN, sentence=f"the history is malformed: {self._trouble}")
         elif judgement.validity is Validity.INVALID:
             check = self._explained = self._explained or self._explain(judgement)
         else:
@@ -99,7 +100,7 @@ def _undecided(judgement: Judgement) -> Check:
 
 
 def main() -> None:
-    """Read, judge, tell; the end of the input asks for the last word."""
+    """Read, judge, tell; the end of the input asks for the last report."""
     os.nice(NICE)
     checker: HistoryChecker | None = None
     rest, due, events = b"", 0.0, msgspec.json.Decoder(Event)
@@ -124,7 +125,7 @@ def main() -> None:
 
 
 def tell(report: CheckerReport) -> None:
-    """A line."""
+    """Write the report as a line."""
     sys.stdout.buffer.write(msgspec.json.encode(report) + b"\n")
     sys.stdout.buffer.flush()
 

@@ -1,4 +1,4 @@
-"""All checks together: the verdict, its sentence, its figures. Pure."""
+"""These functions turn what an ``Experiment`` has seen into checks, assumptions, figures and the verdict. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from dkv_harness.systems.adapter import Role
 from dkv_harness.terminal import counted
 
 PROGRESS, DIGESTS, CRASHES = "progress", "equal digests", "crashes"
-MENDED = "damage mended"
+MENDED, AWAKE = "damage mended", "testbed awake"
 WORK, HARM = "something was acknowledged", "faults were felt"
 SHOWN_MAX = 3
 ASKED_PER_SUCCESS_MAX = 100
@@ -49,6 +49,11 @@ def verdict(checks: Sequence[Check], assumptions: Sequence[Assumption], statisti
         assumptions=tuple(assumptions),
         statistics=dict(statistics),
     )
+
+
+def not_applicable(name: str, why: str) -> Check:
+    """A check that was not run. It stands in the verdict's JSON, and is neither shown nor counted."""
+    return Check(name=name, validity=Validity.VALID, detail={"not applicable": why})
 
 
 def progress(first_write_s: float | None, unread: Mapping[str, Sequence[str]], bound_s: float) -> Check:
@@ -220,9 +225,9 @@ def presence(
     if workload in ("register", "store", "bank"):
         return Check(name=NAME, validity=Validity.VALID, detail={"by": "final reads in the history"})
     keys = _done(events)
-    judge = _counter if workload == "counter" else _list
+    flaw = _counter if workload == "counter" else _list
     for final in finals:
-        if final.key is not None and (sentence := judge(final, keys.get(final.key, _Key()))):
+        if final.key is not None and (sentence := flaw(final, keys.get(final.key, _Key()))):
             if workload != "counter" and (loss := _loss(events, finals, leaders)):
                 sentence = f"{loss}; {sentence}"
             return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=final.key, time_s=final.time_s)
@@ -369,8 +374,12 @@ def rate(planned: float, done: int, elapsed_s: float) -> Assumption:
 
 def awake(lost_s: float) -> Assumption:
     """``lost_s``: of the testbed itself (dkv_harness.cluster.awake_clock)."""
-    sentence = f"it stood still for {lost_s:.1f} s, and its nodes with it" if lost_s else "it never stood still"
-    return Assumption(name="testbed awake", held=not lost_s, sentence=sentence)
+    sentence = (
+        f"the testbed stood still for {lost_s:.1f} s, and its nodes with it"
+        if lost_s
+        else "the testbed never stood still"
+    )
+    return Assumption(name=AWAKE, held=not lost_s, sentence=sentence)
 
 
 def sequential(events: Iterable[Event]) -> Assumption:
@@ -381,7 +390,7 @@ def sequential(events: Iterable[Event]) -> Assumption:
         process = event.process
         invokes = event.type is EventType.INVOKE
         if process in gone or invokes == (process in busy):
-            sentence = f"process {process} did two things at once, or came back, at {event.time_s:.3f} s"
+            sentence = f"process {process} overlapped two operations, or went on after an info, at {event.time_s:.3f} s"
             return Assumption(name="clients sequential", held=False, sentence=sentence)
         (busy.add if invokes else busy.discard)(process)
         if event.type is EventType.INFO:
@@ -394,18 +403,20 @@ def healthy(name: str, samples: Sequence[NodeSample]) -> Assumption:
     leaders = [sample.node for sample in samples if sample.role == "leader"]
     silent = [sample.node for sample in samples if not sample.role]
     everybody = {sample.node for sample in samples}
-    strangers = [sample.node for sample in samples if sample.voters and not everybody <= set(sample.voters)]
+    doubters = [sample.node for sample in samples if sample.voters and not everybody <= set(sample.voters)]
     if samples and all(sample.role == Role.MEMBER for sample in samples):
         return Assumption(name=name, held=True, sentence=f"{counted(len(samples), 'node')}, and all answer")
-    if len(leaders) == 1 and not silent and not strangers:
+    if len(leaders) == 1 and not silent and not doubters:
         return Assumption(name=name, held=True, sentence=f"{counted(len(samples), 'node')}, {leaders[0]} leads")
     wrong = [f"leaders: {', '.join(leaders) or 'none'}"] if len(leaders) != 1 else []
     wrong += [f"no answer from {', '.join(silent)}"] if silent else []
-    wrong += [f"not all nodes vote by the word of {', '.join(strangers)}"] if strangers else []
+    wrong += [f"not all nodes are voters according to {', '.join(doubters)}"] if doubters else []
     return Assumption(name=name, held=False, sentence="; ".join(wrong))
 
 
 def empty(found: Sequence[str]) -> Assumption:
     """``found``: keys that were there before anything was written."""
-    sentence = f"there already: {', '.join(found[:FAULTS_SHOWN_MAX])}" if found else "none of the keys was there"
+    sentence = (
+        f"these keys existed already: {', '.join(found[:FAULTS_SHOWN_MAX])}" if found else "none of the keys was there"
+    )
     return Assumption(name="store empty at the start", held=not found, sentence=sentence)

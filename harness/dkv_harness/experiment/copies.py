@@ -1,4 +1,6 @@
-"""Judges a copy of the store, such as a restored backup, by the writes of a history. Pure.
+"""``check`` judges a copy of the store, such as a restored backup, by the writes of a history. Pure.
+
+Chaos runs use it on their backups, and scenarios on a restored or recovered cluster.
 
 A value can be a key's current one from the moment its write began until another write, which began after the first was
 acknowledged, is acknowledged itself. A copy is right only if one moment, while it was made, lies in that span for all

@@ -1,13 +1,20 @@
-"""A run's directory: the plan before, the records as they come, the verdict after. Read back for replay and shrink."""
+"""``RunFiles`` writes an experiment's directory: the plan before, the records as they come, the verdict after.
+
+``chaos --replay``, ``--shrink`` and ``--seeds`` read it back with the ``load_`` functions.
+"""
 
 from __future__ import annotations
 
+import platform
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
 
+import dkv
+from dkv_harness.bench.recording import part
 from dkv_harness.errors import UsageError
 from dkv_harness.history.events import Event, Header
 from dkv_harness.history.files import Writer
@@ -46,6 +53,17 @@ class Manifest:
     backups: int = 0
     groups: int = 1
     replicas: int | None = None
+
+
+def new_manifest(plan: Plan, versions: Mapping[str, str] | None = None, **fields: Any) -> Manifest:
+    """The manifest of a run that this process begins now. ``versions`` and ``fields`` are added to the usual ones."""
+    return Manifest(
+        versions={"dkv": dkv.BUILD, "python": platform.python_version(), **(versions or {})},
+        seed=plan.seed,
+        system=plan.system,
+        nodes=tuple(f"n{number}" for number in range(1, plan.nodes + 1)),
+        **{"network": "hook", **part(["dkv-harness"]), **fields},
+    )
 
 
 class RunFiles:
@@ -88,7 +106,7 @@ class RunFiles:
         self._nodes.flush()
 
     def verdict(self, verdict: Verdict) -> None:
-        """The last word so far; whoever reads the files after it finds all that was told."""
+        """Write the verdict so far, and flush everything that it is about."""
         (self.path / VERDICT).write_bytes(_pretty(verdict))
         self.flush()
 

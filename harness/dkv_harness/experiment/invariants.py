@@ -1,4 +1,4 @@
-"""What nodes say of themselves must fit together, whatever happens to them. Pure; fed sample by sample.
+"""``Invariants`` checks Raft's safety properties on the samples that the ``Observer`` takes of the nodes. Pure.
 
 - election safety: at most one leader in a term (Raft §5.2);
 - leader completeness: who leads has every entry that was committed in an earlier term (§5.4.3);
@@ -36,14 +36,15 @@ DIGESTS_MAX = 200_000
 
 @dataclass
 class Invariants:
-    """``violations``: the first of each kind. ``exact_terms``: see ``dkv_harness.experiment.target``; without it neither
-    elections nor leaders' logs nor disks are judged. Without ``log_indexes`` nothing is, and leaders are only noted."""
+    """``violations``: the first of each kind. ``exact_terms``: see ``dkv_harness.experiment.target``; without it
+    neither elections nor leaders' logs nor disks are judged. Without ``log_indexes`` nothing is, and leaders are only
+    noted."""
 
     exact_terms: bool = True
     log_indexes: bool = True
     violations: dict[str, Check] = field(default_factory=dict)
     leaders: dict[int, tuple[str, float]] = field(default_factory=dict)
-    crowned: dict[int, NodeSample] = field(default_factory=dict)
+    elected: dict[int, NodeSample] = field(default_factory=dict)
     by_term: dict[int, NodeSample] = field(default_factory=dict)
     commits: dict[tuple[str, int], NodeSample] = field(default_factory=dict)
     digests: dict[int, NodeSample] = field(default_factory=dict)
@@ -94,7 +95,7 @@ class Invariants:
         if not self.log_indexes:
             return []
         seen = Validity.VALID if self.samples else Validity.UNKNOWN
-        sentence = "" if self.samples else "no node ever told how it stands"
+        sentence = "" if self.samples else "no node ever reported its status"
         names = (*((ELECTION, COMPLETE, DURABLE) if self.exact_terms else ()), COMMIT, PREFIX, PRESERVED)
         return [self.violations.get(name, Check(name=name, validity=seen, sentence=sentence)) for name in names]
 
@@ -125,13 +126,13 @@ class Invariants:
         known = self.by_term.setdefault(sample.term, sample)
         if sample.commit > known.commit:
             self.by_term[sample.term] = sample
-        if sample.role == "leader" and sample.term not in self.crowned:
-            self.crowned[sample.term] = sample
+        if sample.role == "leader" and sample.term not in self.elected:
+            self.elected[sample.term] = sample
             for term, committed in self.by_term.items():
                 if term < sample.term:
                     self._compare(sample, committed, sample.time_s)
         if known is sample or sample.commit > known.commit:
-            for term, leader in self.crowned.items():
+            for term, leader in self.elected.items():
                 if term > sample.term:
                     self._compare(leader, sample, sample.time_s)
 
@@ -151,7 +152,7 @@ class Invariants:
             self._violated(
                 COMMIT,
                 f"the commit index of {sample.node} fell from {before.commit} (at {before.time_s:.2f} s) to "
-                f"{sample.commit} (at {sample.time_s:.2f} s) within one life of its process",
+                f"{sample.commit} (at {sample.time_s:.2f} s) without a restart",
                 sample.time_s,
             )
         self.commits[_disk(sample), life] = sample

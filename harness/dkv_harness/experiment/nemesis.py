@@ -1,4 +1,4 @@
-"""The plan's faults, each at its time: resolved, injected, probed, healed, and recorded.
+"""The ``Nemesis`` injects, probes, heals and records each fault of a plan at its time, for chaos runs and fixtures.
 
 A fault that cannot be done (nobody is free for it, the cluster refuses) is recorded as one that did not fire; the run
 goes on. Invariant: what a fault did is undone by itself or, if the run was stopped, by ``World.heal_all``.
@@ -110,7 +110,7 @@ class Nemesis:
         nodes = await self._chosen(kind, fault, rng)
         began = self.clock()
         if fault.targets and not nodes:
-            self._tell(fault, Phase.INJECT, began, fired=False, detail="every node is taken by another fault")
+            self._tell(fault, Phase.INJECT, began, fired=False, detail="other faults are using every node")
             return None
         if kind.claims:
             self.world.claims |= dict.fromkeys(nodes, fault.number)
@@ -136,7 +136,7 @@ class Nemesis:
             if number == fault.number:
                 break
             if kind.excludes(earlier):
-                return f"it must not meet {earlier.name}, which is still on"
+                return f"it must not overlap with {earlier.name}, which is still active"
         if self.world.damaged.unmended and (kind.changes_voters or kind.family is Family.CORRUPTION):
             return f"{', '.join(self.world.damaged.unmended)} was damaged and is not mended yet"
         return ""

@@ -1,4 +1,7 @@
-"""Looks at every node again and again: samples for the file, the view for faults, safety for the verdict."""
+"""The ``Observer`` of an ``Experiment`` samples every node four times a second.
+
+The samples go to nodes.jsonl, to the ``View`` by which faults choose their nodes, and to the ``Invariants``.
+"""
 
 from __future__ import annotations
 

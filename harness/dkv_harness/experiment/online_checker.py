@@ -1,7 +1,7 @@
-"""The judge beside the run: a child process that is told every event and says what it thinks, several times a second.
+"""The online checker judges an ``Experiment``'s history while it grows, so that a violation can end the run at once.
 
-A process of its own, because judging takes processor time that the clients' loop must not wait for; it judges the keys
-that were touched since its last look (dkv_harness.checker), so it keeps up however long the run.
+It is a process of its own, because checking takes processor time that the clients' loop must not wait for. It checks
+only the keys that were touched since its last report (``dkv_harness.checker``), so it keeps up however long the run.
 """
 
 from __future__ import annotations
@@ -23,16 +23,17 @@ FEED_S = 0.05
 FINISH_S = 60.0
 """For the last judgment and the smallest sub-history: seconds, for histories that are as wide as ours."""
 LINE_BYTES_MAX = 16 << 20
-"""The longest word of the judge: a check with its operations."""
+"""The longest report: a check with its operations."""
 
 
 class CheckerReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What the judge says. ``judged``: events it has taken into account. ``checks``: with the last word only, and with
-    the first that says invalid."""
+    """The checker's verdict so far."""
 
     judged: int
+    """How many events it has taken into account."""
     validity: Validity
     checks: tuple[Check, ...] = ()
+    """They come only with the last report, and with those that say invalid."""
     last: bool = False
 
 
@@ -55,7 +56,7 @@ class OnlineChecker(Protocol):
 
 @dataclass
 class SubprocessChecker:
-    """The judge of real runs: ``python -m dkv_harness.experiment.checker_process``."""
+    """The checker of real runs: ``python -m dkv_harness.experiment.checker_process``."""
 
     violated: asyncio.Event = field(default_factory=asyncio.Event)
     report: CheckerReport = field(default_factory=lambda: CheckerReport(judged=0, validity=Validity.VALID))
@@ -73,7 +74,7 @@ class SubprocessChecker:
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             limit=LINE_BYTES_MAX,
-            start_new_session=True,  # A terminal's signals are for the run, which then ends its judge.
+            start_new_session=True,  # A terminal's signals are for the run, which then ends its checker.
         )
         self._pending[:0] = self._encoder.encode(header) + b"\n"
         try:
@@ -86,21 +87,23 @@ class SubprocessChecker:
                 await self._child.wait()
 
     async def finish(self) -> Sequence[Check]:
-        assert self._child is not None, "a judge is finished after it has begun"
+        assert self._child is not None, "a checker is finished after it has begun"
         stdin = self._child.stdin
-        assert stdin is not None, "the judge's pipe was asked for"
+        assert stdin is not None, "the checker's pipe was asked for"
         await self._flush(stdin)
         stdin.close()
         try:
             async with asyncio.timeout(FINISH_S):
                 await self._finished.wait()
         except TimeoutError:
-            sentence = f"the judge found no end within {FINISH_S:g} s: `dkv-harness check` has more patience"
+            sentence = (
+                f"the checker did not finish within {FINISH_S:g} s: `dkv-harness check` on this run can take longer"
+            )
             return (Check(name="linearizability", validity=Validity.UNKNOWN, sentence=sentence),)
         return self.report.checks
 
     async def _send(self, child: asyncio.subprocess.Process) -> None:
-        assert child.stdin is not None, "the judge's pipe was asked for"
+        assert child.stdin is not None, "the checker's pipe was asked for"
         while not child.stdin.is_closing():
             await self._flush(child.stdin)
             await asyncio.sleep(FEED_S)
@@ -112,7 +115,7 @@ class SubprocessChecker:
             await stdin.drain()
 
     async def _listen(self, child: asyncio.subprocess.Process) -> None:
-        assert child.stdout is not None, "the judge's pipe was asked for"
+        assert child.stdout is not None, "the checker's pipe was asked for"
         while line := await child.stdout.readline():
             self.report = msgspec.json.decode(line, type=CheckerReport)
             if self.report.validity is Validity.INVALID:
@@ -120,4 +123,4 @@ class SubprocessChecker:
             if self.report.last:
                 self._finished.set()
         if not self._finished.is_set():
-            raise HarnessError(f"the judge's process ended with {await child.wait()} before its last word")
+            raise HarnessError(f"the checker's process ended with exit code {await child.wait()} before its verdict")

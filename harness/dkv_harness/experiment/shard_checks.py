@@ -1,4 +1,7 @@
-"""What must hold of a sharded cluster: of its tables at any time, and of its groups when all is at rest. Pure."""
+"""These checks say what must hold of a sharded cluster: of its tables at any time, and of its groups at rest.
+
+``ShardAudit`` uses the first during a chaos run, and the final phase the second. Pure.
+"""
 
 from __future__ import annotations
 

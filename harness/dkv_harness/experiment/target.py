@@ -1,4 +1,4 @@
-"""What a run is done with: a system, its network, its seams, its members, and clients of one node."""
+"""A ``Target`` is the system under test with all that an ``Experiment`` can do to it; ``build`` makes one by name."""
 
 from __future__ import annotations
 
@@ -35,20 +35,18 @@ CONFIGURATION = "dkv.toml"
 
 @dataclass(frozen=True)
 class Target:
-    """``client_at``: (node, time-out) → a client that talks to this node alone.
-
-    ``exact_terms``: whether a node's role and term are of one moment. etcd tells the term of the last entry that it
-    applied: with it two leaders seem to share one. ``watch``: of a system that tells of changes. The last four
-    fields are as an ``Adapter`` has them.
-    """
+    """A part that the system lacks is None. The last four fields are as an ``Adapter`` has them."""
 
     system: System
     client_at: Callable[[str, float], Client]
+    """Makes a client of this node alone, with this time-out."""
     network: Network | None = None
     hooks: FaultHooks | None = None
     members: Members | None = None
     gossip: Gossip | None = None
     exact_terms: bool = True
+    """Whether a node's role and term are of one moment. etcd tells the term of the last entry that it applied, so two
+    of its leaders may seem to share one."""
     watch: Watches | None = None
     backups: Backups | None = None
     certificates: Certificates | None = None
@@ -158,7 +156,7 @@ def _configured(path: Path, command: str, settings: Mapping[str, int]) -> str:
 
 
 def dkv_target(system: DkvSystem) -> Target:
-    """The rig of a dkv cluster."""
+    """The target of a dkv cluster."""
 
     def client_at(node: str, timeout_s: float) -> Client:
         return system.make_client([_rest(system.run_dir, node)], timeout_s, lambda _: node, system.user)
@@ -179,7 +177,7 @@ def dkv_target(system: DkvSystem) -> Target:
 
 
 def adapted_target(system: AdaptedSystem, network: Network | None) -> Target:
-    """The rig of a foreign system. Only what its adapter promises is judged."""
+    """The target of a foreign system. Only what its adapter promises is judged."""
     adapter = system.adapter
     return Target(
         system,

@@ -108,12 +108,16 @@ def asked(text: str, abilities: Collection[Ability], nodes: int, layout: Layout 
     for word in words:
         kinds = chosen([word])
         if all(lacks := [_lack(kind, nodes, layout) for kind in kinds]):
-            raise UsageError(f"this cluster cannot suffer {word!r}: {lacks[0]}")
+            raise UsageError(f"this cluster does not support the fault {word!r}: {lacks[0]}")
         if not possible(kinds, abilities, nodes, layout):
             missing = sorted(frozenset[Ability]().union(*(KINDS[kind].needs for kind in kinds)) - set(abilities))
             least = min(KINDS[kind].nodes_min for kind in kinds)
-            why = f"nothing here can do that to it ({', '.join(missing)})" if missing else f"it takes {least} nodes"
-            raise UsageError(f"this cluster cannot suffer {word!r}: {why}")
+            why = (
+                f"this system or this machine has no means for it ({', '.join(missing)})"
+                if missing
+                else f"it takes {least} nodes"
+            )
+            raise UsageError(f"this cluster does not support the fault {word!r}: {why}")
     named = chosen(word for word in words if word != ALL)
     unasked = () if Ability.DAMAGE in abilities else set(chosen([Family.CORRUPTION])).difference(named)
     return possible((kind for kind in chosen(words) if kind not in unasked), abilities, nodes, layout)

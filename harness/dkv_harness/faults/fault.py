@@ -1,8 +1,8 @@
 """A fault as data, and what a kind of fault is.
 
 A kind draws its parameters from a seed, knowing only how many nodes there are; whom it hits is a role ("leader",
-"follower", "any", "all", or a name), and becomes names only when it is injected. Invariant: a plan holds no run-time fact, a
-record holds nothing else.
+"follower", "any", "all", or a name), and becomes names only when it is injected. Invariant: a plan holds no run-time
+fact, a record holds nothing else.
 """
 
 from __future__ import annotations

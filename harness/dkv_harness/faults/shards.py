@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 MOVING_S = (0.5, 3.0)
 IDLE_SLOTS = (0, 1, 4, 16)
 """How many other slots go along with one that is in use."""
-UNSEEN = "(its end was not seen)"
+UNSEEN = "(it was not seen to finish)"
 REST_S = 0.1
 """Between two moves, so that clients write at the new owner."""
 UNDER_WAY_S = (0.005, 0.02, 0.05, 0.15)
@@ -53,7 +53,7 @@ async def _table(world: World) -> Table:
 async def _sharded_table(world: World) -> Table:
     table = await _table(world)
     if len(table.groups) < 2:
-        raise Refused("the cluster has one group as yet")
+        raise Refused("the cluster has only one group so far")
     return table
 
 

@@ -1,4 +1,4 @@
-"""What a fault acts upon: the system, its links, its nodes' own seams, its members, and how it was last seen."""
+"""What a fault acts upon: the system, its links, its nodes' fault hooks, its members, and how it was last seen."""
 
 from __future__ import annotations
 
@@ -247,7 +247,7 @@ class World:
 
     @property
     def ports(self) -> FaultHooks:
-        """The seams, for a fault that needs them."""
+        """The nodes' fault hooks, for a fault that needs them."""
         assert self.hooks is not None, "a fault was planned for a system without fault ports"
         return self.hooks
 
@@ -285,7 +285,7 @@ class World:
     async def require(self, name: str, told: Callable[[str], Awaitable[None]]) -> None:
         """As ``tell``, of a node that must be there: it may be just starting. Raises Refused if it has no process."""
         if not await self.tell(name, told):
-            raise Refused(f"{name} has no process that could be told of a fault")
+            raise Refused(f"{name} is not running, so the fault cannot be injected")
 
     async def tell(self, name: str, told: Callable[[str], Awaitable[None]]) -> bool:
         """``told(name)`` until the node takes it: one with a slow disk answers late. False if its process is dead."""
@@ -312,7 +312,7 @@ class World:
                     await asyncio.sleep(POLL_S)
 
     async def heal_all(self) -> None:
-        """After the last fault: links, seams, paused and dead processes, whatever state the faults left.
+        """After the last fault: links, hooks, paused and dead processes, whatever state the faults left.
 
         A fault that was broken off may have told a node to pause or to end, and the node may still look well. So all
         are resumed and all are started, which does nothing to those that need neither.

@@ -1,9 +1,9 @@
 """One history format: JSON lines, a header and then one event a line, in Jepsen's words.
 
 ``invoke`` begins an operation, ``ok``, ``fail`` or ``info`` ends it: it happened with this result, it certainly did
-not, nobody knows. Invariant: a process does one thing at a time, and after an ``info`` it is never heard of again (Jepsen's
-rule: a client of unknown fate goes on under a new number). All times are of one clock, the harness's, monotonic, from
-the run's start.
+not, nobody knows. Invariant: a process does one thing at a time, and after an ``info`` it is never heard of again
+(Jepsen's rule: a client of unknown fate goes on under a new number). All times are of one clock, the harness's,
+monotonic, from the run's start.
 """
 
 from __future__ import annotations

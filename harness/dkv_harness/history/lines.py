@@ -1,7 +1,8 @@
 """JSON lines as events, decoded a block at a time by whoever goes through them.
 
 A million operations are 180 MB of text, and three times as much as events. The checker looks at each event once, so it
-is quicker to decode them again than to keep them. Invariant: all that is wrong with a line is told before the first event.
+is quicker to decode them again than to keep them. Invariant: all that is wrong with a line is told before the first
+event.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Events put together: an operation is an invocation and how it ended.
 
 Order is the order of events, as one recorder wrote them; times are for people. An operation without an end, or that
-ended ``info``, is of unknown outcome: it may take effect at any moment after its invocation. Invariant: a history that breaks
-Jepsen's rule (a process does one thing at a time) is refused, because any reading of it would be a guess.
+ended ``info``, is of unknown outcome: it may take effect at any moment after its invocation. Invariant: a history that
+breaks Jepsen's rule (a process does one thing at a time) is refused, because any reading of it would be a guess.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""A running cluster while one looks at it: one kernel (``timeline``) with two faces, ``top`` and ``ui``."""
+"""``top`` and ``ui`` show a running cluster: ``Monitor`` asks it, ``Timeline`` makes a ``Dashboard``, they draw it."""

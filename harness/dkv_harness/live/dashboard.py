@@ -1,4 +1,4 @@
-"""Everything that is shown, at one moment: the value that both faces draw, and that the page is sent as JSON.
+"""A ``Dashboard`` is all that is shown at one moment. ``top`` draws it, and ``ui`` sends it to its page as JSON.
 
 Pure.
 """

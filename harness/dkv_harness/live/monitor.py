@@ -1,7 +1,7 @@
-"""Looks at a running cluster, one after the other, as cheaply as they can be had.
+"""``Monitor`` looks at a running cluster again and again, as cheaply as it can, for ``top`` and ``ui``.
 
-``/status`` each time, the rest every second or two, on connections that are kept. Nobody waits long for anybody: what a
-node said last stands for a moment, and one that is paused is not asked at all.
+It asks for ``/status`` each time and for the rest every second or two, on connections that are kept. It never waits
+long for a node: the last answer counts for a moment, and a paused node is not asked at all.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ WAIT_S = 0.3
 REAP_S = 0.01
 """For the supervisor to notice the same end, and tell us how it came."""
 SHOW_S = 1.0
-"""Between two scenes if nothing happens."""
+"""Between two dashboards if nothing happens."""
 
 
 class Monitor:
@@ -47,7 +47,7 @@ class Monitor:
         self._alarm = asyncio.Event()
         self._ends: dict[str, float] = {}
         self._pool = ThreadPoolExecutor(NODES_MAX)
-        self._patience_s: float | None = None  # at first as much as they need: nobody has a last word yet
+        self._patience_s: float | None = None  # at first as much as they need: no node has answered yet
         self._epoch_s = time.time() - time.monotonic()  # so that no step of the clock gets between two looks
 
     async def look(self) -> Look:

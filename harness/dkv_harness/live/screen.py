@@ -1,4 +1,4 @@
-"""``top``: the terminal's face, until q or Ctrl-C."""
+"""``top`` draws each ``Dashboard`` on the terminal, until q or Ctrl-C."""
 
 from __future__ import annotations
 
@@ -145,7 +145,7 @@ def _shown(number: float | None, unit: str = "") -> str:
     return NONE if number is None else f"{number:.0f}{unit}"
 
 
-# A scene as lines of a terminal, as many and as wide as there is room for.
+# A dashboard as lines of a terminal, as many and as wide as there is room for.
 #
 # Pure. What matters most stands highest and is the last to go: the answer, the nodes, who disagrees; the feed takes
 # the rows that are left.

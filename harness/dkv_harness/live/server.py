@@ -1,4 +1,4 @@
-"""``ui``: serves the page, tells every browser each scene as it comes, and does what is clicked."""
+"""``ui`` serves the live page, streams each ``Dashboard`` to every browser, and runs the commands that are clicked."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def refusal(method: str, headers: Mapping[str, str], token: str) -> str | None:
     if headers.get("Origin") != f"http://{host}":
         return "only the page that came from here may do that"
     if not hmac.compare_digest(headers.get(TOKEN_HEADER, "").encode(), token.encode()):
-        return "this page is of an earlier server: load it again"
+        return "this page came from an earlier `dkv-harness ui`: load it again"
     return None
 
 
@@ -170,7 +170,7 @@ FAREWELL_S = 0.5
 
 
 class Broadcast:
-    """The scene that is on, and whoever waits for the next. A browser that is slow misses some, and holds nobody up."""
+    """The latest dashboard, for all browsers. A browser that is slow misses some, and holds up no other."""
 
     def __init__(self, dashboard: Dashboard) -> None:
         self.dashboard = dashboard
@@ -178,13 +178,13 @@ class Broadcast:
         self._changed = asyncio.Condition()
 
     async def show(self, dashboard: Dashboard | None) -> None:
-        """The next one; None: the play is over."""
+        """The next one; None ends all streams."""
         async with self._changed:
             self.dashboard, self.closed = dashboard or self.dashboard, dashboard is None
             self._changed.notify_all()
 
     async def after(self, dashboard: Dashboard) -> Dashboard | None:
-        """The latest scene that is not this one; None at the end."""
+        """The latest dashboard that is not this one; None at the end."""
         async with self._changed:
             await self._changed.wait_for(lambda: self.closed or self.dashboard is not dashboard)
             return None if self.closed else self.dashboard
@@ -235,7 +235,7 @@ class Server:
         return web.Response(text=render(first, nonce, self._assets), content_type="text/html", headers=headers)
 
     async def _dashboards(self, request: web.Request) -> web.StreamResponse:
-        """Server-Sent Events: the scene that is on, and each one after it."""
+        """Server-Sent Events: the latest dashboard, and each one after it."""
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"})
         await response.prepare(request)
         dashboard: Dashboard | None = self._broadcast.dashboard

@@ -1,4 +1,4 @@
-"""From look to look: what was seen before makes rates, lanes, the feed and disagreements that last.
+"""``Timeline`` makes a ``Dashboard`` of each look. From earlier looks it has rates, leaderships and the feed.
 
 Pure: no clock but that of the looks.
 """
@@ -81,7 +81,7 @@ HAPPENINGS_KEPT = 200
 
 
 class Timeline:
-    """Feed it with looks in their order; each gives a scene."""
+    """Feed it with looks in their order; each gives a dashboard."""
 
     def __init__(self) -> None:
         self._last: Look | None = None

@@ -1,1 +1,1 @@
-"""Procedures of operators, done under load and judged: an upgrade, a restore and a recovery."""
+"""``dkv-harness scenario`` does an operator's procedure under load and judges it: upgrade, restore or recovery."""

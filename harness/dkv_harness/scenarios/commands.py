@@ -1,8 +1,7 @@
-"""What ``dkv-harness scenario`` does: options in, a line for each step, a verdict and an exit code out."""
+"""``scenario`` is the command ``dkv-harness scenario``: it prints a line for each step, and then the verdict."""
 
 from __future__ import annotations
 
-import platform
 import shlex
 import sys
 import tempfile
@@ -12,19 +11,21 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import dkv
-from dkv_harness.bench.recording import part
 from dkv_harness.bench.systems.dkv_nodes import Build, builds
-from dkv_harness.chaos.commands import present, run_to_end
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import UsageError
-from dkv_harness.experiment.files import Manifest, RunFiles
+from dkv_harness.experiment.command import present, run_to_end
+from dkv_harness.experiment.experiment import Experiment
+from dkv_harness.experiment.files import RunFiles, new_manifest
+from dkv_harness.experiment.online_checker import SubprocessChecker
+from dkv_harness.experiment.target import dkv_target
 from dkv_harness.plan.drawing import draw
 from dkv_harness.scenarios import disasters
-from dkv_harness.scenarios.steps import CLIENTS, WORKLOAD, Scenario, Script
+from dkv_harness.scenarios.steps import Scenario, Script
 from dkv_harness.scenarios.upgrade import upgrade
 from dkv_harness.systems.dkv import DkvSystem
+from dkv_harness.workloads.random_clients import CLIENTS, WORKLOAD
 
 
 def scenario(*, as_json: bool, **options: Any) -> int:
@@ -60,22 +61,17 @@ def _build(given: Path, scratch: Path) -> Build:
 def _execute(script: Script, older: Build | None, options: dict[str, Any], as_json: bool) -> int:
     nodes, tls, tokens = options["nodes"], options["tls"], options["tokens"]
     out = options["out"] or Path("runs") / f"{datetime.now(UTC):%Y%m%d-%H%M%S}-{options['name']}"
-    # The script decides what happens. The plan only tells the finale and the report what kind of run this is.
+    # The script decides what happens. The plan only tells the final phase and the report what kind of run this is.
     plan, _ = draw(seed=0, duration_s=1.0, nodes=nodes, kinds=(), workload=WORKLOAD, clients=CLIENTS, rate=1.0)
-    versions = {"dkv": dkv.__version__, "python": platform.python_version()}
-    manifest = Manifest(
-        versions=versions | ({"from": older.version} if older else {}),
-        seed=0,
-        system="dkv",
-        nodes=tuple(f"n{number}" for number in range(1, nodes + 1)),
-        network="hook",
+    manifest = new_manifest(
+        plan,
+        {"from": older.version} if older else {},
         node_command=options["node_command"],
         again=_again(options),
         tls=tls,
         tokens=tokens,
         groups=options["groups"] or 1,
         replicas=options["replicas"],
-        **part(["dkv-harness"]),
     )
     files = RunFiles(out, manifest, plan, [])
     command, offset = older.command if older else options["node_command"], options["port_offset"]
@@ -89,9 +85,9 @@ def _execute(script: Script, older: Build | None, options: dict[str, Any], as_js
             print(sentence, file=sys.stderr, flush=True)
 
     say(f"starting {nodes} nodes{f' of {older.name}' if older else ''}; everything goes to {out}")
-    return present(
-        out, run_to_end(Scenario(system, plan, files, say, manifest.groups).run(script)), [manifest.again], as_json
-    )
+    experiment = Experiment(dkv_target(system), plan, files, SubprocessChecker())
+    experiment.order.by_key = manifest.groups > 1
+    return present(out, run_to_end(Scenario(experiment, system, say).run(script)), [manifest.again], as_json)
 
 
 def _again(options: dict[str, Any]) -> str:

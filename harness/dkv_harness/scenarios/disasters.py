@@ -1,4 +1,5 @@
-"""Nodes are lost under load, a new cluster is made of a backup or of a survivor, and then the lost ones return.
+"""``restore`` and ``recover`` are the scripts of two scenarios: nodes are lost under load, a new cluster is made of a
+backup or of a survivor, and then the lost nodes return.
 
 The founder of the new cluster has the name and the addresses of an old node. That is the hardest case: the nodes that
 return dial it, and clients know the addresses of both clusters.
@@ -26,9 +27,9 @@ from dkv_harness.scenarios.steps import WAIT_S, Scenario, StepFailed
 from dkv_harness.system import Client, NotApplied, Unknown
 from dkv_harness.systems import dkv_backups
 
-PROBE_KEY = "witness"
+SIDE_KEY = "witness"
 """The key of the clients that stand beside the history."""
-PROBES = 4096
+CANDIDATES = 4096
 """So many names fall into every slot."""
 CLIENT_S = 1.0
 """Short, because every operation of a client whose cluster is gone takes so long."""
@@ -108,7 +109,7 @@ def fewest_with_all(nodes: Sequence[str], groups: Collection[Collection[str]]) -
 
 def _holders(table: Table) -> dict[str, Collection[str]]:
     """One key of each group, and the nodes that have a replica of that group."""
-    keys = {table.slots[slot_of(key)]: key for key in (f"probe{number}" for number in range(PROBES))}
+    keys = {table.slots[slot_of(key)]: key for key in (f"probe{number}" for number in range(CANDIDATES))}
     return {keys[group.id]: group.replicas for group in table.groups if group.id in keys}
 
 
@@ -122,13 +123,13 @@ class ProbeClient:
 
     async def visit(self, old: Collection[str]) -> None:
         """Read and write once. ``old`` names the nodes of the old cluster."""
-        for operation in (partial(self.client.read, PROBE_KEY), partial(self.client.write, PROBE_KEY, self.title)):
+        for operation in (partial(self.client.read, SIDE_KEY), partial(self.client.write, SIDE_KEY, self.title)):
             with suppress(NotApplied, Unknown):
                 await operation()
                 self.served_by.add("old" if self.client.node in old else "new")
 
     async def settle(self, scenario: Scenario, old: Collection[str]) -> None:
-        """Visit until it was served, since a client that belongs to neither cluster is a witness of nothing."""
+        """Visit until it was served, since a client that belongs to neither cluster shows nothing."""
         async for _ in scenario.polls():
             await self.visit(old)
             if self.served_by:
@@ -154,7 +155,7 @@ async def _found(scenario: Scenario, founder: str, lost: Sequence[str]) -> Mappi
     await scenario.new_cluster()
     await scenario.start(founder)
     values = await scenario.system.contents(founder)
-    return {key: value for key, value in values.items() if key != PROBE_KEY}
+    return {key: value for key, value in values.items() if key != SIDE_KEY}
 
 
 async def _go_on(
@@ -233,7 +234,11 @@ def strays(statuses: Mapping[str, NodeStatus], lost: Collection[str]) -> list[st
             continue
         members = (*status.voters, *status.learners)
         found += [f"{name} counts the lost {old} as a member" for old in lost if old in members]
-        found += [f"the lost {old} is of {name}'s cluster" for old in lost if statuses[old].cluster == status.cluster]
+        found += [
+            f"the lost {old} is in the same cluster as {name}"
+            for old in lost
+            if statuses[old].cluster == status.cluster
+        ]
     return found
 
 

@@ -1,98 +1,62 @@
-"""What all scenarios share: a cluster, clients, an observer, the judge, and the final reads of a chaos run.
+"""A ``Scenario`` is the experiment of ``dkv-harness scenario``: it follows a script, an operator's procedure, under
+load.
 
-A script goes from condition to condition and not by the clock, so it proves the same on a slow machine. Whatever
-happens, no process of the cluster outlives it.
+It gives the script its steps, its waits and its clients. A script goes from condition to condition and not by the
+clock, so it proves the same on a slow machine.
 """
 
 from __future__ import annotations
 
 import asyncio
-import itertools
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
-from dkv_harness.cluster.awake_clock import AwakeClock
 from dkv_harness.cluster.shards import Table
 from dkv_harness.errors import HarnessError
-from dkv_harness.experiment import checks as judge
-from dkv_harness.experiment.files import RunFiles
-from dkv_harness.experiment.final_phase import FinalPhase
+from dkv_harness.experiment.checks import SHOWN_MAX
+from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.invariants import Invariants
-from dkv_harness.experiment.observer import Observer
-from dkv_harness.experiment.online_checker import SubprocessChecker
-from dkv_harness.experiment.target import dkv_target
-from dkv_harness.history.events import Event, EventType
+from dkv_harness.history.events import EventType
 from dkv_harness.history.records import Check, FaultRecord, Phase, Validity, Verdict
-from dkv_harness.plan.plan import Operation, Plan
 from dkv_harness.system import Unrestorable
 from dkv_harness.systems.dkv import DkvSystem
-from dkv_harness.workloads.clients import NodeReads
-from dkv_harness.workloads.operations import Known, perform
-from dkv_harness.workloads.recorder import Order, Recorder
+from dkv_harness.workloads.random_clients import RandomClients
 
-WORKLOAD = "register"
-CLIENTS, PAUSE_S = 6, 0.02
-"""Together they make about 200 operations a second, which leaves a processor to the nodes that start."""
-SHARES = {"write": 0.5, "read": 0.3, "cas": 0.15, "delete": 0.05}
+SHARES, PAUSE_S = {"write": 0.5, "read": 0.3, "cas": 0.15, "delete": 0.05}, 0.02
+"""About 200 operations a second in all, which leave a processor to the nodes that start."""
 KEYS, KEY_OPERATIONS = 4, 25
 """So many keys are in use at a time, and one is retired after so many operations: a loss is not written over."""
 SERVED = 100
 """Operations that must succeed between two steps."""
 WAIT_S, POLL_S = 60.0, 0.1
-READ_S = 5.0
 STEPS = "every step worked"
 
-Script = Callable[["Stage"], Awaitable[None]]
+Script = Callable[["Scenario"], Awaitable[None]]
 
 
 class Scenario:
     """A script acts on ``system`` and adds to ``checks``. ``say`` tells a person of each step."""
 
-    def __init__(
-        self, system: DkvSystem, plan: Plan, files: RunFiles, say: Callable[[str], None], groups: int = 1
-    ) -> None:
-        self.system, self.path = system, files.path
-        self.checks: list[Check] = []
-        self.events: list[Event] = []
-        self._plan, self._files, self._say = plan, files, say
-        self._target, self._checker, self._now = dkv_target(system), SubprocessChecker(), AwakeClock()
-        self._origin_s = self._now()
-        self._order = Order(self.clock, by_key=groups > 1)
-        self._known = Known(order=self._order)
-        self._recorder = Recorder(self.clock, (self.events.append, files.event, self._checker.feed))
-        self.reads = NodeReads(self._recorder, WORKLOAD, lambda node: self._target.client_at(node, READ_S), self._known)
-        self._observer = Observer(self._target.world(self._now), self.clock, files.sample, files.flush)
-        self._records: list[FaultRecord] = []
+    def __init__(self, experiment: Experiment, system: DkvSystem, say: Callable[[str], None]) -> None:
+        self._experiment, self.system, self._say = experiment, system, say
+        self.path, self.clock, self.reads = experiment.files.path, experiment.clock, experiment.reads
+        self.checks, self.events = experiment.checks, experiment.events
+        self._clients = RandomClients(experiment.recorder, experiment.known, system.client, self._key, SHARES, PAUSE_S)
         self._steps: list[str] = []
-        self._numbers = itertools.count()
-        self._prefix, self._keys = "k", set[str]()
-
-    def clock(self) -> float:
-        """Seconds since the script began."""
-        return self._now() - self._origin_s
+        self._prefix = "k"
 
     async def run(self, script: Script) -> Verdict:
         """Raises HarnessError if the cluster does not start."""
-        try:
-            await self.system.start()
-            self._origin_s = self._now()
-            async with asyncio.TaskGroup() as group:
-                beside = [group.create_task(work) for work in (self._checker.run(self._files.header), self._now.beat())]
-                observing = group.create_task(self._observer.run())
-                await self._observer.look(digests=True)
-                await self._act(script)
-                observing.cancel()
-                self.checks += await self._checker.finish()
-                for task in beside:
-                    task.cancel()
-            verdict = self._verdict()
-            self._files.verdict(verdict)
-            return verdict
-        finally:
-            self._files.close()
-            await self.system.stop()
+        experiment = self._experiment
+        async with experiment.running():
+            async with experiment.observing():
+                await experiment.run_workload(self._follow(script), keep_going=True)
+                if not experiment.is_stopped:
+                    self._say(f"{self.clock():5.1f} s  read every key at every node")
+                await experiment.finish()
+            return experiment.verdict()
 
     @contextmanager
     def step(self, kind: str, nodes: Sequence[str], sentence: str) -> Iterator[None]:
@@ -110,26 +74,21 @@ class Scenario:
     def expect(self, name: str, wrong: Sequence[str], **detail: Any) -> None:
         """Add a check that is valid if nothing is ``wrong``."""
         validity = Validity.INVALID if wrong else Validity.VALID
-        self.checks.append(
-            Check(name=name, validity=validity, sentence="; ".join(wrong[: judge.SHOWN_MAX]), detail=detail)
-        )
+        self.checks.append(Check(name=name, validity=validity, sentence="; ".join(wrong[:SHOWN_MAX]), detail=detail))
 
     @asynccontextmanager
     async def load(self, timeout_s: float) -> AsyncIterator[None]:
         """Inside, clients of all nodes are at work. Each finishes its last operation at the end."""
-        over = asyncio.Event()
-        async with asyncio.TaskGroup() as group:
-            for number in range(CLIENTS):
-                group.create_task(self._work(number, timeout_s, over))
+        async with self._clients.running([timeout_s]):
             await self.served()
             yield
-            over.set()
 
     async def served(self) -> None:
         """Wait until the clients got some more work done."""
-        enough = self._recorder.counts[EventType.OK] + SERVED
+        counts = self._experiment.recorder.counts
+        enough = counts[EventType.OK] + SERVED
         async for _ in self.polls():
-            if self._recorder.counts[EventType.OK] >= enough:
+            if counts[EventType.OK] >= enough:
                 return
         when = f"after the step '{self._steps[-1]}'" if self._steps else "at the start"
         raise StepFailed(f"fewer than {SERVED} operations succeeded within {WAIT_S:g} s {when}")
@@ -142,11 +101,11 @@ class Scenario:
             await asyncio.sleep(POLL_S)
 
     async def leader(self) -> str:
-        """Who leads; it waits for an election."""
+        """The leader's name; it waits for an election."""
         async for _ in self.polls():
             if leaders := [sample for sample in await self.system.observe() if sample.role == "leader"]:
                 return max(leaders, key=lambda sample: sample.term).node
-        raise StepFailed(f"nobody led for {WAIT_S:g} s")
+        raise StepFailed(f"there was no leader for {WAIT_S:g} s")
 
     async def settled(self) -> Table:
         """The table of a sharded cluster, once nothing moves."""
@@ -165,45 +124,25 @@ class Scenario:
 
         The order of revisions goes on being judged: they must not fall, or an old ``cas`` could match a new value.
         """
-        await self._observer.look(digests=False)  # A look that is under way still belongs to the old cluster.
-        self.checks += self._observer.safety.violations.values()
-        self._observer.safety = Invariants()
-        self._order.floor = self._order.newest
-        self._prefix, self._keys = "new-k", set()
+        observer, order = self._experiment.observer, self._experiment.order
+        await observer.look(digests=False)  # A look that is under way still belongs to the old cluster.
+        self.checks += observer.invariants.violations.values()
+        observer.invariants = Invariants()
+        order.floor = order.newest
+        self._prefix = "new-k"
+        self._experiment.keys.clear()
 
-    async def _act(self, script: Script) -> None:
+    async def _follow(self, script: Script) -> None:
         failures = []
         try:
             await script(self)
         except* StepFailed as group:
             failures = [str(error) for error in group.exceptions]
         self.expect(STEPS, failures, steps=self._steps)
-        if not failures:
-            await self._finish()
+        self._experiment.is_stopped = bool(failures)
 
-    async def _work(self, client_number: int, timeout_s: float, over: asyncio.Event) -> None:
-        client, actor, rng = self.system.client(timeout_s), self._recorder.actor(), random.Random(client_number)
-        try:
-            while not over.is_set():
-                number, (f,) = next(self._numbers), rng.choices([*SHARES], [*SHARES.values()])
-                key = f"{self._prefix}{number // KEY_OPERATIONS + rng.randrange(KEYS)}"
-                self._keys.add(key)
-                await perform(Operation(0.0, client_number, f, key, f"v{number}"), WORKLOAD, client, actor, self._known)
-                await asyncio.sleep(PAUSE_S)
-        finally:
-            await client.close()
-
-    async def _finish(self) -> None:
-        self._say(f"{self.clock():5.1f} s  read every key at every node")
-        finale = FinalPhase(self._target, self._plan, self._recorder, self.reads, self._observer.world, self._observer)
-        await finale.heal()
-        first_write_s = await finale.wait_write()
-        self.checks.append(judge.progress(first_write_s, await finale.read_all(sorted(self._keys)), finale.bound_s))
-        self.checks += await finale.settle_groups()
-        last = await finale.settle()
-        self._observer.safety.finish(last)
-        if (digests := judge.equal_digests(last, finale.bound_s)) is not None:
-            self.checks.append(digests)
+    def _key(self, number: int, rng: random.Random) -> str:
+        return f"{self._prefix}{number // KEY_OPERATIONS + rng.randrange(KEYS)}"
 
     def _record(self, kind: str, nodes: Sequence[str], phase: Phase) -> None:
         now_s, fired = self.clock(), True if phase is Phase.PROBE else None
@@ -216,14 +155,7 @@ class Scenario:
             nodes=tuple(nodes),
             fired=fired,
         )
-        self._records.append(record)
-        self._files.fault(record)
-
-    def _verdict(self) -> Verdict:
-        safety, recorder = self._observer.safety, self._recorder
-        checks = [*self.checks, *safety.checks(), self._known.order.check(), judge.crashes(self.system.crashes())]
-        figures = judge.figures(recorder.counts, recorder.latencies_s, self.clock(), self._records, [*safety.leaders])
-        return judge.verdict(checks, [judge.sequential(self.events), judge.awake(self._now.lost_s)], figures)
+        self._experiment.record_fault(record)
 
 
 class StepFailed(Exception):

@@ -1,4 +1,4 @@
-"""A rolling upgrade under load: one node after the other is restarted with the new version, followers first."""
+"""``upgrade`` is the script of a rolling upgrade: each node is restarted with the new version, followers first."""
 
 from __future__ import annotations
 

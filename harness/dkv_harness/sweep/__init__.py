@@ -1,1 +1,1 @@
-"""The sweep: a node dies at every named point, and at one fsync after the other; then it is asked what it was told."""
+"""``dkv-harness sweep`` crashes a node at every crash point and at one fsync after the other, and looks for losses."""

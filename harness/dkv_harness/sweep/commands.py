@@ -1,10 +1,9 @@
-"""What ``dkv-harness sweep`` does: options in, a line a crash, a table, a sentence, an exit code out."""
+"""``sweep`` is the command ``dkv-harness sweep``: it prints a line for each crash, a table and the verdict."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-import platform
 import shlex
 import shutil
 import sys
@@ -16,17 +15,16 @@ from typing import Any
 
 import msgspec
 
-import dkv
-from dkv_harness.bench.recording import part
-from dkv_harness.chaos.commands import run_to_end
 from dkv_harness.cluster.exchange import Unanswered, exchange
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.view import WIDE
 from dkv_harness.errors import UsageError
 from dkv_harness.exits import VERDICTS, Results
-from dkv_harness.experiment.files import Manifest, RunFiles
+from dkv_harness.experiment.command import STYLE, run_to_end
+from dkv_harness.experiment.experiment import Experiment
+from dkv_harness.experiment.files import RunFiles, new_manifest
 from dkv_harness.experiment.online_checker import SubprocessChecker
-from dkv_harness.experiment.target import Target, build
+from dkv_harness.experiment.target import build
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
 from dkv_harness.report import files as reports
@@ -74,7 +72,7 @@ def sweep(*, as_json: bool, **options: Any) -> int:
             fields = {"run": run, "again": again, "left_out": left_out, "crashes": msgspec.to_builtins(done)}
             print(json.dumps({"ok": verdict.validity is Validity.VALID, **fields, **msgspec.to_builtins(verdict)}))
         else:
-            without = f"left out, since a leader takes no snapshot in: {', '.join(left_out)}" if left_out else None
+            without = f"left out, since only followers install snapshots: {', '.join(left_out)}" if left_out else None
             _show(verdict, done, guilty, [line for line in (without, again, run) if line])
     return results.code(VERDICTS[verdict.validity])
 
@@ -85,7 +83,7 @@ def _crashes(options: dict[str, Any]) -> list[Crash]:
     points, roles = findings.chosen(options["points"]), ROLES[options["on"]]
     crashes = findings.agenda(points, options["fsyncs"], roles, HOWS[options["power"]])
     if not crashes:
-        raise UsageError("this leaves nothing to sweep: a leader takes no snapshot in, and there are no fsyncs")
+        raise UsageError("this leaves nothing to sweep: only followers install snapshots, and there are no fsyncs")
     return crashes
 
 
@@ -93,35 +91,22 @@ def _execute(
     crashes: Sequence[Crash], out: Path, options: dict[str, Any], tell: Callable[[Finding], None]
 ) -> tuple[Verdict, list[Finding]]:
     nodes, node_command = options["nodes"], options["node_command"]
-    # Its clients and faults are drawn by nobody: what matters of a plan here is what the finale and a report ask for.
+    # The plan has no faults and no operations. It only tells the final phase and the report what kind of run this is.
     plan, _ = draw(
         seed=0, duration_s=1.0, nodes=nodes, kinds=(), workload=WORKLOAD, clients=CLIENTS, rate=1.0, settings=SETTINGS
     )
-    about = part(["dkv-harness"])
-    manifest = Manifest(
-        versions={"dkv": dkv.BUILD, "python": platform.python_version()},
-        seed=0,
-        system="dkv",
-        nodes=tuple(f"n{number}" for number in range(1, nodes + 1)),
-        network="hook",
-        node_command=node_command,
-        again=about["command"],
-        **about,
-    )
+    manifest = new_manifest(plan, node_command=node_command, again=shlex.join(["dkv-harness", *sys.argv[1:]]))
     files = RunFiles(out, manifest, plan, [])
     settings, offset = plan.settings, options["port_offset"]
     target = build(
         "dkv", files.cluster, nodes, kernel=None, port_offset=offset, node_command=node_command, settings=settings
     )
 
-    async def body() -> tuple[Verdict, list[Finding]]:
-        run = Sweep(target, plan, crashes, files, SubprocessChecker(), _elector(target, files.cluster), tell)
-        return await run.run(), run.findings
-
-    return run_to_end(body())
+    run = Sweep(Experiment(target, plan, files, SubprocessChecker()), crashes, _elector(files.cluster), tell)
+    return run_to_end(run.run()), run.findings
 
 
-def _elector(target: Target, path: Path) -> Callable[[str, str], Any]:
+def _elector(path: Path) -> Callable[[str, str], Any]:
     """Asks a leader, as an operator does, and does not wait until another one leads: one of the two is to die."""
 
     def ask(leader: str, target: str) -> None:
@@ -180,7 +165,6 @@ def _show(verdict: Verdict, done: Sequence[Finding], guilty: Finding | None, las
         f"{told['operations']} operations in {told['elapsed_s']:.0f} s: {told['ok']} ok, {told['fail']} fail, "
         f"{told['info']} unknown; {counted(told['leaders'], 'leader')}, last term {told['last_term']}"
     )
-    style = {Validity.VALID: "bold green", Validity.INVALID: "bold red", Validity.UNKNOWN: "bold yellow"}
-    console.print(Text(f"{verdict.validity.upper()}: {clean(verdict.sentence)}", style=style[verdict.validity]))
+    console.print(Text(f"{verdict.validity.upper()}: {clean(verdict.sentence)}", style=STYLE[verdict.validity]))
     for line in last:
         console.print(f"  {clean(line)}", soft_wrap=True)

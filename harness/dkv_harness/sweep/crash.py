@@ -1,5 +1,4 @@
-"""One crash, staged so that it matters: what is acknowledged before it rests on the node that dies, and what is read
-after it does too.
+"""``CrashInjector`` makes one node crash for a ``Sweep``, at a moment when acknowledged writes rest on that node alone.
 
 With three nodes: one is cut off, so that every acknowledgement needs the other two. One of these dies at its point.
 Then the survivor, who has everything, is cut off, and who was cut off before, and has nothing, is back. Nobody can be
@@ -21,9 +20,8 @@ from dkv_harness.experiment import checks
 from dkv_harness.faults.power import INSTALL
 from dkv_harness.faults.world import World
 from dkv_harness.history.records import NodeSample
-from dkv_harness.sweep.findings import KILL, LEADER, TORN, Crash, End, Finding
+from dkv_harness.sweep.findings import KILL, LEADER, TORN, Crash, End, Finding, keys_of
 from dkv_harness.workloads.clients import NodeReads
-from dkv_harness.workloads.random_clients import Traffic, keys_of
 
 SETTINGS = {"checkpoint_entries": 60, "keep_entries": 60}
 """Of the nodes: a checkpoint every second or so, and a log that mends whoever was away for no longer."""
@@ -32,7 +30,7 @@ AWAY_ENTRIES = (240, 480, 960)
 away again, for longer."""
 AT_STAKE = 5
 """Writes that are acknowledged before a node is asked to die."""
-WHOLE_S, STAKE_S, AWAY_S = 20.0, 5.0, 15.0
+HEALTHY_S, STAKE_S, AWAY_S = 20.0, 5.0, 15.0
 DEATH_S, INSTALL_S = 8.0, 4.0
 """For a node to come to its point: the rarest, of a checkpoint, is passed every second."""
 BACK_S = 20.0
@@ -44,15 +42,17 @@ LINKS = 1
 
 @dataclass(frozen=True)
 class Roles:
-    """``ahead``: survivors who know what was acknowledged, and are silent afterwards. ``idle``: silent before."""
+    """The part that each node has in a crash."""
 
     victim: str
     ahead: tuple[str, ...]
+    """They have all that was acknowledged, and are cut off after the crash."""
     idle: tuple[str, ...]
+    """They are cut off before the crash."""
 
 
 def assign_roles(crash: Crash, leader: str, nodes: Sequence[str], died: Mapping[str, int]) -> Roles:
-    """``died``: how often each has; of the followers it is the turn of who has least."""
+    """``died`` counts the crashes of each node: the follower with the fewest is next."""
     followers = sorted((name for name in nodes if name != leader), key=lambda name: died.get(name, 0))
     victim = leader if crash.role == LEADER else followers[0]
     others = [name for name in (leader, *followers) if name != victim]
@@ -66,7 +66,6 @@ class CrashInjector:
 
     world: World
     reads: NodeReads
-    traffic: Traffic
     look: Callable[[], Awaitable[Sequence[NodeSample]]]
     elect: Callable[[str, str], Awaitable[None]]
     current: Finding | None = None
@@ -77,8 +76,7 @@ class CrashInjector:
         clock, view = self.reads.recorder.clock, self.world.view
         roles, began_s = assign_roles(crash, view.leader, view.nodes, self.world.lives), clock()
         self.current = Finding(number=number, crash=crash, began_s=began_s, ended_s=began_s, node=roles.victim)
-        self.traffic.crash = number
-        await self._set(crash, roles)
+        await self._prepare(crash, roles)
         armed_s = clock()
         await self.world.tell(roles.victim, lambda n: self.world.ports.points(n, {crash.point: crash.kill_at}))
         if await self._dies(crash, view.leader, roles):
@@ -90,22 +88,22 @@ class CrashInjector:
         self.current = replace(self.current, ended_s=clock())
         return self.current
 
-    async def whole(self) -> bool:
-        """Everybody votes and follows one leader, now or within WHOLE_S: before that no crash can begin."""
+    async def wait_healthy(self) -> bool:
+        """Whether all nodes vote and follow one leader within HEALTHY_S: no crash begins before."""
 
         async def healthy() -> bool:
             return checks.healthy("", await self.look()).held
 
-        return await self._until(healthy, WHOLE_S)
+        return await self._until(healthy, HEALTHY_S)
 
-    async def _set(self, crash: Crash, roles: Roles) -> None:
+    async def _prepare(self, crash: Crash, roles: Roles) -> None:
         """Nobody but the victim and those who are silent later will know what is acknowledged from now on. (To take in
         a snapshot is to know nothing: there the others all know.)"""
         disk = {"volatile": crash.how != KILL, "torn": crash.how == TORN}
         await self.world.require(roles.victim, lambda n: self.world.ports.disk(n, disk))
         if crash.point not in INSTALL:
             await self.world.links.cut(LINKS, around(roles.idle, self.world.view.nodes))
-            await self._grown(lambda: self.traffic.known.order.writes, AT_STAKE, STAKE_S)
+            await self._grown(lambda: self.reads.known.order.writes, AT_STAKE, STAKE_S)
 
     async def _dies(self, crash: Crash, leader: str, roles: Roles) -> bool:
         """Whether it came to its point in time."""
@@ -141,9 +139,9 @@ class CrashInjector:
 
         if not await self.world.tell(victim, disarm):
             await self.world.launch([victim])
-            return f"{victim} came there, but too late to be waited for"
+            return f"{victim} reached the point only after the time-out"
         passed = hits.get(crash.point, 0)
-        return f"{victim} did not come there in time; it has passed the point {passed} times in its life"
+        return f"{victim} did not reach the point in time; its process has passed it {passed} times in all"
 
     async def _return(self, current: Finding, roles: Roles) -> Finding:
         """Start it again, until every key was read at it."""

@@ -1,4 +1,4 @@
-"""What came of each crash, as data, as checks and as a table. Pure."""
+"""A ``Crash`` is one entry of a sweep's agenda and a ``Finding`` its outcome; they give the checks and the table."""
 
 from __future__ import annotations
 
@@ -12,13 +12,14 @@ import msgspec
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.power import INSTALL, POINTS
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.workloads.random_clients import crash_of
 
 # Which crashes a sweep has: each point in each role, as a process dies and as its power fails; then fsync by fsync.
 #
 # Pure. A crash has a name, by which it is asked for again: ``append.before_commit@1/follower/power``.
 
 
+KEYS = 4
+"""Each crash has so many of its own: a key has a short history, and its name tells which crash it belongs to."""
 FSYNC = "fsync"
 LEADER, FOLLOWER = "leader", "follower"
 KILL, POWER, TORN = "kill", "power", "torn"
@@ -37,6 +38,17 @@ class Crash:
     @property
     def name(self) -> str:
         return f"{self.point}@{self.kill_at}/{self.role}/{self.how}"
+
+
+def keys_of(crash: int) -> list[str]:
+    """The keys in use around the crash of this number."""
+    return [f"crash{crash}.{place}" for place in range(KEYS)]
+
+
+def crash_of(key: str) -> int | None:
+    """Whose key it is; None for one that belongs to no crash."""
+    number = key.removeprefix("crash").partition(".")[0]
+    return int(number) if key.startswith("crash") and number.isdecimal() else None
 
 
 def agenda(points: Sequence[str], fsyncs: int, roles: Sequence[str], hows: Sequence[str]) -> list[Crash]:
@@ -76,7 +88,7 @@ def named(name: str) -> Crash:
         example = Crash(FSYNC, 7, LEADER, POWER).name
         raise UsageError(f"no crash is called {name!r}: write it as a sweep does, {example}")
     if point in INSTALL and role == LEADER:
-        raise UsageError(f"{name}: a leader takes no snapshot in; say {FOLLOWER}")
+        raise UsageError(f"{name}: only followers install snapshots; write {FOLLOWER}")
     return Crash(point, int(kill_at), role, how)
 
 

@@ -34,7 +34,7 @@ class DkvBackups:
         """By HTTP and not by ``dkv backup``: the time in which that starts would hide a backup that is a little old."""
         roster, credentials = self._system.roster, self._system.cluster.credentials
         if node not in roster.names:
-            raise NotApplied("it is no member any more", node)
+            raise NotApplied("the node is no longer a member", node)
         body = await asyncio.to_thread(_fetch, roster.node(node).rest, credentials)
         await asyncio.to_thread(file.write_bytes, body)
 

@@ -16,8 +16,8 @@ from dkv_harness.systems.connections import HttpConnection
 # etcd's JSON gateway: requests as documents, replies as values, errors as outcomes.
 #
 # Pure. Keys and values are base64, 64-bit numbers are strings, and whatever is 0 or false is left out. The token of a
-# version is its ``mod_revision``; a key that is absent has 0. Invariant: an error is definite only if etcd never raises it
-# but where nothing was proposed, or nothing applied; everything else may have happened.
+# version is its ``mod_revision``; a key that is absent has 0. Invariant: an error is definite only if etcd never raises
+# it but where nothing was proposed, or nothing applied; everything else may have happened.
 
 
 Document = dict[str, Any]

@@ -1,7 +1,7 @@
 """The nodes' fault ports, as whoever breaks them uses them: clock, disk, points, links of each node by its name.
 
-A node forgets what it was told when its process ends. Invariant: what may make a node end by itself is noted before it is
-told, so that its end is not taken for a crash (``dkv_harness.systems.crashes``).
+A node forgets what it was told when its process ends. Invariant: what may make a node end by itself is noted before it
+is told, so that its end is not taken for a crash (``dkv_harness.systems.crashes``).
 """
 
 from __future__ import annotations

@@ -78,8 +78,8 @@ def loss_script(losses: Mapping[Pair, float]) -> str:
 
 # Network namespaces of this process's making.
 #
-# A namespace lives as long as somebody is in it or holds its descriptor. Invariant: a thread that entered another namespace
-# ends there; it is never lent to anybody else.
+# A namespace lives as long as somebody is in it or holds its descriptor. Invariant: a thread that entered another
+# namespace ends there; it is never lent to anybody else.
 
 
 T = TypeVar("T")
@@ -268,7 +268,9 @@ class KernelNetwork:
     async def shape(self, shapes: Mapping[Link, Shape]) -> None:
         """Loss only: of packets, so TCP sends again, and messages come late rather than never."""
         if any(shape != Shape(loss=shape.loss) for shape in shapes.values()):
-            raise NotImplementedError("the kernel's network can cut and lose packets; the rest is the hook's")
+            raise NotImplementedError(
+                "the kernel's network can only cut links and lose packets; the nodes' own hook does the rest"
+            )
         await self._tell(loss_script({self._pair(link): shape.loss for link, shape in shapes.items()}))
 
     async def heal(self) -> None:

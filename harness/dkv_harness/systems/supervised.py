@@ -1,7 +1,7 @@
 """What systems of real processes have in common: a supervisor is their parent, and verbs ask it.
 
-Every call that waits does so in a thread, since the harness's verbs are blocking ones. Invariant: ``_launch`` is called in
-the thread that outlives the system, because the kernel ends the supervisor, and so every node, with that thread.
+Every call that waits does so in a thread, since the harness's verbs are blocking ones. Invariant: ``_launch`` is called
+in the thread that outlives the system, because the kernel ends the supervisor, and so every node, with that thread.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class Supervised:
     async def _require_stopped(self, name: str) -> None:
         await self._refresh()
         if name not in self._facts or self._facts[name]["running"]:
-            raise Refused("it runs again, or is no member any more")
+            raise Refused("the node is running again, or is no longer a member")
 
     async def _has_refused(self, name: str) -> bool:
         """Whether the node has ended by itself over damaged files."""
@@ -131,7 +131,7 @@ class Supervised:
 
     def _fresh(self) -> None:
         if self.run_dir.load() is not None:
-            raise Refused(f"{self.run_dir.path} holds a cluster already: a run begins with nothing")
+            raise Refused(f"{self.run_dir.path} holds a cluster already, and a run needs an empty directory")
 
     def _launch(self, roster: Roster, held: Held) -> None:
         """Save the roster and start its supervisor, which dies with this thread. ``held``: the nodes' ports."""

@@ -1,6 +1,6 @@
-"""One operation of a plan, done: register operations as they are; append, add and increment as a read and a cas.
+"""``perform`` does one operation with a system's client and records it. All of the testbed's own clients call it.
 
-What a loop's own reads saw is not recorded: the history tells of the one operation that the loop is.
+Append, add and increment are loops of a read and a cas. The history has the one operation, and not the loop's reads.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Clients that write and read for as long as a sweep lasts.
+"""``RandomClients`` draw operations on registers and do them, for as long as a sweep or a scenario needs load.
 
-Each crash has keys of its own: a key has a short history, is quickly judged, and tells by its name whose it is.
+They are a closed loop without a plan. The clients of a chaos run, which follow a plan, are in ``clients``.
 """
 
 from __future__ import annotations
@@ -8,7 +8,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from dkv_harness.plan.plan import Operation
@@ -16,56 +17,42 @@ from dkv_harness.system import Client
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
 
-WORKLOAD = "register"
-CLIENTS, KEYS = 6, 4
-PAUSE_S = 0.012
-"""Between two operations of a client: some hundred a second in all, which leave a processor to the nodes that start."""
-PATIENCE_S = (0.4, 1.0, 2.0)
-"""Of the clients in turn: some give up long before an election is over, some outlive it."""
-SHARES = {"write": 0.55, "read": 0.3, "cas": 0.15}
-
-
-def keys_of(crash: int) -> list[str]:
-    """The keys in use around the crash of this number."""
-    return [f"crash{crash}.{place}" for place in range(KEYS)]
-
-
-def crash_of(key: str) -> int | None:
-    """Whose key it is; None for one that belongs to no crash."""
-    number = key.removeprefix("crash").partition(".")[0]
-    return int(number) if key.startswith("crash") and number.isdecimal() else None
+WORKLOAD, CLIENTS = "register", 6
 
 
 @dataclass
-class Traffic:
-    """``client``: makes one of this patience, which talks to all nodes. ``crash``: around which they work now."""
+class RandomClients:
+    """No value is written twice, however often they are ``running``."""
 
     recorder: Recorder
-    client: Callable[[float], Client]
     known: Known
-    crash: int = 0
-    _values: itertools.count[int] = field(default_factory=itertools.count)
-    _over: bool = False
+    client: Callable[[float], Client]
+    """Makes a client of all nodes with this time-out."""
+    key: Callable[[int, random.Random], str]
+    """Chooses the key for the operation of this number."""
+    shares: Mapping[str, float]
+    """Of each kind of operation."""
+    pause_s: float
+    """Between two operations of a client."""
+    _numbers: itertools.count[int] = field(default_factory=itertools.count)
 
-    async def run(self) -> None:
-        """Until ``stop``, and each client's last operation."""
+    @asynccontextmanager
+    async def running(self, timeouts_s: Sequence[float]) -> AsyncIterator[None]:
+        """Inside, the clients work; they take the time-outs in turn. At the end each finishes its last operation."""
+        over = asyncio.Event()
         async with asyncio.TaskGroup() as group:
-            for number in range(CLIENTS):
-                group.create_task(self._work(number))
+            for process, timeout_s in zip(range(CLIENTS), itertools.cycle(timeouts_s)):
+                group.create_task(self._work(process, timeout_s, over))
+            yield
+            over.set()
 
-    def stop(self) -> None:
-        """Begin nothing more."""
-        self._over = True
-
-    async def _work(self, number: int) -> None:
-        client, actor = self.client(PATIENCE_S[number % len(PATIENCE_S)]), self.recorder.actor()
-        rng = random.Random(f"dkv-sweep {number}")
+    async def _work(self, process: int, timeout_s: float, over: asyncio.Event) -> None:
+        client, actor, rng = self.client(timeout_s), self.recorder.actor(), random.Random(process)
         try:
-            while not self._over:
-                (f,) = rng.choices([*SHARES], [*SHARES.values()])
-                value = None if f == "read" else f"v{next(self._values)}"
-                operation = Operation(0.0, number, f, rng.choice(keys_of(self.crash)), value)
+            while not over.is_set():
+                number, (f,) = next(self._numbers), rng.choices([*self.shares], [*self.shares.values()])
+                operation = Operation(0.0, process, f, self.key(number, rng), f"v{number}")
                 await perform(operation, WORKLOAD, client, actor, self.known)
-                await asyncio.sleep(PAUSE_S)
+                await asyncio.sleep(self.pause_s)
         finally:
             await client.close()

@@ -1,13 +1,12 @@
-"""Users' own clients as witnesses: what ``dkv.client`` says that it did, in the words of the history.
+"""``RecordedClient`` gives a user's test the clients of ``dkv.client``, and records what they do in the history.
 
-A cas names a revision, the checker's model a value: whoever has seen the revision has told which value it was, so a cas
-on a revision that no witness ever saw cannot be judged, and is refused. Invariant: a process number is never used again after
-an unknown outcome.
+A cas names a revision, and the checker's model a value. A client that has seen the revision has recorded its value; a
+cas on any other revision cannot be judged, and is refused. Invariant: a process number is never used again after an
+unknown outcome.
 """
 
 from __future__ import annotations
 
-import itertools
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -16,8 +15,9 @@ from dkv import client as users
 from dkv.client import AsyncClient, Client
 from dkv_harness.errors import UsageError
 from dkv_harness.history.events import Event, EventType
+from dkv_harness.workloads.recorder import Recorder
 
-WORDS = {"get": "read", "set": "write", "delete": "delete"}
+OPERATIONS = {"get": "read", "set": "write", "delete": "delete"}
 UNRECORDED = (
     "A writer that was not recorded may be the cause, since {why}. Only the clients of `cluster.client()` and "
     "`cluster.async_client()` are recorded: let every other writer use keys that these clients do not touch"
@@ -25,28 +25,27 @@ UNRECORDED = (
 
 
 class RecordedClient:
-    """``clock``: seconds, monotonic, whose zero is the history's. ``name_of``: ``host:port`` → the node's name."""
+    """Makes the clients. ``name_of`` gives the name of the node at ``host:port``."""
 
-    def __init__(self, clock: Callable[[], float], origin_s: float, name_of: Callable[[str], str]) -> None:
-        self._clock, self._origin_s, self._name_of = clock, origin_s, name_of
-        self.processes = itertools.count()
+    def __init__(self, recorder: Recorder, name_of: Callable[[str], str]) -> None:
+        self._recorder, self._name_of = recorder, name_of
+        self._clock, self._processes = recorder.clock, recorder.processes
         self._values: dict[tuple[str, int], str] = {}
         self._lock = threading.Lock()
-        self.events: list[Event] = []
 
     def client(
         self, addresses: list[str], timeout_s: float, token: str | None = None, ca: Path | None = None
     ) -> Client:
-        """One more client, for one thread, whose reads are linearizable and whose deeds are recorded."""
+        """One more client, for one thread, whose reads are linearizable and whose operations are recorded."""
         made: Client
 
         def hear(event: users.Event) -> None:
             self.hear(event)
             if event.type is users.EventType.INFO:
-                made.process = next(self.processes)
+                made.process = next(self._processes)
 
         made = Client(
-            addresses, timeout_s, history=hear, process=next(self.processes), clock=self._clock, token=token, ca=ca
+            addresses, timeout_s, history=hear, process=next(self._processes), clock=self._clock, token=token, ca=ca
         )
         return made
 
@@ -59,24 +58,24 @@ class RecordedClient:
         def hear(event: users.Event) -> None:
             self.hear(event)
             if event.type is users.EventType.INVOKE:
-                made.process = next(self.processes)
+                made.process = next(self._processes)
 
         made = AsyncClient(
-            addresses, timeout_s, history=hear, process=next(self.processes), clock=self._clock, token=token, ca=ca
+            addresses, timeout_s, history=hear, process=next(self._processes), clock=self._clock, token=token, ca=ca
         )
         return made
 
     def hear(self, told: users.Event) -> None:
         """The next event of a client, from any thread. Raises UsageError for what no model judges."""
         with self._lock:
-            self.events.append(self._translated(told))
+            self._recorder.tell(self._translated(told))
 
     def _translated(self, told: users.Event) -> Event:
-        if told.f not in WORDS or told.key is None or (told.f == "delete" and told.cas is not None):
+        if told.f not in OPERATIONS or told.key is None or (told.f == "delete" and told.cas is not None):
             raise UsageError(
                 f"a {told.f} like this one cannot be judged: use get, set (also with cas) and plain delete"
             )
-        f, value = WORDS[told.f], told.value
+        f, value = OPERATIONS[told.f], told.value
         if told.f == "set" and told.cas is not None:
             f, value = "cas", [self._expected(told.key, told.cas), told.value]
         ended_ok = told.type is users.EventType.OK
@@ -90,7 +89,7 @@ class RecordedClient:
             f=f,
             key=told.key,
             value=value,
-            time_s=told.time_s - self._origin_s,
+            time_s=told.time_s,
             node=None if told.node is None else self._name_of(told.node),
             error=told.error,
         )

@@ -1,7 +1,7 @@
-"""The history as it happens: one clock, process numbers, and everybody who wants to hear of events.
+"""The ``Recorder`` stamps the events of an experiment's history with times and process numbers, and passes them on.
 
-Invariant: an invoke is told before anything is sent, an end after the answer came; a process does one thing at a time and is
-never heard of again after an ``info``.
+Invariant: an invoke is recorded before anything is sent, and an end after the answer came. A process does one thing at
+a time, and nothing after an ``info``.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Actor:
 # that is acknowledged takes a number that was given already.
 
 
-NAME = "revision order"
+ORDER = "revision order"
 
 
 class Numbered:
@@ -117,7 +117,7 @@ class Order:
         write = Numbered(revision, key, node or "", self.clock())
         if self.is_promised and self.violation is None and revision <= before.revision:
             self.violation = Check(
-                name=NAME,
+                name=ORDER,
                 validity=Validity.INVALID,
                 sentence=f"a write of {write.told()} began after one of {before.told()} had been acknowledged: "
                 "revisions went back, so what was acknowledged is gone",
@@ -131,4 +131,4 @@ class Order:
 
     def check(self) -> Check:
         """Of all writes so far."""
-        return self.violation or Check(name=NAME, validity=Validity.VALID, detail={"writes": self.writes})
+        return self.violation or Check(name=ORDER, validity=Validity.VALID, detail={"writes": self.writes})

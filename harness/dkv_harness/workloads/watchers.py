@@ -1,4 +1,4 @@
-"""Watchers beside a plan's clients: they hear of every change from before the first one until after the last."""
+"""``Watchers`` are the watch clients of ``chaos --workload watch``, which must receive every change of the run."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Watchers:
                         return
                     watcher.heard.append(Heard(change.key, change.value, change.revision, self._clock()))
         except (NotApplied, Unknown) as error:
-            watcher.trouble = f"it was sent away ({error.code})"
+            watcher.trouble = f"its watch ended with an error ({error.code})"
         finally:
             began.set()
 
@@ -83,7 +83,9 @@ class Watchers:
         if check.validity is Validity.INVALID:
             return check
         if late:
-            sentence = f"{late[0]} did not hear of the last change within {BOUND_S:g} s, on nodes that were well"
+            sentence = (
+                f"{late[0]} did not hear of the last change within {BOUND_S:g} s, although all nodes were healthy"
+            )
             return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self._clock())
         lag = behind(self._watchers, watched, progress(watched, self._reached, is_sharded=is_sharded))
         return lag if lag.validity is Validity.INVALID else replace(check, detail=check.detail | lag.detail)

@@ -52,9 +52,9 @@ def executed(
         files = RunFiles(path, MANIFEST, *pair)
         watch = (shown if shown is not None else []).append
         clock = asyncio.get_running_loop().time
-        judge = LocalChecker(pair[0].model)
+        checker = LocalChecker(pair[0].model)
         verdict = await Run(
-            target(system), *pair, files, judge, watch, keep_going=keep_going, backups=backups, now=clock
+            target(system), *pair, files, checker, watch, keep_going=keep_going, backups=backups, now=clock
         ).run()
         assert not system.running, "no process outlives a run"
         return verdict

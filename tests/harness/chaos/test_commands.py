@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from dkv_harness.chaos import commands
 from dkv_harness.chaos.run import Progress
+from dkv_harness.experiment import command
 from dkv_harness.history.records import Validity
 
 from tests.harness.chaos.runs import executed, planned
@@ -21,7 +22,7 @@ PROGRESS = Progress(
     leader="n4",
     term=7,
     judged=1990,
-    told=2010,
+    recorded=2010,
     validity=Validity.VALID,
     violation="",
 )
@@ -55,12 +56,12 @@ def test_nothing_disturbs_a_program(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_the_end_for_people_and_for_programs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     verdict = executed(tmp_path / "run", planned(2, "kill"), ["lost write"])
-    commands.summary(tmp_path / "run", verdict, tmp_path / "run" / "report.html", ["dkv-harness chaos --replay x"])
+    command.summary(tmp_path / "run", verdict, tmp_path / "run" / "report.html", ["dkv-harness chaos --replay x"])
     shown = capsys.readouterr().out
     assert "INVALID: linearizability: " in shown
     assert "dkv-harness chaos --replay x" in shown
     assert "report.html" in shown
-    told = json.loads(json.dumps(commands.document(tmp_path / "run", verdict, None)))
+    told = json.loads(json.dumps(command.document(tmp_path / "run", verdict, None)))
     assert told["validity"] == "invalid"
     assert told["ok"] is False
     assert told["checks"]

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 
 import pytest
-from dkv_harness.experiment import checks as judge
+from dkv_harness.experiment import checks
 from dkv_harness.experiment.invariants import DURABLE, Invariants
 from dkv_harness.history.records import NodeSample, Validity, Verdict
 from dkv_harness.systems import crashes
@@ -17,7 +17,7 @@ from tests.harness.chaos.runs import executed, planned
 from tests.harness.experiment.test_nemesis import fault
 
 
-def checks(verdict: Verdict) -> dict[str, Validity]:
+def validities(verdict: Verdict) -> dict[str, Validity]:
     return {check.name: check.validity for check in verdict.checks}
 
 
@@ -31,7 +31,7 @@ def injections(path: Path) -> list[dict[str, object]]:
 def test_nodes_that_mend_or_are_replaced_are_valid(tmp_path: Path, seed: int, manner: tuple[str, ...]) -> None:
     verdict = executed(tmp_path / "run", planned(seed, "corruption,members,kill", duration_s=30.0, rate=10.0), manner)
     assert verdict.validity is Validity.VALID, verdict.sentence
-    assert checks(verdict)[judge.MENDED] is Validity.VALID
+    assert validities(verdict)[checks.MENDED] is Validity.VALID
 
 
 def test_a_node_that_never_mends_is_a_violation_and_no_other_is_damaged_or_removed(tmp_path: Path) -> None:
@@ -63,7 +63,7 @@ def test_a_fault_that_changed_no_file_did_not_fire(tmp_path: Path) -> None:
     verdict = executed(tmp_path / "run", planned(1, "corruption", rate=5.0), ["no files"])
     assert {record["fired"] for record in injections(tmp_path / "run")} == {False}
     assert verdict.validity is Validity.UNKNOWN
-    assert judge.MENDED not in checks(verdict)
+    assert checks.MENDED not in validities(verdict)
 
 
 @pytest.mark.parametrize(("identity", "violated"), [("n1.a", True), ("n1.b", False)])

@@ -3,36 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 from pathlib import Path
 
 from dkv_harness.chaos.run import Run
-from dkv_harness.chaos.shrink import WHOLE, Outcome, Shrinker, ddmin
+from dkv_harness.chaos.shrink import WHOLE, Outcome, Shrinker
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.history.records import Validity
 from dkv_harness.plan.plan import Pair
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from tests.harness.chaos.runs import MANIFEST, planned
 from tests.harness.fake_system import FakeSystem
 from tests.harness.local_checker import LocalChecker
 from tests.harness.virtual_time import run
-
-
-@given(st.integers(1, 24), st.sets(st.integers(0, 23), max_size=4))
-@settings(max_examples=100, deadline=None, derandomize=True)
-def test_ddmin_finds_exactly_what_is_needed(count: int, needed: set[int]) -> None:
-    needed = {number for number in needed if number < count}
-    tried = 0
-
-    def fails(items: Sequence[int]) -> bool:
-        nonlocal tried
-        tried += 1
-        return needed <= set(items)
-
-    assert ddmin(range(count), fails) == sorted(needed)
-    assert tried <= count * count + 3 * count + 1
 
 
 def test_a_bug_that_needs_one_kind_of_fault_is_left_with_that_fault(tmp_path: Path) -> None:

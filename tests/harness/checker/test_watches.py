@@ -49,7 +49,7 @@ def test_every_change_once_in_order_is_right(heard: list[tuple[str | None, int]]
         ([*HEARD[:3], ("refused", 4), HEARD[3]], "refused or never written"),
         ([*HEARD[:3], ("nobody's", 4), HEARD[3]], "refused or never written"),
         ([HEARD[0], *HEARD[2:]], "did not hear that k was set to b"),
-        (HEARD[:3], "heard of 0 deletions, and 1 were acknowledged"),
+        (HEARD[:3], "heard of 0 deletions, but 1 were acknowledged"),
         ([*HEARD, (None, 6)], "heard of 2 deletions"),
         ([], "did not hear that k was set to a"),
     ],

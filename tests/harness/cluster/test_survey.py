@@ -53,8 +53,8 @@ DARK = Survey((member(1, None), member(2, None), member(3, None)))
         (DARK, Health.DOWN, "DOWN · 2 of 3 voters must come back before it can serve"),
     ],
 )
-def test_headline(survey: Survey, status: Health, line: str) -> None:
-    assert health(survey) == status
+def test_headline(survey: Survey, word: Health, line: str) -> None:
+    assert health(survey) == word
     assert headline(survey) == line
 
 
@@ -185,13 +185,13 @@ LEADS = "leader n1 · term 7 · can lose"
             id="all disks are full",
         ),
         pytest.param(
-            [member(1, "leader"), troubled(2, applied=0, commit=0), member(3, "leader", 6)],
+            [member(1, "leader"), troubled(2, applied_index=0, commit_index=0), member(3, "leader", 6)],
             True,
             f"HEALTHY · {LEADS} 1 more of 3",
             id="a few entries behind",
         ),
         pytest.param(
-            [troubled(1, role="leader", commit=12_010), member(2), troubled(3, applied=12_010)],
+            [troubled(1, role="leader", commit_index=12_010), member(2), troubled(3, applied_index=12_010)],
             True,
             f"DEGRADED · {LEADS} 1 more of 3 · n1 is 12001 entries behind · n2 is 12002 entries behind",
             id="far behind",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from dkv_harness.experiment import checks as judge
+from dkv_harness.experiment import checks
 from dkv_harness.experiment.checks import presence
 from dkv_harness.faults.fault import Fault
 from dkv_harness.history.events import Event, EventType
@@ -14,7 +14,7 @@ from dkv_harness.history.records import Assumption, Check, FaultRecord, NodeSamp
 OK, FAIL, INFO, INVOKE = EventType.OK, EventType.FAIL, EventType.INFO, EventType.INVOKE
 
 
-def deed(process: int, end: EventType | None, f: str, value: Any, key: str = "k") -> list[Event]:
+def operation(process: int, end: EventType | None, f: str, value: Any, key: str = "k") -> list[Event]:
     events = [Event(process=process, type=INVOKE, f=f, key=key, value=value)]
     return events + ([Event(process=process, type=end, f=f, key=key, value=value)] if end else [])
 
@@ -24,10 +24,10 @@ def final(value: Any, key: str = "k") -> Event:
 
 
 APPENDS = [
-    *deed(1, OK, "append", "a"),
-    *deed(2, FAIL, "append", "b"),
-    *deed(3, INFO, "append", "c"),
-    *deed(4, None, "append", "d"),
+    *operation(1, OK, "append", "a"),
+    *operation(2, FAIL, "append", "b"),
+    *operation(3, INFO, "append", "c"),
+    *operation(4, None, "append", "d"),
 ]
 
 
@@ -55,11 +55,11 @@ def test_elements_are_there_exactly_once(seen: list[str], word: str, f: str) -> 
 @pytest.mark.parametrize(("seen", "valid"), [(2, False), (3, True), (7, True), (8, False), (None, False)])
 def test_a_counter_counts_what_was_acknowledged(seen: int | None, valid: bool) -> None:
     events = [
-        *deed(1, OK, "increment", 1),
-        *deed(1, OK, "increment", 2),
-        *deed(2, FAIL, "increment", 2),
-        *deed(3, INFO, "increment", 3),
-        *deed(4, None, "increment", 1),
+        *operation(1, OK, "increment", 1),
+        *operation(1, OK, "increment", 2),
+        *operation(2, FAIL, "increment", 2),
+        *operation(3, INFO, "increment", 3),
+        *operation(4, None, "increment", 1),
     ]
     assert (presence(events, [final(seen)], "counter").validity is Validity.VALID) is valid
 
@@ -88,28 +88,28 @@ FAULTS = [Fault(number=number, kind="kill", start_s=float(number), duration_s=1.
     ],
 )
 def test_each_fault_that_was_due_has_fired(records: list[FaultRecord], until_s: float, held: bool, word: str) -> None:
-    assumption = judge.fired(judge.due(FAULTS, records, until_s))
+    assumption = checks.fired(checks.due(FAULTS, records, until_s))
     assert assumption.held is held
     assert word in assumption.sentence
 
 
 @pytest.mark.parametrize(("done", "held"), [(0, False), (100, False), (200, True), (900, True)])
 def test_the_minimum_rate(done: int, held: bool) -> None:
-    assert judge.rate(100.0, done, 10.0).held is held
+    assert checks.rate(100.0, done, 10.0).held is held
 
 
 @pytest.mark.parametrize(
     ("events", "held"),
     [
-        ([*deed(1, OK, "write", "a"), *deed(1, OK, "write", "b")], True),
-        ([*deed(1, None, "write", "a"), *deed(2, OK, "write", "b")], True),
-        ([*deed(1, None, "write", "a"), *deed(1, OK, "write", "b")], False),
-        ([*deed(1, INFO, "write", "a"), *deed(1, OK, "write", "b")], False),
-        (deed(1, OK, "write", "a")[1:], False),
+        ([*operation(1, OK, "write", "a"), *operation(1, OK, "write", "b")], True),
+        ([*operation(1, None, "write", "a"), *operation(2, OK, "write", "b")], True),
+        ([*operation(1, None, "write", "a"), *operation(1, OK, "write", "b")], False),
+        ([*operation(1, INFO, "write", "a"), *operation(1, OK, "write", "b")], False),
+        (operation(1, OK, "write", "a")[1:], False),
     ],
 )
 def test_clients_do_one_thing_at_a_time(events: list[Event], held: bool) -> None:
-    assert judge.sequential(events).held is held
+    assert checks.sequential(events).held is held
 
 
 def node(name: str, role: str, voters: tuple[str, ...] = ("n1", "n2"), **more: Any) -> NodeSample:
@@ -123,18 +123,18 @@ def node(name: str, role: str, voters: tuple[str, ...] = ("n1", "n2"), **more: A
         ([node("n1", "follower"), node("n2", "follower")], "leaders: none"),
         ([node("n1", "leader"), node("n2", "leader")], "leaders: n1, n2"),
         ([node("n1", "leader"), node("n2", "")], "no answer from n2"),
-        ([node("n1", "leader"), node("n2", "follower", ("n2",))], "not all nodes vote by the word of n2"),
+        ([node("n1", "leader"), node("n2", "follower", ("n2",))], "not all nodes are voters according to n2"),
     ],
 )
 def test_health(samples: list[NodeSample], word: str) -> None:
-    assumption = judge.healthy("healthy", samples)
+    assumption = checks.healthy("healthy", samples)
     assert assumption.held is (not word)
     assert word in assumption.sentence
 
 
 def test_an_empty_store() -> None:
-    assert judge.empty([]).held
-    assert not judge.empty(["k1"]).held
+    assert checks.empty([]).held
+    assert not checks.empty(["k1"]).held
 
 
 def check(name: str, validity: Validity, sentence: str = "") -> Check:
@@ -142,21 +142,21 @@ def check(name: str, validity: Validity, sentence: str = "") -> Check:
 
 
 @pytest.mark.parametrize(
-    ("checks", "validity", "sentence"),
+    ("found", "validity", "sentence"),
     [
         ([check("a", Validity.VALID), check("b", Validity.VALID)], Validity.VALID, "2 checks found nothing wrong"),
         ([check("a", Validity.UNKNOWN, "why"), check("b", Validity.VALID)], Validity.UNKNOWN, "a: why"),
         ([check("a", Validity.UNKNOWN, "x"), check("b", Validity.INVALID, "y")], Validity.INVALID, "b: y"),
     ],
 )
-def test_the_worst_check_speaks(checks: list[Check], validity: Validity, sentence: str) -> None:
-    verdict = judge.verdict(checks, [], {})
+def test_the_worst_check_speaks(found: list[Check], validity: Validity, sentence: str) -> None:
+    verdict = checks.verdict(found, [], {})
     assert (verdict.validity, verdict.sentence) == (validity, sentence)
 
 
 def test_an_assumption_that_did_not_hold_is_told_and_changes_nothing() -> None:
     failed = Assumption(name="minimum rate", held=False, sentence="3 of 100")
-    verdict = judge.verdict([check("a", Validity.VALID)], [failed], {})
+    verdict = checks.verdict([check("a", Validity.VALID)], [failed], {})
     assert verdict.validity is Validity.VALID
     assert "minimum rate: 3 of 100" in verdict.sentence
 
@@ -175,13 +175,13 @@ def at(name: str, applied: int, digest: str) -> NodeSample:
     ],
 )
 def test_all_nodes_end_equal(last: list[NodeSample], validity: Validity) -> None:
-    found = judge.equal_digests(last, 30.0)
+    found = checks.equal_digests(last, 30.0)
     assert found is not None
     assert found.validity is validity
 
 
 def test_a_system_without_digests_is_not_judged_by_them() -> None:
-    assert judge.equal_digests([at("n1", 5, ""), at("n2", 5, "")], 30.0) is None
+    assert checks.equal_digests([at("n1", 5, ""), at("n2", 5, "")], 30.0) is None
 
 
 @pytest.mark.parametrize(
@@ -193,21 +193,21 @@ def test_a_system_without_digests_is_not_judged_by_them() -> None:
     ],
 )
 def test_progress(first_write_s: float | None, unread: dict[str, list[str]], word: str) -> None:
-    found = judge.progress(first_write_s, unread, 30.0)
+    found = checks.progress(first_write_s, unread, 30.0)
     assert word in found.sentence
     assert found.validity is (Validity.INVALID if word else Validity.VALID)
 
 
 def test_crashes_and_idleness() -> None:
-    assert judge.crashes([]).validity is Validity.VALID
-    assert judge.crashes(["n1 logged: AssertionError"]).validity is Validity.INVALID
-    assert judge.acknowledged(0).validity is Validity.UNKNOWN
-    assert judge.acknowledged(1).validity is Validity.VALID
+    assert checks.crashes([]).validity is Validity.VALID
+    assert checks.crashes(["n1 logged: AssertionError"]).validity is Validity.INVALID
+    assert checks.acknowledged(0).validity is Validity.UNKNOWN
+    assert checks.acknowledged(1).validity is Validity.VALID
 
 
 @pytest.mark.parametrize(("due", "fired", "validity"), [(0, 0, "valid"), (4, 2, "valid"), (4, 1, "unknown")])
 def test_a_run_without_its_faults_shows_nothing(due: int, fired: int, validity: str) -> None:
-    assert judge.harmed(due, fired).validity == validity
+    assert checks.harmed(due, fired).validity == validity
 
 
 @pytest.mark.parametrize(
@@ -224,6 +224,6 @@ def test_a_run_without_its_faults_shows_nothing(due: int, fired: int, validity: 
     ],
 )
 def test_a_run_needs_some_successes(succeeded: int, asked: int, f: str, sentence: str) -> None:
-    check = judge.worked([Event(process=0, type=EventType.OK, f=f, key="k", time_s=0.0)], succeeded, asked)
+    check = checks.worked([Event(process=0, type=EventType.OK, f=f, key="k", time_s=0.0)], succeeded, asked)
     assert check.validity is (Validity.UNKNOWN if sentence else Validity.VALID)
     assert sentence in check.sentence

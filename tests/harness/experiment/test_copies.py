@@ -55,7 +55,7 @@ def test_no_true_state_is_refused() -> None:
 
 
 def test_only_writes_that_may_have_happened_count() -> None:
-    deeds = [
+    operations = [
         ("write", "v1", "ok"),
         ("cas", ["v1", "v2"], "info"),
         ("write", "v3", "fail"),
@@ -64,7 +64,7 @@ def test_only_writes_that_may_have_happened_count() -> None:
     ]
     events = [
         Event(process=number, type=EventType(kind), f=f, key="k", value=value, time_s=number + after_s)
-        for number, (f, value, end) in enumerate(deeds)
+        for number, (f, value, end) in enumerate(operations)
         for kind, after_s in (("invoke", 0), (end, 0.5))
     ]
     assert writes_of(events) == {"k": [Write("v1", 0, 0.5), Write("v2", 1), Write(None, 4, 4.5)]}

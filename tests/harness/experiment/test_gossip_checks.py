@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import pytest
 from dkv_harness.cluster.survey import statuses
-from dkv_harness.experiment.final_phase import NAME, convergence, differences, not_applicable
+from dkv_harness.experiment.gossip_checks import NAME, convergence, differences
 from dkv_harness.history.records import NodeSample, Validity
 
 A, F, LEFT = "alive", "failed", "left"
@@ -40,7 +40,7 @@ THREE = samples(n1="leader", n2="follower", n3="learner")
             ["n3 knows nothing of n2"],
             id="one missed it",
         ),
-        pytest.param(THREE, {"n1": FULL, "n3": FULL}, ["n2 does not tell whom it sees"], id="one does not tell"),
+        pytest.param(THREE, {"n1": FULL, "n3": FULL}, ["n2 does not answer GET /nodes"], id="one does not tell"),
         pytest.param(
             THREE,
             {**dict.fromkeys(FULL, FULL), "n1": {**FULL, "n4": A}},
@@ -85,11 +85,6 @@ def test_the_check_and_its_sentence() -> None:
     assert wrong.sentence == (
         "75 s after everything was healed n2 sees n1 as failed, n3 sees n1 as failed, n4 sees n1 as failed and 1 more"
     )
-
-
-def test_a_system_without_gossip_says_so() -> None:
-    check = not_applicable("etcd")
-    assert (check.validity, check.detail) == (Validity.VALID, {"not applicable": "etcd has no gossip"})
 
 
 def test_one_nodes_own_view() -> None:

@@ -90,7 +90,7 @@ def test_when_nobody_is_free_the_fault_does_not_fire() -> None:
     records, _ = tormented([fault(1, "kill-all", 1.0, 9.0, "all"), fault(2, "kill", 1.2, 0.5, "any")])
     refused = of(records, 2, Phase.INJECT)
     assert refused.fired is False
-    assert "taken" in refused.detail
+    assert "using every node" in refused.detail
     assert [record.phase for record in records if record.fault == 2] == [Phase.INJECT]
 
 

@@ -54,7 +54,7 @@ def test_whom_the_gate_admits(method: str, headers: dict[str, str], admitted: bo
 
 
 @pytest.mark.parametrize(
-    ("deed", "allowed"),
+    ("command", "allowed"),
     [
         (Command("kill", ("n1",)), True),
         (Command("cut", ("n1", "n2")), True),

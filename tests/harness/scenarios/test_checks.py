@@ -23,7 +23,7 @@ def test_a_lost_race_is_no_error_of_an_upgrade() -> None:
         ([], {}, []),
         ([], {"cluster": "old"}, []),
         (["n2"], {"cluster": "old"}, ["n1 counts the lost n2 as a member"]),
-        ([], {"cluster": "new"}, ["the lost n2 is of n1's cluster"]),
+        ([], {"cluster": "new"}, ["the lost n2 is in the same cluster as n1"]),
     ],
 )
 def test_a_lost_node_stays_outside(learners: list[str], lost: dict[str, Any], found: list[str]) -> None:

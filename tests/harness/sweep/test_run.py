@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.errors import Refused
+from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
@@ -51,9 +52,9 @@ def swept(path: Path, crashes: Sequence[Crash], system: FakeSystem) -> tuple[Ver
             seed=0, duration_s=1.0, nodes=nodes, kinds=(), workload=WORKLOAD, clients=1, rate=1.0, system="fake"
         )
         told: list[Finding] = []
-        clock, judge = asyncio.get_running_loop().time, LocalChecker(WORKLOAD)
+        clock, checker = asyncio.get_running_loop().time, LocalChecker(WORKLOAD)
         files = RunFiles(path, MANIFEST, plan, [])
-        sweep = Sweep(system.target(), plan, crashes, files, judge, elect, told.append, now=clock)
+        sweep = Sweep(Experiment(system.target(), plan, files, checker, now=clock), crashes, elect, told.append)
         verdict = await sweep.run()
         assert not system.running, "no process outlives a sweep"
         assert told == sweep.findings
@@ -93,6 +94,11 @@ def test_a_lost_write_is_blamed_on_a_crash(tmp_path: Path) -> None:
     assert verdict.validity is Validity.INVALID
     assert violated(verdict) & {"linearizability", "revision order"}
     assert 1 <= len(found) < 50, "a violation ends it"
+
+
+def test_a_sweep_has_the_final_phase_of_a_chaos_run(tmp_path: Path) -> None:
+    verdict, _ = swept(tmp_path / "run", agenda((), 1, BOTH, WAYS), FakeSystem(3, 0, ["grudge"]))
+    assert violated(verdict) == {"gossip converges"}
 
 
 def test_who_stays_dead_is_a_violation(tmp_path: Path) -> None:

@@ -69,7 +69,7 @@ async def test_from_start_to_stop(tmp_path: Path) -> None:
     assert system.crashes() == []
     assert all(sample.process == "dead" for sample in await system.observe())
     await system.stop()  # again: never raises
-    with pytest.raises(Refused, match="a run begins with nothing"):
+    with pytest.raises(Refused, match="a run needs an empty directory"):
         await DkvSystem(RunDir(tmp_path / "cluster"), 3).start()
 
 

@@ -6,13 +6,16 @@ import pytest
 from dkv_harness.errors import UsageError
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.workloads.recorded_client import RecordedClient, unrecorded_writer
+from dkv_harness.workloads.recorder import Recorder
 
 from dkv.client import Event as Told
 from dkv.client import EventType as Type
 
 
-def witness() -> RecordedClient:
-    return RecordedClient(lambda: 0.0, 100.0, lambda address: {"host:1": "n1"}.get(address, address))
+class Recording(RecordedClient):
+    def __init__(self) -> None:
+        self.events: list[Event] = []
+        super().__init__(Recorder(lambda: 0.0, [self.events.append]), lambda at: {"host:1": "n1"}.get(at, at))
 
 
 @pytest.mark.parametrize(
@@ -28,24 +31,24 @@ def witness() -> RecordedClient:
         (Told(0, Type.FAIL, "delete", "k", None, 101.0, error="NO_LEADER"), ("delete", "fail", None, None)),
     ],
 )
-def test_each_deed_has_its_word(told: Told, heard: tuple[object, ...]) -> None:
-    here = witness()
+def test_each_operation_is_translated(told: Told, heard: tuple[object, ...]) -> None:
+    here = Recording()
     here.hear(told)
     (event,) = here.events
     assert (event.f, event.type, event.value, event.node) == heard
     assert (event.process, event.key, event.error) == (0, "k", told.error)
-    assert event.time_s == told.time_s - 100.0
+    assert event.time_s == told.time_s
 
 
 def test_a_cas_on_a_revision_is_one_on_the_value_that_was_seen_there() -> None:
-    here = witness()
+    here = Recording()
     here.hear(Told(0, Type.OK, "set", "k", "v1", 101.0, revision=5))
     here.hear(Told(1, Type.OK, "get", "k", "v2", 102.0, revision=6))
     here.hear(Told(2, Type.INVOKE, "set", "k", "v3", 103.0, cas=5))
     here.hear(Told(3, Type.FAIL, "set", "k", "v3", 104.0, cas=6, error="CAS_MISMATCH"))
     assert [event.value for event in here.events[2:]] == [["v1", "v3"], ["v2", "v3"]]
     assert here.events[3] == Event(
-        process=3, type=EventType.FAIL, f="cas", key="k", value=["v2", "v3"], time_s=4.0, error="CAS_MISMATCH"
+        process=3, type=EventType.FAIL, f="cas", key="k", value=["v2", "v3"], time_s=104.0, error="CAS_MISMATCH"
     )
     with pytest.raises(UsageError, match="revision 9, which no recorded client has seen"):
         here.hear(Told(2, Type.INVOKE, "set", "k", "v3", 103.0, cas=9))
@@ -57,11 +60,11 @@ def test_a_cas_on_a_revision_is_one_on_the_value_that_was_seen_there() -> None:
 )
 def test_what_no_model_judges_is_refused(told: Told) -> None:
     with pytest.raises(UsageError, match="cannot be judged"):
-        witness().hear(told)
+        Recording().hear(told)
 
 
 def test_after_an_unknown_outcome_a_client_is_somebody_else(monkeypatch: pytest.MonkeyPatch) -> None:
-    here = witness()
+    here = Recording()
     first, second = here.client(["127.0.0.1:1"], 0.2), here.client(["127.0.0.1:1"], 0.2)
     assert (first.process, second.process) == (0, 1)
     tell = first._session._history  # as the client itself would
@@ -84,7 +87,7 @@ def test_after_an_unknown_outcome_a_client_is_somebody_else(monkeypatch: pytest.
     ],
 )
 def test_when_an_unrecorded_writer_is_suspected(read: str | None, addresses_known: bool, why: str) -> None:
-    here = witness()
+    here = Recording()
     here.hear(Told(0, Type.INVOKE, "set", "k", "set", 101.0))
     here.hear(Told(1, Type.INVOKE, "set", "k", "by cas", 101.0, cas=0))
     here.hear(Told(2, Type.INVOKE, "set", "other", "of another key", 101.0))

@@ -11,7 +11,8 @@ from dkv_harness.bench.load.targets import Access
 from dkv_harness.bench.load.timeline import Condition
 from dkv_harness.cluster import observe, partitions
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import NO_LEADER, State
+from dkv_harness.cluster.status import NO_LEADER
+from dkv_harness.cluster.survey import State
 from dkv_harness.errors import HarnessError
 
 STATUS_S = 1.0

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from itertools import combinations, permutations
 from typing import Any, NamedTuple
 
-from dkv_harness.checker.delta_debugging import fewest
+from dkv_harness.checker.delta_debugging import minimize
 from dkv_harness.checker.promises.ladder import BY_KEY, OF_SESSIONS, Promise
 from dkv_harness.checker.promises.ledger import Ledger, Transaction
 from dkv_harness.checker.promises.solver import Solver
@@ -65,7 +65,7 @@ def anomaly_of(ledger: Ledger, promise: Promise, steps_max: int) -> Anomaly:
     ambiguous = not refuted(ledger.transactions)
     found, rest = list[Anomaly](), ledger.transactions
     for _ in range(CORES_MAX):
-        core = fewest(rest, refuted)
+        core = minimize(rest, refuted)
         found.append(_anomaly(replace(ledger, transactions=core), promise, ambiguous))
         rest = [each for each in rest if each is not core[-1]]
         if len(found[-1].cycle) <= 2 or not refuted(rest):

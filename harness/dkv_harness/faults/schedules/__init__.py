@@ -1,1 +1,1 @@
-"""Faults that take several steps: schedules that are known to break stores."""
+"""Schedules are faults of several steps that are known to break stores. The catalog lists them with the others."""

@@ -1,4 +1,5 @@
-"""An election between nodes that are behind and one that is damaged, while the healthy ones are still down.
+"""The fault ``damaged-election`` holds an election between nodes that are behind and one that is damaged, while the
+healthy ones are still down.
 
 As many followers as the cluster can spare are away while writes are acknowledged. Then all others die, and a file of
 one of them is damaged. That node and those that were away start first. They are a majority, in which only the damaged
@@ -40,7 +41,7 @@ class DamagedElection(Corruption):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < max(self.nodes_min, len(world.view.nodes)):
-            raise Refused("some nodes are taken by another fault")
+            raise Refused("another fault is using some nodes")
         (victim,) = await victims(world, fault, (), rng.sample(nodes, len(nodes)))
         followers = [name for name in nodes if name not in (victim, world.view.leader)]
         behind = rng.sample(followers, ClusterShape(len(nodes)).spare)

@@ -1,4 +1,5 @@
-"""Figure 8 of the Raft paper, played: two leaders with tails that nobody else has, and the older one comes first.
+"""The fault ``figure-eight`` plays figure 8 of the Raft paper: two leaders have log tails that no other node has, and
+the older one returns first.
 
 One is cut off while large writes pour in, so that its tail does not fit into one message; the next one dies as soon as
 it is seen to lead. Then the first is given just enough company, over narrow lines, to lead again and to bring part of
@@ -49,12 +50,12 @@ class FigureEight(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < max(self.nodes_min, len(world.view.nodes)):
-            raise Refused(f"only {', '.join(nodes)} could be had: the others are taken by another fault")
+            raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
         first = world.view.leader if world.view.leader in nodes else nodes[0]
         others = [name for name in nodes if name != first]
         second = await self._tails(world, fault, first, others)
         if second is None:
-            return Injection(nodes, detail=f"nobody led instead of {first}", at_s=world.clock())
+            return Injection(nodes, detail=f"no other node took over from {first}", at_s=world.clock())
         company = [first, *rng.sample([name for name in others if name != second], len(nodes) // 2)]
         await _apart(world, fault, nodes, company)
         narrow = Shape(rate_bytes_s=fault.parameters["rate_bytes_s"])

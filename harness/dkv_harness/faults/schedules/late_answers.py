@@ -1,4 +1,5 @@
-"""A leader gets answers that were meant for its leadership before last, and has other entries by then.
+"""The fault ``late-answers`` delivers replies to a leader that were meant for its leadership before last, when it has
+other entries.
 
 It has a tail that one other node confirms, but the network keeps these answers for long (Raft §2 lets it). Another one
 leads, and both forget their tail; then the first leads again, and writes with one more node only. Now the answers come:
@@ -41,7 +42,7 @@ class LateAnswers(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < max(self.nodes_min, len(world.view.nodes)):
-            raise Refused(f"only {', '.join(nodes)} could be had: the others are taken by another fault")
+            raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
         first = world.view.leader if world.view.leader in nodes else nodes[0]
         witness, *others = rng.sample([name for name in nodes if name != first], len(nodes) - 1)
         second = await self._replaced(world, fault, first, witness, others)
@@ -73,7 +74,7 @@ class LateAnswers(Kind):
                 task.cancel()
         await world.links.cut(fault.number, ())
         if second is None:
-            raise Refused(f"nobody led instead of {first}")
+            raise Refused(f"no other node took over from {first}")
         return second
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:

@@ -1,4 +1,5 @@
-"""A leader that was overtaken comes back just when the next one loses everybody else; and then that one dies.
+"""The fault ``lone-witness`` brings a deposed leader back just when its successor loses all other followers, and then
+kills the successor.
 
 Racks that go off and on one after the other do that, in an outage or while somebody works on them. It has much that
 nobody else has, and in the next leader's log there is something else at those places. Until that is mended it must not
@@ -47,7 +48,7 @@ class LoneWitness(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < max(self.nodes_min, len(world.view.nodes)) or world.view.leader not in nodes:
-            raise Refused("nobody leads, or some nodes are taken by another fault")
+            raise Refused("there is no leader, or another fault is using some nodes")
         first = world.view.leader
         others = [name for name in nodes if name != first]
         second = await self._overtake(world, fault, first, others)
@@ -72,7 +73,7 @@ class LoneWitness(Kind):
             for task in pressing:
                 task.cancel()
         if second is None:
-            raise Refused(f"nobody led instead of {first}")
+            raise Refused(f"no other node took over from {first}")
         return second
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:

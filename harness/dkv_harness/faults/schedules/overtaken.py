@@ -1,5 +1,5 @@
-"""A leader that is overtaken, and comes back with more than one message can tell it: a part of its log everybody has
-and it does not know so, the rest nobody else ever saw.
+"""The fault ``overtaken`` brings a deposed leader back whose log takes several messages to repair: all nodes have a
+part of it, which it does not know, and no other node has the rest.
 
 It hears no answers while writes pour in, so it commits none of what it sends; then it is alone, and they go on. Whoever
 comes back like that is answered in several messages, of which the first prove only a part: it must not take its own
@@ -65,7 +65,7 @@ class Overtaken(Kind):
         await world.links.shape(fault.number, dict.fromkeys(inwards, Shape(loss=1.0)))
         second = await leader_among(world, others, before)
         if second is None:
-            raise Refused(f"nobody led instead of {first}")
+            raise Refused(f"no other node took over from {first}")
         return second
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:

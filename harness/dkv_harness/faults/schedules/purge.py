@@ -1,5 +1,5 @@
-"""A partition seen from its wrong side: whoever runs the cluster takes the leader's word, and has it remove those that
-do not answer, one after the other, each with little patience.
+"""The fault ``purge`` isolates the leader and has it remove the nodes that do not answer, one after the other and with
+a short time-out, as an operator on the wrong side of a partition would.
 
 The leader hears from nobody else, or from too few, and will notice so in a second. A removal that it cannot commit must
 keep the next one waiting (thesis §4.1): two of them leave voters whose majority it has, while the others elect a leader
@@ -45,7 +45,7 @@ class Purge(MembersKind):
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         leader = world.view.leader
         if leader not in nodes or len(nodes) < max(self.nodes_min, len(world.view.nodes)):
-            raise Refused("nobody leads, or some nodes are taken by another fault")
+            raise Refused("there is no leader, or another fault is using some nodes")
         others = rng.sample([name for name in nodes if name != leader], len(nodes) - 1)
         spare = ClusterShape(len(nodes)).spare
         company, missed = [leader, *others[: spare - 1]], others[spare - 1 :]
@@ -58,7 +58,7 @@ class Purge(MembersKind):
                 group.create_task(world.changes.ask_removal(leader, name, PATIENCE_S))
                 await world.sleep(HASTE_S)
             await watch_closely(world, APART_S)
-        detail = f"{leader} was to remove {', '.join(removed)}"
+        detail = f"{leader} was asked to remove {', '.join(removed)}"
         return Injection(nodes, detail=detail, facts={name: {} for name in nodes}, at_s=world.clock())
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:

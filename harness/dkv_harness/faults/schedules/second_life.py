@@ -1,4 +1,5 @@
-"""A follower dies twice, and what it had asked the leader in between is answered when it has asked again.
+"""The fault ``second-life`` restarts a follower, and answers its earlier read index request only when its new process
+has sent one too.
 
 The leader confirms that it leads before it answers a read of a follower; the network delays that (Raft §2). Meanwhile
 the follower is started again, a little behind the others, and reads. An answer that is for the question of its life
@@ -45,7 +46,7 @@ class SecondLife(Kind):
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         leader = world.view.leader
         if leader not in nodes or len(nodes) < len(world.view.nodes):
-            raise Refused("nobody leads, or some nodes are taken by another fault")
+            raise Refused("there is no leader, or another fault is using some nodes")
         voters = [(leader, other) for other in nodes if other != leader]
         _, name = rng.choice(voters)
 
@@ -66,7 +67,7 @@ class SecondLife(Kind):
         await shape(Shape(), {MessageKind.APPEND_ENTRIES: Shape(delay_s=BEHIND_S)})
         await world.sleep(ANSWERED_S)
         await world.links.release(fault.number)
-        return Injection(nodes, detail=f"{leader} was asked by both lives of {name}", at_s=world.clock())
+        return Injection(nodes, detail=f"{leader} was asked before and after the restart of {name}", at_s=world.clock())
 
     async def _live(self, world: World, name: str, leader: str, applied: int) -> None:
         """It starts, hears who leads, applies so much, and is read at. Raises Refused if that takes too long."""

@@ -1,4 +1,5 @@
-"""Both sides of a partition change the members: the old leader, who is alone, and the next one, who just came.
+"""The fault ``split-change`` changes the members on both sides of a partition: at the old leader, which is alone, and
+at the one that was just elected.
 
 Changes that begin at the same voters need not have majorities that meet. A leader that may only change them once an
 entry of its own term is committed (thesis §4.1, and the correction of 2015) can do no harm here: of four voters, two
@@ -46,7 +47,7 @@ class SplitChange(MembersKind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < self.nodes_min:
-            raise Refused(f"only {', '.join(nodes)} could be had: the others are taken by another fault")
+            raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
         old = world.view.leader if world.view.leader in nodes else nodes[0]
         others = [name for name in nodes if name != old]
         slow = Shape(delay_s=fault.parameters["delay_s"])
@@ -58,7 +59,7 @@ class SplitChange(MembersKind):
             group.create_task(world.changes.ask_removal(old, removed))
             new = await leader_among(world, others, 0)
             if new is None:
-                return Injection(nodes, detail=f"nobody led instead of {old}", at_s=world.clock())
+                return Injection(nodes, detail=f"no other node took over from {old}", at_s=world.clock())
             torn = rng.choice([name for name in others if name not in (new, removed)])
             side = [name for name in others if name != torn]
             await self._cut(world, fault, both_ways([old, torn], side) | both_ways([old], [torn]))
@@ -67,7 +68,7 @@ class SplitChange(MembersKind):
             await watch_closely(world, WRITES_S)
             await self._cut(world, fault, both_ways([old, torn], side))
             await watch_closely(world, AGAIN_S)
-        detail = f"{old} was to remove {removed}, {new} to remove {old}"
+        detail = f"{old} was asked to remove {removed}, {new} to remove {old}"
         return Injection(nodes, detail=detail, facts={name: {} for name in nodes}, at_s=world.clock())
 
     async def _cut(self, world: World, fault: Fault, links: Iterable[Link]) -> None:

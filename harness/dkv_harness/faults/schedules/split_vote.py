@@ -1,4 +1,5 @@
-"""The leader dies, and two stand in its place in the same term, each with half of the others behind it.
+"""The fault ``split-vote`` kills the leader and has two candidates stand in the same term, each with half of the other
+votes.
 
 A network may lose, delay and repeat any message (Raft §2). Here it delays the answers to pre-votes until both have
 asked for them, so that both stand at once; loses what each says to the other's half, so that nobody has a majority; and
@@ -41,7 +42,7 @@ class SplitVote(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < max(self.nodes_min, len(world.view.nodes)):
-            raise Refused(f"only {', '.join(nodes)} could be had: the others are taken by another fault")
+            raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
         leader = world.view.leader if world.view.leader in nodes else nodes[0]
         others = rng.sample([name for name in nodes if name != leader], len(nodes) - 1)
         halves = others[::2], others[1::2]

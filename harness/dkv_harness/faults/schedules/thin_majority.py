@@ -1,4 +1,5 @@
-"""A majority and nobody more, whose followers learn late what is committed, and then miss a few words; then it dies.
+"""The fault ``thin-majority`` leaves a bare majority whose followers learn late what is committed and then miss a few
+messages; then it kills the leader.
 
 Their answers are slow, so the leader commits long after they have confirmed, and tells them later still: they have much
 that they do not know to be committed. What they miss the leader may have trimmed already: it offers a snapshot that
@@ -57,7 +58,7 @@ class ThinMajority(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < max(self.nodes_min, len(world.view.nodes)):
-            raise Refused(f"only {', '.join(nodes)} could be had: the others are taken by another fault")
+            raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
         first = world.view.leader if world.view.leader in nodes else nodes[0]
         others = [name for name in nodes if name != first]
         away = rng.sample(others, ClusterShape(len(nodes)).spare)

@@ -1,0 +1,116 @@
+"""The commands ``chaos``, ``sweep`` and ``scenario`` run their experiment and show its verdict with these functions."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Coroutine, Sequence
+from pathlib import Path
+from typing import Any, TypeVar
+
+import msgspec
+import uvloop
+
+from dkv_harness import signals
+from dkv_harness.cluster.view import WIDE
+from dkv_harness.exits import VERDICTS, Results
+from dkv_harness.history.records import Validity, Verdict
+from dkv_harness.report import files as reports
+from dkv_harness.terminal import clean, counted
+
+STYLE = {Validity.VALID: "bold green", Validity.INVALID: "bold red", Validity.UNKNOWN: "bold yellow"}
+
+T = TypeVar("T")
+
+
+def run_to_end(work: Coroutine[Any, Any, T]) -> T:
+    """Run it on a new event loop, and raise what went wrong without the task groups around it."""
+
+    async def main() -> T:
+        asyncio.get_running_loop().set_exception_handler(_unhandled)
+        return await work
+
+    try:
+        return signals.run(main(), uvloop.new_event_loop)
+    except BaseExceptionGroup as group:
+        raise _cause(group) from group
+    finally:
+        work.close()  # An early signal keeps it from ever starting.
+
+
+def _unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """A node that dies under a TLS connection has the loop print tracebacks. The client gets its error anyway."""
+    message, error = context.get("message"), context.get("exception")
+    is_closed = message == "Fatal error on SSL protocol" and "the handler is closed" in str(error)
+    is_reset = message == "Future exception was never retrieved" and isinstance(error, ConnectionError)
+    if not (is_closed or is_reset):
+        loop.default_exception_handler(context)
+
+
+def _cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
+    """The one thing that went wrong: task groups wrap it once for every level."""
+    inner = group.exceptions[0]
+    return _cause(inner) if isinstance(inner, BaseExceptionGroup) else inner
+
+
+def present(out: Path, verdict: Verdict, commands: Sequence[str], as_json: bool) -> int:
+    """Write the reports, show the verdict and the ``commands`` to type next, and return the exit code."""
+    report: Path | None = None
+    results = Results()
+    with results.writing("the report"):
+        report = reports.write(out)
+    with results.writing("the verdict"):
+        if as_json:
+            print(json.dumps(document(out, verdict, report)))
+        else:
+            summary(out, verdict, report, commands)
+    return results.code(VERDICTS[verdict.validity])
+
+
+def summary(path: Path, verdict: Verdict, report: Path | None, commands: Sequence[str]) -> None:
+    """Print the checks, the figures, the verdict and the commands to type next."""
+    from rich import box
+    from rich.console import Console
+    from rich.table import Table
+    from rich.text import Text
+
+    console = Console(highlight=False, markup=False, emoji=False)
+    if not console.is_terminal:
+        console.width = WIDE
+    table = Table(box=box.SIMPLE_HEAD, padding=(0, 2, 0, 0), show_edge=False)
+    table.add_column("check", no_wrap=True)
+    table.add_column("verdict", no_wrap=True)
+    table.add_column("why")
+    for check in verdict.checks:
+        if "not applicable" not in check.detail:
+            table.add_row(check.name, Text(check.validity, style=STYLE[check.validity]), clean(check.sentence))
+    for assumption in verdict.assumptions:
+        word = Text("held", style="green") if assumption.held else Text("did not hold", style="bold yellow")
+        table.add_row(f"assumption: {assumption.name}", word, clean(assumption.sentence))
+    console.print(table)
+    console.print(figures(verdict.statistics))
+    console.print(Text(f"{verdict.validity.upper()}: {clean(verdict.sentence)}", style=STYLE[verdict.validity]))
+    for command in commands:
+        console.print(f"  {clean(command)}")
+    console.print(f"  {clean(str(report or path))}")
+
+
+def figures(statistics: dict[str, Any]) -> str:
+    """Two lines of numbers."""
+    latency = " · ".join(
+        f"{f} p50 {numbers['p50']:g} ms p99 {numbers['p99']:g} ms" for f, numbers in statistics["latency_ms"].items()
+    )
+    faults = ", ".join(f"{count} {kind}" for kind, count in statistics["faults"].items())
+    return (
+        f"{statistics['operations']} operations in {statistics['elapsed_s']:g} s:"
+        f" {statistics['ok']} ok, {statistics['fail']} fail,"
+        f" {statistics['info']} unknown; {latency}\n"
+        f"{counted(statistics['leaders'], 'leader')} seen, last term {statistics['last_term']}; "
+        f"faults: {faults or 'none'}"
+    )
+
+
+def document(path: Path, verdict: Verdict, report: Path | None) -> dict[str, Any]:
+    """The verdict for ``-o json``."""
+    told: dict[str, Any] = msgspec.to_builtins(verdict)
+    return {"ok": verdict.validity is Validity.VALID, "run": str(path), "report": report and str(report), **told}

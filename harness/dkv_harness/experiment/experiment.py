@@ -1,0 +1,266 @@
+"""An ``Experiment`` is one cluster under test: it is started, recorded and observed, then healed, read and judged.
+
+Chaos runs, sweeps, scenarios and the pytest fixtures each make one, and supply only their faults and their clients:
+
+    async with experiment.running():
+        async with experiment.observing():
+            await experiment.run_workload(faults_and_clients())
+            await experiment.finish()
+        verdict = experiment.verdict()
+
+``finish`` is all that happens between the last fault and the verdict; ``final_phase`` has its steps. Every check that
+applies is run, unless the caller names it in ``left_out``. Invariant: no process of the system outlives ``running``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Any
+
+from dkv_harness.cluster.awake_clock import AwakeClock
+from dkv_harness.errors import HarnessError
+from dkv_harness.experiment import checks, gossip_checks
+from dkv_harness.experiment.files import RunFiles
+from dkv_harness.experiment.final_phase import FinalPhase
+from dkv_harness.experiment.invariants import DURABLE, Invariants
+from dkv_harness.experiment.observer import Observer
+from dkv_harness.experiment.online_checker import OnlineChecker
+from dkv_harness.experiment.target import Target
+from dkv_harness.history.events import Event, EventType
+from dkv_harness.history.records import Assumption, Check, FaultRecord, Validity, Verdict
+from dkv_harness.plan.plan import Plan
+from dkv_harness.workloads.clients import NodeReads
+from dkv_harness.workloads.operations import Known, stored_keys
+from dkv_harness.workloads.recorder import ORDER, Order, Recorder
+
+READY_S, READY_POLL_S = 30.0, 0.2
+"""For all nodes to vote and follow one leader before the workload begins."""
+READ_S = 5.0
+"""The time-out of one read at one node."""
+BUSY_KEYS = 3
+"""Faults aim at so many of the keys that were used last."""
+CRASHES_EVERY = 4
+"""Looks, about a second: to search all logs costs some milliseconds a minute of logs."""
+OPTIONAL = frozenset({gossip_checks.NAME, ORDER, checks.AWAKE})
+"""What a caller may leave out."""
+
+
+class Experiment:
+    """``checker`` judges the history while it grows. Without one, the caller writes the history and judges it.
+
+    ``left_out`` maps the name of a check or an assumption to the reason. ``now`` gives seconds, monotonic.
+    """
+
+    def __init__(
+        self,
+        target: Target,
+        plan: Plan,
+        files: RunFiles,
+        checker: OnlineChecker | None,
+        *,
+        left_out: Mapping[str, str] | None = None,
+        now: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self.target, self.plan, self.files = target, plan, files
+        self._checker, self._left_out = checker, left_out or {}
+        assert self._left_out.keys() <= OPTIONAL, f"only {sorted(OPTIONAL)} can be left out"
+        self._now = AwakeClock(now)
+        self._origin_s = self._now()
+        self.events: list[Event] = []
+        self.faults: list[FaultRecord] = []
+        self.keys: dict[str, None] = {}
+        """Those that clients have used, the newest last. The final phase reads them all."""
+        self.checks: list[Check] = []
+        """Those that are decided. The first one that fails gives the verdict its sentence."""
+        self.work = checks.acknowledged(0)
+        """Whether enough succeeded. A caller that knows better than ``run_workload`` what was asked for sets it."""
+        self.elapsed_s = 0.0
+        """How long the workload ran."""
+        self.is_stopped = False
+        """Whether a violation has cut the workload short, so that there is no final phase."""
+        self.phase = ""
+        self.on_progress: Callable[[], None] = lambda: None
+        """Called after each look at the nodes, and when the phase changes."""
+        self.own_violations: Callable[[], Sequence[Check]] = tuple
+        """What the caller's own checks have found so far."""
+        self.order = Order(self.clock, target.ordered_tokens)
+        self.known = Known(order=self.order)
+        online = (files.event, checker.feed) if checker else ()
+        self.recorder = Recorder(self.clock, (self.events.append, self._note_key, *online))
+        self.reads = self.node_reads(READ_S)
+        self.world = target.world(self._now)
+        invariants = Invariants(target.exact_terms, target.log_indexes)
+        self.observer = Observer(self.world, self.clock, files.sample, self._looked, invariants)
+        self.world.look = partial(self.observer.look, digests=True)
+        self.world.busy_keys = lambda: [each for key in self.busy_keys() for each in stored_keys(key, plan.workload)]
+        self._health: dict[str, Assumption] = {}
+        self._violated = asyncio.Event()
+        self._violated_at_s: float | None = None
+
+    def clock(self) -> float:
+        """Seconds since the workload began, without those in which the testbed stood still."""
+        return self._now() - self._origin_s
+
+    def reset_clock(self) -> None:
+        """The workload begins now. Nothing may have been recorded yet."""
+        self._origin_s = self._now()
+
+    def node_reads(self, timeout_s: float) -> NodeReads:
+        """Recorded reads, each at one node."""
+        return NodeReads(
+            self.recorder, self.plan.model, lambda node: self.target.client_at(node, timeout_s), self.known
+        )
+
+    def busy_keys(self) -> list[str]:
+        return [*self.keys][-BUSY_KEYS:]
+
+    def record_fault(self, record: FaultRecord) -> None:
+        self.faults.append(record)
+        self.files.fault(record)
+
+    def announce(self, phase: str) -> None:
+        """Say in words what is done from now on."""
+        self.phase = phase
+        self.on_progress()
+
+    async def start(self) -> None:
+        """Start the system, and wait until it is healthy. Raises HarnessError if it does not start."""
+        self.announce("starting")
+        await self.target.system.start()
+        give_up = self._now() + READY_S
+        while True:
+            health = self._health["before"] = checks.healthy("healthy before", await self.target.system.observe())
+            if health.held or self._now() > give_up:
+                break
+            await asyncio.sleep(READY_POLL_S)
+        self.reset_clock()
+
+    async def stop(self) -> None:
+        """End every process. The files stay."""
+        self.files.close()
+        await self.target.system.stop()
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """From ``start`` to ``stop``."""
+        try:
+            await self.start()
+            yield
+        finally:
+            await self.stop()
+
+    @asynccontextmanager
+    async def observing(self) -> AsyncIterator[None]:
+        """Inside, the observer and the online checker are at work. At the end the checker judges the whole history."""
+        async with asyncio.TaskGroup() as group:
+            self._observing = group.create_task(self.observer.run())
+            tasks = [group.create_task(self._now.beat())]
+            if self._checker is not None:
+                tasks += map(group.create_task, (self._checker.run(self.files.header), self._heed(self._checker)))
+            yield
+            self._observing.cancel()
+            if self._checker is not None:
+                self.announce("judging")
+                self.checks += await self._checker.finish()
+            for task in tasks:
+                task.cancel()
+
+    async def run_workload(self, workload: Coroutine[Any, Any, None], *, keep_going: bool = False) -> None:
+        """Run the caller's faults and clients. The first violation cancels them, unless they are to ``keep_going``."""
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(workload), *([] if keep_going else [group.create_task(self._violated.wait())])]
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in tasks:
+                task.cancel()
+        self.is_stopped |= self._violated.is_set() and not keep_going
+        self.elapsed_s, counts = self.clock(), self.recorder.counts
+        self.work = checks.worked(self.events, counts[EventType.OK], counts[EventType.INVOKE])
+
+    async def finish(self, after_reads: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Run the final phase; or freeze every process if the workload was stopped, so that the data stay as they are.
+
+        ``after_reads`` is the caller's own step before the nodes are compared. It is skipped if a key was unreadable.
+        """
+        if self.is_stopped:
+            self.announce("frozen")
+            running = [sample.node for sample in self.world.view.samples.values() if sample.process != "dead"]
+            with suppress(HarnessError):
+                await self.target.system.pause(running)
+            return
+        final = FinalPhase(self.target, self.plan, self.reads, self.observer, self.announce)
+        self.checks += await final.recover(self.keys, self.events)
+        self._health["after"] = final.health
+        self._observing.cancel()  # The steps that follow look at the nodes themselves.
+        if after_reads is not None and final.has_read_all:
+            await after_reads()
+        self.checks += await final.compare()
+        if gossip_checks.NAME not in self._left_out:
+            self.checks.append(await final.wait_gossip())
+
+    def verdict(
+        self,
+        own_checks: Sequence[Check] = (),
+        own_assumptions: Sequence[Assumption] = (),
+        statistics: Mapping[str, Any] | None = None,
+    ) -> Verdict:
+        """Put all checks together and write the verdict. ``statistics`` are ``figures()`` unless they are given."""
+        found = [
+            *self.checks,
+            *self.observer.invariants.checks(),
+            *([self.order.check()] if self.order.is_promised and ORDER not in self._left_out else []),
+            checks.crashes(self.target.system.crashes()),
+            self.work,
+            *own_checks,
+            *(checks.not_applicable(name, why) for name, why in self._left_out.items() if name != checks.AWAKE),
+        ]
+        assumptions = [*self._health.values(), *own_assumptions, checks.sequential(self.events)]
+        if checks.AWAKE not in self._left_out:
+            assumptions.append(checks.awake(self._now.lost_s))
+        statistics = dict(statistics or self.figures())
+        if self._violated_at_s is not None:
+            statistics["violation_seen_s"] = round(self._violated_at_s, 3)
+            if times := [check.time_s for check in found if check.validity is Validity.INVALID and check.time_s]:
+                statistics["verdict_delay_s"] = round(self._violated_at_s - min(times), 3)
+        verdict = checks.verdict(found, assumptions, statistics)
+        self.files.verdict(verdict)
+        return verdict
+
+    def figures(self) -> dict[str, Any]:
+        """Counts and latencies of the operations, the faults, and the leaders that were seen."""
+        recorder, terms = self.recorder, [*self.observer.invariants.leaders]
+        return checks.figures(recorder.counts, recorder.latencies_s, self.elapsed_s, self.faults, terms)
+
+    def violations(self) -> list[Check]:
+        """What was found so far, in the history and beside it."""
+        judged = self._checker.report.checks if self._checker else ()
+        found = (*judged, *self.own_violations(), *self.observer.invariants.violations.values(), self.order.violation)
+        return [check for check in found if check is not None and check.validity is Validity.INVALID]
+
+    def note_violation(self) -> None:
+        """A violation was seen just now, which ends ``run_workload``."""
+        if self._violated_at_s is None:
+            self._violated_at_s = self.clock()
+        self._violated.set()
+
+    async def _heed(self, checker: OnlineChecker) -> None:
+        await checker.violated.wait()
+        self.note_violation()
+
+    def _looked(self) -> None:
+        self.files.flush()
+        if self._checker is not None:  # Otherwise nothing is judged before the end.
+            has_crashed = self.observer.looks % CRASHES_EVERY == 0 and self.target.system.crashes()
+            # That a damaged disk forgot something is a violation, and the run goes on to show what is lost by it.
+            excepted = DURABLE if self.world.damaged.hit else ""
+            if has_crashed or any(check.name != excepted for check in self.violations()):
+                self.note_violation()
+        self.on_progress()
+
+    def _note_key(self, event: Event) -> None:
+        if event.key is not None and event.type is EventType.INVOKE:
+            self.keys.pop(event.key, None)
+            self.keys[event.key] = None
