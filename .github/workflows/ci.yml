@@ -64,7 +64,7 @@ jobs:
       - name: Node, client, up and its verbs, Locust, the fixture and chaos
         run: >-
           .venv/bin/python -m pytest tests/system/test_portable.py tests/dkv/test_linux.py tests/harness/test_signals.py
-          tests/harness/test_processes.py tests/system/test_pytest_plugin.py tests/system/test_pytest_faults.py
+          tests/harness/test_processes.py tests/harness/fixtures
           tests/system/test_chaos.py tests/loadtests
 
   night:

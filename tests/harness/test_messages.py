@@ -28,6 +28,7 @@ VERBS = {
     "bench/load/targets.py": ("loadtests",),
     "cli/bench.py": ("bench", "compare", "loadtests"),
     "chaos": ("chaos",),
+    "experiment": ("chaos", "sweep", "scenario"),
     "cli/chaos.py": ("chaos", "doctor"),
     "scenarios/commands.py": ("scenario",),
     "cli/scenario.py": ("scenario",),

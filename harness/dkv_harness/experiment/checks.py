@@ -11,7 +11,16 @@ from typing import Any
 
 from dkv_harness.faults.fault import Fault
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.history.records import Assumption, Check, FaultRecord, NodeSample, Phase, Validity, Verdict
+from dkv_harness.history.records import (
+    NOT_APPLICABLE,
+    Assumption,
+    Check,
+    FaultRecord,
+    NodeSample,
+    Phase,
+    Validity,
+    Verdict,
+)
 from dkv_harness.report.statistics import Band, bands, percentile
 from dkv_harness.systems.adapter import Role
 from dkv_harness.terminal import counted
@@ -37,7 +46,7 @@ def verdict(checks: Sequence[Check], assumptions: Sequence[Assumption], statisti
             sentence = f"{found[0].name}: {found[0].sentence}" if found[0].sentence else found[0].name
             break
     else:
-        made = sum("not applicable" not in check.detail for check in checks)
+        made = sum(not check.why_not_run for check in checks)
         validity, sentence = Validity.VALID, f"{made} checks found nothing wrong"
     failed = [assumption for assumption in assumptions if not assumption.held]
     if failed:
@@ -52,8 +61,8 @@ def verdict(checks: Sequence[Check], assumptions: Sequence[Assumption], statisti
 
 
 def not_applicable(name: str, why: str) -> Check:
-    """A check that was not run. It stands in the verdict's JSON, and is neither shown nor counted."""
-    return Check(name=name, validity=Validity.VALID, detail={"not applicable": why})
+    """A check that was not run. The reports name it, and the verdict does not count it."""
+    return Check(name=name, validity=Validity.VALID, detail={NOT_APPLICABLE: why})
 
 
 def progress(first_write_s: float | None, unread: Mapping[str, Sequence[str]], bound_s: float) -> Check:

@@ -82,7 +82,7 @@ def summary(path: Path, verdict: Verdict, report: Path | None, commands: Sequenc
     table.add_column("verdict", no_wrap=True)
     table.add_column("why")
     for check in verdict.checks:
-        if "not applicable" not in check.detail:
+        if not check.why_not_run:
             table.add_row(check.name, Text(check.validity, style=STYLE[check.validity]), clean(check.sentence))
     for assumption in verdict.assumptions:
         word = Text("held", style="green") if assumption.held else Text("did not hold", style="bold yellow")

@@ -91,6 +91,10 @@ class Validity(StrEnum):
     UNKNOWN = "unknown"
 
 
+NOT_APPLICABLE = "not applicable"
+"""A key of ``Check.detail``."""
+
+
 class Check(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One thing that was judged. ``sentence``: what went wrong, for a person; "" if nothing did.
 
@@ -104,6 +108,11 @@ class Check(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     time_s: float | None = None
     operations: tuple[dict[str, Any], ...] = ()
     detail: dict[str, Any] = {}
+
+    @property
+    def why_not_run(self) -> str:
+        """The reason of a check that was left out or does not apply, which is valid in name only; else ""."""
+        return str(self.detail.get(NOT_APPLICABLE, ""))
 
 
 class Assumption(msgspec.Struct, frozen=True, kw_only=True):

@@ -36,7 +36,10 @@ def render(recording: Recording) -> str:
             [line for a in summary.broken(recording) for line in _wrapped(f"{a.name}: {a.sentence}")],
         ),
         *((f"sub-history of {check.name}", story(check)) for check in verdict.checks),
-        ("checks", table([(c.name, str(c.validity), c.sentence) for c in verdict.checks])),
+        (
+            "checks",
+            table([(c.name, "not run" if c.why_not_run else str(c.validity), c.sentence) for c in verdict.checks]),
+        ),
         ("details", [clean(f"{c.name}: {json.dumps(c.detail)}") for c in verdict.checks if c.detail]),
         ("faults", faults(recording)),
         ("latency", _latency(recording)),
@@ -162,7 +165,7 @@ def render_junit(recording: Recording, plain: str) -> str:
         tests=str(len(checks)),
         failures=str(count.count(Validity.INVALID)),
         errors=str(count.count(Validity.UNKNOWN)),
-        skipped="0",
+        skipped=str(sum(bool(check.why_not_run) for check in checks)),
         time=f"{recording.duration_s:.3f}",
     )
     _properties(ElementTree.SubElement(suite, "properties"), recording)
@@ -186,6 +189,8 @@ def _properties(parent: ElementTree.Element, recording: Recording) -> None:
 
 def _case(suite: ElementTree.Element, name: str, check: Check, recording: Recording) -> None:
     case = ElementTree.SubElement(suite, "testcase", classname=_legal(name), name=_legal(check.name), time="0")
+    if check.why_not_run:
+        ElementTree.SubElement(case, "skipped", message=_legal(check.why_not_run))
     if check.validity in OUTCOMES:
         sentence = check.sentence or recording.verdict.sentence
         told = ElementTree.SubElement(

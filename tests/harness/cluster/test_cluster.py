@@ -46,7 +46,7 @@ def test_the_leader_is_waited_for(asked: list[Any], verb: str) -> None:
     told = cluster.kill("leader", 9) if verb == "kill" else cluster.pause("leader")
     assert asked == [["n2"]]
     assert "n2 (pid 102, leader)" in told[0]
-    assert cluster.told == ["there is no leader just now: waiting for the election"] * 2
+    assert cluster.told == ["nobody leads just now: waiting for the election"] * 2
 
 
 def test_a_follower_is_not_whom_the_election_makes_the_leader(asked: list[Any]) -> None:

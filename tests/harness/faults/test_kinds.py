@@ -273,7 +273,7 @@ def test_some_need_all_nodes(name: str) -> None:
         world = system.target().world(asyncio.get_running_loop().time)
         await look(world)
         kind = KINDS[name]
-        with pytest.raises(Refused, match="taken by another fault"):
+        with pytest.raises(Refused, match="another fault is using"):
             await kind.inject(
                 world, as_fault(kind.name, kind.draw(random.Random(1), ClusterShape(3))), ("n1",), random.Random(1)
             )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 from dkv_harness.cluster import links
-from dkv_harness.cluster.status import NodeStatus
+from dkv_harness.cluster.status import NodeStatus, Trouble
 from dkv_harness.cluster.survey import State
 from dkv_harness.live.screen import FOOT, frame
 from dkv_harness.live.timeline import Timeline
@@ -56,7 +56,7 @@ def test_the_gap_is_told_and_the_feed_begins_with_the_newest() -> None:
     assert feed[-1].startswith("first look: HEALTHY")
 
 
-FULL = {"code": "disk_full", "message": "n2's disk is full: writes are refused", "check": "disk"}
+FULL = Trouble(code="disk_full", message="n2's disk is full: writes are refused", check="disk")
 
 
 def troubled(name: str) -> NodeStatus:
@@ -71,8 +71,8 @@ def test_the_answer_and_the_feed_name_the_cause(width: int) -> None:
     lines = [line.plain for line in frame(dashboard, width, 24)]
     assert dashboard.health == "degraded"
     assert lines[0].startswith("DEGRADED · leader n1")
-    assert FULL["message"] in " · ".join(lines[:2]).split(" · ")
-    assert lines[-2 - len(dashboard.happenings[:-1]) :][0].endswith(FULL["message"])
+    assert FULL.message in " · ".join(lines[:2]).split(" · ")
+    assert lines[-2 - len(dashboard.happenings[:-1]) :][0].endswith(FULL.message)
 
 
 def test_names_stand_whole_and_in_line_whatever_is_in_them() -> None:
@@ -98,4 +98,4 @@ def test_no_sentence_loses_its_end(width: int) -> None:
     (cut,) = dashboard.broken
     text = " ".join(line.plain for line in frame(dashboard, width, 100))
     assert " ".join(text.split()).count(cut) == 2, "above the nodes, and in the feed"
-    assert FULL["message"] in " ".join(text.split())
+    assert FULL.message in " ".join(text.split())

@@ -123,6 +123,15 @@ def test_junit_counts(runs: Path, kind: str, failures: int, errors: int) -> None
     assert cases
 
 
+def test_a_check_that_was_not_run_does_not_pass_for_valid() -> None:
+    checks = [Check(name="gossip converges", validity=Validity.VALID, detail={"not applicable": "too slow"})]
+    verdict = {"validity": "valid", "sentence": "", "checks": checks, "assumptions": [], "statistics": {}}
+    run = parse("run", {"verdict.json": msgspec.json.encode(verdict)})
+    assert "gossip converges  not run" in text.render(run)
+    suite = ElementTree.fromstring(text.render_junit(run, ""))
+    assert (suite.get("skipped"), [each.get("message") for each in suite.iter("skipped")]) == ("1", ["too slow"])
+
+
 def test_junit_tells_the_sentence_and_the_run(runs: Path) -> None:
     suite = ElementTree.parse(runs / "violation" / files.JUNIT).getroot()
     [failure] = suite.findall("testcase/failure")

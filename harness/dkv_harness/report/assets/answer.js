@@ -51,8 +51,9 @@ function table(head, rows, kinds = []) {
 
 function checks(show) {
   const rows = told.answer.checks.map((check) => [
-    symbol(check.validity), check.name,
-    element('span', {}, check.sentence || { valid: 'nothing wrong was found', invalid: 'violated', unknown: 'not decided' }[check.validity],
+    check.detail['not applicable'] ? '' : symbol(check.validity), check.name,
+    element('span', {}, check.sentence || (check.detail['not applicable'] && 'not run')
+      || { valid: 'nothing wrong was found', invalid: 'violated', unknown: 'not decided' }[check.validity],
       check.time_s === null || check.validity === 'valid' ? ''
         : element('button.beside', { type: 'button', onclick: () => show(check) }, `show ${moment(check.time_s, 1e-3)}`),
       Object.keys(check.detail).length ? element('small.detail', {}, inWords(check.detail)) : ''),
