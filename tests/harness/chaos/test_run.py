@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import msgspec
 import pytest
@@ -20,6 +20,7 @@ from dkv_harness.report import recording, summary
 from dkv_harness.system import NotApplied
 
 from tests.harness.chaos.runs import MANIFEST, executed, planned
+from tests.harness.experiment.test_nemesis import fault
 from tests.harness.fake_system import FakeClient, FakeSystem
 from tests.harness.local_checker import LocalChecker
 from tests.harness.virtual_time import run
@@ -165,6 +166,21 @@ def test_a_store_that_does_not_answer_is_not_valid(tmp_path: Path) -> None:
     verdict = run(body())
     assert verdict.validity is Validity.INVALID
     assert "progress" in failed(verdict)
+
+
+def test_a_controller_that_has_seen_enough_ends_the_clients_early(tmp_path: Path) -> None:
+    plan, operations = planned(1, "", duration_s=30.0, rate=20.0)
+    pair = msgspec.structs.replace(plan, faults=(fault(1, "pause", 2, 1, "n2"),)), operations
+    controller = AsyncMock(kinds={})
+
+    async def body() -> Verdict:
+        files, clock = RunFiles(tmp_path, MANIFEST, *pair), asyncio.get_running_loop().time
+        parts = (files, LocalChecker("register"), lambda _: None)
+        return await Run(FakeSystem(5, 1).target(), *pair, *parts, controller=controller, now=clock).run()
+
+    verdict = run(body())
+    assert [call[0] for call in controller.mock_calls] == ["begin", "prolong", "end"]
+    assert (verdict.validity, verdict.statistics["elapsed_s"] < 10) == (Validity.VALID, True)
 
 
 def test_a_run_that_serves_only_its_final_reads_is_unknown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
