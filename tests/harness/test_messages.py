@@ -29,6 +29,7 @@ VERBS = {
     "cli/bench.py": ("bench", "compare", "loadtests"),
     "cluster/builds.py": ("bench",),
     "chaos": ("chaos",),
+    "experiment": ("chaos", "sweep", "scenario"),
     "cli/chaos.py": ("chaos", "doctor"),
     "scenarios/commands.py": ("scenario",),
     "cli/scenario.py": ("scenario",),

@@ -1,7 +1,7 @@
-"""Time in which the testbed stood still counts for nobody: the machine slept, a container froze, others had the
-processor.
+"""``AwakeClock`` counts only the time in which the testbed was running; every bound on the nodes is measured by it.
 
-Its nodes stood still with it, and no bound on what they do may count that time: a red run must be theirs.
+When the machine sleeps or a container is frozen, the nodes stand still with the testbed. Counting that time against
+them would give false alarms.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ GAP_S = 1.0
 """Longer than a busy machine keeps a process waiting."""
 
 
-class WakingClock:
+class AwakeClock:
     """Seconds, monotonic, since some moment; of a gap between two looks at it no more than GAP_S count.
 
     For any thread. ``lost_s``: what did not count, since the beats began (before that, nobody may have looked).
@@ -51,7 +51,7 @@ class Patience:
     """So many seconds, from now on, in which the testbed was awake. For a loop that looks at it again and again."""
 
     def __init__(self, seconds: float) -> None:
-        self._clock = WakingClock()
+        self._clock = AwakeClock()
         self._end_s = self._clock() + seconds
 
     @property

@@ -1,4 +1,4 @@
-"""What nodes say of sharding, as values: the table of ``GET /v1/shards`` and their replicas in ``/status``. Pure."""
+"""These structs are what nodes say of sharding: the table of ``GET /v1/shards``, and the replicas in ``/status``."""
 
 from __future__ import annotations
 
@@ -99,10 +99,6 @@ def table_of(body: Any) -> Table | None:
         return msgspec.convert(body, Table)
     except msgspec.ValidationError:
         return None
-
-
-def replicas_of(status: Any) -> tuple[Replica, ...]:
-    return msgspec.convert(status.get("groups", ()), tuple[Replica, ...])
 
 
 def newest(tables: Iterable[Table | None], leader: str | None) -> Table | None:

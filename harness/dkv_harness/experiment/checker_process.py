@@ -1,6 +1,7 @@
-"""The judge's process: history lines in on stdin, words out on stdout, until the input ends and the last word is said.
+"""This is the online checker's process, which ``SubprocessChecker`` starts beside an experiment.
 
-Run by ``dkv_harness.experiment.online_checker`` as ``python -m dkv_harness.experiment.checker_process``.
+It reads history lines on stdin and writes a ``CheckerReport`` a line on stdout. When its input ends, it writes the last
+one.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from dkv_harness.checker.checker import EXPLAINED_MAX, Checker
 from dkv_harness.checker.explanation import explain
 from dkv_harness.checker.models import MODELS
 from dkv_harness.checker.verdicts import Judgement
-from dkv_harness.experiment.online_checker import Word
+from dkv_harness.experiment.online_checker import CheckerReport
 from dkv_harness.history.events import Event, Header
 from dkv_harness.history.operations import HistoryError
 from dkv_harness.history.records import Check, Validity
@@ -28,11 +29,11 @@ LOOK_STEPS = 100_000
 """Of a key, at each look, some tenths of a second; a key that takes more is looked at again, and in full at the end."""
 READ_BYTES = 1 << 20
 NICE = 5
-"""Nodes and clients go first; a judge that is a little late is still in time."""
+"""Nodes and clients go first; a checker that is a little late is still in time."""
 
 
-class JudgeProcess:
-    """A checker and what it says. ``workload``: the name of the model."""
+class HistoryChecker:
+    """A checker and its reports. ``workload``: the name of the model."""
 
     def __init__(self, workload: str) -> None:
         self._model = MODELS[workload]
@@ -56,21 +57,21 @@ class JudgeProcess:
         """Events that were fed and not judged."""
         return self._fed - self._judged
 
-    def word(self, *, last: bool = False) -> Word:
-        """On everything fed so far; with the reason once it is invalid, and with the last word."""
+    def report(self, *, last: bool = False) -> CheckerReport:
+        """On everything fed so far; with the reason once it is invalid, and in the last report."""
         try:
             judgement = None if self._trouble else self._checker.verdict(None if last else LOOK_STEPS)
         except HistoryError as error:
             judgement, self._trouble = None, str(error)
         self._judged = self._fed
         if judgement is None:
-            check = Check(name=NAME, validity=Validity.UNKNOWN, sentence=f"the history makes no sense: {self._trouble}")
+            check = Check(name=NAME, validity=Validity.UNKNOWN, sentence=f"the history is malformed: {self._trouble}")
         elif judgement.validity is Validity.INVALID:
             check = self._explained = self._explained or self._explain(judgement)
         else:
             check = _undecided(judgement)
         tells = last or check.validity is Validity.INVALID
-        return Word(judged=self._judged, validity=check.validity, checks=(check,) if tells else (), last=last)
+        return CheckerReport(judged=self._judged, validity=check.validity, checks=(check,) if tells else (), last=last)
 
     def _explain(self, judgement: Judgement) -> Check:
         """The key that broke first, in a sentence and its smallest part."""
@@ -99,9 +100,9 @@ def _undecided(judgement: Judgement) -> Check:
 
 
 def main() -> None:
-    """Read, judge, tell; the end of the input asks for the last word."""
+    """Read, judge, tell; the end of the input asks for the last report."""
     os.nice(NICE)
-    jury: JudgeProcess | None = None
+    checker: HistoryChecker | None = None
     rest, due, events = b"", 0.0, msgspec.json.Decoder(Event)
     while True:
         ready, _, _ = select.select([sys.stdin], [], [], LOOK_S)
@@ -110,22 +111,22 @@ def main() -> None:
             if not data:
                 break
             *lines, rest = (rest + data).split(b"\n")
-            if jury is None and lines:
-                jury = JudgeProcess(msgspec.json.decode(lines.pop(0), type=Header).workload)
+            if checker is None and lines:
+                checker = HistoryChecker(msgspec.json.decode(lines.pop(0), type=Header).workload)
             for line in lines:
-                assert jury is not None, "the header comes first"
-                jury.feed(events.decode(line))
+                assert checker is not None, "the header comes first"
+                checker.feed(events.decode(line))
         now = time.monotonic()
-        if jury is not None and jury.behind and now >= due:
-            tell(jury.word())
+        if checker is not None and checker.behind and now >= due:
+            tell(checker.report())
             due = time.monotonic() + LOOK_S
-    if jury is not None:
-        tell(jury.word(last=True))
+    if checker is not None:
+        tell(checker.report(last=True))
 
 
-def tell(word: Word) -> None:
-    """A line."""
-    sys.stdout.buffer.write(msgspec.json.encode(word) + b"\n")
+def tell(report: CheckerReport) -> None:
+    """Write the report as a line."""
+    sys.stdout.buffer.write(msgspec.json.encode(report) + b"\n")
     sys.stdout.buffer.flush()
 
 

@@ -1,4 +1,4 @@
-"""What nodes say of themselves must fit together, whatever happens to them. Pure; fed sample by sample.
+"""``Invariants`` checks Raft's safety properties on the samples that the ``Observer`` takes of the nodes. Pure.
 
 - election safety: at most one leader in a term (Raft §5.2);
 - leader completeness: who leads has every entry that was committed in an earlier term (§5.4.3);
@@ -35,7 +35,7 @@ DIGESTS_MAX = 200_000
 
 
 @dataclass
-class Safety:
+class Invariants:
     """``violations``: the first of each kind. ``exact_terms``: see ``dkv_harness.experiment.target``; without it
     neither elections nor leaders' logs nor disks are judged. Without ``log_indexes`` nothing is, and leaders are only
     noted."""
@@ -44,7 +44,7 @@ class Safety:
     log_indexes: bool = True
     violations: dict[str, Check] = field(default_factory=dict)
     leaders: dict[int, tuple[str, float]] = field(default_factory=dict)
-    crowned: dict[int, NodeSample] = field(default_factory=dict)
+    elected: dict[int, NodeSample] = field(default_factory=dict)
     by_term: dict[int, NodeSample] = field(default_factory=dict)
     commits: dict[tuple[str, int], NodeSample] = field(default_factory=dict)
     digests: dict[int, NodeSample] = field(default_factory=dict)
@@ -54,15 +54,15 @@ class Safety:
     committed: dict[str, NodeSample] = field(default_factory=dict)
     samples: int = 0
     group: int = HOME
-    groups: dict[int, Safety] = field(default_factory=dict)
+    groups: dict[int, Invariants] = field(default_factory=dict)
 
     def feed(self, sample: NodeSample, life: int) -> None:
         """``life``: which of the node's processes it was that said so."""
         if not sample.role:
             return
         self.samples += 1
-        for safety, replica in self._by_group(sample):
-            safety.feed(replica, life)
+        for invariants, replica in self._by_group(sample):
+            invariants.feed(replica, life)
         self._see_leader(sample)
         if not self.log_indexes:
             return
@@ -79,9 +79,9 @@ class Safety:
         if self.furthest is None:
             return
         for sample in last:
-            for safety, replica in self._by_group(sample):
+            for invariants, replica in self._by_group(sample):
                 if replica.role == "leader":  # A new replica may be catching up at any time.
-                    safety.finish([replica])
+                    invariants.finish([replica])
             if sample.role and sample.applied < self.furthest.commit:
                 self._violated(
                     PRESERVED,
@@ -95,15 +95,15 @@ class Safety:
         if not self.log_indexes:
             return []
         seen = Validity.VALID if self.samples else Validity.UNKNOWN
-        sentence = "" if self.samples else "no node ever told how it stands"
+        sentence = "" if self.samples else "no node ever reported its status"
         names = (*((ELECTION, COMPLETE, DURABLE) if self.exact_terms else ()), COMMIT, PREFIX, PRESERVED)
         return [self.violations.get(name, Check(name=name, validity=seen, sentence=sentence)) for name in names]
 
-    def _by_group(self, sample: NodeSample) -> Iterator[tuple[Safety, NodeSample]]:
+    def _by_group(self, sample: NodeSample) -> Iterator[tuple[Invariants, NodeSample]]:
         for its in sample.replicas:
             if its.group != HOME:
                 if its.group not in self.groups:
-                    self.groups[its.group] = Safety(violations=self.violations, group=its.group)
+                    self.groups[its.group] = Invariants(violations=self.violations, group=its.group)
                 said = {name: getattr(its, name) for name in ("role", "term", "commit", "applied", "last", "digest")}
                 yield self.groups[its.group], msgspec.structs.replace(sample, **said, settled=False, replicas=())
 
@@ -126,13 +126,13 @@ class Safety:
         known = self.by_term.setdefault(sample.term, sample)
         if sample.commit > known.commit:
             self.by_term[sample.term] = sample
-        if sample.role == "leader" and sample.term not in self.crowned:
-            self.crowned[sample.term] = sample
+        if sample.role == "leader" and sample.term not in self.elected:
+            self.elected[sample.term] = sample
             for term, committed in self.by_term.items():
                 if term < sample.term:
                     self._compare(sample, committed, sample.time_s)
         if known is sample or sample.commit > known.commit:
-            for term, leader in self.crowned.items():
+            for term, leader in self.elected.items():
                 if term > sample.term:
                     self._compare(leader, sample, sample.time_s)
 
@@ -152,7 +152,7 @@ class Safety:
             self._violated(
                 COMMIT,
                 f"the commit index of {sample.node} fell from {before.commit} (at {before.time_s:.2f} s) to "
-                f"{sample.commit} (at {sample.time_s:.2f} s) within one life of its process",
+                f"{sample.commit} (at {sample.time_s:.2f} s) without a restart",
                 sample.time_s,
             )
         self.commits[_disk(sample), life] = sample

@@ -1,7 +1,7 @@
-"""The plan's faults, each at its time: resolved, injected, probed, healed, and recorded.
+"""The ``Nemesis`` injects, probes, heals and records each fault of a plan at its time, for chaos runs and fixtures.
 
 A fault that cannot be done (nobody is free for it, the cluster refuses) is recorded as one that did not fire; the run
-goes on. Law: what a fault did is undone by itself or, if the run was stopped, by ``World.heal_all``.
+goes on. Invariant: what a fault did is undone by itself or, if the run was stopped, by ``World.heal_all``.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import msgspec
 
 from dkv_harness.errors import HarnessError
 from dkv_harness.faults.catalog import KINDS
-from dkv_harness.faults.fault import Family, Fault, Injection, Kind, Terrain
+from dkv_harness.faults.fault import ClusterShape, Family, Fault, Injection, Kind
 from dkv_harness.faults.world import World, resolve
 from dkv_harness.history.records import FaultRecord, Phase
 from dkv_harness.systems.adapter import Role
@@ -110,7 +110,7 @@ class Nemesis:
         nodes = await self._chosen(kind, fault, rng)
         began = self.clock()
         if fault.targets and not nodes:
-            self._tell(fault, Phase.INJECT, began, fired=False, detail="every node is taken by another fault")
+            self._tell(fault, Phase.INJECT, began, fired=False, detail="other faults are using every node")
             return None
         if kind.claims:
             self.world.claims |= dict.fromkeys(nodes, fault.number)
@@ -136,7 +136,7 @@ class Nemesis:
             if number == fault.number:
                 break
             if kind.excludes(earlier):
-                return f"it must not meet {earlier.name}, which is still on"
+                return f"it must not overlap with {earlier.name}, which is still active"
         if self.world.damaged.unmended and (kind.changes_voters or kind.family is Family.CORRUPTION):
             return f"{', '.join(self.world.damaged.unmended)} was damaged and is not mended yet"
         return ""
@@ -147,8 +147,8 @@ class Nemesis:
         Before everything is taken away it waits for all of them, and for all nodes to be back: an outage on the heels
         of another would find nothing to lose.
         """
-        terrain = Terrain(len(self.world.view.nodes))
-        outage = kind.lost(fault, terrain) > terrain.spare
+        cluster = ClusterShape(len(self.world.view.nodes))
+        outage = kind.lost(fault, cluster) > cluster.spare
         give_up = self.clock() + (WHOLE_S if outage else FREE_S)
         while True:
             taken = tuple(self.world.claims) if kind.claims else ()

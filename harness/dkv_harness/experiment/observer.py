@@ -1,4 +1,7 @@
-"""Looks at every node again and again: samples for the file, the view for faults, safety for the verdict."""
+"""The ``Observer`` of an ``Experiment`` samples every node four times a second.
+
+The samples go to nodes.jsonl, to the ``View`` by which faults choose their nodes, and to the ``Invariants``.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from dkv_harness.errors import HarnessError
-from dkv_harness.experiment.invariants import Safety
+from dkv_harness.experiment.invariants import Invariants
 from dkv_harness.faults.world import View, World
 from dkv_harness.history.records import NodeSample
 
@@ -25,7 +28,7 @@ class Observer:
     clock: Callable[[], float]
     record: Callable[[NodeSample], None]
     looked: Callable[[], None]
-    safety: Safety = field(default_factory=Safety)
+    invariants: Invariants = field(default_factory=Invariants)
     looks: int = 0
     _one_at_a_time: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
@@ -54,7 +57,7 @@ class Observer:
         for sample in samples:
             self.record(sample)
             if self.world.lives[sample.node] == lives[sample.node]:  # else nobody knows which process said so
-                self.safety.feed(sample, sample.pid or lives[sample.node])  # others than faults restart nodes, too
+                self.invariants.feed(sample, sample.pid or lives[sample.node])  # others than faults restart nodes, too
         if self.world.view.at_s <= at_s:
             self.world.view = View(tuple(s.node for s in samples), {s.node: s for s in samples}, at_s)
         assert now >= began, "the run's clock went backwards"

@@ -1,4 +1,4 @@
-"""What a fault acts upon: the system, its links, its nodes' own seams, its members, and how it was last seen."""
+"""What a fault acts upon: the system, its links, its nodes' fault hooks, its members, and how it was last seen."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ ANSWER_S = 15.0
 POLL_S = 0.05
 
 
-class Seams(Protocol):
+class FaultHooks(Protocol):
     """The nodes' fault ports. Each call replaces what the node was told before; raises HarnessError if it is silent."""
 
     async def clock(self, name: str, state: Mapping[str, Any]) -> None: ...
@@ -168,7 +168,7 @@ class World:
 
     system: System
     links: Links
-    seams: Seams | None = None
+    hooks: FaultHooks | None = None
     members: Members | None = None
     clock: Callable[[], float] = field(default=lambda: asyncio.get_running_loop().time())
     view: View = field(default_factory=View)
@@ -241,15 +241,15 @@ class World:
             return
         self.lives.update(names)
         await self.system.launch(names)
-        if self.seams is not None and (self.links.cuts or self.links.shapes):
+        if self.hooks is not None and (self.links.cuts or self.links.shapes):
             await self._wait_answers(names)
             await self.links.tell_again()
 
     @property
-    def ports(self) -> Seams:
-        """The seams, for a fault that needs them."""
-        assert self.seams is not None, "a fault was planned for a system without fault ports"
-        return self.seams
+    def ports(self) -> FaultHooks:
+        """The nodes' fault hooks, for a fault that needs them."""
+        assert self.hooks is not None, "a fault was planned for a system without fault ports"
+        return self.hooks
 
     @property
     def changes(self) -> Members:
@@ -285,7 +285,7 @@ class World:
     async def require(self, name: str, told: Callable[[str], Awaitable[None]]) -> None:
         """As ``tell``, of a node that must be there: it may be just starting. Raises Refused if it has no process."""
         if not await self.tell(name, told):
-            raise Refused(f"{name} has no process that could be told of a fault")
+            raise Refused(f"{name} is not running, so the fault cannot be injected")
 
     async def tell(self, name: str, told: Callable[[str], Awaitable[None]]) -> bool:
         """``told(name)`` until the node takes it: one with a slow disk answers late. False if its process is dead."""
@@ -312,7 +312,7 @@ class World:
                     await asyncio.sleep(POLL_S)
 
     async def heal_all(self) -> None:
-        """After the last fault: links, seams, paused and dead processes, whatever state the faults left.
+        """After the last fault: links, hooks, paused and dead processes, whatever state the faults left.
 
         A fault that was broken off may have told a node to pause or to end, and the node may still look well. So all
         are resumed and all are started, which does nothing to those that need neither.
@@ -321,10 +321,10 @@ class World:
         samples = await self.system.observe()
         living = [sample.node for sample in samples if sample.process != "dead"]
         await self.system.resume(living)
-        if self.seams is not None:
+        if self.hooks is not None:
             for name in living:
                 try:
-                    await self.seams.heal(name)
+                    await self.hooks.heal(name)
                 except HarnessError:
                     continue  # it ended meanwhile: what it was told went with it
         await self.launch([sample.node for sample in samples])

@@ -78,8 +78,8 @@ def loss_script(losses: Mapping[Pair, float]) -> str:
 
 # Network namespaces of this process's making.
 #
-# A namespace lives as long as somebody is in it or holds its descriptor. Law: a thread that entered another namespace
-# ends there; it is never lent to anybody else.
+# A namespace lives as long as somebody is in it or holds its descriptor. Invariant: a thread that entered another
+# namespace ends there; it is never lent to anybody else.
 
 
 T = TypeVar("T")
@@ -210,7 +210,7 @@ TOKEN_BYTES = 8
 
 
 class KernelNetwork:
-    """See ``base.Network``. Nodes are numbered as in the roster: n7 is 10.0.0.7. Close it when they have ended."""
+    """See ``system.Network``. Nodes are numbered as in the roster: n7 is 10.0.0.7. Close it when they have ended."""
 
     name = "kernel"
 
@@ -262,17 +262,19 @@ class KernelNetwork:
         return [tool("nsenter"), f"--net={linux.path_of_network(self._networks[name])}", "--"]
 
     async def cut(self, links: Sequence[Link]) -> None:
-        """See ``base.Network``; one ``nft`` whatever the number of links (about 10 ms)."""
+        """See ``system.Network``; one ``nft`` whatever the number of links (about 10 ms)."""
         await self._tell(cut_script(map(self._pair, links)))
 
     async def shape(self, shapes: Mapping[Link, Shape]) -> None:
         """Loss only: of packets, so TCP sends again, and messages come late rather than never."""
         if any(shape != Shape(loss=shape.loss) for shape in shapes.values()):
-            raise NotImplementedError("the kernel's network can cut and lose packets; the rest is the hook's")
+            raise NotImplementedError(
+                "the kernel's network can only cut links and lose packets; the nodes' own hook does the rest"
+            )
         await self._tell(loss_script({self._pair(link): shape.loss for link, shape in shapes.items()}))
 
     async def heal(self) -> None:
-        """See ``base.Network``."""
+        """See ``system.Network``."""
         await self._tell(cut_script(()) + loss_script({}))
 
     async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:

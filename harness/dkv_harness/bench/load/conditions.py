@@ -11,7 +11,8 @@ from dkv_harness.bench.load.targets import Access
 from dkv_harness.bench.load.timeline import Condition
 from dkv_harness.cluster import observe, partitions
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import NO_LEADER, State
+from dkv_harness.cluster.status import NO_LEADER
+from dkv_harness.cluster.survey import State
 from dkv_harness.errors import HarnessError
 
 STATUS_S = 1.0
@@ -28,7 +29,7 @@ def of_testbed(run_dir: RunDir) -> list[Condition]:
     for member in survey.members:
         if member.state is not State.RUNNING:
             faults.append(f"{member.name} {member.state}")
-        elif member.word is None:
+        elif member.status is None:
             faults.append(f"{member.name} does not answer")
     faults += [f"{name}: {trouble.code}" for name, trouble in survey.troubles if trouble.code != NO_LEADER]
     return [_leading(survey.leader.name if survey.leader else None), *map(Condition, faults)]

@@ -1,4 +1,5 @@
-"""An election between nodes that are behind and one that is damaged, while the healthy ones are still down.
+"""The fault ``damaged-election`` holds an election between nodes that are behind and one that is damaged, while the
+healthy ones are still down.
 
 As many followers as the cluster can spare are away while writes are acknowledged. Then all others die, and a file of
 one of them is damaged. That node and those that were away start first. They are a majority, in which only the damaged
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING
 from dkv_harness.cluster.damage import Aim
 from dkv_harness.errors import Refused
 from dkv_harness.faults.corruption import Corruption, damage, victims
-from dkv_harness.faults.fault import Draft, Fault, Injection, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection, milli
 from dkv_harness.faults.process import look_until, watch_closely
 from dkv_harness.faults.world import World
 
@@ -34,16 +35,16 @@ class DamagedElection(Corruption):
 
     name = "damaged-election"
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         behind_s = milli(rng.uniform(*BEHIND_S))
         return Draft(milli(behind_s + ELECTION_S + SERVING_S), ("all",), {"behind_s": behind_s})
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < max(self.nodes_min, len(world.view.nodes)):
-            raise Refused("some nodes are taken by another fault")
+            raise Refused("another fault is using some nodes")
         (victim,) = await victims(world, fault, (), rng.sample(nodes, len(nodes)))
         followers = [name for name in nodes if name not in (victim, world.view.leader)]
-        behind = rng.sample(followers, Terrain(len(nodes)).spare)
+        behind = rng.sample(followers, ClusterShape(len(nodes)).spare)
         others = [name for name in nodes if name not in (victim, *behind)]
         # Of an even number, one more must start early for a majority. It is up to date, unlike these.
         first = [victim, *behind, *others[: 1 - len(nodes) % 2]]

@@ -1,4 +1,5 @@
-"""Figure 8 of the Raft paper, played: two leaders with tails that nobody else has, and the older one comes first.
+"""The fault ``figure-eight`` plays figure 8 of the Raft paper: two leaders have log tails that no other node has, and
+the older one returns first.
 
 One is cut off while large writes pour in, so that its tail does not fit into one message; the next one dies as soon as
 it is seen to lead. Then the first is given just enough company, over narrow lines, to lead again and to bring part of
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.process import leader_among, look_until, watch_closely
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability, Shape
@@ -43,18 +44,18 @@ class FigureEight(Kind):
     needs = frozenset({Ability.CUT, Ability.SHAPE, Ability.PROCESS})
     nodes_min = 3
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         parameters = {"delay_s": milli(rng.uniform(*DELAY_S)), "rate_bytes_s": float(rng.randint(*RATE_BYTES_S))}
         return Draft(milli(rng.uniform(3.0, 4.0)), ("all",), parameters)
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < max(self.nodes_min, len(world.view.nodes)):
-            raise Refused(f"only {', '.join(nodes)} could be had: the others are taken by another fault")
+            raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
         first = world.view.leader if world.view.leader in nodes else nodes[0]
         others = [name for name in nodes if name != first]
         second = await self._tails(world, fault, first, others)
         if second is None:
-            return Injection(nodes, detail=f"nobody led instead of {first}", at_s=world.clock())
+            return Injection(nodes, detail=f"no other node took over from {first}", at_s=world.clock())
         company = [first, *rng.sample([name for name in others if name != second], len(nodes) // 2)]
         await _apart(world, fault, nodes, company)
         narrow = Shape(rate_bytes_s=fault.parameters["rate_bytes_s"])

@@ -1,4 +1,5 @@
-"""A leader gets answers that were meant for its leadership before last, and has other entries by then.
+"""The fault ``late-answers`` delivers replies to a leader that were meant for its leadership before last, when it has
+other entries.
 
 It has a tail that one other node confirms, but the network keeps these answers for long (Raft §2 lets it). Another one
 leads, and both forget their tail; then the first leads again, and writes with one more node only. Now the answers come:
@@ -12,19 +13,19 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.process import leader_among, watch_closely
 from dkv_harness.faults.world import World
-from dkv_harness.system import Ability, Say, Shape
+from dkv_harness.system import Ability, MessageKind, Shape
 
 if TYPE_CHECKING:
     import random
 
 WRITES, WRITE_BYTES, AT_ONCE = 60, 100, 3
 """More than the next leader takes before it hands over."""
-HELD = Shape(messages={Say.APPEND_REPLY: Shape(delay_s=30.0)})
+HELD = Shape(messages={MessageKind.APPEND_REPLY: Shape(delay_s=30.0)})
 """Longer than anything here, and over when the shape changes."""
-UNHEARD = Shape(messages={Say.APPEND_ENTRIES: Shape(loss=1.0)})
+UNHEARD = Shape(messages={MessageKind.APPEND_ENTRIES: Shape(loss=1.0)})
 COUNTED_S = 1.5
 """For what is counted to be seen, and for the others to elect another leader (0.6 to 1.2 s)."""
 
@@ -36,12 +37,12 @@ class LateAnswers(Kind):
     needs = frozenset({Ability.CUT, Ability.SORT, Ability.MEMBERS})
     nodes_min = 5
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(3.0, 4.0)), ("all",))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < max(self.nodes_min, len(world.view.nodes)):
-            raise Refused(f"only {', '.join(nodes)} could be had: the others are taken by another fault")
+            raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
         first = world.view.leader if world.view.leader in nodes else nodes[0]
         witness, *others = rng.sample([name for name in nodes if name != first], len(nodes) - 1)
         second = await self._replaced(world, fault, first, witness, others)
@@ -73,7 +74,7 @@ class LateAnswers(Kind):
                 task.cancel()
         await world.links.cut(fault.number, ())
         if second is None:
-            raise Refused(f"nobody led instead of {first}")
+            raise Refused(f"no other node took over from {first}")
         return second
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:

@@ -1,5 +1,5 @@
-"""A leader that is overtaken, and comes back with more than one message can tell it: a part of its log everybody has
-and it does not know so, the rest nobody else ever saw.
+"""The fault ``overtaken`` brings a deposed leader back whose log takes several messages to repair: all nodes have a
+part of it, which it does not know, and no other node has the rest.
 
 It hears no answers while writes pour in, so it commits none of what it sends; then it is alone, and they go on. Whoever
 comes back like that is answered in several messages, of which the first prove only a part: it must not take its own
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
-from dkv_harness.faults.fault import Draft, Family, Fault, Injection, Kind, Terrain, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.process import leader_among, watch_closely
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability, Shape
@@ -42,7 +42,7 @@ class Overtaken(Kind):
     needs = frozenset({Ability.CUT, Ability.SHAPE})
     nodes_min = 3
 
-    def draw(self, rng: random.Random, terrain: Terrain) -> Draft:
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(3.0, 4.0)), ("leader",))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
@@ -65,7 +65,7 @@ class Overtaken(Kind):
         await world.links.shape(fault.number, dict.fromkeys(inwards, Shape(loss=1.0)))
         second = await leader_among(world, others, before)
         if second is None:
-            raise Refused(f"nobody led instead of {first}")
+            raise Refused(f"no other node took over from {first}")
         return second
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:

@@ -1,4 +1,4 @@
-"""Everything that is shown, at one moment: the value that both faces draw, and that the page is sent as JSON.
+"""A ``Dashboard`` is all that is shown at one moment. ``top`` draws it, and ``ui`` sends it to its page as JSON.
 
 Pure.
 """
@@ -10,14 +10,15 @@ from enum import StrEnum
 import msgspec
 
 from dkv_harness.cluster.placement import Placement
-from dkv_harness.cluster.survey import NO_LEADER, NO_VOTE, Member, State, Survey, described, headline, health
+from dkv_harness.cluster.status import NO_LEADER, NO_VOTE
+from dkv_harness.cluster.survey import Member, State, Survey, described, headline, health
 from dkv_harness.live.looks import Gap, Happening, Look, Reign
 from dkv_harness.live.meters import Pace, Traffic
 
 NOTHING = "NO CLUSTER · nothing runs here: `dkv-harness up` starts one"
 
 
-class Standing(StrEnum):
+class Condition(StrEnum):
     """How a node is, which decides its colour. An impaired one was set aside on purpose, or serves with a trouble."""
 
     WELL = "well"
@@ -48,7 +49,7 @@ class Card(msgspec.Struct, frozen=True):
     memory_bytes: int | None = None
     cpu_percent: float | None = None
     leads: bool = False
-    standing: Standing = Standing.WELL
+    standing: Condition = Condition.WELL
     trouble: str = ""
 
 
@@ -64,7 +65,7 @@ class Wire(msgspec.Struct, frozen=True):
     loss: float = 0.0
 
 
-class Scene(msgspec.Struct, frozen=True):
+class Dashboard(msgspec.Struct, frozen=True):
     """``at_s``: when; ``since_s``: since when somebody looks. ``happenings``: oldest first.
 
     ``broken``: cut and slowed links in words.
@@ -110,8 +111,8 @@ def cards(look: Look) -> tuple[Card, ...]:
 
 
 def _card(look: Look, member: Member) -> Card:
-    report = look.reports.get(member.name)
-    standing, trouble = _standing(look.survey, member)
+    status = look.statuses.get(member.name)
+    standing, trouble = _condition(look.survey, member)
     about = Card(
         name=member.name,
         rest=member.rest,
@@ -125,33 +126,33 @@ def _card(look: Look, member: Member) -> Card:
         standing=standing,
         trouble=trouble,
     )
-    if report is None or member.word is None:
+    if status is None or member.status is None:
         return about
     return msgspec.structs.replace(
         about,
-        term=report.term,
+        term=status.term,
         lag=look.survey.lag(member),
-        first=report.first_index,
-        checkpoint=report.checkpoint_index,
-        applied=report.applied_index,
-        commit=report.commit_index,
-        last=max(report.last_index, report.applied_index),
+        first=status.first_index,
+        checkpoint=status.checkpoint_index,
+        applied=status.applied_index,
+        commit=status.commit_index,
+        last=max(status.last_index, status.applied_index),
     )
 
 
-def _standing(survey: Survey, member: Member) -> tuple[Standing, str]:
+def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
     """And the trouble that is the reason, unless the node's state or role says it."""
     if member.state in (State.PAUSED, State.STOPPED):
-        return Standing.IMPAIRED, ""
-    if member.word is None:
-        return Standing.FAILING, ""
+        return Condition.IMPAIRED, ""
+    if member.status is None:
+        return Condition.FAILING, ""
     troubles = [trouble for name, trouble in survey.troubles if name == member.name]
     if not troubles:
-        return Standing.WELL, ""
+        return Condition.WELL, ""
     # Where nobody leads, the nodes that wait for a leader must not look like those that are the cause.
     waiting = (NO_VOTE,) if survey.leader else (NO_VOTE, NO_LEADER)
     failing = [trouble for trouble in troubles if not trouble.serves and trouble.code not in waiting]
-    return Standing.FAILING if failing else Standing.IMPAIRED, (failing or troubles)[0].code.replace("_", " ")
+    return Condition.FAILING if failing else Condition.IMPAIRED, (failing or troubles)[0].code.replace("_", " ")
 
 
 def _silence(member: Member) -> str:
@@ -164,8 +165,8 @@ def wires(look: Look) -> tuple[Wire, ...]:
     """Every ordered pair of nodes."""
     names, found = look.survey.names, []
     for source in names:
-        report = look.reports.get(source)
-        peers = {peer.name: peer for peer in report.peers.values()} if report else {}
+        status = look.statuses.get(source)
+        peers = {peer.name: peer for peer in status.peers.values()} if status else {}
         for target in names:
             if source == target:
                 continue

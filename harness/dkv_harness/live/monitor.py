@@ -1,0 +1,153 @@
+"""``Monitor`` looks at a running cluster again and again, as cheaply as it can, for ``top`` and ``ui``.
+
+It asks for ``/status`` each time and for the rest every second or two, on connections that are kept. It never waits
+long for a node: the last answer counts for a moment, and a paused node is not asked at all.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from dkv_harness.cluster import links, security, shards
+from dkv_harness.cluster.control import ask
+from dkv_harness.cluster.observe import member_of, state_of
+from dkv_harness.cluster.roster import NODES_MAX
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.survey import State, Survey, decisions, sightings
+from dkv_harness.errors import HarnessError
+from dkv_harness.live.dashboard import Dashboard
+from dkv_harness.live.looks import Look
+from dkv_harness.live.poller import Poller
+from dkv_harness.live.timeline import Timeline
+
+LOOK_S = 0.5
+HUNT_S, HUNT_MAX_S = 0.05, 5.0
+"""Between two looks while nobody leads, so that the gap is measured well; not for ever."""
+WAIT_S = 0.3
+"""For the slowest answer to a look, but to the first."""
+REAP_S = 0.01
+"""For the supervisor to notice the same end, and tell us how it came."""
+SHOW_S = 1.0
+"""Between two dashboards if nothing happens."""
+
+
+class Monitor:
+    """``close`` it at the end."""
+
+    def __init__(self, run_dir: RunDir) -> None:
+        self._run_dir = run_dir
+        self._pollers: dict[str, Poller] = {}
+        self._alarm = asyncio.Event()
+        self._ends: dict[str, float] = {}
+        self._pool = ThreadPoolExecutor(NODES_MAX)
+        self._patience_s: float | None = None  # at first as much as they need: no node has answered yet
+        self._epoch_s = time.time() - time.monotonic()  # so that no step of the clock gets between two looks
+
+    async def look(self) -> Look:
+        """How everything stands now. Without a cluster: a look without members."""
+        loop = asyncio.get_running_loop()
+        try:
+            facts = await loop.run_in_executor(self._pool, ask, self._run_dir, "state")
+        except HarnessError:
+            self._keep_pollers(())
+            return Look(self._now_s(), Survey(()))
+        nodes = facts["nodes"]
+        self._keep_pollers(nodes)
+        states = {node["name"]: state_of(node) for node in nodes}
+        pollers = [self._pollers[name] for name, state in states.items() if state is State.RUNNING]
+        if answers := [answer for poller in pollers if (answer := poller.ask(self._pool, self._now_s())) is not None]:
+            await asyncio.wait(answers, timeout=self._patience_s)
+            self._patience_s = WAIT_S
+        return self._composed(facts["pid"], nodes, states)
+
+    async def rest(self, pause_s: float) -> None:
+        """Until the next look is due, or until a node's process ends: who leads next is known very soon after."""
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._alarm.wait(), pause_s)
+            await asyncio.sleep(REAP_S)
+        self._alarm.clear()
+
+    def close(self) -> None:
+        """Hang up; a thread that still waits for a node ends with its patience."""
+        self._keep_pollers(())
+        self._pool.shutdown(wait=False, cancel_futures=True)
+
+    def _now_s(self) -> float:
+        return self._epoch_s + time.monotonic()
+
+    def _hear_end(self, name: str) -> None:
+        self._ends[name] = self._now_s()
+        self._alarm.set()
+
+    def _keep_pollers(self, nodes: Iterable[dict[str, Any]]) -> None:
+        """One for each process: a node that was started again has nothing to do with what it said before."""
+        kept = {}
+        for node in nodes:
+            poller = self._pollers.pop(node["name"], None)
+            if poller is None or poller.pid != node["pid"]:
+                if poller is not None:
+                    poller.close()
+                poller = Poller(node, partial(self._hear_end, node["name"]), security.credentials(self._run_dir))
+            kept[node["name"]] = poller
+        for poller in self._pollers.values():
+            poller.close()
+        self._pollers = kept
+
+    def _composed(self, supervisor: int, nodes: list[dict[str, Any]], states: dict[str, State]) -> Look:
+        now_s = self._now_s()
+        pollers = {name: poller for name, poller in self._pollers.items() if states[name] is State.RUNNING}
+        statuses = {name: status for name, poller in pollers.items() if (status := poller.status(now_s)) is not None}
+        views = {name: pollers[name].view for name in statuses}
+        seen = sightings([node["name"] for node in nodes], views)
+        broken = links.understood({name: poller.links for name, poller in pollers.items()})
+        usage = {name: poller.usage for name, poller in pollers.items()}
+        named = {node["name"]: node for node in nodes}
+        members = tuple(
+            member_of(node, states[name], statuses.get(name), seen, usage.get(name)) for name, node in named.items()
+        )
+        survey = Survey(members, broken.cuts, seen.strangers)
+        if survey.leader is not None:
+            survey = replace(survey, autopilot=decisions(views[survey.leader.name]))
+        table = shards.newest((pollers[name].table for name in statuses), survey.leader.name if survey.leader else None)
+        return Look(
+            now_s,
+            replace(survey, table=table),
+            supervisor,
+            statuses,
+            meters={name: poller.meters for name, poller in pollers.items() if poller.meters is not None},
+            digests={name: poller.digest for name, poller in pollers.items() if poller.digest is not None},
+            broken=broken,
+            ends=dict(self._ends),
+            can_cut=bool(nodes) and all(node["fault"] for node in nodes),
+        )
+
+
+async def dashboards(run_dir: RunDir) -> AsyncGenerator[Dashboard]:
+    """For ever: one a second, and one at once when something happened."""
+    monitor, timeline = Monitor(run_dir), Timeline()
+    shown: Dashboard | None = None
+    try:
+        while True:
+            dashboard = timeline.see(await monitor.look())
+            if shown is None or _has_news(shown, dashboard) or dashboard.at_s - shown.at_s > SHOW_S - HUNT_S:
+                shown = dashboard
+                yield dashboard
+            await monitor.rest(HUNT_S if _is_electing(dashboard) else LOOK_S)
+    finally:
+        monitor.close()
+
+
+def _is_electing(dashboard: Dashboard) -> bool:
+    """Nobody leads, and not for long."""
+    return any(gap.open and gap.until_s - gap.since_s < HUNT_MAX_S for gap in dashboard.gaps[-1:])
+
+
+def _has_news(shown: Dashboard, dashboard: Dashboard) -> bool:
+    return shown.happenings[-1:] != dashboard.happenings[-1:] or shown.health != dashboard.health

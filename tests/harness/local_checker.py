@@ -1,0 +1,33 @@
+"""The online checker of real runs, without a process of its own: for runs in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from dkv_harness.experiment.checker_process import LOOK_S, HistoryChecker
+from dkv_harness.experiment.online_checker import CheckerReport
+from dkv_harness.history.events import Event, Header
+from dkv_harness.history.records import Check, Validity
+
+
+class LocalChecker:
+    """See ``dkv_harness.experiment.online_checker.OnlineChecker``."""
+
+    def __init__(self, workload: str) -> None:
+        self.violated = asyncio.Event()
+        self.report = CheckerReport(judged=0, validity=Validity.VALID)
+        self._checker = HistoryChecker(workload)
+
+    def feed(self, event: Event) -> None:
+        self._checker.feed(event)
+
+    async def run(self, header: Header) -> None:
+        while True:
+            await asyncio.sleep(LOOK_S)
+            self.report = self._checker.report()
+            if self.report.validity is Validity.INVALID:
+                self.violated.set()
+
+    async def finish(self) -> Sequence[Check]:
+        return self._checker.report(last=True).checks
