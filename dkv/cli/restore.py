@@ -49,13 +49,13 @@ _partial = click.option("--partial", is_flag=True, help="Go on though the direct
 
 
 @click.command("restore", epilog=exit_codes("dkv"))
-@click.argument("files", metavar="FILE", nargs=-1, required=True, type=click.Path(readable=False, allow_dash=True))
+@click.argument("sources", metavar="FILE", nargs=-1, required=True, type=click.Path(readable=False, allow_dash=True))
 @click.option("--data-dir", type=_DIRECTORY, required=True, metavar="DIR", help="An empty one; made if absent.")
 @click.option("--id", "name", default="n1", show_default=True, metavar="NAME", help="The node that will run there.")
 @_partial
 @_above
 @_output
-def _restore(files: tuple[str, ...], data_dir: Path, name: str, partial: bool, above: int, output: str) -> None:
+def _restore(sources: tuple[str, ...], data_dir: Path, name: str, partial: bool, above: int, output: str) -> None:
     """Make the first node of a new cluster from the backup FILE.
 
     Restore on one node only and start it; the others join it with empty directories. The new cluster never mixes with
@@ -75,18 +75,18 @@ def _restore(files: tuple[str, ...], data_dir: Path, name: str, partial: bool, a
 
     if not NAME.fullmatch(name):
         raise click.BadParameter("a node's name is 1 to 64 letters, digits, '_' or '-'.", param_hint="'--id'")
-    if "-" in files and len(files) > 1:
+    if "-" in sources and len(sources) > 1:
         raise click.UsageError("- stands for one backup, and goes with no other FILE")
-    first = path_or_pipe(files[0])
+    first = path_or_pipe(sources[0])
     more: dict[str, Any] = {}
     with _explained(f"{first or 'standard input'} was not restored"):
         restore.require_empty(data_dir)
         with working() as line, ExitStack() as stack:
-            if first is None or (len(files) == 1 and not first.is_dir()):
+            if first is None or (len(sources) == 1 and not first.is_dir()):
                 source = stack.enter_context(reading(first))
                 state = stack.enter_context(restore.from_backup(source, first, line.count))
             else:
-                found = stack.enter_context(survivors_in([Path(file) for file in files], line.count))
+                found = stack.enter_context(survivors_in([Path(file) for file in sources], line.count))
                 state, more = restore.from_survivors(found), _describe_groups(found)
                 line.say("")
                 if output == "text" and found.is_sharded:
