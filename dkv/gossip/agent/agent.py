@@ -1,7 +1,7 @@
 """A member of a Serf cluster that runs: the kernel, its sockets, its clock, its files, and the RPC for operators.
 
 ``Kernel`` decides what is said, ``Driver`` moves it, ``Memory`` keeps what a restart needs, ``Contacts`` says whom to
-call, ``Journal`` tells people. Law: nothing that comes from outside, however hostile, ends any of this.
+call, ``Journal`` tells people. Invariant: no input from outside, however hostile, stops the agent.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Datagrams find their peer's name by address. A connection comes from any port: where several members share a host its
 first message has to say whose it is. A ping names its sender, and our nodes put themselves first in what they tell of
-the members. Law: a cut is silence. Datagrams are lost in it, streams wait for its end or their deadline.
+the members. Invariant: a cut is silence. Datagrams are lost in it, streams wait for its end or their deadline.
 """
 
 from __future__ import annotations

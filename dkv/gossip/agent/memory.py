@@ -2,7 +2,7 @@
 
 Lines are appended as things happen, by a thread of its own and without fsync: a killed process loses nothing, and whom
 a power cut makes us forget the others tell us. A compacted snapshot, a keyring and our own leave are durable at once.
-Law: a disk that fails costs memory, never membership; only a keyring that is there and cannot be read stops the start.
+Invariant: a failing disk loses these files, never the membership; only an unreadable keyring stops the start.
 """
 
 from __future__ import annotations

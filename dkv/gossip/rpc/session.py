@@ -1,7 +1,7 @@
 """One connection to the agent's RPC (``serf members`` and its like), without input and output.
 
 Bytes in (``receive``), what happened in (``deliver``, ``log``), bytes out (``data_to_send``). What it cannot do itself
-it wishes from the shell: names have to be looked up before a join. The law is the agent's own behaviour, its words for
+it wishes from the shell: names have to be looked up before a join. It behaves as Serf's agent does, the wording of
 errors included, since operators and their scripts read them.
 """
 

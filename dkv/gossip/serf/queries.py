@@ -289,7 +289,7 @@ class OpenQueries:
 
 # Two members with our name: who stays? Everybody is asked whom they know under it, and the majority decides.
 #
-# Serf's law: with the answers of ``n`` members we stay if ``n // 2 + 1`` of them have our address. With none at all
+# Serf's rule: with the answers of ``n`` members we stay if ``n // 2 + 1`` of them have our address. With none at all
 # we lose, so that an answer of ours to such a question is a duty, and silence the same as a vote against.
 
 

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 # Join and leave intents: when one says something new about a member, and those that came before the member itself.
 #
-# The law: of a member's intents the one with the greatest Lamport time counts, in whatever order they arrive.
+# Invariant: of a member's intents the one with the greatest Lamport time counts, in whatever order they arrive.
 
 
 RECENT_INTENT_TIMEOUT_S: Final = 300.0

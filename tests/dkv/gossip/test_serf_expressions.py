@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 import re
+import subprocess
+import sys
 
 import pytest
 
@@ -58,6 +60,9 @@ def test_as_pythons() -> None:
         ("a{,2}", "a{,2}", True),
         (r"\Aa\z", "a", True),
         (r"n1|n2", "n2", True),
+        ("(" * 40 + ")" * 40, "", True),
+        (r"^\pN\Q.*\E$", "7.*", True),
+        ("^.{120}$", "é" * 120, True),
     ],
 )
 def test_as_gos(pattern: str, text: str, found: bool) -> None:
@@ -73,9 +78,7 @@ def test_refused(pattern: str) -> None:
         Expression(pattern)
 
 
-@pytest.mark.parametrize(
-    "pattern", ["((a{10}){10}){10}", "((){1000}){1000}", "a{1000}", "(" * 40 + ")" * 40, "a" * 2000]
-)
+@pytest.mark.parametrize("pattern", ["((a{10}){10}){10}", "((){1000}){1000}", "a{1000}", "a" * 2000])
 def test_too_large(pattern: str) -> None:
     with pytest.raises(BadExpression):
         Expression(pattern)
@@ -96,3 +99,17 @@ def test_arbitrary_text_is_an_expression_or_refused() -> None:
             Expression(pattern).found_in("ab01")
         except BadExpression:
             continue
+
+
+def test_the_memory_limit_refuses_in_silence(capfd: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(BadExpression, match="pattern too large"):
+        Expression(".{1000}", states_max=10**6)
+    assert capfd.readouterr().err == ""
+
+
+def test_the_library_is_imported_with_the_first_expression() -> None:
+    script = (
+        "import sys, dkv.gossip.agent.agent; from dkv.gossip.serf.expressions import Expression;"
+        "print('re2' in sys.modules); Expression('a'); print('re2' in sys.modules)"
+    )
+    assert subprocess.check_output([sys.executable, "-c", script], text=True).split() == ["False", "True"]

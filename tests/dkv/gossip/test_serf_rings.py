@@ -131,9 +131,9 @@ def test_queries_once() -> None:
         ([TagFilter("missing", ".")], False),
         ([NodeFilter(("a",)), TagFilter("role", "db")], False),
         ([TagFilter("role", "(")], False),
-        ([TagFilter("role", "(.*.*){100}")], False),
+        ([TagFilter("role", "(.*.*){200}")], False),
         ([UnknownFilter(b"\x09")], False),
-        ([TagFilter("role", "(x?){20}")] * 10, False),
+        ([TagFilter("role", "(x?){20}")] * 30, False),
     ],
 )
 def test_filters(filters: list[Filter], passes: bool) -> None:
