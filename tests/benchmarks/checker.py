@@ -11,7 +11,6 @@ import random
 import resource
 import time
 from collections.abc import Callable
-from pathlib import Path
 
 from dkv_harness.checker.checker import Checker, check
 from dkv_harness.checker.explanation import explain
@@ -20,10 +19,10 @@ from dkv_harness.cli import checking
 from dkv_harness.history.events import Event
 from dkv_harness.history.records import Validity
 
+from tests.harness.checker.corpus import CORPUS, MISSING
 from tests.harness.checker.faults import FAULTS, broken
 from tests.harness.checker.histories import events, simulated
 
-CORPUS = Path(__file__).parent.parent / "harness" / "corpus"
 RUNS = 3
 LIVE_RATE, LIVE_S = 2_000, 30
 Result = tuple[float, str]
@@ -128,6 +127,9 @@ def main() -> None:
     print(f"{'what':58} {'gate':>6} {'seconds':>8} {'MB':>5}")
     context = multiprocessing.get_context("spawn")
     for name, (gate, _) in ROWS.items():
+        if "corpus" in name and not CORPUS.exists():
+            print(f"{name:58} skipped: {MISSING}")
+            continue
         ours, theirs = context.Pipe()
         child = context.Process(target=_measure, args=(name, theirs))
         child.start()
