@@ -1,4 +1,4 @@
-"""Help texts and manual say of exit codes what the one table says."""
+"""Help texts and the manual give the exit codes of ``dkv.errors.EXIT_CODES``."""
 
 from __future__ import annotations
 
@@ -11,22 +11,17 @@ from dkv_harness.cli.main import verbs
 from dkv.cli.main import program
 from dkv.errors import EXIT_CODES, exit_codes
 
-ROOT = Path(__file__).parent.parent
+PAGE = Path(__file__).parent.parent / "dkv" / "docs" / "exit-codes.md"
+OF_EVERY_VERB = {64: "64 means wrong usage", 130: "130 means Ctrl-C"}
+"""The page gives these once for all commands of ``dkv-harness``."""
 
-PAGES = {
-    "dkv serve": ("dkv/docs/commands.md", "| `dkv serve` |"),
-    "dkv": ("dkv/docs/commands.md", "| other commands of `dkv` |"),
-    "dkv-harness": ("harness/docs/testbed.md", "| code | `up` … `clean` |"),
-    "dkv-harness chaos": ("harness/docs/chaos.md", "| code | `chaos`, `sweep` |"),
-    "dkv-harness scenario": ("harness/docs/chaos.md", "| code | `chaos`, `sweep` |"),
-    "dkv-harness sweep": ("harness/docs/chaos.md", "| code | `chaos`, `sweep` |"),
-    "dkv-harness doctor": ("harness/docs/chaos.md", "| code | `chaos`, `sweep` | `doctor` |"),
-    "dkv-harness check": ("harness/docs/checker.md", "| code | |"),
-    "dkv-harness bench": ("harness/docs/benchmarks.md", "| code | `bench` |"),
-    "dkv-harness loadtests": ("harness/docs/benchmarks.md", "| code | `bench` |"),
-    "dkv-harness compare": ("harness/docs/benchmarks.md", "| code | `bench` | `compare` |"),
-}
-"""Command → the page with its exit codes, and how their table begins; the command's is the last column named."""
+
+def documented(heading: str) -> list[int]:
+    """The codes that have a meaning in the page's one column with ``heading`` in its head."""
+    blocks = [block for block in PAGE.read_text().split("\n\n") if block.startswith("| code |")]
+    tables = [[line.split("|")[1:] for line in block.splitlines()] for block in blocks]
+    ((rows, column),) = [(rows, at) for rows in tables for at, head in enumerate(rows[0]) if heading in head]
+    return [int(row[0]) for row in rows[2:] if row[column].strip()]
 
 
 def commands() -> dict[str, click.Command]:
@@ -48,8 +43,9 @@ def test_each_help_text_ends_with_the_exit_codes(path: str, command: click.Comma
 
 @pytest.mark.parametrize("command", EXIT_CODES)
 def test_the_manual_has_each_exit_code(command: str) -> None:
-    page, beginning = PAGES[command]
-    text = (ROOT / page).read_text()
-    column = max(1, beginning.count("|") - 2)
-    rows = [line.split("|")[1:] for line in text[text.index(beginning) :].partition("\n\n")[0].splitlines()[2:]]
-    assert [int(row[0]) for row in rows if row[column].strip()] == [code.value for code in EXIT_CODES[command]]
+    if command.startswith("dkv-harness"):
+        verb = command.partition(" ")[2] or "up"
+        codes = documented(f"`{verb}`") + [code for code, words in OF_EVERY_VERB.items() if words in PAGE.read_text()]
+    else:
+        codes = documented(f"`{command}`")
+    assert codes == [code.value for code in EXIT_CODES[command]]

@@ -1,8 +1,9 @@
-"""The manual's links lead somewhere, and its lists are whole."""
+"""The manual's links and paths lead somewhere, its lists are whole, and it names no commit."""
 
 from __future__ import annotations
 
 import re
+from functools import cache
 from pathlib import Path
 
 import click
@@ -14,7 +15,9 @@ from tests.alerts.prometheus import ALERTS, RULES
 
 ROOT = Path(__file__).parent.parent
 DOCS = ROOT / "dkv" / "docs"
-PAGES = [ROOT / "README.md", *sorted(ROOT.glob("*/docs/**/*.md")), *sorted(ROOT.glob("results/**/*.md"))]
+MANUAL = [ROOT / "README.md", *sorted(ROOT.glob("*/docs/**/*.md"))]
+PAGES = [*MANUAL, *sorted(ROOT.glob("results/**/*.md"))]
+TOPS = ("dkv", "harness", "loadtests", "tests")
 
 
 def prose(page: Path) -> str:
@@ -47,6 +50,54 @@ def test_broken_links_are_found(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("# A `b`: c\n```\n# comment\n```\n[1](page.md#a-b-c) [2](#comment) [3](gone.md)\n")
     assert broken_links(page) == ["#comment", "gone.md"]
+
+
+COMMIT = re.compile(r"\bcommit `?[0-9a-f]{7,40}\b|\b(?=\w*[a-f])(?=\w*\d)(?:[0-9a-f]{7}|[0-9a-f]{40})\b")
+"""A hash as git prints it. The identities and digests in sample output have other lengths."""
+
+
+@pytest.mark.parametrize("page", MANUAL, ids=lambda page: str(page.relative_to(ROOT)))
+def test_no_commit_is_named(page: Path) -> None:
+    assert COMMIT.findall(page.read_text()) == []
+
+
+def test_commits_are_found() -> None:
+    text = f"dkv-0.1.0-d1bcc12, commit 0471521, {'a1' * 20}; n2.c8cac42e defaced seed 1480765, commit index"
+    assert COMMIT.findall(text) == ["d1bcc12", "commit 0471521", "a1" * 20]
+
+
+@cache
+def source_paths() -> set[str]:
+    """Each file and folder of the source by every ending of its path, since pages leave the first folders out."""
+    paths = [path.relative_to(ROOT).parts for top in TOPS for path in (ROOT / top).rglob("*")]
+    files = [parts for parts in paths if "__pycache__" not in parts and not ROOT.joinpath(*parts).is_dir()]
+    whole = {parts[:end] for parts in files for end in range(1, len(parts) + 1)}
+    return {"/".join(parts[begin:]) for parts in whole for begin in range(len(parts))}
+
+
+def missing_sources(text: str) -> list[str]:
+    """The Python files, paths from the root and modules to run that ``text`` names and the checkout lacks."""
+    words = re.findall(r"`([\w./-]+)`", text)
+    paths = [word for word in words if word.endswith(".py") or word.startswith(tuple(f"{top}/" for top in TOPS))]
+    modules = re.findall(r"python -m ((?:tests|dkv|dkv_harness)\b[\w.]*)", text)
+    known = source_paths() | {"syncobj.py"}  # of the library pysyncobj
+    missing = [path for path in paths if path.rstrip("/") not in known]
+    for module in modules:
+        path = module.replace(".", "/")
+        if not module.endswith(".NAME") and known.isdisjoint({f"{path}.py", f"{path}/__main__.py"}):
+            missing.append(module)
+    return missing
+
+
+@pytest.mark.parametrize("page", MANUAL, ids=lambda page: str(page.relative_to(ROOT)))
+def test_named_sources_exist(page: Path) -> None:
+    assert missing_sources(page.read_text()) == []
+
+
+def test_missing_sources_are_found() -> None:
+    there = "`raft/host.py` `host.py` `dkv/raft/` `nodes/n1/data/` `python -m tests.sim --seed 1`"
+    gone = "`kv/host.py` `ost.py` `dkv/gone/` `python -m tests.gone`"
+    assert missing_sources(f"{there} {gone}") == ["kv/host.py", "ost.py", "dkv/gone/", "tests.gone"]
 
 
 @pytest.mark.parametrize("alert", sorted(ALERTS))
