@@ -1,4 +1,4 @@
-"""What every test shares: hypothesis without a clock, repeatable where CI judges; and who may run beside whom."""
+"""What every test shares: hypothesis without a clock, repeatable where CI judges; and which worker runs what."""
 
 from __future__ import annotations
 
@@ -16,37 +16,14 @@ from hypothesis import HealthCheck, settings
 import dkv
 from tests import loopback
 
-PROCESSES = (
-    "tests/system/",
-    "tests/loadtests/",
-    "tests/zoo/",
-    "tests/harness/cluster/",
-    "tests/harness/live/",
-    "tests/harness/systems/",
-    "tests/harness/test_",
-    "tests/dkv/gossip/test_agent_interop.py",
-    "tests/dkv/gossip/test_real_agent.py",
-)
-"""Where tests start nodes or agents."""
-
-APART = (
-    "tests/harness/test_check",
-    "tests/harness/test_messages.py",
-    "tests/harness/test_terminal.py",
-    "tests/zoo/test_zoo.py::test_each_",
-    "tests/zoo/test_zoo.py::test_the_settings_",
-)
-"""Those among them that start no cluster: at most a lone node, on ports that the kernel picks."""
+ONE_WORKER = "slow"
+"""The xdist group of the slow tests where the workers share their ports: two clusters must not meet on a port."""
 
 # Nothing depends on time: machines are noisy, and speed belongs into benchmarks. A failure prints how to repeat it.
 TIMELESS = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
 settings.register_profile("ci", TIMELESS, derandomize=True)
 settings.register_profile("dev", TIMELESS)
 settings.load_profile("ci" if os.environ.get("CI") else "dev")
-
-
-def _starts_clusters(nodeid: str) -> bool:
-    return nodeid.startswith(PROCESSES) and not nodeid.startswith(APART)
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -70,9 +47,13 @@ def pytest_sessionstart(session: pytest.Session) -> None:
             compileall.compile_dir(session.config.rootpath / folder, quiet=2, rx=re.compile(r"/test_\w+\.py$"))
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Those with clusters first: they take longest, and the rest finds room beside them."""
-    items.sort(key=lambda item: not _starts_clusters(item.nodeid))
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """The scheduler sees no markers. With ``loadgroup`` a worker reports groups, and the ids get ``@GROUP``."""
+    if hasattr(config, "workerinput") and not config.workerinput["own_loopback"]:
+        config.option.loadgroup = True
+        for item in items:
+            if item.get_closest_marker("slow"):
+                item.add_marker(pytest.mark.xdist_group(ONE_WORKER))
 
 
 def pytest_collection_finish() -> None:
@@ -91,12 +72,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
     """Tests go file by file: a module's fixtures are made once, and xdist counts all scopes after each test.
 
-    Where the workers share their ports, all tests with clusters go to one worker, and the others run beside them.
+    Where the workers share their ports, all slow tests go to one worker, and the quick ones run beside them.
     """
-    from xdist.scheduler import LoadScopeScheduling
+    from xdist.scheduler import LoadGroupScheduling
 
-    class Scheduling(LoadScopeScheduling):
+    class Scheduling(LoadGroupScheduling):
         def _split_scope(self, nodeid: str) -> str:
-            return "processes" if _starts_clusters(nodeid) and not loopback.can_be_had() else nodeid.partition("::")[0]
+            return ONE_WORKER if nodeid.endswith(f"@{ONE_WORKER}") else nodeid.partition("::")[0]
 
     return Scheduling(config, log)
