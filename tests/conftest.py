@@ -41,10 +41,17 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_sessionstart(session: pytest.Session) -> None:
     """Images for containers often set PYTHONDONTWRITEBYTECODE. Each node and command that a test starts would then
-    translate its sources anew, which is half of its start."""
+    translate its sources anew, which is half of its start. pytest would also rewrite the assertions of all test
+    files at each collection."""
     if sys.dont_write_bytecode and not hasattr(session.config, "workerinput"):
         for folder in ("dkv", "harness", "tests"):
             compileall.compile_dir(session.config.rootpath / folder, quiet=2, rx=re.compile(r"/test_\w+\.py$"))
+    sys.dont_write_bytecode = False
+
+
+def pytest_collectstart() -> None:
+    """Collection makes many objects and little garbage, so the collector rests until ``pytest_collection_finish``."""
+    gc.disable()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -60,6 +67,7 @@ def pytest_collection_finish() -> None:
     """Modules and ten thousand tests stay to the end, and each full collection of garbage would go through them."""
     gc.collect()
     gc.freeze()
+    gc.enable()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -103,6 +103,7 @@ def test_what_nodes_ask_each_other_can_be_decoded() -> None:
     assert [each for each in kinds if "CustomType" in repr(msgspec.inspect.type_info(each))] == []
 
 
+@pytest.mark.slow
 def test_no_plain_class_inherits_from_a_compiled_one() -> None:
     """That fails only when the first instance is made, which may be in a rare case."""
     closed = {

@@ -38,6 +38,7 @@ def test_style(command: tuple[str, ...]) -> None:
     assert run(*command) == ""
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_types() -> None:
     assert run("mypy", "--no-error-summary") == ""

@@ -36,6 +36,7 @@ def test_prometheus_takes_the_files_as_they_are() -> None:
     assert f"{len(ALERTS)} rules found" in done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("prometheus") is None, reason="prometheus is not installed")
 @pytest.mark.timeout(400)
 def test_an_alert_fires_and_ends_and_every_query_has_data(tmp_path: Path) -> None:

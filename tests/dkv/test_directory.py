@@ -150,6 +150,7 @@ def test_what_cannot_be_kept_is_not_begun(tmp_path: Path) -> None:
         recall_targets(tmp_path / "missing" / "join.json", ["127.0.0.1:1"], OS_FILES)
 
 
+@pytest.mark.slow
 def test_no_flipped_bit_makes_a_hint_name_a_stranger(tmp_path: Path) -> None:
     path = tmp_path / "members.json"
     save_hints(path, [N1])

@@ -43,6 +43,7 @@ def test_a_run_and_a_comparison_with_itself(harness: Harness, tmp_path: Path) ->
     assert "set" in compared.out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "told"),
     [
@@ -61,6 +62,7 @@ def test_wrong_usage(harness: Harness, words: tuple[str, ...], told: str, tmp_pa
     assert not (tmp_path / "none").exists()
 
 
+@pytest.mark.slow
 def test_what_is_no_run_is_not_compared(harness: Harness, tmp_path: Path) -> None:
     done = harness.run("compare", str(tmp_path), str(tmp_path))
     assert (done.code, "is no benchmark's directory" in done.err) == (3, True)

@@ -191,6 +191,7 @@ def test_a_page_of_any_history(tmp_path: Path, stale: Path) -> None:
     assert run("--page", page, stale, stale).exit_code != 0
 
 
+@pytest.mark.slow
 def test_from_the_standard_input(stale: Path) -> None:
     command = [sys.executable, "-m", "dkv_harness", "check", "-"]
     done = subprocess.run(command, input=stale.read_bytes(), capture_output=True, check=False)
@@ -286,6 +287,7 @@ def test_what_cannot_be_written_is_no_verdict(valid: Path, stale: Path, tmp_path
         assert run("--page", page, stale).exit_code == 1, "a violation outweighs that, too"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["-o", "json"]])
 def test_a_full_disk_behind_the_standard_output_is_no_verdict(options: list[str], valid: Path, stale: Path) -> None:
     for history, expected in (valid, VerdictExit.TROUBLE), (stale, 1):
@@ -297,6 +299,7 @@ def test_a_full_disk_behind_the_standard_output_is_no_verdict(options: list[str]
         assert "Traceback" not in done.stderr
 
 
+@pytest.mark.slow
 def test_a_terminal_that_knows_only_ascii_gets_the_verdict(tmp_path: Path) -> None:
     (tmp_path / "nil.edn").write_text(NIL.replace(":value nil}", ":value :gr\u00fcn}"), "utf-8")
     command = [sys.executable, "-m", "dkv_harness", "check", str(tmp_path / "nil.edn")]

@@ -9,6 +9,7 @@ import pytest
 from dkv_harness.cluster.process import module_command
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "arguments"), [("dkv_harness.experiment.checker_process", ()), ("dkv", ("--help",))]
 )

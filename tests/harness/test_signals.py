@@ -47,6 +47,7 @@ def said(name: str, loop: str, on_sigint: str, on_sighup: str = "SIG_DFL", work_
     return done.stdout.splitlines()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "loop", "on_sigint"),
     [

@@ -65,6 +65,7 @@ def own_strings() -> Iterator[str]:
                 yield node.value
 
 
+@pytest.mark.slow
 def test_every_character_that_we_write_has_a_counterpart_in_ascii() -> None:
     written = {character for text in own_strings() for character in text if character.isprintable()}
     assert len(written) > 100
@@ -121,6 +122,7 @@ def test_a_folder_whose_name_is_not_ascii(environ: dict[str, str], tmp_path: Pat
     assert f"{tmp_path}/Zo" in done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "code"),
     [

@@ -19,6 +19,7 @@ from tests.harness.command import PORT_OFFSET, Harness
 UNKNOWN, TROUBLE, WRONG = 2, 3, 64
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [
@@ -85,6 +86,7 @@ def test_a_run_directory_that_cannot_be_one(place: str, verb: str) -> None:
     assert len(done.output.splitlines()) == 1
 
 
+@pytest.mark.slow
 def test_a_place_where_nobody_may_write() -> None:
     done = CliRunner().invoke(verbs, ["--dir", "/sys/dkv", "up", "1"])
     assert done.exit_code == 1

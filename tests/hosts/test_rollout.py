@@ -70,6 +70,7 @@ def roll_out(cluster: Cluster, directory: Path, rounds: int) -> int:
             server.shutdown()
 
 
+@pytest.mark.slow
 @needs_kubectl
 def test_the_script_replaces_a_broken_pod_first_and_then_one_at_a_time(tmp_path: Path) -> None:
     cluster = example()
@@ -78,6 +79,7 @@ def test_the_script_replaces_a_broken_pod_first_and_then_one_at_a_time(tmp_path:
     assert (cluster.deleted, cluster.fewest, len(cluster.ready())) == ([0, 2, 1], 2, 3)
 
 
+@pytest.mark.slow
 @needs_kubectl
 @pytest.mark.parametrize(("template", "dead", "deleted"), [("new", {0}, [0]), (BAD, set(), [2])])
 def test_the_script_stops_at_a_pod_that_stays_down(

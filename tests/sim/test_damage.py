@@ -30,6 +30,7 @@ def _without_logs() -> Iterator[None]:
     logging.disable(logging.NOTSET)
 
 
+@pytest.mark.slow
 def test_worlds_with_damage_keep_their_promises() -> None:
     total = Counter[str]()
     for seed in range(SEEDS):
@@ -42,6 +43,7 @@ def test_worlds_with_damage_keep_their_promises() -> None:
     assert total["harmless"] + total["mended"] == sum(total[way] for way in WAYS)
 
 
+@pytest.mark.slow
 def test_a_seed_is_the_same_world_in_every_process() -> None:
     world = World(3, "damage")
     world.run()
@@ -84,6 +86,7 @@ def test_a_segment_is_not_needed_before_its_generation_has_begun() -> None:
     assert damage_stories.segment_lost_within_a_roll() > 0
 
 
+@pytest.mark.slow
 @pytest.mark.plain
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
 def test_a_mutant_is_found(rule: Rule) -> None:

@@ -26,6 +26,7 @@ def printed(node: Process, command: str) -> str:
     return subprocess.run(words, capture_output=True, text=True, check=True).stdout
 
 
+@pytest.mark.slow
 def test_the_smallest_member_limits_the_store_as_long_as_it_is_one(start: Start) -> None:
     n1 = start("n1")
     n2 = start("n2", "--join", n1.ready["gossip"], wait=False)

@@ -68,6 +68,7 @@ def test_code_that_changed_is_noticed() -> None:
         stale.replacement()
 
 
+@pytest.mark.slow
 def test_each_is_reached(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """By a node that founds a cluster, writes, reads and restarts; what is between nodes, by the simulator."""
     watch = watching(MUTANTS.values())
@@ -90,6 +91,7 @@ def test_each_still_runs(name: str, tmp_path: Path) -> None:
     assert "broken" not in _short_life(tmp_path, "--mutant", name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", sorted({mutant.settings for mutant in MUTANTS.values()} - {()}), ids=" ".join)
 def test_the_settings_that_a_mutant_needs_are_in_force(
     settings: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -131,6 +133,7 @@ def _short_life(directory: Path, *which: str) -> str:
     return (directory / "log").read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [("--mutant", "nobody"), ("--mutant",)])
 def test_an_unknown_mutant_is_refused(arguments: tuple[str, ...]) -> None:
     done = subprocess.run([*NODE, *arguments], cwd=ROOT, capture_output=True, text=True, check=False)

@@ -155,6 +155,7 @@ async def test_a_page_may_use_every_header_of_the_manual(start_edge: Any) -> Non
     assert {"Authorization"} < sent <= set(answer.headers["Access-Control-Allow-Headers"].split(", "))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.skipif(program() is None, reason="needs Chromium or Chrome")
 async def test_a_real_browser_agrees(start_edge: Any) -> None:

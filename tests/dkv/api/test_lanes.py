@@ -215,6 +215,7 @@ async def _reply(reader: asyncio.StreamReader, *, with_body: bool) -> bytes:
     return head + (await reader.readexactly(int(length[1])) if with_body else b"")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 async def test_the_same_bytes(start_edge: Any, seed: int) -> None:
     rng = random.Random(seed)
@@ -234,6 +235,7 @@ async def test_the_same_bytes(start_edge: Any, seed: int) -> None:
         assert lane.server._admission.in_flight == full.server._admission.in_flight == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("on_follower", list(OnFollower))
 async def test_the_same_bytes_at_a_follower(start_edge: Any, on_follower: OnFollower) -> None:
     rng = random.Random(5)
@@ -257,6 +259,7 @@ async def test_the_same_bytes_at_a_follower(start_edge: Any, on_follower: OnFoll
                 assert fast == slow, said
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size_bytes", [30, 5_000, BODY_BYTES_MAX - 20, BODY_BYTES_MAX, 300_000])
 async def test_the_same_bytes_however_a_body_comes(start_edge: Any, size_bytes: int) -> None:
     rng = random.Random(size_bytes)

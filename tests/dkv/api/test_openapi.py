@@ -162,6 +162,7 @@ async def outcome(start_edge: Any, place: str, query: dict[str, Any]) -> tuple[A
     return answer.status, body, edge.store.writes, edge.store.reads
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ASKED)
 async def test_a_default_means_the_same_as_nothing_and_what_is_required_is_marked(start_edge: Any, place: str) -> None:
     method, path = place.split()
@@ -178,6 +179,7 @@ async def test_a_default_means_the_same_as_nothing_and_what_is_required_is_marke
         assert await outcome(start_edge, place, defaults | asked) == await outcome(start_edge, place, asked), chosen
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(program() is None, reason="needs Chromium or Chrome")
 @pytest.mark.parametrize("dark", [False, True], ids=["light", "dark"])
 async def test_the_page_tries_requests(start_edge: Any, dark: bool) -> None:

@@ -192,6 +192,7 @@ async def test_watchers_have_a_limit_of_their_own(start_edge: StartEdge, watched
         assert (await edge.ask("GET", "/v1/kv/none")).status == 404
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_who_does_not_read_costs_little_and_is_told_that_it_lost_its_place(
     start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch
@@ -245,6 +246,7 @@ async def test_a_node_that_stops_without_a_pause_says_so_too(start_edge: StartEd
             assert listener.all.endswith(b'"code":"SHUTTING_DOWN","retryable":true}\n\n')
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_node_whose_reads_do_not_end_sends_its_watchers_away_and_takes_none(
     start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch

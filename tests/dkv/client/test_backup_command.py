@@ -67,6 +67,7 @@ def test_a_failure_keeps_the_earlier_file_and_another_node_steps_in(serve, tmp_p
     assert (os.listdir(tmp_path), file.read_bytes()) == (["file"], BACKUP)
 
 
+@pytest.mark.slow
 def test_a_node_that_stands_still_is_given_up(serve, tmp_path, monkeypatch):
     file, still = tmp_path / "file", serve(0)
     assert "--timeout" in dkv("backup", file, "--direct", "-n", still, "--timeout", 0.1, code=4).stderr
@@ -117,6 +118,7 @@ def test_a_file_named_as_the_pipe_is_still_a_file(serve, tmp_path, monkeypatch):
     dkv("restore", "./-", "--data-dir", "n1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("opened", "stream", "more", "code", "said"),
     [

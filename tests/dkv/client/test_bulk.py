@@ -150,6 +150,7 @@ def test_an_unknown_end_says_what_is_certain(node: Any, monkeypatch: pytest.Monk
     assert "The lines before 2 are stored, and perhaps some behind them; go on with --from-line 2." in imported.stderr
 
 
+@pytest.mark.slow
 def test_ctrl_c_cuts_no_line_in_two(node: Any, tmp_path: Path) -> None:
     items = [{"key": f"k{number}", "val": "v" * 1000, "revision": 1} for number in range(100)]
     node.script = [page(node, items, "t")]  # for ever

@@ -141,6 +141,7 @@ def test_body_that_ends_early_is_no_answer_even_where_it_looks_whole(node: Any, 
         connect(node.address, timeout=PATIENT_S)("set", "k", "v", idempotent=False)
 
 
+@pytest.mark.slow
 def test_slow_node_and_another(node: Any, other_node: Any, connect: Connect) -> None:
     client = connect(node.address, other_node.address, timeout=4.0)
     node.script = [ok(node, silent=True)]
@@ -149,6 +150,7 @@ def test_slow_node_and_another(node: Any, other_node: Any, connect: Connect) -> 
     assert client("set", "k", "v") == 7
 
 
+@pytest.mark.slow
 def test_deadline(node: Any, connect: Connect) -> None:
     node.script = [ok(node, silent=True)]
     client = connect(node.address, timeout=SHORT_S)

@@ -235,6 +235,7 @@ def dkv(node: Any, *args: str, **more: Any) -> subprocess.CompletedProcess[bytes
     return subprocess.run([sys.executable, "-m", "dkv", *args], env=env, timeout=120, check=False, **more)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [WILD, "", "\n", "no end", "\ufeffmarked\r\n"])
 def test_a_value_survives_a_file(node: Any, tmp_path: Path, value: str) -> None:
     script(node, val=value, revision=7, found=True)
@@ -247,6 +248,7 @@ def test_a_value_survives_a_file(node: Any, tmp_path: Path, value: str) -> None:
     assert node.seen[-1].command["val"] == value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8", "ascii", "latin-1"])
 def test_json_says_the_same_in_any_encoding(node: Any, encoding: str) -> None:
     script(node, val=WILD, revision=7, found=True)
@@ -255,6 +257,7 @@ def test_json_says_the_same_in_any_encoding(node: Any, encoding: str) -> None:
     assert not set(told.decode(encoding)) & set("\x1b\x07\x9b\x00\x7f\u202e\u200b")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command", [["get", "k"], ["get", "k", "-o", "json"], ["set", "k", "v"], ["nodes"], ["status"]]
 )
@@ -277,6 +280,7 @@ def test_a_reader_that_has_enough_is_no_trouble(node: Any) -> None:
     assert (done.returncode, done.stderr) == (5, b"")
 
 
+@pytest.mark.slow
 def test_closed_and_unreadable_streams(node: Any) -> None:
     shell = 'exec "$0" -m dkv "$@"'
     for redirection, args, code, words in (
@@ -335,6 +339,7 @@ def on_screen(node: Any, *args: str) -> list[str]:
     return told[:-1].decode().replace("\r\n", "\n").splitlines()
 
 
+@pytest.mark.slow
 def test_a_value_on_screen_is_text(node: Any) -> None:
     script(node, val=WILD, revision=7, found=True)
     assert on_screen(node, "get", "k") == [

@@ -413,6 +413,7 @@ def meet(fate: tuple[str, str, str, str, float], body: bytes, register: Register
     return failures[kind] if kind in failures else refusal(kind)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None, derandomize=True)
 @given(
     fates=st.lists(FATES, min_size=40, max_size=40),

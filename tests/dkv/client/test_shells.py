@@ -175,6 +175,7 @@ runner.close()
 """
 
 
+@pytest.mark.slow
 def test_a_child_forked_from_a_task_goes_on_in_a_loop_of_its_own(node: Any) -> None:
     run_python(FORKED_TASKS, node.address)
     assert [seen.command["key"] for seen in node.seen] == ["before", "child", "parent"]
@@ -205,6 +206,7 @@ loop.close()
 """
 
 
+@pytest.mark.slow
 def test_an_event_loop_that_was_forked_goes_on_in_all_processes(node: Any) -> None:
     """They share its selector: none may read or deregister what is another's."""
     run_python(FORKED_LOOP, node.address)
@@ -231,6 +233,7 @@ client.close()
 """
 
 
+@pytest.mark.slow
 def test_a_greenlet_that_is_forked_while_it_waits_asks_for_itself(node: Any) -> None:
     pytest.importorskip("gevent")
     answer = node.script[0]
@@ -276,6 +279,7 @@ asyncio.run(work())
 """
 
 
+@pytest.mark.slow
 def test_event_loops_share_a_client_one_after_another_and_in_threads(node: Any) -> None:
     run_python(LOOPS, node.address)
     assert len(node.seen) == 40
@@ -293,12 +297,14 @@ client.close()
 """
 
 
+@pytest.mark.slow
 def test_greenlets_share_a_client(node: Any) -> None:
     pytest.importorskip("gevent")
     assert run_python(GREENLETS, node.address) == "{'v'}\n"
     assert len(node.seen) == 30
 
 
+@pytest.mark.slow
 def test_importing_the_client_leaves_aiohttp_alone() -> None:
     code = "import sys, dkv.client; print('aiohttp' in sys.modules, dkv.client.AsyncClient.__name__)"
     assert run_python(code) == "False AsyncClient\n"

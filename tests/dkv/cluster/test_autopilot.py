@@ -220,6 +220,7 @@ def worlds(draw: st.DrawFn) -> Picture:
     )
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(worlds(), st.floats(0, 50), st.booleans()), max_size=12))
 @settings(max_examples=300, derandomize=True, deadline=None)
 def test_the_laws(steps: list[tuple[Picture, float, bool]]) -> None:

@@ -151,6 +151,7 @@ steps = st.lists(st.tuples(st.floats(0.0, 2.0), st.one_of(st.integers(0, 500), s
 """(pause, a size to put in or a shape to change to)."""
 
 
+@pytest.mark.slow
 @settings(derandomize=True, max_examples=300)
 @given(steps, st.integers(0, 2**32))
 def test_without_loss_and_reorder_all_comes_once_and_in_order_however_the_shape_changes(steps, seed):

@@ -9,6 +9,8 @@ import pytest
 
 from tests.dkv.gossip.agent_fuzz import fuzz
 
+pytestmark = pytest.mark.slow
+
 SHARE = 0.01
 GROWTH_BYTES_MAX = 256 * 1024 * 1024
 """A tenth of that is usual: bombs are taken up to the limits, one by one."""

@@ -129,6 +129,7 @@ def test_every_prefix_of_a_datagram(vector: Vector) -> None:
         assert understood == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("vector", TCP, ids=by_name)
 def test_every_prefix_of_a_stream(vector: Vector) -> None:
     assert not any(try_stream(prefix, vector) for prefix in prefixes(vector.data))
@@ -141,6 +142,7 @@ def test_datagrams_with_a_wrong_bit(vector: Vector) -> None:
         assert not any(understood)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("vector", TCP, ids=by_name)
 def test_streams_with_a_wrong_bit(vector: Vector) -> None:
     understood = [try_stream(flipped, vector) for flipped in flips(vector.data)]
@@ -148,6 +150,7 @@ def test_streams_with_a_wrong_bit(vector: Vector) -> None:
         assert not any(understood)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("vector", UDP, ids=by_name)
 def test_wrong_bits_under_the_wrapping(vector: Vector) -> None:
     """What encryption and checksums keep from the decoders inside, unless the sender itself is hostile."""
@@ -168,6 +171,7 @@ NOISE = st.lists(
 ).map(b"".join)
 
 
+@pytest.mark.slow
 @settings(derandomize=True, max_examples=400)
 @given(TYPES, NOISE)
 def test_noise(kind: int, noise: bytes) -> None:

@@ -88,12 +88,14 @@ TAGS = st.dictionaries(NAMES, NAMES | st.just(""), max_size=3)
 MEMBERS = st.builds(Member, node=NAMES, address=ADDRESSES, tags=TAGS, status=st.sampled_from(Status), versions=VERSIONS)
 
 
+@pytest.mark.slow
 @settings(derandomize=True, max_examples=300)
 @given(MESSAGES)
 def test_messages(message: messages.Message) -> None:
     assert messages.decode(messages.encode(message)) == message
 
 
+@pytest.mark.slow
 @settings(derandomize=True, max_examples=300)
 @given(SERF_MESSAGES)
 def test_serf_messages(message: serf_messages.SerfMessage) -> None:

@@ -27,6 +27,7 @@ def is_elsewhere(cluster: Cluster, at: str) -> bool:
     return "c" in cluster.alive_at(at) and addresses["c"] == ELSEWHERE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("away_s", [0, 2, 4, 8, 20, 60])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_member_is_found_elsewhere_at_once_however_long_it_was_away(seed: int, away_s: float) -> None:

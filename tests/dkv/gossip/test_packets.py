@@ -181,6 +181,7 @@ BOMBS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("data", BOMBS.values(), ids=BOMBS)
 def test_bombs_cost_what_they_are_not_what_they_claim(data: bytes) -> None:
     assert len(data) <= DATAGRAM_BYTES_MAX

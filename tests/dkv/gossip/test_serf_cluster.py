@@ -70,6 +70,7 @@ def test_leaving_is_seen_as_left_without_a_failure() -> None:
         assert changes(cluster, at, "c") == [MemberChange.JOIN, MemberChange.LEAVE]
 
 
+@pytest.mark.slow
 def test_in_a_small_cluster_nobody_misses_that_one_leaves() -> None:
     """With few members news is told so few times that chance alone leaves somebody out, who sees a failure then."""
     for seed in range(8):

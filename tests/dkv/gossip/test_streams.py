@@ -65,6 +65,7 @@ def test_there_and_back(message: StreamMessage, envelope: Envelope, compressed: 
             decode_stream(data[:size], envelope, dialling=not dialling)
 
 
+@pytest.mark.slow
 @settings(derandomize=True, max_examples=100)
 @given(st.sampled_from(sorted(MESSAGES)), st.sampled_from(sorted(ENVELOPES)), st.booleans(), st.data())
 def test_however_it_is_cut(name: str, envelope_name: str, compressed: bool, data: st.DataObject) -> None:
@@ -173,6 +174,7 @@ def feed_all(reader: StreamReader, data: bytes) -> None:
         assert reader.feed(data[begin : begin + 256 * 1024]) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("data", ENDLESS.values(), ids=ENDLESS)
 def test_endless_messages_end_at_the_limit(data: bytes) -> None:
     reader = StreamReader(dialling=False)

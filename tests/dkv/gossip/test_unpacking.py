@@ -26,6 +26,7 @@ def value(data: bytes) -> Value:
     return value_at(data, 0, "it")
 
 
+@pytest.mark.slow
 @settings(derandomize=True, max_examples=100)
 @given(TREES, st.binary(max_size=5))
 def test_stepping_over_anything(tree: Any, rest: bytes) -> None:
@@ -37,6 +38,7 @@ def test_stepping_over_anything(tree: Any, rest: bytes) -> None:
             end_of(data[:size], 0)
 
 
+@pytest.mark.slow
 @settings(derandomize=True, max_examples=100)
 @given(TREES, st.integers(1, 7))
 def test_stepping_over_what_comes_bit_by_bit(tree: Any, step: int) -> None:

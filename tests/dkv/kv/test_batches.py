@@ -42,6 +42,7 @@ def mutated(request: list[Command]) -> set[str]:
     return {command.key for command in request if command.op in (Op.SET, Op.DELETE)}
 
 
+@pytest.mark.slow
 @given(REQUESTS)
 @settings(derandomize=True, max_examples=200, deadline=None)
 def test_nothing_is_lost_split_or_mixed_up(requests: list[list[Command]]) -> None:
@@ -54,6 +55,7 @@ def test_nothing_is_lost_split_or_mixed_up(requests: list[list[Command]]) -> Non
         assert len(keys) == len(set(keys)), "two requests of one payload mutate the same key"
 
 
+@pytest.mark.slow
 @given(REQUESTS)
 @settings(derandomize=True, max_examples=200, deadline=None)
 def test_a_payload_ends_only_for_a_reason(requests: list[list[Command]]) -> None:

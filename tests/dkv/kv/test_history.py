@@ -78,6 +78,7 @@ def test_an_expiry_is_told_when_it_is_swept() -> None:
     assert {change.key for change in read_all(machine.history, Place(2)) if change.record is EXPIRED} == {"a", "b"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_replaying_changes_gives_the_state(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = random.Random(seed)

@@ -84,6 +84,7 @@ class Ordered:
             assert gone or len(chunk) == len(set(chunk))
 
 
+@pytest.mark.slow
 @given(st.lists(STEPS, max_size=60))
 @settings(derandomize=True, max_examples=400, deadline=None)
 def test_any_script(steps: list[tuple[str, list[str]]]) -> None:

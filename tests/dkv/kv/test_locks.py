@@ -296,6 +296,7 @@ COMMANDS = st.one_of(
 STEPS = st.lists(st.tuples(st.sampled_from([0, 0, 1, 30, 64, 200]), st.lists(COMMANDS, max_size=4)), max_size=40)
 
 
+@pytest.mark.slow
 @given(STEPS, st.integers(0, 40), st.sampled_from([features.JOURNAL, features.REVOCABLE_LOCKS]))
 @settings(derandomize=True, max_examples=400, deadline=None)
 def test_any_script(steps: list[tuple[int, list[Command]]], load_at: int, level: int) -> None:

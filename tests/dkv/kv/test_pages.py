@@ -86,6 +86,7 @@ LIMITS = [
 ]
 
 
+@pytest.mark.slow
 @given(st.lists(STEPS, max_size=40))
 @settings(derandomize=True, max_examples=500, deadline=None)
 def test_any_script(steps: list[Batch | Query | str]) -> None:

@@ -65,6 +65,7 @@ def test_half_a_renewal_leaves_the_old_certificate_in_use(tmp_path, caplog):
     assert round((tls.expires_at_s - time.time()) / 86400) == 90
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["ascii", "utf-8-sig", "utf-16"])
 def test_root_tokens_change_while_it_runs_and_a_broken_file_opens_nothing(tmp_path, encoding):
     path = tmp_path / "root.token"

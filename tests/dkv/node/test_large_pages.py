@@ -61,6 +61,7 @@ def collapses_on_demand() -> bool:
     return (int(release[1]), int(release[2])) >= (6, 1) and setting.exists() and "[never]" not in setting.read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not Path("/proc/self/maps").exists() or not collapses_on_demand(), reason="not to be had here")
 def test_linux_does_it() -> None:
     rows = [bytes(100) + number.to_bytes(4) for number in range(100_000)]

@@ -71,6 +71,7 @@ def after_kills(directory, *command):
         yield copy
 
 
+@pytest.mark.slow
 def test_a_killed_recovery_leaves_one_cluster_whole_and_can_be_repeated(survivor):
     old, clusters = look(survivor), set()
     assert old[2].value == "1"

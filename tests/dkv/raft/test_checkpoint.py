@@ -197,6 +197,7 @@ def test_a_snapshot_cannot_bring_a_foreign_pickle_into_the_log(store, tmp_path):
 # ---- damage
 
 
+@pytest.mark.slow
 @settings(max_examples=300, derandomize=True, deadline=None)
 @given(data=st.data())
 def test_no_flipped_bit_and_no_cut_goes_unnoticed(tmp_path_factory, data):

@@ -2,6 +2,8 @@
 
 from collections import defaultdict
 
+import pytest
+
 from tests.sim.sweep import FAILED, HARMLESS, MENDED, REFUSED, sweep
 
 FLIPS = 23
@@ -22,6 +24,7 @@ OUTCOMES = {
 }
 
 
+@pytest.mark.slow
 def test_every_block_of_every_file_in_each_way(tmp_path):
     results = []
     for moment, file in (("roll", ""), ("append", "journal"), ("vote", "journal")):  # The other files are the same.

@@ -126,6 +126,7 @@ async def test_a_jump_makes_due_what_lay_hours_ahead(scene: Scene) -> None:
     await scene.until(scene.rings)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_fast_clock_wakes_early_also_when_the_timer_was_set_before(scene: Scene) -> None:
     await scene.sleep_until(200.0)

@@ -76,6 +76,7 @@ def assert_kept(directory, promised):
 # ---- without any mistake
 
 
+@pytest.mark.slow
 @FORMATS
 @pytest.mark.parametrize("disk", [VOLATILE, TORN], ids=["volatile", "torn"])
 def test_a_death_at_any_fsync_keeps_what_was_promised(run_lives, disk, log):
@@ -90,6 +91,7 @@ def test_a_death_at_any_fsync_keeps_what_was_promised(run_lives, disk, log):
 PASSED = [name for name in POINTS if name.partition(".")[0] in ("append", "vote", "trim", "checkpoint")]
 
 
+@pytest.mark.slow
 @FORMATS
 def test_a_death_at_any_point_keeps_what_was_promised(run_lives, log):
     lives = [{"disk": TORN, "points": {name: {"kill_at": k}}, **log} for name in PASSED for k in (1, 3)]
@@ -99,6 +101,7 @@ def test_a_death_at_any_point_keeps_what_was_promised(run_lives, log):
     assert len({promised["last"] for _, promised in outcomes}) > 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disk", [{}, VOLATILE, TORN], ids=["kill", "volatile", "torn"])
 def test_a_death_at_any_fsync_of_the_migration_keeps_what_was_promised(run_lives, disk):
     lives = [{"disk": disk, "points": {"fsync": {"kill_at": k}}, "seed": k, "migrates_at": 6} for k in range(8, 24)]

@@ -197,6 +197,7 @@ def same(loaded, twin, written_commit_index):
 VERBS = ["append", "append", "truncate", "trim", "reset", "hard state", "commit index", "commit", "commit", "crash"]
 
 
+@pytest.mark.slow
 @settings(max_examples=60, derandomize=True, deadline=None, suppress_health_check=list(HealthCheck))
 @given(steps=st.lists(st.tuples(st.sampled_from(VERBS), st.sampled_from([1, 7]), st.integers(0, 30)), max_size=40))
 @pytest.mark.parametrize("level", [FIRST, JOURNAL])

@@ -68,6 +68,7 @@ def printed_before_the_kill(directory, seed, commits):
     return [tuple(map(int, line.split())) for line in lines if line.endswith("\n")]
 
 
+@pytest.mark.slow
 def test_kill_9_loses_nothing_that_was_committed(tmp_path, open_either):
     with open_either(tmp_path):
         pass

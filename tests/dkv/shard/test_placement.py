@@ -94,6 +94,7 @@ def test_a_keys_slot_never_changes():
     assert slot_of("123456789") == 0x26  # The check value of CRC-32 is 0xCBF43926.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_it_is_even_whoever_comes_and_goes(seed):
     rng = random.Random(seed)

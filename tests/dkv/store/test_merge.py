@@ -266,6 +266,7 @@ class World:
                 assert heard == facts[len(facts) - len(heard) if client.known is None else client.known[key] :], key
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(25), 127, 319])
 def test_each_key_is_heard_once_and_in_order(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(seed)

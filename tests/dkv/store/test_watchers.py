@@ -183,6 +183,7 @@ def _behind(order: list[Place], place: Place) -> int:
     return sum((each.index, each.count or far) <= (place.index, place.count or far) for each in order)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_nothing_is_missed_and_nothing_comes_twice(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(seed)

@@ -26,6 +26,7 @@ def http_load(keys: int = 10) -> Traffic:
     return generate(Cell(operation="set", target="leader", connections=4, keys=keys), DkvDialect(), random.Random(1))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_an_open_loop_sends_what_was_intended() -> None:
     server, address = await served()
@@ -36,6 +37,7 @@ async def test_an_open_loop_sends_what_was_intended() -> None:
     assert set(Server.seen.values()) == {20}
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_an_open_loop_counts_refusals() -> None:
     server, address = await served(refuse_every=4)
@@ -50,6 +52,7 @@ async def test_an_open_loop_that_reaches_nobody_says_so() -> None:
         await openloop.load(["127.0.0.1:1"], 1, http_load(), 1.0, 10)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_pause_of_the_server_is_felt_by_all_who_came_meanwhile() -> None:
     """Its first answer takes half a second, on its only connection: a closed loop would tell of one slow answer."""
@@ -138,6 +141,7 @@ def read_load() -> Traffic:
     return generate(cell, ZooKeeperDialect(), random.Random(1))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_closed_loop_over_zookeepers_protocol() -> None:
     server, address = await zookeeper(lambda kind: 0)

@@ -22,6 +22,7 @@ from dkv_harness.errors import HarnessError
 from tests.harness.bench.test_wrk import NO_WRK
 
 
+@pytest.mark.slow
 @NO_WRK
 @pytest.mark.asyncio
 async def test_each_measurement_is_kept_at_once(tmp_path: Path) -> None:

@@ -41,6 +41,7 @@ def drawn(run: Recording) -> dict[str, Chart]:
     return {chart.stem: chart for chart in gallery(run, Random(1))}
 
 
+@pytest.mark.slow
 def test_all_that_the_data_allow(run: Recording, drawn: dict[str, Chart]) -> None:
     assert list(drawn) == [
         "ratios-etcd", "ratios-zookeeper", "throughput-set-leader", "latency-set-leader",
@@ -58,6 +59,7 @@ def test_little_data_make_few_charts() -> None:
     assert gallery(Recording("run", {}, tuple(samples), ()), Random(1)) == ()
 
 
+@pytest.mark.slow
 def test_titles_and_findings_tell_what_the_points_say(drawn: dict[str, Chart]) -> None:
     throughput = drawn["throughput-set-leader"]
     assert isinstance(throughput, Curves)
@@ -117,6 +119,7 @@ def test_a_tail_is_drawn_from_histograms_where_there_are_any(drawn: dict[str, Ch
     assert all(later[1] >= earlier[1] for earlier, later in itertools.pairwise(curves["dkv"]))
 
 
+@pytest.mark.slow
 def test_images_are_whole_small_and_say_what_they_show(drawn: dict[str, Chart]) -> None:
     for chart in drawn.values():
         image = plots.svg(chart)
@@ -129,6 +132,7 @@ def test_images_are_whole_small_and_say_what_they_show(drawn: dict[str, Chart]) 
             assert {wording.look(line.system).label for line in chart.lines} <= set(texts)
 
 
+@pytest.mark.slow
 def test_the_same_chart_gives_the_same_bytes(drawn: dict[str, Chart]) -> None:
     for stem in ("ratios-etcd", "latency-set-leader", "failover-3-nodes"):
         image = plots.svg(drawn[stem])

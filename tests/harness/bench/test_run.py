@@ -140,6 +140,7 @@ def scene(tmp_path: Path) -> Scene:
     return Scene(tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_samples_of_all_rounds_are_kept_and_warm_ups_are_not(scene: Scene) -> None:
     found = await scene.run(SET, GET, rounds=3)
@@ -166,6 +167,7 @@ async def test_one_is_loaded_while_the_others_stand_still_and_all_are_stopped(sc
     assert [entry for entry in scene.diary if entry[1] == "stop"] == [("dkv", "stop"), ("etcd", "stop")]
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_the_machine_itself_is_measured_before_each_cell(scene: Scene) -> None:
     await scene.run(SET, GET, rounds=2)
@@ -173,6 +175,7 @@ async def test_the_machine_itself_is_measured_before_each_cell(scene: Scene) -> 
     assert [place for place, system in enumerate(loads) if system == "machine"] == [0, 7], "six blocks a cell"
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_keys_are_loaded_when_their_size_changes(scene: Scene) -> None:
     large = Cell(operation="set", target="leader", connections=2, value_bytes=1_024)
@@ -207,6 +210,7 @@ async def test_what_makes_no_sense_for_one_is_left_out_for_it_once(scene: Scene)
     assert scene.bench.broken == []
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_node_that_broke_is_told_and_does_not_cost_the_next_stage(scene: Scene) -> None:
     scene.contenders["etcd"].broken = ["n2 ended by signal 11 by itself"]

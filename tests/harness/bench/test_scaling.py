@@ -22,6 +22,7 @@ def test_shares_of_the_slowest_for_all_and_more_for_the_faster() -> None:
     assert rates({"dkv": 1_000.0, "etcd": 1_010.0})["etcd"] == [250, 500, 750], "no two that are one"
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.text(), st.floats(0.1, 1e6), min_size=1))
 def test_everybody_is_offered_what_the_slowest_can_serve_and_nobody_all_that_it_can(closed: dict[str, float]) -> None:
     found = rates(closed)
@@ -32,6 +33,7 @@ def test_everybody_is_offered_what_the_slowest_can_serve_and_nobody_all_that_it_
         assert offered[-1] <= max(1, 0.9 * max(closed[system], APART))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_every_size_has_its_turn_in_each_round(tmp_path: Path) -> None:
     scene = Scene(tmp_path)
@@ -45,6 +47,7 @@ async def test_every_size_has_its_turn_in_each_round(tmp_path: Path) -> None:
     assert any("so the block was thrown away" in sentence for sentence in scene.ear.said)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_an_open_loop_offers_shares_of_what_the_closed_one_did(tmp_path: Path) -> None:
     scene = Scene(tmp_path)

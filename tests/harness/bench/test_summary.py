@@ -46,6 +46,7 @@ def page(run: Path) -> str:
     return (run / summary.MARKDOWN).read_text("utf-8")
 
 
+@pytest.mark.slow
 def test_a_page_in_the_order_in_which_a_reader_asks(run: Path) -> None:
     headings = [line for line in page(run).splitlines() if line.startswith("#")]
     assert headings == [
@@ -56,6 +57,7 @@ def test_a_page_in_the_order_in_which_a_reader_asks(run: Path) -> None:
     assert "\n**Question.** How fast is dkv beside its peers" in page(run)
 
 
+@pytest.mark.slow
 def test_its_first_quote_is_the_sentence_of_the_index(run: Path) -> None:
     (quote,) = (line for line in page(run).splitlines() if line.startswith("> "))
     found = json.loads((run / summary.JSON).read_bytes())
@@ -109,6 +111,7 @@ def test_the_set_up_is_the_manifests(run: Path) -> None:
     assert "5 rounds, blocks of 5 s; load by wrk" in setup
 
 
+@pytest.mark.slow
 def test_parts_are_told_where_there_are_several(run: Path, tmp_path: Path) -> None:
     assert "| part |" not in page(run)
     later = {"began": "2026-11-23T13:00:00+00:00", "command": "dkv-harness bench --into run", "ended": "interrupted"}
@@ -135,6 +138,7 @@ def test_for_programs_with_quartiles(run: Path) -> None:
     assert rate["count"] == 5
 
 
+@pytest.mark.slow
 def test_the_same_run_gives_the_same_bytes(run: Path, tmp_path: Path) -> None:
     other = make(tmp_path / "run")
     (other / "plots").mkdir()

@@ -28,6 +28,7 @@ def test_keys_go_in_turn() -> None:
     assert {len(body["val"]) for body in bodies(load)} == {16}
 
 
+@pytest.mark.slow
 def test_of_a_million_keys_a_sample_is_drawn_from_all_over() -> None:
     load = generate(Cell(operation="set", target="leader", connections=1, keys=1_000_000), DKV, random.Random(1))
     numbers = [int(body["key"][1:]) for body in bodies(load)]
@@ -41,6 +42,7 @@ def test_the_same_seed_makes_the_same_load(dialect: Dialect) -> None:
         assert generate(cell, dialect, random.Random(3)) == generate(cell, dialect, random.Random(3))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cell", MIXES, ids=lambda cell: cell.operation)
 def test_a_mix_has_its_share_of_reads(cell: Cell) -> None:
     verbs = Counter(body["cmd"] for body in bodies(generate(cell, DKV, random.Random(5))))
@@ -61,6 +63,7 @@ def test_zipf_prefers_few_and_forgets_none_of_the_middle() -> None:
     assert keys.most_common(1)[0][0] != traffic.key(0), "keys are shuffled: popularity is no order of theirs"
 
 
+@pytest.mark.slow
 def test_ycsb_d_reads_only_what_was_inserted_long_before() -> None:
     cell = next(cell for cell in MIXES if cell.operation == "ycsb-d")
     inserted: dict[str, int] = {}

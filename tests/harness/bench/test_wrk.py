@@ -79,6 +79,7 @@ async def served(refuse_every: int = 0) -> tuple[asyncio.Server, str]:
     return server, f"{host}:{port}"
 
 
+@pytest.mark.slow
 @NO_WRK
 @pytest.mark.asyncio
 async def test_a_real_one_sends_all_requests_in_turn_and_counts_what_it_measured() -> None:
@@ -94,6 +95,7 @@ async def test_a_real_one_sends_all_requests_in_turn_and_counts_what_it_measured
     assert 0 < counted.cpu_s < 2 * counted.duration_s
 
 
+@pytest.mark.slow
 @NO_WRK
 @pytest.mark.asyncio
 async def test_a_refusal_is_a_failure() -> None:

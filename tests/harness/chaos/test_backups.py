@@ -44,6 +44,7 @@ def judged(path: Path, bug: str, workload: str = "register", faults: str = "") -
     return executed(path, pair, backups=3, rig=lambda system: replace(system.rig(), backups=FakeBackups(system, bug)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workload", ["register", "append"])
 def test_true_backups_are_valid(tmp_path: Path, workload: str) -> None:
     verdict = judged(tmp_path, "", workload, "kill,partition")
@@ -52,6 +53,7 @@ def test_true_backups_are_valid(tmp_path: Path, workload: str) -> None:
     assert [each["writes_before"] > 0 for each in check.detail["restored"]] == [True] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workload", ["register", "append"])
 @pytest.mark.parametrize(
     ("bug", "words"), [("stale", "before it began"), ("torn", "is not one state"), ("damaged", "checksum is wrong")]

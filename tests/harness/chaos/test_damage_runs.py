@@ -26,6 +26,7 @@ def injections(path: Path) -> list[dict[str, object]]:
     return [record for record in records if record["phase"] == "inject"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("manner", [(), ("refuses",)])
 @pytest.mark.parametrize("seed", [1, 2])
 def test_nodes_that_mend_or_are_replaced_are_valid(tmp_path: Path, seed: int, manner: tuple[str, ...]) -> None:
@@ -34,6 +35,7 @@ def test_nodes_that_mend_or_are_replaced_are_valid(tmp_path: Path, seed: int, ma
     assert checks(verdict)[judge.MENDED] is Validity.VALID
 
 
+@pytest.mark.slow
 def test_a_node_that_never_mends_is_a_violation_and_no_other_is_damaged_or_removed(tmp_path: Path) -> None:
     plan, operations = planned(1, "", duration_s=30.0, rate=5.0)
     faults = (fault(1, "flip-bit", 1, 1, "n2"), fault(2, "cut-file", 5, 1, "n3"), fault(3, "remove", 6, 1, "n4"))

@@ -29,6 +29,7 @@ def failed(verdict: Verdict) -> list[str]:
     return [check.name for check in verdict.checks if check.validity is not Validity.VALID]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workload", ["register", "append", "set", "counter"])
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_a_correct_system_is_valid_whatever_is_done_to_it(tmp_path: Path, workload: str, seed: int) -> None:
@@ -39,6 +40,7 @@ def test_a_correct_system_is_valid_whatever_is_done_to_it(tmp_path: Path, worklo
     assert verdict.statistics["ok"] > 300
 
 
+@pytest.mark.slow
 def test_what_a_run_leaves_behind(tmp_path: Path) -> None:
     pair, glances = planned(4, "kill,partition"), list[Glance]()
     verdict = executed(tmp_path / "run", pair, glances=glances)
@@ -53,6 +55,7 @@ def test_what_a_run_leaves_behind(tmp_path: Path) -> None:
     assert {glance.phase for glance in glances} >= {"starting", "chaos", "healing", "judging"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bugs", [(), ("lost write",)], ids=["whole", "stopped"])
 def test_the_report_and_the_verdict_count_alike(tmp_path: Path, bugs: tuple[str, ...]) -> None:
     """One fault is never begun, as when it waits for its turn until the run is over."""
@@ -90,6 +93,7 @@ BUGS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("bug", "workload", "faults", "check"), [(bug, *case) for bug, case in BUGS.items()])
 def test_each_bug_is_found_and_explained(tmp_path: Path, bug: str, workload: str, faults: str, check: str) -> None:
     glances = list[Glance]()
@@ -118,6 +122,7 @@ def test_a_lost_write_is_found_by_every_workload(tmp_path: Path, workload: str) 
     assert {"linearizability", "revision order"} & set(failed(verdict))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workload", ["append", "set", "counter"])
 def test_final_reads_alone_find_it_too(tmp_path: Path, workload: str) -> None:
     verdict = executed(tmp_path / "run", planned(2, "", workload), ["lost write"], keep_going=True)
@@ -138,6 +143,7 @@ def test_a_violation_ends_the_run_and_freezes_everything(tmp_path: Path) -> None
     assert told == [False, True], "faults that were cut short are no second complaint"
 
 
+@pytest.mark.slow
 def test_the_same_plan_does_the_same_again(tmp_path: Path) -> None:
     executed(tmp_path / "run", planned(5, "all"))
     pair = load_plan(tmp_path / "run")

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
+import pytest
 from dkv_harness.chaos.run import Run
 from dkv_harness.chaos.shrink import WHOLE, Outcome, Shrinker, ddmin
 from dkv_harness.experiment.files import RunFiles
@@ -35,6 +36,7 @@ def test_ddmin_finds_exactly_what_is_needed(count: int, needed: set[int]) -> Non
     assert tried <= count * count + 3 * count + 1
 
 
+@pytest.mark.slow
 def test_a_bug_that_needs_one_kind_of_fault_is_left_with_that_fault(tmp_path: Path) -> None:
     runs = 0
 

@@ -17,6 +17,7 @@ from tests.harness.checker.histories import simulated
 OPERATIONS_MAX = 8
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", ["register", "kv", "append", "set", "counter"])
 @pytest.mark.parametrize("unique", [True, False], ids=["unique", "few values"])
 def test_a_correct_store_is_never_refused(model: str, unique: bool) -> None:
@@ -29,6 +30,7 @@ def test_a_correct_store_is_never_refused(model: str, unique: bool) -> None:
         assert found is Validity.VALID or unknown or clients > 5, f"seed {seed} was not decided"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
 @pytest.mark.parametrize("seed", range(3))
 def test_each_fault_is_refused_and_explained(fault: Fault, seed: int) -> None:

@@ -14,6 +14,7 @@ from tests.harness.checker.histories import arbitrary, events, simulated
 MODELS = ("register", "kv", "append", "set", "counter")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", MODELS)
 @pytest.mark.parametrize("cut_after", [1, 4, 1000])
 def test_equal_to_the_batch_at_every_look(model: str, cut_after: int) -> None:

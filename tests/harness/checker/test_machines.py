@@ -91,6 +91,7 @@ CASES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", [range(400)])
 @pytest.mark.parametrize("case", CASES)
 def test_verdicts_agree_with_a_brute_force(case, seeds):

@@ -49,6 +49,7 @@ def history(seed, kind):
     return simulated(rng, run, {}, draw, 5, clients=2 + seed % 2, faulty=0.05, unknown=0.12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", [range(150)])
 @pytest.mark.parametrize("kind", KINDS)
 def test_verdicts_agree_with_the_definitions(kind, seeds):
@@ -154,6 +155,7 @@ def snapshots(seed, size, keys=20):
     return simulated(rng, run, {}, draw, size, clients=8, unknown=0.02)
 
 
+@pytest.mark.slow
 def test_a_long_history_of_snapshots_is_told_from_a_serializable_one():
     found = assessed(snapshots(1, 1000), "serializable")
     assert found.standing.anomaly.name == "G2-item (write skew)"

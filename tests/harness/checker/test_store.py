@@ -60,6 +60,7 @@ def explained(events):
     return explanations(checker, checker.verdict())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", [range(1000)])
 def test_verdicts_and_explanations_agree_with_a_brute_force(seeds):
     verdicts = Counter()

@@ -107,6 +107,7 @@ def _effect(
     return tuple(told)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lists", [True, False], ids=["lists", "registers"])
 def test_equal_to_the_definition(lists: bool) -> None:
     verdicts: Counter[bool] = Counter()

@@ -32,6 +32,7 @@ def drawn(model: str, seed: int) -> list[Operation]:
     return arbitrary(rng, model, rng.randrange(2, 14), rng.randrange(1, 8), unique, unknown)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", COUNTS)
 def test_equal_to_the_brute_force(model: str) -> None:
     verdicts: Counter[bool] = Counter()
@@ -100,6 +101,7 @@ def test_what_longer_runs_found(model: str, rows: list[tuple[int, str, object, i
     assert judge(MODELS[model], {"k": operations}).validity is Validity.VALID
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("clients", "operations", "unknown"), [(10, 1_000, 0.1), (5, 3_000, 0.02), (20, 1_000, 0.05)])
 def test_many_of_unknown_outcome_do_not_prevent_a_verdict(clients: int, operations: int, unknown: float) -> None:
     """Of few values: each subset of the hundred operations that are open for ever may have taken effect."""

@@ -13,6 +13,8 @@ import pytest
 from dkv_harness.cluster import ports, roster
 from dkv_harness.errors import Refused, UsageError
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def offset() -> int:

@@ -86,6 +86,7 @@ async def life(
     return fault, injection, fired, during
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", possible(KINDS, tuple(Ability), 5))
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_a_fault_from_draw_to_heal(kind: str, seed: int) -> None:
@@ -179,6 +180,7 @@ def test_one_way_is_one_way() -> None:
         assert all(hit[0] in link for link in links)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [3, 5])
 def test_figure_eight_leaves_two_tails_and_lets_the_older_one_lead_between(count: int) -> None:
     """Which of the fake's nodes leads is chance: of the seeds those count in which it is the first one's turn again."""

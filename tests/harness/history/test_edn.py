@@ -57,6 +57,7 @@ def test_what_is_wrong_is_refused_with_its_line(text: str, reason: str) -> None:
         list(read_all(text))
 
 
+@pytest.mark.slow
 def test_depth_exhausts_nothing() -> None:
     deep = 50_000
     (value,) = read_all("[" * deep + "]" * deep)

@@ -43,6 +43,7 @@ def lost_at(faults: tuple[Fault, ...], terrain: Terrain, time_s: float) -> list[
     ]
 
 
+@pytest.mark.slow
 @given(st.integers(0, 10**9), st.integers(1, 7), st.sampled_from([4.0, 20.0, 60.0]))
 @settings(max_examples=60, deadline=None, derandomize=True)
 def test_a_majority_can_exist_but_for_short_outages(seed: int, nodes: int, duration_s: float) -> None:
@@ -135,6 +136,7 @@ def test_another_list_of_operations_is_refused() -> None:
         from_lines(to_lines(operations[:-1]), plan.operations)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_every_kind_comes_up_in_some_seed(nodes: int) -> None:
     allowed = possible(chosen(["all"]), ALL, nodes)

@@ -16,6 +16,7 @@ def drawn(workload: str, clients: int, rate: float, duration_s: float, seed: int
     return workloads.operations(rng, workloads.draw_mix(rng, workload), clients, rate, duration_s)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workload", list(workloads.WORKLOADS))
 @pytest.mark.parametrize("clients", [1, 7, 25])
 def test_rate_keys_and_clients(workload: str, clients: int) -> None:

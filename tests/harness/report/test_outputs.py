@@ -29,6 +29,7 @@ def told(run: Path) -> str:
     return (run / files.TEXT).read_text("utf-8")
 
 
+@pytest.mark.slow
 def test_text_begins_with_the_answer(runs: Path) -> None:
     lines = told(runs / "violation").splitlines()
     assert lines[0] == "VIOLATION"
@@ -36,6 +37,7 @@ def test_text_begins_with_the_answer(runs: Path) -> None:
     assert lines[1].endswith(" before the read began.")
 
 
+@pytest.mark.slow
 def test_text_has_what_a_ci_log_must_tell(runs: Path) -> None:
     found = told(runs / "violation")
     headings = [line for line in found.splitlines() if line.isupper() and not line.startswith(" ")]

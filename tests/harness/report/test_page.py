@@ -30,11 +30,13 @@ def page(run: Path) -> str:
     return (run / files.PAGE).read_text("utf-8")
 
 
+@pytest.mark.slow
 def test_twenty_thousand_operations_are_less_than_three_megabytes(runs: Path) -> None:
     assert len(recording(runs / "large").operations) >= 20_000
     assert (runs / "large" / files.PAGE).stat().st_size < 3 * MEGABYTE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["valid", "violation", "large", "append", "unknown", "etcd", "empty"])
 def test_every_operation_is_in_the_page(runs: Path, kind: str) -> None:
     expected = [

@@ -66,6 +66,7 @@ def violated(verdict: Verdict) -> set[str]:
     return {check.name for check in verdict.checks if check.validity is Validity.INVALID}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 4, 5])
 def test_a_system_that_forgets_nothing_is_valid(tmp_path: Path, nodes: int) -> None:
     system = FakeSystem(nodes)
@@ -77,6 +78,7 @@ def test_a_system_that_forgets_nothing_is_valid(tmp_path: Path, nodes: int) -> N
     assert not any(node.fault.get("points") for node in system.members.values())
 
 
+@pytest.mark.slow
 def test_a_point_that_is_not_reached_is_told(tmp_path: Path) -> None:
     crashes = [named("fsync@1/leader/kill"), named("vote.after_commit@1/follower/power"), named("fsync@2/leader/kill")]
     system = FakeSystem(3)

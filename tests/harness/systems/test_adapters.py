@@ -107,6 +107,7 @@ def is_gone(process: psutil.Process) -> bool:
         return True
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("sidecar_crashes", [False, True])
 async def test_the_processes_of_a_node_share_its_fate(sidecar_crashes: bool, tmp_path: Path) -> None:
@@ -139,6 +140,7 @@ class Lingering(Adapter):
         return Nowhere()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_healing_brings_back_a_node_whose_stop_was_broken_off(tmp_path: Path) -> None:
     rig = build(Lingering, tmp_path / "cluster", 1, kernel=None, port_offset=int(PORT_OFFSET))
@@ -158,6 +160,7 @@ async def test_healing_brings_back_a_node_whose_stop_was_broken_off(tmp_path: Pa
     assert rig.system.crashes() == []
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_node_that_cannot_start_is_quoted(tmp_path: Path) -> None:
     adapter = Etcd(["sh", "-c", "echo no such flag; exit 5"])

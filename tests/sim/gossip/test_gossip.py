@@ -16,6 +16,7 @@ from tests.sim.gossip.settings import Settings, without_lifeguard
 from tests.sim.gossip.world import World
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_after_misfortunes_all_agree(seed: int) -> None:
     agree(unlucky(seed))
@@ -84,6 +85,7 @@ def test_lost_datagrams_alone_kill_nobody_while_tcp_gets_through() -> None:
     assert world.failures == []
 
 
+@pytest.mark.slow
 def test_lifeguard_makes_fewer_mistakes() -> None:
     deaths = []
     for profile in (LAN, without_lifeguard(LAN)):

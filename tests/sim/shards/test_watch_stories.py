@@ -62,6 +62,7 @@ def cut(world: World, node: str, others: list[str]) -> list[tuple[str, str]]:
     return links
 
 
+@pytest.mark.slow
 @story
 async def test_mirrors_go_when_nobody_watches_and_come_back_in_portions(world: World, node: str) -> None:
     reader = Reader(world, node)
@@ -95,6 +96,7 @@ async def test_a_watch_goes_on_at_a_node_that_has_never_reached_one_group(world:
     await reader.hear(FIRST, SECOND)
 
 
+@pytest.mark.slow
 @story
 async def test_a_silent_group_ends_the_watches_again_and_again_until_it_is_heard(world: World, node: str) -> None:
     reader = Reader(world, node)
