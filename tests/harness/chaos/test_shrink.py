@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
 from dkv_harness.chaos.run import Run
 from dkv_harness.chaos.shrink import WHOLE, Outcome, Shrinker
 from dkv_harness.experiment.files import RunFiles
@@ -17,6 +18,7 @@ from tests.harness.local_checker import LocalChecker
 from tests.harness.virtual_time import run
 
 
+@pytest.mark.slow
 def test_a_bug_that_needs_one_kind_of_fault_is_left_with_that_fault(tmp_path: Path) -> None:
     runs = 0
 
