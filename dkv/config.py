@@ -24,7 +24,7 @@ from dkv.errors import StartupError
 from dkv.gossip.memberlist.profiles import PROFILES
 from dkv.gossip.wire.encryption import Keyring
 from dkv.kv.commands import VALUE_BYTES_MAX, VALUE_BYTES_MOST
-from dkv.placement.table import AUTO, GROUPS_MAX, REPLICAS_MAX
+from dkv.placement.table import AUTO, GROUPS_MAX, PER_NODE, REPLICAS_MAX, Groups
 from dkv.protocol.addresses import (
     Address,
     host_in,
@@ -170,8 +170,8 @@ class Config:
     probes: str = "open"
     """Whether ``/livez``, ``/readyz`` and ``/metrics`` ask for a token, where the others do."""
     state_bytes_max: int = field(default_factory=lambda: share_of_memory(STATE_SHARE))
-    groups: int | None = None
-    """0: as many as suit the cluster's size. None: as the cluster has."""
+    groups: Groups | None = None
+    """0: as many as suit the cluster's size. "per-node": one for each node. None: as the cluster has."""
     replicas: int | None = None
     zone: str = ""
     log_level: str = "info"
@@ -478,10 +478,12 @@ def _value_bytes_max(where: str, value: Any) -> int:
     return int(text)
 
 
-def _groups(where: str, value: Any) -> int:
+def _groups(where: str, value: Any) -> Groups:
     text = str(value).strip()
+    if text == PER_NODE:
+        return PER_NODE
     if text not in ("auto", *map(str, range(1, GROUPS_MAX + 1))):
-        raise StartupError(f"{where} {text!r}: expected auto, or a number from 1 to {GROUPS_MAX}.")
+        raise StartupError(f"{where} {text!r}: expected per-node, auto, or a number from 1 to {GROUPS_MAX}.")
     return AUTO if text == "auto" else int(text)
 
 

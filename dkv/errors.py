@@ -235,6 +235,12 @@ class SlotMoved(DkvError):
     code, status, retryable = "SLOT_MOVED", 503, True
 
 
+class Misdirected(DkvError):
+    """A request on a connection that calls share cannot be served at once by the group that it names."""
+
+    code, status, retryable = "MISDIRECTED", 421, True
+
+
 class ShuttingDown(DkvError):
     """This node is about to stop; another one serves."""
 

@@ -12,7 +12,7 @@ from multidict import CIMultiDict, CIMultiDictProxy, istr
 from dkv.api.limits import Admission, Limits
 from dkv.api.parameters import Parameters, parse_flag, parse_integer, parse_query, parse_timeout
 from dkv.errors import BadRequest, SlowRequest, TooLarge
-from dkv.protocol import auth, cluster_header
+from dkv.protocol import auth, cluster_header, pipelining
 from dkv.runtime.counters import RouteMeter
 
 # istr: header lookups that need not fold their case again.
@@ -27,6 +27,7 @@ AUTHORIZATION: Final = istr("Authorization")
 KEEPS_TOKEN: Final = istr(auth.KEEPS_TOKEN)
 CLUSTER: Final = istr(cluster_header.HEADER)
 HOST: Final = istr("Host")
+KEEP_ALIVE: Final = istr(pipelining.HEADER)
 LAST_EVENT_ID: Final = istr("Last-Event-ID")
 ORIGIN: Final = istr("Origin")
 FETCH_SITE: Final = istr("Sec-Fetch-Site")

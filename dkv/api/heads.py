@@ -25,6 +25,7 @@ from dkv.api.exchange import (
     IDEMPOTENCY_KEY,
     IF_MATCH,
     IF_NONE_MATCH,
+    KEEP_ALIVE,
     KEEPS_TOKEN,
     LAST_EVENT_ID,
     MIN_INDEX,
@@ -33,6 +34,7 @@ from dkv.api.exchange import (
     TIMEOUT,
 )
 from dkv.api.plans import BY_KEY, COMMAND, COMMAND_TARGET, KEY_PREFIX, WATCH, WATCH_TARGET, Method
+from dkv.protocol import pipelining
 
 HEAD_BYTES_MAX: Final = 4096
 """Longer ones are rare: they carry a long key that is not ASCII, or something that is not for us."""
@@ -56,6 +58,7 @@ _VALUED: Final = {
         IDEMPOTENCY_KEY,
         IF_MATCH,
         IF_NONE_MATCH,
+        KEEP_ALIVE,
         KEEPS_TOKEN,
         LAST_EVENT_ID,
         MIN_INDEX,
@@ -94,10 +97,12 @@ _TEXT: Final = _GRAPHIC + b" "
 
 class Head:
     """``argument``: of the path of a key, still encoded; ``headers``: those that a handler may look at;
-    ``is_command``: ``POST /``, else a key's resource; ``method``: None for one of ``ROUTED``."""
+    ``is_command``: ``POST /``, else a key's resource; ``method``: None for one of ``ROUTED``.
+    ``asks_for_pipelining`` and ``shared_group`` (0: none): see ``dkv.protocol.pipelining``."""
 
     __slots__ = (
         "argument",
+        "asks_for_pipelining",
         "content_length",
         "headers",
         "is_command",
@@ -106,6 +111,7 @@ class Head:
         "minor_version",
         "name",
         "query",
+        "shared_group",
         "target",
     )
 
@@ -130,6 +136,8 @@ class Head:
         path, _, self.query = target.partition("?")
         self.argument = "" if method is None else path[len(KEY_PREFIX) :]
         self.is_command = method is COMMAND
+        group = pipelining.asked_group(headers[KEEP_ALIVE]) if KEEP_ALIVE in headers and minor_version else None
+        self.asks_for_pipelining, self.shared_group = group is not None, group or 0
 
 
 class Heads:

@@ -5,6 +5,7 @@ What is asked: ``plans``. What the bodies of replies look like: ``replies``.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -12,6 +13,7 @@ from dkv.api.envelope import Envelope
 from dkv.api.exchange import TRANSFER_ENCODING, Exchange
 from dkv.api.guard import Guard, check_commands
 from dkv.api.limits import Limits
+from dkv.api.pipeline import LOG_READ, LOGGED_VALUE_BYTES_MAX, Way
 from dkv.api.plans import BY_KEY, COMMAND, KEY_PREFIX, Method, Plan, ReadPlan, WatchPlan, WritePlan
 from dkv.api.replies import (
     PLAIN,
@@ -28,12 +30,18 @@ from dkv.api.replies import (
 )
 from dkv.api.response import BYTES, TEXT, Response
 from dkv.api.routes import Handler, Need, Resource
-from dkv.kv.commands import Op, Result
+from dkv.kv.commands import Command, Op, Result
+from dkv.protocol.levels import Level
 from dkv.raft.contracts import Ticket
-from dkv.store.contract import ReadReply
+from dkv.raft.waiters import FutureTicket
+from dkv.store.contract import Queue, ReadReply
 from dkv.store.store import Store
 
 _SET: Final = Op.SET
+_GET: Final = Op.GET
+_NONE: Final = Level.NONE
+_WEAK: Final = Level.WEAK
+_STRONG: Final = Level.STRONG
 
 
 class KeyValueRoutes:
@@ -73,9 +81,11 @@ class KeyValueRoutes:
     async def _carry_out(self, exchange: Exchange, plan: Plan) -> Response:
         deadline = exchange.deadline(self._timeout_s)
         if isinstance(plan, WritePlan):
-            check_commands(exchange.grant, plan.commands)
-            exchange.mutates = True
-            results = await self._store.keys.write(self._guard.scoped(exchange, plan.commands), deadline=deadline)
+            if not plan.is_atomic:
+                ticket = FutureTicket(asyncio.get_running_loop())
+                self.begin(exchange, plan, ticket)
+                return self.respond(exchange, plan, await ticket.future)
+            results = await self._store.keys.write(self._allowed(exchange, plan), deadline=deadline)
             return self.respond(exchange, plan, results)
         reply = await self._store.keys.read(
             plan.keys, plan.level, deadline=deadline, min_index=plan.min_index, freshness_s=plan.freshness_s
@@ -86,14 +96,50 @@ class KeyValueRoutes:
         """The same without a coroutine: the ticket hears of what ``respond`` makes a reply of, perhaps at once."""
         deadline = exchange.deadline(self._timeout_s)
         if isinstance(plan, WritePlan):
-            if not exchange.grant.is_admin:
-                check_commands(exchange.grant, plan.commands)
-            exchange.mutates = True
-            self._store.keys.begin_write(self._guard.scoped(exchange, plan.commands), ticket, deadline=deadline)
+            if plan.is_atomic:
+                self._store.keys.begin_write(self._allowed(exchange, plan), ticket, deadline=deadline)
+            else:
+                self._store.keys.begin_split_write(self._allowed(exchange, plan), ticket, deadline=deadline)
             return
         self._store.keys.begin_read(
             plan.keys, plan.level, ticket, deadline=deadline, min_index=plan.min_index, freshness_s=plan.freshness_s
         )
+
+    def queue_of(self, plan: Plan, way: Way, group: int) -> Queue | None:
+        """Where a request of a pipeline can be served this way at once, if that is at ``group`` (0: at any)."""
+        keys = self._store.keys
+        if isinstance(plan, WritePlan):  # The replies to gets in batches could be of any size.
+            has_gets = plan.is_batch and any(command.op is _GET for command in plan.commands)
+            return None if has_gets else keys.write_queue(plan.commands, group)
+        if plan.forms is not None and any(form.meta for form in plan.forms):
+            return None
+        level, is_sharded = plan.level, (plan.min_index > 0 or plan.level is _WEAK) and keys.view().shards > 0
+        if is_sharded and (level is _WEAK or level is _NONE):  # Several groups serve these at another level.
+            return None
+        if way is LOG_READ or level is _WEAK or level is _STRONG:
+            queue = keys.write_queue([Command(_GET, key) for key in plan.keys], group)
+        else:
+            queue = keys.read_queue(plan.keys, group)
+        if queue is None or (plan.min_index > queue.applied_index and not is_sharded):
+            return None
+        return None if way is LOG_READ and queue.value_length(plan.keys[0]) > LOGGED_VALUE_BYTES_MAX else queue
+
+    def begin_in(self, queue: Queue, exchange: Exchange, plan: Plan, way: Way, ticket: Ticket) -> None:
+        """As ``begin``, in what ``queue_of`` has just returned."""
+        deadline = exchange.deadline(self._timeout_s)
+        if isinstance(plan, WritePlan):
+            queue.take_write(self._allowed(exchange, plan), ticket, deadline)
+        elif way is LOG_READ:
+            queue.take_log_read(plan.keys[0], plan.level, ticket, deadline)
+        else:
+            queue.begin_read(plan.keys, plan.level, ticket, deadline=deadline, freshness_s=plan.freshness_s)
+
+    def _allowed(self, exchange: Exchange, plan: WritePlan) -> Sequence[Command]:
+        """The commands as they go into the log. Raises ``Forbidden``."""
+        if not exchange.grant.is_admin:
+            check_commands(exchange.grant, plan.commands)
+        exchange.mutates = True
+        return self._guard.scoped(exchange, plan.commands)
 
     def respond(self, exchange: Exchange, plan: Plan, outcome: Any) -> Response:
         """``outcome``: the store's results or its ``ReadReply``. Raises the error of a command that failed."""

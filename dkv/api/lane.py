@@ -1,8 +1,8 @@
 """The fast lane: a connection whose requests are served without aiohttp, as long as they are hot.
 
-One request at a time, in order; what comes meanwhile waits in the buffer. At the first request that is anything else
-the connection becomes aiohttp's, with every byte that was not answered yet. Invariant: a byte is served by one of the
-two, never by both: a request is handed over whole, before anything was done for it.
+Requests are begun as far as the connection's ``Pipeline`` allows, and the rest waits in the buffer. At the first
+request that is not hot the connection becomes aiohttp's, with every byte that was not answered yet. Invariant: a byte
+is served by one of the two, never by both: a request is handed over whole, before anything was done for it.
 """
 
 from __future__ import annotations
@@ -16,9 +16,11 @@ from aiohttp import web
 from dkv.api.connection import Places
 from dkv.api.exchange import scheme_of
 from dkv.api.heads import HEAD_BYTES_MAX, Head, Heads
-from dkv.api.hot import HotRoutes
+from dkv.api.hot import HotExchange, HotRoutes
 from dkv.api.limits import Limits
+from dkv.api.pipeline import Pipeline, Pipelined
 from dkv.api.response import Response, StreamedResponse
+from dkv.protocol import pipelining
 from dkv.runtime.tls import HELLO
 
 BODY_BYTES_MAX: Final = 128 * 1024
@@ -37,6 +39,7 @@ SWEEP_S: Final = 0.5
 """How often idle and stuck connections are looked at: a timer for each would cost more than its request."""
 
 _END: Final = b"\r\n\r\n"
+_ANNOUNCEMENT: Final = f"Connection: keep-alive\r\n{pipelining.HEADER}: {pipelining.ANNOUNCEMENT}\r\n"
 
 
 class Lanes:
@@ -59,7 +62,7 @@ class Lanes:
         self.now = 0.0
         """Of the last sweep: good enough for time limits of seconds."""
         self._loop = loop
-        self._replies: list[tuple[Lane, Response]] = []
+        self._due: list[Lane] = []
         self._every_s = min(SWEEP_S, limits.keepalive_timeout_s / 2, limits.write_timeout_s / 2)
         self._timer: asyncio.TimerHandle | None = None
 
@@ -74,17 +77,17 @@ class Lanes:
             self.now = self._loop.time()
             self._timer = self._loop.call_later(self._every_s, self._sweep)
 
-    def send_soon(self, lane: Lane, response: Response) -> None:
+    def send_soon(self, lane: Lane) -> None:
         """Replies of one pass of the loop leave together. Going back and forth between the interpreter and the kernel
         empties the processor's caches each time, and wakes a client for each reply."""
-        if not self._replies:
+        if not self._due:
             self._loop.call_soon(self.flush)
-        self._replies.append((lane, response))
+        self._due.append(lane)
 
     def flush(self) -> None:
-        replies, self._replies = self._replies, []
-        for lane, response in replies:
-            lane.send(response)
+        due, self._due = self._due, []
+        for lane in due:
+            lane.send()
 
     def _sweep(self) -> None:
         self._timer = None
@@ -107,15 +110,19 @@ class Lanes:
 
 
 class Lane(asyncio.Protocol):
-    """One connection: ``hot.Asker`` for its current request."""
+    """One connection, and the ``hot.Asker`` of its requests. The buffer has been parsed up to ``_at``."""
 
     __slots__ = (
+        "_at",
         "_buffer",
-        "_current",
-        "_head",
         "_is_ahead",
+        "_is_due",
+        "_is_over",
         "_is_serving",
         "_lanes",
+        "_pipeline",
+        "_replies",
+        "_replies_bytes",
         "_since",
         "_transport",
         "_unread",
@@ -126,14 +133,16 @@ class Lane(asyncio.Protocol):
 
     def __init__(self, lanes: Lanes) -> None:
         self._lanes = lanes
-        self._buffer = b""
-        self._current = b""
-        self._head: Head | None = None
-        self._is_serving = False
-        self._is_ahead = False
-        self._unread = False
+        self._pipeline = Pipeline()
+        self._buffer, self._at = b"", 0
+        self._replies: list[bytes] = []
+        self._replies_bytes = 0
+        self._is_serving = self._is_ahead = self._is_due = self._is_over = self._unread = False
         self._since = 0.0
         self.scheme = ""
+
+    def unsent_bytes(self) -> int:
+        return self._replies_bytes + (self._transport.get_write_buffer_size() if self._unread else 0)
 
     def client(self) -> str:
         """The host at the other end."""
@@ -156,18 +165,17 @@ class Lane(asyncio.Protocol):
         """A request that is being served goes on; its reply will find nobody."""
         self._lanes.places.free()
         self._lanes.open.discard(self)
-        self._buffer = b""
+        self._end()
 
     def data_received(self, data: bytes) -> None:
         if not self.scheme:  # Only now is a handshake over, if there was one.
             self.scheme = scheme_of(self._transport)
-        self._buffer = self._buffer + data if self._buffer else data
-        if self._head is None and not self._unread:
+        self._buffer, self._at = self._buffer[self._at :] + data if self._buffer else data, 0
+        if not self._pipeline.is_empty:
+            self._pipeline.is_used = True
+        elif not self._unread:
             self._since = self._lanes.now
-            self._go_on()
-        elif len(self._buffer) > BUFFER_BYTES_MAX and not self._is_ahead:
-            self._is_ahead = True
-            self._transport.pause_reading()
+        self._go_on()
 
     def eof_received(self) -> None:
         """The transport closes next, and a client that has said all may still read."""
@@ -181,67 +189,130 @@ class Lane(asyncio.Protocol):
         if not self._is_serving:
             self._go_on()
 
-    # ---- one request after the other
+    # ---- requests
 
     def _go_on(self) -> None:
-        """Serve what is in the buffer, until one request is not answered at once."""
+        """Begin what has come, as far as the pipeline takes it."""
         assert not self._is_serving, "a reply that came at once began another loop"
         self._is_serving = True
-        while self._head is None and self._buffer and not self._unread and self._begin_next():
+        while self._pipeline.has_room and not self._unread and not self._is_over and self._begin_next():
             pass
         self._is_serving = False
+        if self._replies:
+            self._send_or_wait()
+        if len(self._buffer) - self._at <= BUFFER_BYTES_MAX:
+            if self._is_ahead:
+                self._read_on()
+        elif not self._is_ahead:
+            self._is_ahead = True
+            self._transport.pause_reading()
 
     def _begin_next(self) -> bool:
-        """Whether a whole request was there, and was hot."""
-        buffer = self._buffer
-        hot = self._lanes.hot
+        """Whether a whole request was there, was hot, and need not wait."""
+        hot, pipeline = self._lanes.hot, self._pipeline
         if hot is None:
-            self._become_full(buffer)
+            return self._leave_lane()
+        if pipeline.waiting:
+            exchange = cast(HotExchange, pipeline.waiting.popleft())
+            if hot.serve_again(exchange):
+                return True
+            pipeline.waiting.appendleft(exchange)
             return False
-        body_at = buffer.find(_END) + len(_END)
+        buffer, at = self._buffer, self._at
+        if not buffer:
+            return False
+        body_at = buffer.find(_END, at) + len(_END)
         if body_at < len(_END):
-            return self._wait_for_more(HEAD_BYTES_MAX)
-        head = self._lanes.heads.read(buffer[:body_at]) if body_at <= HEAD_BYTES_MAX else None
+            return (len(buffer) - at > HEAD_BYTES_MAX or buffer.startswith(HELLO, at)) and self._leave_lane()
+        head = self._lanes.heads.read(buffer[at:body_at]) if body_at - at <= HEAD_BYTES_MAX else None
         if head is None or head.content_length > BODY_BYTES_MAX:
-            self._become_full(buffer)
-            return False
+            return self._leave_lane()
         end = body_at + head.content_length
         if len(buffer) < end:
-            return self._wait_for_more(end)
-        self._current, self._buffer = buffer[:end], buffer[end:]
-        if self._is_ahead:
-            self._read_on()
-        self._head, self._since = head, self._lanes.now
-        hot.serve(head, buffer[body_at:end], self)
-        return True
-
-    def _wait_for_more(self, size_bytes: int) -> bool:
-        if len(self._buffer) > size_bytes or self._buffer.startswith(HELLO):
-            self._become_full(self._buffer)
+            return False
+        if len(buffer) > end or head.shared_group:
+            pipeline.is_used = True
+        self._buffer, self._at = (buffer, end) if len(buffer) > end else (b"", 0)
+        self._since = self._lanes.now
+        exchange = hot.exchange(head, buffer[at:end], self, pipeline)
+        if hot.serve(exchange):
+            return True
+        pipeline.waiting.append(exchange)
         return False
 
-    def reply(self, response: Response) -> None:
-        """To the current request."""
-        if self._buffer or response.closes or len(response.body) > UNREAD_BYTES_MAX or len(self._lanes.open) == 1:
-            self.send(response)
-        else:
-            self._lanes.send_soon(self, response)
+    def _leave_lane(self) -> bool:
+        """Once all before it are answered. False, since nothing was begun."""
+        if self._pipeline.is_empty:
+            self._become_full(b"")
+        return False
 
-    def send(self, response: Response) -> None:
-        """Write the reply now, and go on with the next request."""
-        head, self._head, self._since = self._head, None, self._lanes.now
-        assert head is not None, "a reply to no request: a ticket was called twice"
-        if self._transport.is_closing():
+    # ---- replies
+
+    def ended(self) -> None:
+        pipeline, hot = self._pipeline, self._lanes.hot
+        assert hot is not None, "only hot requests are in a pipeline"
+        while (request := pipeline.next_answered()) is not None:
+            self._put(request.head, hot.response_to(request))
+        if self._is_over:
+            pipeline.waiting.clear()
+        elif not self._is_serving:
+            self._send_or_wait()
+
+    def _put(self, head: Head, response: Response) -> None:
+        if self._is_over:
             return
-        self._transport.write(response.encode(keep_alive=head.keep_alive, minor_version=head.minor_version))
+        self._since = self._lanes.now
+        if response.closes and not self._pipeline.is_empty:  # The node stops, but what it has begun is answered.
+            response.closes = False
+        if head.asks_for_pipelining and head.keep_alive and not response.closes:
+            response.head += _ANNOUNCEMENT
+        data = response.encode(keep_alive=head.keep_alive, minor_version=head.minor_version)
+        self._replies.append(data)
+        self._replies_bytes += len(data)
         if response.closes:
-            self._buffer = b""
-            if isinstance(response, StreamedResponse):
-                self._give_away(response)
-            else:
-                self._transport.close()
-        elif self._buffer and not self._is_serving:
+            self._close_after(response)
+        elif self._replies_bytes > UNREAD_BYTES_MAX:
+            self._write()
+
+    def _send_or_wait(self) -> None:
+        if self._is_due:
+            return
+        if len(self._lanes.open) == 1 and self._pipeline.is_empty and not self._has_more:
+            self._write()
+        else:
+            self._is_due = True
+            self._lanes.send_soon(self)
+
+    @property
+    def _has_more(self) -> bool:
+        return bool(self._buffer) or bool(self._pipeline.waiting)
+
+    def send(self) -> None:
+        """Write the replies now, and go on with the next requests."""
+        self._is_due = False
+        self._write()
+        if self._has_more:
             self._go_on()
+
+    def _write(self) -> None:
+        replies, self._replies, self._replies_bytes = self._replies, [], 0
+        if replies and not self._transport.is_closing():
+            self._transport.write(replies[0] if len(replies) == 1 else b"".join(replies))
+
+    # ---- the end of the lane
+
+    def _end(self) -> None:
+        """Nothing more is begun or written here."""
+        self._is_over, self._buffer, self._at = True, b"", 0
+        self._pipeline.waiting.clear()
+
+    def _close_after(self, response: Response) -> None:
+        self._write()
+        self._end()
+        if isinstance(response, StreamedResponse) and not self._transport.is_closing():
+            self._give_away(response)
+        else:
+            self._transport.close()
 
     def _give_away(self, response: StreamedResponse) -> None:
         """The connection has another purpose from here on, and other limits."""
@@ -251,18 +322,22 @@ class Lane(asyncio.Protocol):
             self._read_on()
         response.begin(self._transport)
 
-    def hand_over(self) -> None:
-        """The current request, and the connection with it."""
-        self._head = None
+    def hand_over(self, request: Pipelined) -> None:
+        """The only request that was begun, and the connection with it."""
+        self._pipeline.forget(request)
         if not self._transport.is_closing():
-            self._become_full(self._current + self._buffer)
+            self._become_full(request.raw)
 
-    def _become_full(self, unanswered: bytes) -> None:
-        self._buffer = b""
+    def _become_full(self, first: bytes) -> None:
+        unanswered = b"".join([first, *[each.raw for each in self._pipeline.waiting], self._buffer[self._at :]])
+        self._write()
+        self._end()
         self._lanes.open.discard(self)
         full = self._lanes.full()
         self._transport.set_protocol(full)
         full.connection_made(self._transport)
+        if self._unread:  # The transport says next that it may write again.
+            full.pause_writing()
         if self._is_ahead:
             self._read_on()
         full.data_received(unanswered)
@@ -280,14 +355,16 @@ class Lane(asyncio.Protocol):
         if self._unread:
             if waited_s > limits.write_timeout_s:
                 self._transport.abort()
-        elif self._head is not None:
+        elif self._is_due or not self._pipeline.is_empty:
             return
         elif self._buffer:
             if waited_s > min(PATIENCE_S, limits.keepalive_timeout_s):
-                self._become_full(self._buffer)
+                self._become_full(b"")
         elif waited_s > limits.keepalive_timeout_s:
             self._transport.close()
 
     def close(self) -> None:
         """What was answered leaves; what was not is lost."""
+        self._write()
+        self._end()
         self._transport.close()

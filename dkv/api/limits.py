@@ -34,6 +34,9 @@ class Limits:
     """What one entry holds, 2 MiB, may be six times as much in JSON escapes (``\\u0001``)."""
     in_flight_max: int = 1024
     """Requests that wait here at once; more are told to come back (429) before they cost memory."""
+    pipelined_max: int = 2048
+    """Beside those, requests that are served while an earlier one of their connection is in flight. More wait unread.
+    Both limits together are less than what a group's store takes."""
     in_flight_body_bytes_max: int = 64 * 1024 * 1024
     """Of all bodies held at once, else ``in_flight_max`` large ones would be 12 GiB."""
     connections_max: int = 10_000
@@ -69,6 +72,7 @@ class Admission:
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self.in_flight = 0
+        self._pipelined = 0
         self.body_bytes = 0
         self.draining = False
 
@@ -79,13 +83,24 @@ class Admission:
                 "This node is shutting down and takes no new requests. Nothing was done; ask another node.",
                 retry_after_s=1.0,
             )
-        if self.in_flight >= self._limits.in_flight_max:
+        if self.in_flight - self._pipelined >= self._limits.in_flight_max:
             raise Busy(
                 f"This node already has {self.in_flight} requests in flight. Nothing was done; "
                 "ask again in a moment, or ask another node.",
                 retry_after_s=1.0,
             )
         self.in_flight += 1
+
+    def enter_pipelined(self) -> bool:
+        """Whether there was a place behind another request. If so, ``leave_pipelined`` goes with the ``leave``."""
+        if self.draining or self._pipelined >= self._limits.pipelined_max:
+            return False
+        self._pipelined += 1
+        self.in_flight += 1
+        return True
+
+    def leave_pipelined(self) -> None:
+        self._pipelined -= 1
 
     def reserve(self, size_bytes: int) -> None:
         """Room for a body, beyond what small ones take anyway. Raises ``Busy``."""

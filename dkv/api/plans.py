@@ -315,13 +315,20 @@ WATCH_TARGET: Final = "/v1/watch"
 
 class WritePlan:
     """In order, through the log, as one entry. ``is_batch``: the reply is an array. ``condition``: the header of HTTP
-    that the only command must satisfy, or is refused by; "" for none."""
+    that the only command must satisfy, or is refused by; "" for none. Unless it ``is_atomic``, each group's commands
+    may be an entry by themselves."""
 
-    __slots__ = ("commands", "condition", "forms", "is_batch")
+    __slots__ = ("commands", "condition", "forms", "is_atomic", "is_batch")
 
     def __init__(
-        self, commands: Sequence[Command], is_batch: bool, condition: str = "", forms: Sequence[Form] | None = None
+        self,
+        commands: Sequence[Command],
+        is_batch: bool,
+        condition: str = "",
+        forms: Sequence[Form] | None = None,
+        is_atomic: bool = True,
     ) -> None:
+        self.is_atomic = is_atomic
         self.commands = commands
         self.is_batch = is_batch
         self.condition = condition
@@ -377,12 +384,13 @@ class Method:
 
 def _command(exchange: Exchange, body: bytes) -> Plan:
     """``POST /``: one command, or an array of them."""
+    is_atomic = "atomic" not in exchange.parameters or exchange.flag("atomic")
     if body.startswith(b"[") and (sets := plain_sets(body, exchange.header(IDEMPOTENCY_KEY))) is not None:
         _level(exchange, None)  # This refuses an unknown level, as for any other batch.
-        return WritePlan(sets, True)
+        return WritePlan(sets, True, is_atomic=is_atomic)
     commands = parse_commands(body)
     if isinstance(commands, list):
-        return _batch(exchange, commands, len(body))
+        return _batch(exchange, commands, len(body), is_atomic)
     level = _level(exchange, commands.level)
     command = to_command(commands, exchange.header(IDEMPOTENCY_KEY) or "")
     forms = None
@@ -400,7 +408,7 @@ def _forms(bodies: list[CommandBody]) -> Sequence[Form] | None:
     return [parse_form(body.encoding, body.meta) for body in bodies]
 
 
-def _batch(exchange: Exchange, bodies: list[CommandBody], body_bytes: int) -> Plan:
+def _batch(exchange: Exchange, bodies: list[CommandBody], body_bytes: int, is_atomic: bool) -> Plan:
     """With a mutation in it: all in order through the log. Gets alone: one read of one state."""
     key = exchange.header(IDEMPOTENCY_KEY)
     commands = [to_command(body, f"{key}/{place}" if key else "") for place, body in enumerate(bodies)]
@@ -412,7 +420,7 @@ def _batch(exchange: Exchange, bodies: list[CommandBody], body_bytes: int) -> Pl
         raise BadRequest("meta goes with a get, alone or in a batch of gets; this batch also changes keys.")
     if body_bytes > BATCH_BYTES_MAX // 2:  # What an entry adds to the commands, ids included, is less than half of it.
         validate_request(commands)
-    return WritePlan(commands, True, "", forms)
+    return WritePlan(commands, True, "", forms, is_atomic)
 
 
 def _get(exchange: Exchange, body: bytes) -> Plan:
@@ -496,7 +504,7 @@ def plan_watch(exchange: Exchange, body: bytes = b"") -> WatchPlan:
 
 
 WATCH: Final = Method(frozenset({"prefix", "from"}), False, plan_watch)
-COMMAND: Final = Method(frozenset({"level", "freshness", "forward"}), True, _command)
+COMMAND: Final = Method(frozenset({"level", "freshness", "atomic", "forward"}), True, _command)
 BY_KEY: Final = {
     "GET": Method(frozenset({"level", "freshness", "raw", "encoding", "meta", "forward"}), False, _get),
     "PUT": Method(frozenset({"raw", "encoding", "cas", "ttl", "forward"}), True, _put, b'""'),

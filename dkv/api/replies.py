@@ -9,7 +9,8 @@
   ``{"val": null, "revision": 0, "found": false}``: ``null`` is not ``""``, and one missing key of fifty is not a failed
   request. Status 200 means that *all* commands succeeded. Else the status is that of the first that failed (400, 409,
   422), ``failed`` is its place, ``replies`` has one element a command, the failed ones with ``error``, ``code``,
-  ``outcome``; the ``outcome`` at the top is ``not_applied`` only if not one mutation of the batch took effect.
+  ``outcome``; the ``outcome`` at the top is ``not_applied`` only if not one mutation of the batch took effect. With
+  ``atomic=false`` a command may also have the error of its group, and then its ``outcome`` may be ``unknown``.
 
 JSON has no bytes. For the commands and routes that the first release had, a value that is bytes comes as base64 to who
 asks for ``encoding=base64``; who does not is refused, lest a client of that release take the base64 for the value. Text
@@ -149,11 +150,18 @@ class BatchFailure(DkvError):
     """Some command of a batch failed: the error of the first one, with what became of the others."""
 
     def __init__(self, first: DkvError, failed: int, replies: list[Reply | FailedReply], applied: int) -> None:
-        others = "nothing changed anything" if not applied else f"{applied} took effect"
+        doubtful = sum(isinstance(each, FailedReply) and each.outcome == Outcome.UNKNOWN for each in replies)
+        others = (
+            f"{applied} took effect"
+            if applied
+            else "none is known to have taken effect"
+            if doubtful
+            else "nothing changed anything"
+        )
         super().__init__(
             f"Command {failed} of the batch (counted from 0) failed: {first.message} "
             f"Of the rest, {others}; see replies.",
-            outcome=Outcome.UNKNOWN if applied else Outcome.NOT_APPLIED,
+            outcome=Outcome.UNKNOWN if applied or doubtful else Outcome.NOT_APPLIED,
         )
         self.code, self.status, self.retryable = first.code, first.status, first.retryable
         self.details.update(first.details)
@@ -161,7 +169,7 @@ class BatchFailure(DkvError):
 
 
 def batch_replies(
-    commands: Sequence[Command], results: Sequence[Result], forms: Sequence[Form] | None = None
+    commands: Sequence[Command], results: Sequence[Result | DkvError], forms: Sequence[Form] | None = None
 ) -> list[Reply]:
     """All replies of a batch that went through the log. Raises ``BatchFailure`` if one command failed. ``forms``: one
     a command, None if all are plain."""
@@ -175,10 +183,10 @@ def batch_replies(
     applied = sum(
         isinstance(each, Reply) and command.op is not _GET for command, each in zip(commands, replies, strict=True)
     )
-    raise _failure(replies, [result.revision for result in results], applied)
+    raise _failure(replies, [0 if isinstance(each, DkvError) else each.revision for each in results], applied)
 
 
-def _plain_replies(commands: list[Command], results: list[Result]) -> list[Reply] | None:
+def _plain_replies(commands: list[Command], results: list[Result | DkvError]) -> list[Reply] | None:
     """None if a command failed, or has read bytes. The sets of an entry share their result, which is read once."""
     replies = []
     last: object = None
@@ -187,12 +195,14 @@ def _plain_replies(commands: list[Command], results: list[Result]) -> list[Reply
     for place, command in enumerate(commands):
         result = results[place]
         if result is not last:
-            if result.code is not _OK or isinstance(result.value, bytes):
+            if isinstance(result, DkvError) or result.code is not _OK or isinstance(result.value, bytes):
                 return None
             last, revision, found = result, result.revision, result.found
         value = command.value
         is_usual = command.op is _SET and isinstance(value, str)
-        replies.append(Reply(cast(str, value), revision, found) if is_usual else reply_of(command, result))
+        replies.append(
+            Reply(cast(str, value), revision, found) if is_usual else reply_of(command, cast(Result, result))
+        )
     return replies
 
 
@@ -207,7 +217,9 @@ def read_replies(rows: Sequence[Row | None], forms: Sequence[Form] | None = None
     raise _failure(replies, [0 if row is None else row.revision for row in rows], 0)
 
 
-def _told(command: Command, result: Result, form: Form) -> Reply | DkvError:
+def _told(command: Command, result: Result | DkvError, form: Form) -> Reply | DkvError:
+    if isinstance(result, DkvError):
+        return result
     if result.code is not _OK and result.code is not Code.NOT_FOUND:
         error = error_of(command, result)
         if error is not None:

@@ -12,10 +12,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 from itertools import count
 from typing import Final
-
-import msgspec
 
 import dkv
 from dkv.backup import unshard
@@ -51,7 +50,8 @@ FETCH_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0)
 RENEW_S: Final = LEASE_S / 6
 
 
-class Backup(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class Backup:
     """The state at ``index``, ready to be sent. Each of the ``chunks`` waits for the disk, and ``close`` is owed."""
 
     index: int

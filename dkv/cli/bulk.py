@@ -1,8 +1,7 @@
 """The commands for many keys at once: ``dkv scan`` lists keys, ``dkv export`` writes them down, and ``dkv import`` sets
 them.
 
-An export is lines of JSON, a key each, all of one state. Invariants: a line is written whole or not at all; an import
-stores lines in their order, so that whatever ends it, there is one line from which it can go on.
+An export is lines of JSON, a key each, all of one state. Invariant: a line is written whole or not at all.
 """
 
 from __future__ import annotations
@@ -10,14 +9,13 @@ from __future__ import annotations
 import signal
 import sys
 import time
-from base64 import b64decode, b64encode
-from collections.abc import Iterable, Iterator, Sequence
+from base64 import b64encode
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from itertools import islice
 from typing import Any, BinaryIO, Final
 
 import click
-import msgspec
 
 from dkv.cli.commands import (
     Options,
@@ -27,38 +25,14 @@ from dkv.cli.commands import (
     visible,
     write_bytes,
 )
-from dkv.client import arguments
-from dkv.client.calls import Command
+from dkv.cli.importer import Importer
 from dkv.client.scans import PAGE_KEYS_MAX, Item
-from dkv.client.sync import Client
-from dkv.errors import BadRequest, CasMismatch, ClientExit, DkvError, Outcome, TooLarge, UnknownOutcome
+from dkv.errors import ClientExit, DkvError, Outcome, UnknownOutcome
 
 WRITTEN_BYTES: Final = 64 * 1024
 """Lines are written together up to about so many bytes."""
 
-BATCH_LINES_MAX: Final = 1000
-BATCH_BYTES_MAX: Final = 1024 * 1024
-"""Of lines sent at once: what a node takes, with room for what JSON adds."""
-
-LINE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""The largest value is 6 MiB of JSON where each of its characters is an escape; whatever is longer is no export."""
-
 PROGRESS_S: Final = 0.2
-
-
-class Line(msgspec.Struct, forbid_unknown_fields=True):
-    """One key of an export; also one of ``items`` of ``GET /v1/kv``. ``revision`` belongs to the cluster that it came
-    from, and is ignored."""
-
-    key: str
-    val: str
-    ttl: float | None = None
-    revision: int | None = None
-    encoding: str | None = None
-    type: str | None = None
-
-
-_decode = msgspec.json.Decoder(Line).decode
 
 
 def bulk_commands() -> list[click.Command]:
@@ -208,7 +182,7 @@ def _interrupted_between_writes() -> Iterator[list[int]]:
 def _import(options: Options, file: BinaryIO, keep: bool, first: int) -> None:
     """Set the keys of FILE, which "dkv export" wrote; "-" or nothing: of standard input.
 
-    Lines are stored in order, some hundreds at a time. If it ends early, it says from which line to go on.
+    Of several lines for one key the last wins. If it ends early, it says from which line to go on.
 
     \b
     Examples:
@@ -226,82 +200,3 @@ def _import(options: Options, file: BinaryIO, keep: bool, first: int) -> None:
     progress.show(importer.stored, last=True)
     kept = f"; {importer.kept} had a value already" if keep else ""
     options.say(f"ok, {importer.stored} keys{kept}", {"keys": importer.stored, "kept": importer.kept})
-
-
-class Importer:
-    """Lines → batches of sets. ``next_line``: all before it are dealt with."""
-
-    def __init__(self, client: Client, *, keep: bool, first: int) -> None:
-        self._client = client
-        self._keep = keep
-        self.next_line = first
-        self.stored = self.kept = 0
-
-    def run(self, file: BinaryIO) -> Iterator[None]:
-        """Yields after each batch. Raises ``DkvError`` with the line from which to go on."""
-        batch: list[tuple[int, Command]] = []
-        batch_bytes = 0
-        for number, raw in enumerate(iter(lambda: file.readline(LINE_BYTES_MAX + 1), b""), 1):
-            if number < self.next_line or not raw.strip():
-                continue
-            try:
-                command = self._command(raw)
-            except ValueError as error:
-                self._send(batch)
-                raise BadRequest(f"Line {number} is no key of an export: {error}. {self.where_it_stands()}") from None
-            if len(batch) == BATCH_LINES_MAX or (batch and batch_bytes + len(raw) > BATCH_BYTES_MAX):
-                self._send(batch)
-                yield
-                batch, batch_bytes = [], 0
-            batch.append((number, command))
-            batch_bytes += len(raw)
-        self._send(batch)
-
-    def _command(self, raw: bytes) -> Command:
-        """Raises ``ValueError``."""
-        if len(raw) > LINE_BYTES_MAX:
-            raise ValueError(f"it has more than {LINE_BYTES_MAX} bytes")
-        try:
-            line = _decode(raw)
-            command: Command = {"cmd": "set", "key": line.key, "val": line.val}
-            if line.type == "bytes" and line.encoding is None:
-                raise ValueError('its type is bytes, which need "encoding": "base64"')
-            if line.type == "text" and line.encoding == "base64":
-                command["val"] = b64decode(line.val, validate=True).decode()
-            elif line.encoding is not None:
-                command["encoding"] = line.encoding
-            if line.ttl is not None:
-                command["ttl"] = arguments.ttl("ttl", line.ttl)
-        except (ValueError, DkvError) as error:  # msgspec's errors, and UnicodeDecodeError
-            cut = "" if raw.endswith(b"\n") else "; it has no end, as if the file had been cut off there"
-            raise ValueError(f"{str(error).rstrip('.')}{cut}") from None
-        return {**command, "cas": 0} if self._keep else command
-
-    def _send(self, batch: Sequence[tuple[int, Command]]) -> None:
-        if not batch:
-            return
-        try:
-            answers = self._client.batch([command for _, command in batch])
-        except (BadRequest, TooLarge) as error:
-            if len(batch) > 1:  # one of them is at fault, and the node does not say which
-                for line in batch:
-                    self._send([line])
-                return
-            raise type(error)(f"Line {batch[0][0]} is refused: {error.message} {self.where_it_stands()}") from error
-        except DkvError as error:
-            error.message = f"{error.message} {self.where_it_stands(error.outcome)}"
-            raise
-        for (number, _), answer in zip(batch, answers, strict=True):
-            if isinstance(answer, CasMismatch):
-                self.kept += 1
-            elif isinstance(answer, DkvError):
-                answer.message = f"{answer.message} {self.where_it_stands()}"
-                raise answer
-            else:
-                self.stored += 1
-            self.next_line = number + 1
-
-    def where_it_stands(self, outcome: Outcome = Outcome.NOT_APPLIED) -> str:
-        """For whoever wants to go on."""
-        doubt = ", and perhaps some behind them" if outcome is Outcome.UNKNOWN else ""
-        return f"The lines before {self.next_line} are stored{doubt}; go on with --from-line {self.next_line}."

@@ -120,7 +120,12 @@ def program() -> None:
     metavar="SIZE|SHARE%",
     help="How much the keys may take in memory, as 2GiB or 33%; beyond it sets are refused. [33%]",
 )
-@click.option("--groups", metavar="N|auto", help="Spread the keys over N Raft groups; auto: 6, or 12 beyond six nodes.")
+@click.option(
+    "--groups",
+    metavar="N|per-node|auto",
+    help="Spread the keys over N Raft groups. per-node: one for each node, also as nodes join. "
+    "auto: 6, or 12 beyond six nodes.",
+)
 @click.option("--replicas", metavar="N", help="Voters of each group, when the cluster is sharded; 3 is faster. [5]")
 @click.option("--zone", metavar="NAME", help="This node's host or rack: a group's replicas go to different ones.")
 @click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error. [info]")

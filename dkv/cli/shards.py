@@ -152,26 +152,31 @@ def _locate(options: Options, keys: Sequence[str]) -> None:
     options.show(found, rows=lambda rows: [row | _place(groups[row["group"]]) for row in rows])
 
 
-def _parse_groups(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
-    if text is None:
-        return None
+def _parse_groups(context: click.Context, parameter: click.Parameter, text: str | None) -> int | str | None:
+    if text is None or text == "per-node":
+        return text
     if not re.fullmatch(r"auto|[1-9][0-9]{0,8}", text):
-        raise click.BadParameter(f"{text!r} is neither a number of groups nor 'auto'")
+        raise click.BadParameter(f"{text!r} is neither a number of groups nor 'per-node' nor 'auto'")
     return 0 if text == "auto" else int(text)
 
 
 @client_command("set")
-@click.option("--groups", metavar="COUNT|auto", callback=_parse_groups, help="auto: 6, and 12 beyond six nodes.")
+@click.option(
+    "--groups",
+    metavar="COUNT|per-node|auto",
+    callback=_parse_groups,
+    help="per-node: one for each node, also as nodes join. auto: 6, and 12 beyond six nodes.",
+)
 @click.option("--replicas", type=click.IntRange(min=1), metavar="COUNT", help="5 survive two lost nodes, 3 only one.")
 @click.option("--balance", type=click.Choice(["on", "off"]), help="off: the cluster only replaces lost replicas.")
-def _set(options: Options, groups: int | None, replicas: int | None, balance: str | None) -> None:
+def _set(options: Options, groups: int | str | None, replicas: int | None, balance: str | None) -> None:
     """Shard a running cluster, or change its settings. The number of groups can only grow.
 
     The command ends at once. Slots and replicas then move while the cluster serves, until "dkv shards" says settled.
 
     \b
     Example:
-      dkv shards set --groups 6 --replicas 3
+      dkv shards set --groups per-node --replicas 3
     """
     if groups is None and replicas is None and balance is None:
         raise click.UsageError("give --groups, --replicas or --balance; nothing was changed")

@@ -151,12 +151,20 @@ class AsyncClient(Forkable):
         return await self._run(self._session.delete_prefix(prefix, idempotent))
 
     async def batch(
-        self, commands: Sequence[Command], level: str | None = None, *, idempotent: bool | None = None
+        self,
+        commands: Sequence[Command],
+        level: str | None = None,
+        *,
+        idempotent: bool | None = None,
+        atomic: bool = True,
     ) -> list[Answer | DkvError]:
         """Commands (``{"cmd": "set", "key": …, "val": …}``) that show at one moment; each one's answer, or its
         error.
+
+        ``atomic=False``: in a sharded cluster each group's commands may take effect by themselves, which costs far
+        less. Those of a group that fails then have its error, or ``UnknownOutcome``, while the others are done.
         """
-        return await self._run(self._session.batch(commands, level, idempotent))
+        return await self._run(self._session.batch(commands, level, idempotent, atomic))
 
     def watch(self, prefix: str = "", *, token: str | None = None) -> AsyncWatch:
         """Every change of the keys that begin with ``prefix``: from now on, or from behind ``token`` on, which an event
@@ -255,12 +263,14 @@ class AsyncClient(Forkable):
     async def set_shards(
         self,
         *,
-        groups: int | None = None,
+        groups: int | str | None = None,
         replicas: int | None = None,
         balance: bool | None = None,
         timeout: float = CHANGE_TIMEOUT_S,
     ) -> dict[str, Any]:
-        """Change what is given; the cluster follows in the background. ``groups`` only grows; 0 means auto."""
+        """Change what is given; the cluster follows in the background. ``groups`` only grows; 0 means auto, and
+        "per-node" one for each node.
+        """
         return await self._run(calls.set_shards(groups, replicas, balance), None, timeout)
 
     async def move_slots(

@@ -24,6 +24,7 @@ from dkv.client.protocol import (
     parse_answers,
     parse_document,
     parse_failed_answers,
+    parse_stored,
     parse_txn,
 )
 from dkv.errors import BadArgument, DkvError
@@ -36,6 +37,8 @@ LEADER_LEVELS = frozenset({"weak", "strong"})
 CHANGE_TIMEOUT_S = 30.0
 """For changes of the cluster, which wait for a node to catch up: what a node gives them by itself."""
 
+SPLIT_PATH = "/?atomic=false"
+
 Command = dict[str, Any]
 """``{"cmd", "key", "val"?, "level"?, "cas"?, "ttl"?, "id"?}``."""
 
@@ -47,7 +50,9 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     ``in_base64``: the same read, for a value that turns out to be bytes, which JSON cannot carry as they are.
     ``at_leader``: only the leader serves it. ``parse_refused``: the value that a refusal stands for, None if
     it is a true one. ``f key value cas`` describe it in a history; ``f`` is "" for what histories leave out.
-    ``routed_by``: the key that decides where it goes in a sharded cluster.
+    ``routed_by``: the key that decides where it goes in a sharded cluster. ``queue``: in which one of its group it
+    waits at a node, be that the log or a level of reads; "" if it waits for anything else, too. ``is_split``: a batch
+    whose commands may end one by one.
     """
 
     request: Request
@@ -62,6 +67,8 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     cas: int | None = None
     in_base64: Callable[[], Call[T]] | None = None
     routed_by: str | None = None
+    queue: str = ""
+    is_split: bool = False
 
 
 def get(key: str, level: str, *, meta: bool = False) -> Call[Answer]:
@@ -79,6 +86,7 @@ def _get(key: str, command: Command) -> Call[Answer]:
         f="get",
         key=key,
         routed_by=key,
+        queue="" if "meta" in command else command["level"],
         # Most values are text, and the first release knows no encoding: it is asked for only where it is needed.
         in_base64=None if "encoding" in command else lambda: _get(key, {**command, "encoding": "base64"}),
     )
@@ -110,8 +118,8 @@ def delete(key: str, *, cas: int | None, id: str) -> Call[Answer]:
     return _mutation(command, bool(id), parse_refused=parse_absence, f="delete", key=key, cas=cas)
 
 
-def batch(commands: Sequence[Command], level: str, id: str) -> Call[list[Answer | DkvError]]:
-    """Commands that show at one moment. Those without an id of their own get ``id`` and their place; "": none.
+def batch(commands: Sequence[Command], level: str, id: str, *, atomic: bool = True) -> Call[list[Answer | DkvError]]:
+    """Commands that show at one moment, if ``atomic``. Those without an id get ``id`` and their place; "": none.
 
     ``level`` is for a batch that only reads: beside mutations, gets go through the log as these do.
     """
@@ -123,18 +131,34 @@ def batch(commands: Sequence[Command], level: str, id: str) -> Call[list[Answer 
     # What changes something is not sent again for the sake of a get in it, which can ask for base64 itself.
     is_encoded = mutation or all("encoding" in command for command in checked)
     return Call(
-        _post("/", sent),
+        _post("/" if atomic or not mutation else SPLIT_PATH, sent),
         lambda reply: parse_answers(reply, len(sent)),
         parse_refused=lambda reply: parse_failed_answers(reply, len(sent)),
         mutation=mutation,
         resendable=all(command.get("cmd") == "get" or "id" in command for command in sent),
         at_leader=mutation or leader_level,
         routed_by=_first_key(sent),
+        is_split=mutation and not atomic,
         f="batch",
         value=sent,
         in_base64=None
         if is_encoded
         else lambda: batch([{"encoding": "base64", **command} for command in checked], level, id),
+    )
+
+
+def sets(commands: list[Command], id: str, *, atomic: bool) -> Call[list[Answer | DkvError]]:
+    """As ``batch``, for many sets whose fields have their types already. Each that succeeds is just ``STORED``."""
+    request = _post("/" if atomic else SPLIT_PATH, commands)
+    return Call(
+        replace(request, headers={**request.headers, "Idempotency-Key": id}),
+        lambda reply: parse_stored(reply, len(commands)),
+        parse_refused=lambda reply: parse_failed_answers(reply, len(commands)),
+        mutation=True,
+        at_leader=True,
+        routed_by=_first_key(commands),
+        is_split=not atomic,
+        value=commands,
     )
 
 
@@ -203,7 +227,7 @@ def shards(*, figures: bool) -> Call[dict[str, Any]]:
     return Call(Request("GET", routes.PATH + ("?figures" if figures else "")), parse_document)
 
 
-def set_shards(groups: int | None, replicas: int | None, balance: bool | None) -> Call[dict[str, Any]]:
+def set_shards(groups: int | str | None, replicas: int | None, balance: bool | None) -> Call[dict[str, Any]]:
     """``PATCH /v1/shards``."""
     settings = _slim({"groups": groups, "replicas": replicas, "balance": balance})
     return _administration(replace(_post(routes.PATH, settings), method="PATCH"))
@@ -239,6 +263,7 @@ def _mutation(command: Command, resendable: bool, **described: Any) -> Call[Answ
         resendable=resendable,
         at_leader=True,
         routed_by=command["key"],
+        queue="log",
         **described,
     )
 

@@ -9,7 +9,7 @@ with the last refusal; nothing is begun that could hardly be answered before the
 from __future__ import annotations
 
 from enum import Enum
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -17,10 +17,11 @@ from dkv import slots
 from dkv.client import routes
 from dkv.client.calls import Call
 from dkv.client.nodes import SHUN_S, Nodes
-from dkv.client.protocol import Garbage, Refusal, Reply, Request, garbled, last_index, parse_refusal
+from dkv.client.protocol import Answer, Garbage, Refusal, Reply, Request, garbled, last_index, parse_refusal
 from dkv.client.retry import Retry
+from dkv.client.split_outcomes import SplitOutcomes, unknown
 from dkv.client.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
-from dkv.errors import DkvError, Outcome, Timeout, UnknownOutcome, Unreachable, WrongCluster
+from dkv.errors import DkvError, Outcome, Timeout, Unreachable, WrongCluster
 
 if TYPE_CHECKING:
     import random
@@ -111,6 +112,8 @@ class Operation(Generic[T]):
         self._refusal: DkvError | None = None
         """The last one that gives a reason, and not only another address."""
         self._last_words = ""
+        self._split: SplitOutcomes | None = None
+        self._last_reply: Reply | None = None
 
     def start(self, now: float) -> Step[T]:
         """The first step."""
@@ -121,6 +124,12 @@ class Operation(Generic[T]):
             timeout_s = min(TABLE_TIMEOUT_S, (self._deadline - now) / 8)
             return Send(source, Request("GET", routes.PATH, headers=headers), timeout_s)
         return self._send(self._choose(now), now)
+
+    @property
+    def _parts(self) -> SplitOutcomes:
+        if self._split is None:
+            self._split = SplitOutcomes(self._call.value)
+        return self._split
 
     @property
     def _slot(self) -> int | None:
@@ -153,12 +162,23 @@ class Operation(Generic[T]):
                 self._call = replace(again, request=replace(again.request, headers=self._call.request.headers))
                 return self._send(self._asked(), now)
             settled = self._call.parse_refused(event)
-            return self._on_refusal(refusal, now) if settled is None else self._done(settled, event)
+            if settled is None:
+                return self._on_refusal(refusal, now)
+            return self._on_parts(settled, event, now) if self._call.is_split else self._done(settled, event)
         try:
             value = self._call.parse(event)
         except Garbage as error:
             return self._on_refusal(garbled(event, f"garbage ({error})"), now)
         return self._done(value, event)
+
+    def _on_parts(self, answers: T, reply: Reply, now: float) -> Step[T]:
+        """Of a split batch. It is sent again as a whole, for the sake of the commands whose group has failed."""
+        self._parts.add(cast("list[Answer | DkvError]", answers))
+        if self._parts.is_settled or not self._call.resendable:
+            return self._done(cast(T, self._parts.answers), reply)
+        self._deadline = min(self._deadline, self._sent_at + IDS_KEPT_S)
+        self._last_reply = reply
+        return self._pause(now, None)
 
     def _done(self, value: T, reply: Reply) -> Done[T]:
         node = self._asked()
@@ -197,6 +217,8 @@ class Operation(Generic[T]):
     def _doubt(self) -> None:
         """From now on the change may have taken effect; its id guards it only for so long."""
         self._may_be_applied = True
+        if self._call.is_split:
+            self._parts.doubt()
         self._deadline = min(self._deadline, self._sent_at + IDS_KEPT_S)
 
     def _follow(self, error: DkvError, now: float) -> Step[T]:
@@ -250,7 +272,9 @@ class Operation(Generic[T]):
         headers = {**self._call.request.headers, "X-DKV-Timeout": f"{told_s:.3f}"}
         if self._only is None:
             headers |= self._nodes.cluster_header()
-        return Send(node, replace(self._call.request, headers=headers), timeout_s)
+        request, queue = self._call.request, self._call.queue
+        group = self._nodes.routes.group_of(self._slot) if queue else 0
+        return Send(node, Request(request.method, request.path, request.body, headers), timeout_s, group, queue)
 
     def _may_ask_another(self) -> bool:
         """Then one silent node gets half of the time that is left, and the others the rest."""
@@ -268,10 +292,12 @@ class Operation(Generic[T]):
         error.node = self._node
         self._last_error = error
 
-    def _give_up(self) -> Raise:
+    def _give_up(self) -> Step[T]:
+        if self._last_reply is not None:
+            return Done(cast(T, self._parts.answers), self._asked(), last_index(self._last_reply))
         last = self._last_error or Timeout("The time was over before anything was sent.", outcome=Outcome.NOT_APPLIED)
         if self._may_be_applied and not self._is_verdict(last):
-            return Raise(_unknown(last))
+            return Raise(unknown(last))
         error = self._refusal or last  # why it was refused tells more than who could not be reached afterwards
         if not self._call.mutation:
             error.outcome = Outcome.NOT_APPLIED  # a read changes nothing, whatever became of it
@@ -289,9 +315,3 @@ def _as_error(failed: Failed, node: str, last_words: str) -> DkvError:
     if failed.failure is Failure.SILENT:
         return Timeout(f"{node} did not answer in time.{last_words}")
     return Unreachable(f"{node} broke off before it had answered ({failed.reason}).{last_words}")
-
-
-def _unknown(last: DkvError) -> UnknownOutcome:
-    error = UnknownOutcome(f"{last.message} The change may have taken effect, or may yet: read before you write again.")
-    error.node, error.leader, error.__cause__ = last.node, last.leader, last
-    return error

@@ -26,56 +26,73 @@ class Target:
         """Of every path, where a proxy wants one."""
 
 
-def encoded(target: Target, request: Request) -> bytes:
+def encoded(target: Target, request: Request, more: str = "") -> bytes:
+    """``more``: header lines of the connection's own, each with its CRLF."""
     first = f"{request.method} {target.prefix}{request.path} HTTP/1.1"
     lines = [first, f"Host: {target.header}", f"Content-Length: {len(request.body)}"]
     lines += [f"{name}: {value}" for name, value in request.headers.items()]
     head = "\r\n".join(lines)
     assert head.count("\n") == len(lines) - 1, f"a line break inside a header: {head!r}"
-    return f"{head}\r\n\r\n".encode("latin-1") + request.body
+    return f"{head}\r\n{more}\r\n".encode("latin-1") + request.body
 
 
-class ReplyReader:
-    """Collects one reply. The parser calls the methods that begin with ``on_``."""
+class ReplyStream:
+    """Collects the replies of one connection. The parser calls the methods that begin with ``on_``.
+
+    ``keeps_alive``: whether the connection can take another request. ``is_closed_in_order``: the last reply said that
+    it is the last, so no request behind it was served (RFC 9112 §9.6).
+    """
 
     def __init__(self, body_bytes_max: int = REPLY_BYTES_MAX) -> None:
-        self.keeps_alive = False
-        """Whether the connection can take another request once the reply is whole."""
+        self.keeps_alive, self.is_closed_in_order = True, False
         self._body_bytes_max, self._body_bytes, self._fed_bytes = body_bytes_max, 0, 0
-        self._status = 0
+        self._status = self._awaited = 0
+        self._says_more = False
         self._headers: dict[str, str] = {}
         self._body: list[bytes] = []
-        self._reply: Reply | None = None
+        self._replies: list[Reply] = []
         self._parser: httptools.HttpResponseParser | None = httptools.HttpResponseParser(self)
 
-    def feed(self, data: bytes) -> Reply | None:
-        """The reply, once it is whole; ``b""`` is the end of the connection. Raises ``ConnectionError``."""
-        if data:
+    def feed(self, data: bytes, awaited: int) -> list[Reply]:
+        """The replies that are whole now, of the ``awaited`` ones; ``b""`` is the end of the connection. Raises
+        ``ConnectionError`` if there is none, and none can come."""
+        self._awaited = awaited
+        try:
             self._parse(data)
-        elif self._status >= 200 and not {"content-length", "transfer-encoding"} & self._headers.keys():
-            self.on_message_complete()
-        else:
-            raise ConnectionResetError("the server hung up before the end of its reply")
-        if self._reply is not None:
-            self._parser = None  # It refers to this object, and load generators run without the cycle collector.
-        return self._reply
+        except ConnectionError:
+            self.keeps_alive = False
+            if not self._replies:
+                raise
+        replies, self._replies = self._replies, []
+        return replies
+
+    def close(self) -> None:
+        """The parser refers to this object, and load generators run without the cycle collector."""
+        self._parser = None
 
     def _parse(self, data: bytes) -> None:
-        assert self._parser is not None, "a reader takes one reply"
+        assert self._parser is not None, "a stream that was closed is fed"
+        if not data:
+            if self._status < 200 or {"content-length", "transfer-encoding"} & self._headers.keys():
+                raise ConnectionResetError("the server hung up before the end of its reply")
+            self.on_message_complete()
+            return
+        self._fed_bytes += len(data)
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
-            if self._reply is None:
-                raise ConnectionError(f"the reply is no HTTP: {error}") from error
-            self.keeps_alive = False
-        self._fed_bytes += len(data)
+            self._check_size()
+            raise ConnectionError(f"the reply is no HTTP: {error}") from error
+        self._check_size()
+
+    def _check_size(self) -> None:
         # Chunks have framing, which grows with the body.
         if self._body_bytes > self._body_bytes_max or self._fed_bytes > 2 * self._body_bytes + HEAD_BYTES_MAX:
             raise ConnectionError(f"the reply has more than {self._body_bytes_max} bytes, or a head without an end")
 
     def on_message_begin(self) -> None:
-        if self._reply is not None:
-            raise ConnectionError("a second reply")  # This stops the parser. It must never answer the next request.
+        if len(self._replies) == self._awaited or not self.keeps_alive:
+            raise ConnectionError("a reply too many")  # This stops the parser. It must never answer the next request.
         self._headers, self._status = {}, 0
 
     def on_header(self, name: bytes, value: bytes) -> None:
@@ -83,7 +100,7 @@ class ReplyReader:
 
     def on_headers_complete(self) -> None:
         assert self._parser is not None, "it is the parser that calls"
-        self._status, self.keeps_alive = self._parser.get_status_code(), self._parser.should_keep_alive()
+        self._status, self._says_more = self._parser.get_status_code(), self._parser.should_keep_alive()
 
     def on_body(self, data: bytes) -> None:
         self._body.append(data)
@@ -91,4 +108,25 @@ class ReplyReader:
 
     def on_message_complete(self) -> None:
         if self._status >= 200:
-            self._reply = Reply(self._status, self._headers, b"".join(self._body))
+            self._check_size()
+            self._replies.append(Reply(self._status, self._headers, b"".join(self._body)))
+            self.keeps_alive, self.is_closed_in_order = self._says_more, not self._says_more
+            self._body, self._status, self._body_bytes, self._fed_bytes = [], 0, 0, 0
+
+
+class ReplyReader:
+    """Collects one reply."""
+
+    def __init__(self, body_bytes_max: int = REPLY_BYTES_MAX) -> None:
+        self.keeps_alive = False
+        """Whether the connection can take another request once the reply is whole."""
+        self._stream = ReplyStream(body_bytes_max)
+
+    def feed(self, data: bytes) -> Reply | None:
+        """The reply, once it is whole; ``b""`` is the end of the connection. Raises ``ConnectionError``."""
+        replies = self._stream.feed(data, 1)
+        if not replies:
+            return None
+        self.keeps_alive = self._stream.keeps_alive
+        self._stream.close()
+        return replies[0]

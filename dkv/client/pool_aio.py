@@ -12,13 +12,16 @@ import ssl
 from collections import defaultdict, deque
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import cast
+from typing import Final
 
 from aiohappyeyeballs import AddrInfoType, SocketFactoryType, start_connection
 
-from dkv.client.http1 import ReplyReader, Target, encoded
-from dkv.client.protocol import Reply, Request
-from dkv.client.steps import Failed, Failure, Send
+from dkv.client.connection_aio import Connection
+from dkv.client.http1 import Target, encoded
+from dkv.client.protocol import Reply
+from dkv.client.steps import CONNECT_TIMEOUT_S, Failed, Failure, Send
+from dkv.errors import Misdirected
+from dkv.protocol import pipelining
 from dkv.runtime.certificates import explain
 
 CONNECTIONS_MAX = 1024
@@ -30,115 +33,151 @@ IDLE_S_MAX = 15.0
 NEXT_ADDRESS_S = 0.25
 """Before a name's next address is tried as well (RFC 8305)."""
 
+UNSHARED_CALLS_MAX = 4
+"""To one node at once. So few gain nothing by sharing a connection."""
 
-class _Connection(asyncio.Protocol):
-    """One exchange at a time. Whatever does not end in a whole reply ends the connection."""
+SHARED_BODY_BYTES_MAX: Final = 16 * 1024
+"""A larger request would hold others up while it is sent."""
 
-    def __init__(self, target: Target) -> None:
-        self._target, self._loop = target, asyncio.get_running_loop()
-        self._outcome: asyncio.Future[Reply | Failed] | None = None
-        self._reader: ReplyReader | None = None
-        self.is_open = True
-        self.idle_since_s = 0.0
+ANNOUNCEMENT_S = 0.1
+"""How long calls wait for a node's first reply, which says whether they can share a connection, before each dials."""
 
-    async def exchange(self, request: Request, deadline: float) -> Reply | Failed:
-        """``deadline`` is by the loop's clock."""
-        if self._transport.is_closing():
-            self.close()
-            return Failed(Failure.NOT_SENT, "the server hung up")
-        data = encoded(self._target, request)
-        self._reader, outcome = ReplyReader(), self._loop.create_future()
-        self._outcome = outcome
-        timer = self._loop.call_at(deadline, self._fail, Failure.SILENT, "timed out")
-        try:
-            self._transport.write(data)
-            return cast("Reply | Failed", await outcome)
-        except BaseException:
-            self.close()  # The reply that is still to come would be taken for that of the next request.
-            raise
-        finally:
-            timer.cancel()
+UNSHARED_S = 0.5
+"""After a node has sent a request back. It relays or redirects this group's keys, or they move or are locked, and the
+next requests are likely to fare the same."""
 
-    def close(self) -> None:
-        self._fail(Failure.LOST, "the client was closed")
+_ANNOUNCED: Final = pipelining.HEADER.lower()
+_HOP: Final = f"Connection: keep-alive\r\n{pipelining.HEADER}: "
+_QUESTION: Final = f"{_HOP}{pipelining.QUESTION}\r\n"
 
-    def _fail(self, failure: Failure, reason: str) -> None:
-        self._end(Failed(failure, reason))
-        if self.is_open:
-            self.is_open = False
-            self._transport.abort()
 
-    def _end(self, result: Reply | Failed) -> None:
-        outcome, self._outcome = self._outcome, None
-        self._reader = None  # An idle connection holds no reply.
-        if outcome is not None and not outcome.done():
-            outcome.set_result(result)
+def _shared_by(group: int) -> str:
+    return f"{_HOP}{pipelining.shared_by(group)}\r\n"
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's has its methods, not its type.
 
-    def data_received(self, data: bytes) -> None:
-        reader = self._reader
-        if reader is None:
-            self.close()
-            return
-        try:
-            reply = reader.feed(data)
-        except ConnectionError as error:
-            self._fail(Failure.LOST, str(error))
-            return
-        if reply is not None:
-            self._end(reply)
-            if not reader.keeps_alive or self._transport.get_write_buffer_size():
-                self.close()
+def _reason(error: Exception) -> str:
+    return "timed out" if isinstance(error, TimeoutError) else explain(error)
 
-    def eof_received(self) -> None:
-        self.data_received(b"")
 
-    def connection_lost(self, error: Exception | None) -> None:
-        self.is_open = False
-        self._end(Failed(Failure.LOST, "the server hung up" if error is None else explain(error)))
+async def _wait(event: asyncio.Event, timeout_s: float) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
+
+
+class _Node:
+    """What the pool has and knows of one node. ``in_flight_max``: what the node has announced, 0 for nothing.
+    ``heard``: an exchange with it has ended, so that is known."""
+
+    def __init__(self) -> None:
+        self.idle: deque[Connection] = deque()
+        self.shared: dict[tuple[int, str], Connection] = {}
+        self.unshared_until: dict[tuple[int, str], float] = {}
+        self.calls = self.in_flight_max = 0
+        self.heard = asyncio.Event()
 
 
 class Pool:
-    """Connections by node, shared by tasks: each is out of the pool while it is in use."""
+    """Connections by node, shared by tasks. A call has one to itself, which is out of the pool meanwhile, unless many
+    calls wait for the same queue of the same group at a node that serves pipelines (``dkv.protocol.pipelining``)."""
 
     def __init__(self, tls: ssl.SSLContext | None, make_socket: SocketFactoryType) -> None:
         self._tls, self._make_socket, self._loop = tls, make_socket, asyncio.get_running_loop()
-        self._idle: defaultdict[str, deque[_Connection]] = defaultdict(deque)
-        self._busy: set[_Connection] = set()
+        self._nodes: defaultdict[str, _Node] = defaultdict(_Node)
+        self._busy: set[Connection] = set()
+        self._shared: dict[Connection, asyncio.Task[None]] = {}
+        """Each with the task that dials it."""
         self._places = asyncio.Semaphore(CONNECTIONS_MAX)
         self.is_closed = False
 
     async def exchange(self, send: Send) -> Reply | Failed:
         """Perform one step of an operation."""
-        now = self._loop.time()
+        node, deadline = self._nodes[send.node], self._loop.time() + send.timeout_s
+        node.calls += 1
         try:
-            connection = await self._take(send.node, now + send.connect_timeout_s)
+            if node.calls > UNSHARED_CALLS_MAX and send.group and len(send.request.body) <= SHARED_BODY_BYTES_MAX:
+                if not node.heard.is_set():
+                    await _wait(node.heard, min(ANNOUNCEMENT_S, send.timeout_s / 4))
+                shared = self._shared_connection(node, send)
+                if shared is not None:
+                    data = encoded(shared.target, send.request, _shared_by(send.group))
+                    outcome = await shared.exchange(data, deadline)
+                    if self._is_final(outcome, node, send, shared):
+                        return outcome
+            return await self._exchange_alone(node, send, deadline)
+        finally:
+            node.calls -= 1
+
+    def _shared_connection(self, node: _Node, send: Send) -> Connection | None:
+        queue, now = (send.group, send.queue), self._loop.time()
+        if not node.in_flight_max or self.is_closed or now < node.unshared_until.get(queue, now):
+            return None
+        connection = node.shared.get(queue)
+        if connection is not None and connection.is_idle and connection.idle_since_s < now - IDLE_S_MAX:
+            connection.close()
+        if connection is None or not connection.is_open:
+            connection = node.shared[queue] = Connection(Target(send.node), node.in_flight_max)
+            self._shared = {each: task for each, task in self._shared.items() if not (each.is_closed and task.done())}
+            self._shared[connection] = self._loop.create_task(self._dial_shared(connection))
+        return connection
+
+    def _is_final(self, outcome: Reply | Failed, node: _Node, send: Send, connection: Connection) -> bool:
+        """False if the node has sent the request back for a connection of its own."""
+        if isinstance(outcome, Failed):
+            return True
+        if connection.is_open and not pipelining.announced(
+            outcome.headers.get(_ANNOUNCED, "")
+        ):  # The rest would be served one by one.
+            node.in_flight_max = 0
+            connection.retire()
+        if outcome.status != Misdirected.status:
+            return True
+        node.unshared_until[send.group, send.queue] = self._loop.time() + UNSHARED_S
+        return False
+
+    async def _dial_shared(self, connection: Connection) -> None:
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                await self._dial(connection)
+        except (OSError, ValueError) as error:
+            connection.fail(_reason(error))
+
+    async def _exchange_alone(self, node: _Node, send: Send, deadline: float) -> Reply | Failed:
+        try:
+            connection = await self._take(send.node, min(deadline, self._loop.time() + CONNECT_TIMEOUT_S))
         except (OSError, ValueError) as error:  # The latter is a host name that cannot be one.
-            return Failed(Failure.NOT_SENT, "timed out" if isinstance(error, TimeoutError) else explain(error))
+            node.heard.set()
+            return Failed(Failure.NOT_SENT, _reason(error))
         self._busy.add(connection)
         try:
-            return await connection.exchange(send.request, now + send.timeout_s)
+            data = encoded(connection.target, send.request, _QUESTION if send.queue else "")
+            outcome = await connection.exchange(data, deadline)
+            if send.queue:
+                if isinstance(outcome, Reply) and _ANNOUNCED in outcome.headers:
+                    node.in_flight_max = pipelining.announced(outcome.headers[_ANNOUNCED])
+                node.heard.set()
+            return outcome
         finally:
             self._busy.discard(connection)
             self._places.release()
-            if self.is_closed:
+            if self.is_closed or not connection.is_idle:  # A call that was cancelled may go on waiting at the node.
                 connection.close()
             elif connection.is_open:
-                connection.idle_since_s = self._loop.time()
-                self._idle[send.node].append(connection)
+                node.idle.append(connection)
 
     async def close(self) -> None:
         """Also those in use. Idempotent."""
         self.is_closed = True
         if not self._loop.is_closed():
-            for connection in [*self._busy, *(each for idle in self._idle.values() for each in idle)]:
+            idle = [each for node in self._nodes.values() for each in node.idle]
+            for connection in [*self._busy, *self._shared, *idle]:
                 connection.close()
-            await asyncio.sleep(0)  # A transport closes its socket in the next pass.
-        self._idle.clear()
+            dialling = [task for task in self._shared.values() if task.cancel()]
+            await asyncio.gather(asyncio.sleep(0), *dialling, return_exceptions=True)  # Sockets close in the next pass.
+        self._nodes.clear()
+        self._shared = {}
 
-    async def _take(self, node: str, deadline: float) -> _Connection:
+    async def _take(self, node: str, deadline: float) -> Connection:
         """With one of the places. No timer is set where nothing has to be waited for."""
         if not self._places.locked() and (connection := self._take_idle(node)):
             await self._places.acquire()
@@ -146,13 +185,13 @@ class Pool:
         async with asyncio.timeout_at(deadline):
             await self._places.acquire()
             try:
-                return self._take_idle(node) or await self._dial(node)
+                return self._take_idle(node) or await self._dial(Connection(Target(node)))
             except BaseException:
                 self._places.release()
                 raise
 
-    def _take_idle(self, node: str) -> _Connection | None:
-        idle, stale_s = self._idle[node], self._loop.time() - IDLE_S_MAX
+    def _take_idle(self, node: str) -> Connection | None:
+        idle, stale_s = self._nodes[node].idle, self._loop.time() - IDLE_S_MAX
         while idle and idle[0].idle_since_s < stale_s:
             idle.popleft().close()
         while idle:
@@ -160,11 +199,10 @@ class Pool:
                 return connection
         return None
 
-    async def _dial(self, node: str) -> _Connection:
-        target = Target(node)
-        host, connection = target.host, _Connection(target)
+    async def _dial(self, connection: Connection) -> Connection:
+        host = connection.target.host
         sock = await start_connection(
-            await self._resolve(host, target.port),
+            await self._resolve(host, connection.target.port),
             happy_eyeballs_delay=NEXT_ADDRESS_S,
             socket_factory=self._make_socket,
         )

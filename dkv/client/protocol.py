@@ -87,6 +87,7 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 ABSENT = Answer(None, 0, found=False)
+STORED = Answer(None, 0)
 
 
 class _Told(msgspec.Struct, frozen=True):
@@ -146,6 +147,7 @@ _txns = msgspec.json.Decoder(_ToldTxn)
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, ValueError)
 """The last one is base64 that is none."""
 _results = msgspec.json.Decoder(list[dict[str, Any]])
+_unread_results = msgspec.json.Decoder(list[msgspec.Raw])
 
 
 def parse_answer(reply: Reply) -> Answer:
@@ -180,7 +182,15 @@ def parse_answers(reply: Reply, size: int) -> list[Answer | DkvError]:
         raise Garbage(str(error)) from error
 
 
-def _of_size(rows: list[dict[str, Any]], size: int) -> list[dict[str, Any]]:
+def parse_stored(reply: Reply, size: int) -> list[Answer | DkvError]:
+    """The same for sets that all succeeded, of which nobody wants to know more."""
+    try:
+        return [STORED] * len(_of_size(_unread_results.decode(reply.body), size))
+    except _UNREADABLE as error:
+        raise Garbage(str(error)) from error
+
+
+def _of_size(rows: list[Any], size: int) -> list[Any]:
     if len(rows) != size:
         raise Garbage(f"{len(rows)} replies to {size} commands")
     return rows

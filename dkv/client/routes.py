@@ -11,7 +11,7 @@ from typing import Annotated
 
 import msgspec
 
-from dkv.slots import SLOTS
+from dkv.slots import HOME, SLOTS
 
 PATH = "/v1/shards"
 
@@ -44,10 +44,17 @@ class Routes:
         self.leaders: dict[int, str] = {}
         """By slot, because a redirect does not say whether the slot has moved or its group has another leader."""
         self.without_replica: dict[int, frozenset[str]] = {}
+        self._groups: list[int] = []
         self._version = 0
         self._is_doubted = False
         self._source: str | None = None
         self._asked_at = -math.inf
+
+    def group_of(self, slot: int | None) -> int:
+        """0 as long as there is no copy. A cluster that is not sharded has no slots, and one group."""
+        if slot is None:
+            return HOME
+        return self._groups[slot] if self._groups else 0
 
     def heard(self, node: str, version: str) -> None:
         """A reply of ``node`` had this ``X-DKV-Shards``."""
@@ -81,6 +88,7 @@ class Routes:
             return
         leaders = {group.id: group.leader for group in table.groups if group.leader is not None}
         self._version, self._source, self._is_doubted = table.version, None, len(leaders) < len(table.groups)
+        self._groups = table.slots
         if not any(leader.rest in known for leader in leaders.values()):
             leaders = {}
         without = {

@@ -134,10 +134,10 @@ class Session:
         return scans.delete_prefix(prefix, self.fresh_id(idempotent))
 
     def batch(
-        self, commands: Sequence[Command], level: str | None, idempotent: bool | None
+        self, commands: Sequence[Command], level: str | None, idempotent: bool | None, atomic: bool = True
     ) -> Call[list[Answer | DkvError]]:
         """As ``calls.batch``, under a fresh id."""
-        return self._up_to_date(calls.batch(commands, level or self._level, self.fresh_id(idempotent)))
+        return self._up_to_date(calls.batch(commands, level or self._level, self.fresh_id(idempotent), atomic=atomic))
 
     def lock_state(self, name: str, level: str | None) -> Call[LockState]:
         """As ``locks.look``, at the session's level and, if asked for, not behind what it has seen."""

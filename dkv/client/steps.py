@@ -36,12 +36,15 @@ class Failed(msgspec.Struct, frozen=True):
 
 class Send(msgspec.Struct, frozen=True):
     """Send ``request`` to ``node`` (``host:port``) and report the ``Reply`` or ``Failed`` within
-    ``timeout_s``.
+    ``timeout_s``. Requests to one ``queue`` of one ``group`` may share a connection; 0: this one waits for more than
+    a queue, or its group is not known.
     """
 
     node: str
     request: Request
     timeout_s: float
+    group: int = 0
+    queue: str = ""
 
     @property
     def connect_timeout_s(self) -> float:

@@ -157,12 +157,20 @@ class Client(Forkable):
         return self._run(self._session.delete_prefix(prefix, idempotent))
 
     def batch(
-        self, commands: Sequence[Command], level: str | None = None, *, idempotent: bool | None = None
+        self,
+        commands: Sequence[Command],
+        level: str | None = None,
+        *,
+        idempotent: bool | None = None,
+        atomic: bool = True,
     ) -> list[Answer | DkvError]:
         """Commands (``{"cmd": "set", "key": …, "val": …}``) that show at one moment; each one's answer, or its
         error.
+
+        ``atomic=False``: in a sharded cluster each group's commands may take effect by themselves, which costs far
+        less. Those of a group that fails then have its error, or ``UnknownOutcome``, while the others are done.
         """
-        return self._run(self._session.batch(commands, level, idempotent))
+        return self._run(self._session.batch(commands, level, idempotent, atomic))
 
     def watch(self, prefix: str = "", *, token: str | None = None) -> Watch:
         """Every change of the keys that begin with ``prefix``: from now on, or from behind ``token`` on, which an event
@@ -256,12 +264,14 @@ class Client(Forkable):
     def set_shards(
         self,
         *,
-        groups: int | None = None,
+        groups: int | str | None = None,
         replicas: int | None = None,
         balance: bool | None = None,
         timeout: float = CHANGE_TIMEOUT_S,
     ) -> dict[str, Any]:
-        """Change what is given; the cluster follows in the background. ``groups`` only grows; 0 means auto."""
+        """Change what is given; the cluster follows in the background. ``groups`` only grows; 0 means auto, and
+        "per-node" one for each node.
+        """
         return self._run(calls.set_shards(groups, replicas, balance), None, timeout)
 
     def move_slots(self, slots: Iterable[int], group: int, *, timeout: float = CHANGE_TIMEOUT_S) -> dict[str, Any]:

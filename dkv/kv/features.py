@@ -14,7 +14,7 @@ Level 4: each node keeps its log in a journal and segments, in which damage is n
 members compare their digests. It includes level 3, whether the cluster is sharded or not.
 
 Level 5: idempotency ids belong to the token that sent them (``answered``); a lock can be revoked, and a waiter has to
-claim the lock that is passed on to it (``locks``).
+claim the lock that is passed on to it (``locks``); the table of slots may ask for a group for each node.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ SHARDED: Final = 3
 JOURNAL: Final = 4
 SCOPED_IDS: Final = 5
 REVOCABLE_LOCKS: Final = 5
+GROUPS_PER_NODE: Final = 5
 LATEST: Final = 5
 """What this version speaks, and all levels below it."""
 

@@ -9,7 +9,7 @@ from typing import Final
 from dkv.config import Config
 from dkv.errors import DkvError
 from dkv.placement.orders import SettingsOrder
-from dkv.placement.table import Table
+from dkv.placement.table import PER_NODE, Groups, Table
 from dkv.runtime.logs import Reminders
 from dkv.sharding.wiring import Sharding
 
@@ -19,12 +19,14 @@ WRITE_S: Final = 5.0
 log = logging.getLogger(__name__)
 
 
-def order_of(groups: int | None, replicas: int | None, table: Table) -> SettingsOrder | None:
+def order_of(groups: Groups | None, replicas: int | None, table: Table) -> SettingsOrder | None:
     """Flags never undo what an operator has set since, or each new leader might change the cluster back."""
     if groups is None or groups == 1:
         return None
     if not table.version:
         return SettingsOrder(groups, replicas)
+    if groups == PER_NODE or table.settings.groups == PER_NODE:
+        return None
     return SettingsOrder(groups) if groups > max(len(table.groups), table.settings.groups) else None
 
 

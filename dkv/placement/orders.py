@@ -4,7 +4,7 @@ can be carried out.
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -18,9 +18,9 @@ BY_HAND: Final = "an operator asked for it"
 
 
 class SettingsOrder(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What is left out stays. ``groups`` 0 means 6, and 12 beyond six nodes."""
+    """What is left out stays. ``groups`` 0 means 6, and 12 beyond six nodes; "per-node" one for each node."""
 
-    groups: Annotated[int, msgspec.Meta(ge=0, le=GROUPS_MAX)] | None = None
+    groups: Annotated[int, msgspec.Meta(ge=0, le=GROUPS_MAX)] | Literal["per-node"] | None = None
     replicas: Annotated[int, msgspec.Meta(ge=1, le=REPLICAS_MAX)] | None = None
     balance: bool | None = None
 
@@ -37,7 +37,7 @@ class MoveOrder(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 def settings_after(table: Table, order: SettingsOrder) -> Settings:
     """Raises ``BadRequest``."""
-    if order.groups and order.groups < len(table.groups):
+    if isinstance(order.groups, int) and 0 < order.groups < len(table.groups):
         raise BadRequest(
             f"The cluster has {len(table.groups)} groups, and their number only grows. Nothing was changed."
         )

@@ -90,7 +90,7 @@ def _observed(table: Table, group: int, picture: ClusterReport) -> Placement:
 
 
 def _found(table: Table, picture: ClusterReport) -> Table:
-    wanted = table.settings.groups_for(len(picture.members))
+    wanted = table.settings.groups_for(picture.size)
     if len(table.groups) >= wanted or not (picture.able and picture.is_calm):
         return table
     for group in range(len(table.groups) + 1, wanted + 1):

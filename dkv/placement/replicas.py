@@ -63,7 +63,7 @@ def spread(table: Table, picture: ClusterReport) -> Shift | None:
                 return Shift(group, node, best, f"the group has several replicas in zone {picture.zone(node)}")
             equals = [each for each in picture.able if each not in replicas and _crowd(picture, each, others) == crowd]
             shifts += [Shift(group, node, each, "replicas are evened out") for each in equals]
-    led = Counter(report.leader for report in picture.groups.values())
+    led = _led_counts(table, picture)
     last = max(placement.version for placement in table.groups.values())
 
     def cost(shift: Shift) -> tuple[bool, bool, int]:
@@ -78,19 +78,23 @@ def spread(table: Table, picture: ClusterReport) -> Shift | None:
 def _for_leading(table: Table, picture: ClusterReport, shifts: Sequence[Shift]) -> Shift | None:
     """Where no handovers can even the leaderships out, a node that leads too little needs a replica of another group.
     It takes that from a node with more, so the replicas stay even."""
-    led, held = Counter(report.leader for report in picture.groups.values()), _replica_counts(table)
+    led, held = _led_counts(table, picture), _replica_counts(table)
     if not picture.is_level or handover(table, picture):
         return None
     for shift in shifts:
         leader, source, target = picture.groups[shift.group].leader, shift.source or "", shift.target or ""
-        if led[leader] >= led[target] + 2 and held[source] > held[target]:
+        if (
+            shift.group in table.sharing(picture.size)
+            and led[leader] >= led[target] + 2
+            and held[source] > held[target]
+        ):
             return shift._replace(reason="that node leads too few groups")
     return None
 
 
 def handover(table: Table, picture: ClusterReport) -> Shift | None:
     """A leadership that should go to another node."""
-    led = Counter(report.leader for report in picture.groups.values())
+    led = _led_counts(table, picture)
     shifts: list[Shift] = []
     for group in sorted(picture.groups.keys() & table.groups.keys() - {HOME}):
         report = picture.groups[group]
@@ -99,7 +103,8 @@ def handover(table: Table, picture: ClusterReport) -> Shift | None:
             return Shift(
                 group, report.leader, min(heirs, key=led.__getitem__), "its leader leaves, or is short of disk"
             )
-        shifts += [Shift(group, report.leader, node, "leaderships are evened out") for node in heirs]
+        if group in table.sharing(picture.size):
+            shifts += [Shift(group, report.leader, node, "leaderships are evened out") for node in heirs]
     shifts.sort(key=lambda shift: table.groups[shift.group].version)
     return _evening(picture.able, led.__getitem__, shifts) if table.settings.balance else None
 
@@ -115,6 +120,12 @@ def _evening(nodes: Sequence[str], count: Callable[[str], int], shifts: Sequence
                 return best
             reached |= {each.target or "" for each in steps}
     return None
+
+
+def _led_counts(table: Table, picture: ClusterReport) -> Counter[str]:
+    """A group that is to have no slots is no work."""
+    idle = table.groups.keys() - table.sharing(picture.size)
+    return Counter(report.leader for group, report in picture.groups.items() if group not in idle)
 
 
 def _replica_counts(table: Table) -> Counter[str]:

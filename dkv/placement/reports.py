@@ -57,6 +57,11 @@ class ClusterReport:
     load: Sequence[float] = (0.0,) * SLOTS
     wall_ms: int = 0
 
+    @property
+    def size(self) -> int:
+        """How many nodes there are. One that is being replaced under its name counts once."""
+        return len({node.partition(".")[0] for node in self.members})
+
     def zone(self, node: str) -> str:
         """A node that names none is a zone of its own."""
         return self.zones.get(node) or node

@@ -37,10 +37,11 @@ def move_of(table: Table, picture: ClusterReport, slots: Sequence[int], target: 
 
 def even(table: Table, picture: ClusterReport) -> Move | None:
     """From the fullest group to the emptiest, no more than makes one of them right."""
-    groups = sorted(table.groups, key=lambda group: (-table.slots.count(group), group))
+    groups = sorted(table.sharing(picture.size), key=lambda group: (-table.slots.count(group), group))
     share, extra = divmod(SLOTS, len(groups))
     surplus = {group: table.slots.count(group) - share - (place < extra) for place, group in enumerate(groups)}
-    source, target = max(groups, key=surplus.__getitem__), min(groups, key=surplus.__getitem__)
+    surplus |= {group: table.slots.count(group) for group in sorted(table.groups) if group not in surplus}
+    source, target = max(surplus, key=surplus.__getitem__), min(surplus, key=surplus.__getitem__)
     if not surplus[source]:
         return None
     # The coldest go, and never those that have just come: that would undo a move for load, or one by hand.
@@ -52,8 +53,8 @@ def even(table: Table, picture: ClusterReport) -> Move | None:
 
 def cool(table: Table, picture: ClusterReport) -> Move | None:
     """Warm slots of a hot leader go to the coldest one; ``even`` then gives cold ones back."""
-    load, leaders = picture.load, {group: picture.groups[group].leader for group in sorted(table.groups)}
-    if sum(load) < HOT_RATE_MIN:
+    load, leaders = picture.load, {group: picture.groups[group].leader for group in table.sharing(picture.size)}
+    if sum(load) < HOT_RATE_MIN or not leaders.keys() >= set(table.slots):
         return None
     led = dict.fromkeys(leaders.values(), 0.0)
     for rate, group in zip(load, table.slots, strict=True):

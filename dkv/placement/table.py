@@ -5,7 +5,7 @@ balancer writes and every node routes by.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
@@ -13,6 +13,9 @@ from dkv.slots import HOME, SLOTS
 
 KEY: Final = "\0shard/table"
 AUTO: Final = 0
+PER_NODE: Final = "per-node"
+"""Versions before 0.7 cannot read a table with this setting."""
+Groups = int | Literal["per-node"]
 GROUPS_MAX: Final = 64
 """Each group has heartbeats, a history and answered ids of its own, and should own several slots."""
 REPLICAS: Final = 5
@@ -23,11 +26,13 @@ REPLICAS_MAX: Final = 9
 class Settings(msgspec.Struct, frozen=True):
     """What an operator has asked for. Without ``balance`` only what is lost is replaced."""
 
-    groups: int = 1
+    groups: Groups = 1
     replicas: int = REPLICAS
     balance: bool = True
 
     def groups_for(self, nodes: int) -> int:
+        if self.groups == PER_NODE:
+            return min(max(nodes, 1), GROUPS_MAX)
         return self.groups or (6 if nodes <= 6 else 12)
 
 
@@ -90,6 +95,12 @@ class Table(msgspec.Struct, frozen=True):
 
     def slots_of(self, group: int) -> list[int]:
         return [slot for slot, owner in enumerate(self.slots) if owner == group]
+
+    def sharing(self, nodes: int) -> list[int]:
+        """The groups that are to share the slots. Groups cannot be merged, so with a group for each node those of nodes
+        that have gone stay, and are empty."""
+        count = self.settings.groups_for(nodes) if self.settings.groups == PER_NODE else len(self.groups)
+        return sorted(self.groups)[:count]
 
     def owners(self) -> list[int]:
         """The groups that have slots, or may have by now."""

@@ -13,7 +13,7 @@ from dkv.raft.log import Log
 from dkv.raft.messages import AppendEntries, AppendReply, Message, SnapshotNotice
 from dkv.raft.snapshots import ReadySnapshot
 from dkv.raft.state import State
-from dkv.runtime.clock import Clock
+from dkv.runtime.clock import NEVER, Clock
 
 M = TypeVar("M", bound=StateMachine)
 
@@ -33,6 +33,7 @@ class Follower(Generic[M]):
         candidacy: Candidate,
         state: State[M],
         clock: Clock,
+        apply_s: float,
         send: Callable[[NodeId, Message], None],
     ) -> None:
         self._log, self._library, self._guard, self._candidacy = log, library, guard, candidacy
@@ -42,9 +43,29 @@ class Follower(Generic[M]):
         self.was_read = False
         """Since the last reply. A flag costs a read less than a look at the clock."""
         self._read_at = float("-inf")
+        self.apply_s = apply_s
+        self._applied_at = float("-inf")
+        self.deferred_index = 0
+        """The commit index when the last tick left entries unapplied, which a read has to wait for."""
         self.owes_tick = False
         self.ticked_index = log.last_index
         """Where the log ended with the last tick."""
+
+    def defers(self, now: float) -> bool:
+        """Whether this tick leaves committed entries to a later one, since nobody waits for them here."""
+        library = self._library
+        if library.is_leader or library.commit_index <= library.applied_index or self.owes_tick:
+            return False
+        if self.was_read or now - self._read_at <= ATTENTION_S or not 0 <= now - self._applied_at < self.apply_s:
+            self._applied_at = now
+            return False
+        self.deferred_index = library.commit_index
+        return True
+
+    @property
+    def apply_due(self) -> float:
+        """For what was deferred. A follower of a busy leader has a turn before that, and needs no timer."""
+        return self._applied_at + 2 * self.apply_s if self.deferred_index > self._library.applied_index else NEVER
 
     def answers_first(self) -> bool:
         """Whether to leave the tick to the next turn, which follows at once (``owes_tick``).

@@ -21,6 +21,7 @@ from dkv.errors import DkvError, ShuttingDown
 from dkv.faults.points import Hit, pass_by
 from dkv.raft.contracts import DiskFull, GroupId, NodeId, Ticket
 from dkv.raft.messages import BadMessage, Message, ReadProbe, ReadProbeReply, decode, encode
+from dkv.raft.pacing import Pacing
 from dkv.raft.space import Disk, Room, Space, no_space
 from dkv.raft.waiters import Waiter, Waiters
 from dkv.runtime.clock import NEVER, Clock
@@ -177,6 +178,7 @@ class Host:
         self._threads = ThreadPoolExecutor(BACKGROUND_THREADS, thread_name_prefix="dkv-background")
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="dkv-writer")
         self.space = Space(storage, clock)
+        self.pacing = Pacing()
         self.turns = 0
         self._slow_commit_s, self._slow_until = 0.0, float("-inf")
         self.waiters = Waiters(clock, self._loop)

@@ -161,8 +161,9 @@ class Library:
 
     # ---- events
 
-    def tick(self) -> None:
-        """Elections decided outside, commits, applies, appends what was proposed, heartbeats."""
+    def tick(self, *, applies: bool = True) -> None:
+        """Elections decided outside, commits, applies, appends what was proposed, heartbeats. Unless it ``applies``, a
+        follower's tick that would do nothing else is left out."""
         now = self._clock.now()
         if self.is_leader:  # A lone voter commits without a word from anybody.
             is_alone = len(self._log.voters) == 1
@@ -170,7 +171,7 @@ class Library:
                 is_alone and self.applied_index < self._log.last_index
             )
         else:
-            has_work = self.applied_index < self.commit_index
+            has_work = applies and self.applied_index < self.commit_index
         if self._is_stirred or has_work:
             self._is_stirred, self._ticked_at = False, now
             self._engine.doTick(0)

@@ -34,6 +34,9 @@ class Options:
     """After so many rounds in a row, each within half a heartbeat of the last, a leader addresses the followers that
     it does not need only every ``spare_s`` (``thrifty_quorum``; 0: always). That is some ten rounds of a saturated
     leader."""
+    apply_s: float = 0.02
+    """A follower at which nobody reads applies its entries no more often (0: always at once), and so saves a turn for
+    each of them."""
     read_patience_s: float = 1.0
     """How long a linearizable read waits for a leader to appear before it is told that there is none."""
     checkpoint_bytes: int = 32 * 1024 * 1024

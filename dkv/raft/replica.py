@@ -184,6 +184,7 @@ class Replica(Generic[M]):
             candidacy=self._candidacy,
             state=self._state,
             clock=clock,
+            apply_s=options.apply_s,
             send=self._send,
         )
         self._leading = Leader(
@@ -254,6 +255,15 @@ class Replica(Generic[M]):
         """Somebody reads or watches here, so the leader should keep this replica level."""
         self._following.was_read = True
 
+    def apply_eagerly(self) -> None:
+        """From now on, though nobody reads here."""
+        self._following.apply_s = 0.0
+
+    @property
+    def deferred_index(self) -> int:
+        """Entries up to here are committed, and may have been left unapplied because nobody read."""
+        return self._following.deferred_index
+
     def propose(self, payload: bytes, ticket: Ticket) -> None:
         """Append ``payload`` in this turn, if we lead; the ticket gets what ``StateMachine.apply`` returned."""
         assert len(payload) <= PROPOSAL_BYTES_MAX, f"a payload of {len(payload)} bytes is beyond the limit"
@@ -302,9 +312,10 @@ class Replica(Generic[M]):
 
     def tick(self) -> None:
         """Timers, elections, commits, applies, appends; everything that the turn decides."""
-        if self._following.answers_first():
-            return
         now = self._clock.now()
+        defers = self._following.defers(now)
+        if not defers and self._following.answers_first():
+            return
         self._candidacy.step(now, self._last_tick_at)
         for node in self._outbox.take_resumed(now):
             if node in self._up:
@@ -314,7 +325,7 @@ class Replica(Generic[M]):
             if not self._handover.is_pending:
                 self._proposals.hand_over()
         self._handover.step(now)
-        self._library.tick()
+        self._library.tick(applies=not defers)
         if self._library.is_leader:
             self._leading.replicate(now, hurries=self._is_rearranging)
         self._read_step(now)
@@ -392,7 +403,7 @@ class Replica(Generic[M]):
                 due = min(due, self._readers.next_timer())
             return min(due, regular) if self._is_rearranging else due
         # The leader's next heartbeat brings a turn, so the timer is for one that is late.
-        due = max(regular, self._following.heard_at + 1.25 * heartbeat_s)
+        due = min(max(regular, self._following.heard_at + 1.25 * heartbeat_s), self._following.apply_due)
         return min(due, self.elections.deadline) if self.me in self._log.voters else due
 
     @property

@@ -46,6 +46,12 @@ def _read(path: Path) -> str:
         return ""
 
 
+def scheduled_s() -> tuple[float, float]:
+    """How long this thread has run, and how long it was ready to and had no processor; zeros where that is unknown."""
+    ran_ns, waited_ns, *_ = _read(Path("/proc/thread-self/schedstat")).split() or ("0", "0")
+    return int(ran_ns) / 1e9, int(waited_ns) / 1e9
+
+
 # ---- Files
 
 _F_FULLFSYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)

@@ -14,7 +14,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from dkv.directory import name_in
-from dkv.errors import DkvError, LeadershipLost, MembershipRefused, Outcome, Timeout
+from dkv.errors import DkvError, LeadershipLost, MembershipRefused, Outcome, Timeout, UpgradePending
+from dkv.kv import features
 from dkv.kv.commands import Code, Command, Op
 from dkv.kv.sharded import entries
 from dkv.placement import orders, planner
@@ -143,6 +144,11 @@ class Balancer:
             settings = orders.settings_after(table, order)
             if settings == table.settings:
                 return
+            if settings.groups == tables.PER_NODE and replica.machine.feature_level < features.GROUPS_PER_NODE:
+                raise UpgradePending(
+                    "A group for each node needs version 0.7 at every member. Nothing was changed; GET /status says "
+                    "who holds it back."
+                )
             table = replace(table, settings=settings, settled_for=())
             if table.version:
                 await self._write(table, deadline)

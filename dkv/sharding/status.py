@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from dkv.directory import name_in
 from dkv.placement.reports import NodeReport, load_of, newest
-from dkv.placement.table import Table, unsharded
+from dkv.placement.table import PER_NODE, Table, unsharded
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.runtime.metrics import GroupFigures
 from dkv.sharding.local_group import LocalGroup
@@ -39,6 +39,7 @@ def shards(routing: Routing) -> dict[str, Any]:
         "version": table.version,
         "settled": table.settled_for == table.groups[HOME].replicas,
         "balance": table.settings.balance,
+        "per_node": table.settings.groups == PER_NODE,
         "replicas": table.settings.replicas,
         "can_lose": can_lose(routing),
         "slots": table.slots,

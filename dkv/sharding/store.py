@@ -29,12 +29,17 @@ from dkv.sharding.revocation import Revocation
 from dkv.sharding.routing import Routing
 from dkv.sharding.scans import ShardedScans, effective
 from dkv.sharding.snapshot_reads import Freshness, SnapshotReads
-from dkv.sharding.tasks import Tasks
+from dkv.sharding.tasks import Tasks, outcomes
 from dkv.sharding.two_phase_commit import Coordinator
 from dkv.sharding.writes import Writes
 from dkv.slots import slot_of
 from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View
+from dkv.store.group import GroupStore
 from dkv.store.locks import LockWaiters
+
+SPLIT_SPARE_SHARE: Final = 0.2
+"""Of a split batch's time. A group that stalls is given up so much earlier, and the client still hears of the
+others."""
 
 _SEVERAL: Final[GroupId] = 0
 _LOCK: Final = Op.LOCK
@@ -158,10 +163,7 @@ class ShardedStore:
         first = commands[0]
         if first.op >= _LOCK or first.key.startswith(SYSTEM_PREFIX):
             return self._home.store.begin_write(commands, ticket, deadline=deadline)
-        self._revocation.check()
-        limit = self._home.replica.machine.value_bytes_max
-        if (len(commands) > 1 or 4 * len(first.value) > limit) and validate_request(commands) > limit:
-            check_values(commands, limit)
+        self._check(commands)
         slots = _slots_of(commands)
         group = self._group_of(slots)
         local = self._routing.local.get(group)
@@ -170,6 +172,44 @@ class ShardedStore:
         self._redirect(group, slots)
         self.tasks.spawn(self.long_write(commands, deadline), ticket)
         return None
+
+    def _check(self, commands: Sequence[Command]) -> None:
+        """Raises what no group would notice, because only home knows tokens and settings."""
+        self._revocation.check()
+        limit = self._home.replica.machine.value_bytes_max
+        if (len(commands) > 1 or 4 * len(commands[0].value) > limit) and validate_request(commands) > limit:
+            check_values(commands, limit)
+
+    def write_queue(self, commands: Sequence[Command], group: GroupId) -> GroupStore | None:
+        self._check(commands)
+        slots = _slots_of(commands)
+        local = self._routing.local.get(self._group_of(slots))
+        queue = None if local is None else local.store.write_queue(commands, group)
+        return queue if local is not None and queue is not None and self._count(local, slots) else None
+
+    def begin_split_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
+        owners, places = self._routing.owners, dict[GroupId, list[int]]()
+        for place, slot in enumerate(_slots_of(commands)):
+            places.setdefault(owners[slot], []).append(place)
+        if len(places) == 1:
+            return self.begin_write(commands, ticket, deadline=deadline)
+        self._check(commands)
+        self.tasks.spawn(self._split_write(commands, places, deadline), ticket)
+        return None
+
+    async def _split_write(
+        self, commands: Sequence[Command], places: dict[GroupId, list[int]], deadline: float
+    ) -> list[Result | DkvError]:
+        deadline -= SPLIT_SPARE_SHARE * (deadline - self._routing.clock.now())
+        parts = {
+            group: self.long_write([commands[place] for place in each], deadline) for group, each in places.items()
+        }
+        ends: dict[int, Result | DkvError] = {}
+        for group, end in (await outcomes(parts)).items():
+            ends.update(
+                dict.fromkeys(places[group], end) if isinstance(end, DkvError) else zip(places[group], end, strict=True)
+            )
+        return [ends[place] for place in range(len(commands))]
 
     async def long_write(self, commands: Sequence[Command], deadline: float) -> list[Result]:
         slots, attempts = _slots_of(commands), count()
@@ -244,6 +284,13 @@ class ShardedStore:
             self._redirect(group, slots)
         self.tasks.spawn(self.long_read(keys, freshness, deadline), ticket)
         return None
+
+    def read_queue(self, keys: Sequence[str], group: GroupId) -> GroupStore | None:
+        self._revocation.check()
+        slots = [slot_of(key) for key in keys]
+        owner = self._group_of(slots)
+        local = None if owner == _SEVERAL or (group and group != owner) else self._routing.serving(owner)
+        return local.store if local is not None and self._count(local, slots) else None
 
     async def long_read(self, keys: Sequence[str], freshness: Freshness, deadline: float) -> ReadReply:
         rows = await self._snapshot_reads.read(keys, freshness, deadline)

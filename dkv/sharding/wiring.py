@@ -13,6 +13,7 @@ from dkv.placement.table import Table
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.raft.host import Host
 from dkv.raft.replica import Replica
+from dkv.runtime import linux
 from dkv.runtime.clock import Clock
 from dkv.sharding.balancer import Balancer, Enable
 from dkv.sharding.load import Load
@@ -99,6 +100,8 @@ class Sharding:
             home.attend()
         self.revocation.follow()
         now = self._around.clock.now()
+        if self.host.pacing.is_due(now):
+            self.host.pacing.observe(now, *linux.scheduled_s())
         for local in self.routing.local.values():
             local.follow()
             local.held.tidy(now)
@@ -107,6 +110,7 @@ class Sharding:
             self.balancer.wake()
         if not self._has_begun:
             self._has_begun = True
+            home.apply_eagerly()  # All groups go by its table and its tokens.
             self.tasks.spawn(self.reconciler.run())
             self.tasks.spawn(self.balancer.run())
             for call in self._when_sharded:

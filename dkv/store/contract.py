@@ -16,7 +16,7 @@ from dkv.kv.commands import Command, Result, Row
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import Page
 from dkv.protocol.levels import Level
-from dkv.raft.contracts import Ticket
+from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.waiters import Waiter
 from dkv.store.locks import LockWaiters
 
@@ -100,6 +100,38 @@ def elsewhere() -> SlotMoved:
     return SlotMoved(text, retry_after_s=0.05)
 
 
+class Queue(Protocol):
+    """One group's store at this node, for the requests of a pipeline. Writes and reads of the log take effect in the
+    order of the calls, or not at all: what the group refuses is not tried again."""
+
+    @property
+    def group(self) -> GroupId: ...
+
+    @property
+    def applied_index(self) -> int: ...
+
+    def value_length(self, key: str) -> int:
+        """By the state as it is; 0 for a key without a value."""
+        ...
+
+    def take_write(self, commands: Sequence[Command], ticket: Ticket, deadline: float) -> Waiter: ...
+
+    def take_log_read(self, key: str, level: Level, ticket: Ticket, deadline: float) -> Waiter:
+        """The ticket gets a ``ReadReply`` with the value and revision that the key had at this place of the log."""
+        ...
+
+    def begin_read(
+        self,
+        keys: Sequence[str],
+        level: Level,
+        ticket: Ticket,
+        *,
+        deadline: float,
+        min_index: int = 0,
+        freshness_s: float | None = None,
+    ) -> Waiter | None: ...
+
+
 class Keys(Protocol):
     """Keys, locks and dkv's own rows, wherever they live: ``NotReadyStore``, ``GroupStore`` or ``ShardedStore``."""
 
@@ -155,6 +187,20 @@ class Keys(Protocol):
 
     def check_leader(self) -> None:
         """Raises ``NotLeader`` if any write would be sent on at this moment."""
+        ...
+
+    def write_queue(self, commands: Sequence[Command], group: GroupId) -> Queue | None:
+        """What would take these commands into its log at once. None if there is none at this node, or if it is not
+        that of ``group`` (0: of any)."""
+        ...
+
+    def read_queue(self, keys: Sequence[str], group: GroupId) -> Queue | None:
+        """The same for a read that needs no leader."""
+        ...
+
+    def begin_split_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
+        """As ``begin_write``, but each group's commands take effect by themselves. The ticket gets a ``Result`` for
+        each command, or the ``DkvError`` of its group."""
         ...
 
     def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:

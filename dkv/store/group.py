@@ -49,6 +49,9 @@ CLOCK_RETRY_S: Final = 0.1
 
 
 _ELSEWHERE: Final = Code.ELSEWHERE
+_GET: Final = Op.GET
+_TXN: Final = Op.TXN
+_NONE: Final = Level.NONE
 _REVOKE_LOCK: Final = Op.REVOKE_LOCK
 
 
@@ -184,6 +187,24 @@ class LogRead:
         self._ticket.fail(error)
 
 
+class OrderedRead:
+    """A get that went through the log between the writes of a pipeline. It tells what the command found, since later
+    writes may have been applied by now."""
+
+    __slots__ = ("_level", "_store", "_ticket")
+
+    def __init__(self, store: GroupStore, level: Level, ticket: Ticket) -> None:
+        self._store, self._level, self._ticket = store, level, ticket
+
+    def complete(self, value: list[Result]) -> None:
+        result = value[0]
+        row = Row(result.value, result.revision) if result.found else None
+        self._ticket.complete(ReadReply([row], self._store.applied_index, self._level))
+
+    def fail(self, error: DkvError) -> None:
+        self._ticket.fail(error)
+
+
 class EntryTicket:
     """One log entry: its results go back to the requests that share it."""
 
@@ -269,7 +290,8 @@ ELECTION_PATIENCE_S: Final = 0.3
 
 
 class GroupStore:
-    """One group's ``Keys`` (``dkv.store.contract``), and the ``Source`` of its turn (``dkv.raft.host``)."""
+    """One group's ``Keys`` and ``Queue`` (``dkv.store.contract``), and the ``Source`` of its turn
+    (``dkv.raft.host``)."""
 
     def __init__(
         self,
@@ -310,6 +332,8 @@ class GroupStore:
         self._writing_bytes = 0
         self._writing_commands = 0
         self._batch_delay = BatchDelay()
+        self._is_urgent = False
+        """A write waits that holds keys or locks up, and is not paced."""
         self._clock_asked = False
         self._clock_due = float("-inf")
 
@@ -318,6 +342,10 @@ class GroupStore:
     @property
     def machine(self) -> KeyValue:
         return self._replica.machine
+
+    @property
+    def group(self) -> GroupId:
+        return self._group
 
     @property
     def applied_index(self) -> int:
@@ -408,6 +436,26 @@ class GroupStore:
         if not self._replica.is_leader and self._knows_leader():
             raise self.not_leader()
 
+    def write_queue(self, commands: Sequence[Command], group: GroupId) -> GroupStore | None:
+        """None also where a write might be refused or put off for want of room, which a get must not be."""
+        if (group and group != self._group) or not self._replica.is_leader or self._is_near_quota:
+            return None
+        is_full = self._writing >= REQUESTS_MAX or self._writing_bytes > WRITE_BYTES_MAX // 2
+        return None if is_full or self._host.space.room() is not Room.ALL else self
+
+    def read_queue(self, keys: Sequence[str], group: GroupId) -> GroupStore | None:
+        return None if group and group != self._group else self
+
+    def value_length(self, key: str) -> int:
+        row = self._replica.machine.get(key)
+        return 0 if row is None else len(row.value)
+
+    def take_log_read(self, key: str, level: Level, ticket: Ticket, deadline: float) -> Waiter:
+        return self.take_write((Command(_GET, key),), OrderedRead(self, level, ticket), deadline)
+
+    def begin_split_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
+        return self.begin_write(commands, ticket, deadline=deadline)
+
     def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
         """The ticket gets one result a command; all are in one log entry. Raises what is refused at once."""
         if self._replica.is_leader or self._knows_leader() or len(self._leaderless) >= REQUESTS_MAX:
@@ -433,7 +481,7 @@ class GroupStore:
         if self._writing >= REQUESTS_MAX or self._writing_bytes + size_bytes > WRITE_BYTES_MAX:
             text = f"{self._writing} writes wait at this node already. Nothing was changed; try again shortly."
             raise Busy(text, retry_after_s=RETRY_AFTER_S)
-        if self._writing_bytes + KEY_OVERHEAD_BYTES * self._writing_commands >= self.quota.room_bytes:
+        if self._is_near_quota:
             commands, ticket = self._within_quota(commands, ticket, deadline)
         write = Write(commands, size_bytes, deadline, ticket)
         self._writing += 1
@@ -441,13 +489,26 @@ class GroupStore:
         self._writing_bytes += size_bytes
         self._writes.append(write)
         self._host.waiters.add(write)
-        if self._batch_delay.holds(self._clock.now()):
-            self._host.wake_by(self._batch_delay.until, self._group)
+        if commands[0].op >= _TXN:
+            self._is_urgent = True
+        if held_until := self._held_until(self._clock.now()):
+            self._host.wake_by(held_until, self._group)
         else:
             self._host.wake(self._group)
             if len(self._writes) > 1:
                 self._host.linger()
         return write
+
+    def _held_until(self, now: float) -> float:
+        """For how long writes gather; 0 if they may be proposed now."""
+        pacing = self._host.pacing
+        if not self._is_urgent and pacing.holds(now, self._host.turns):
+            return pacing.until
+        return self._batch_delay.until if self._batch_delay.holds(now) else 0.0
+
+    @property
+    def _is_near_quota(self) -> bool:
+        return self._writing_bytes + KEY_OVERHEAD_BYTES * self._writing_commands >= self.quota.room_bytes
 
     def _within_quota(
         self, commands: Sequence[Command], ticket: Ticket, deadline: float
@@ -529,8 +590,11 @@ class GroupStore:
         """Its level's promise is kept: answer it, once what its session has seen is applied here. May raise."""
         self._replica.attend()
         applied_index = self._replica.applied_index
-        if read.min_index > applied_index:
-            self._host.begin_wait_applied(self._group, read.min_index, read.deadline, read)
+        needed = read.min_index
+        if read.level is _NONE and self._host.phase is Phase.IDLE:  # A turn that stands still would apply nothing.
+            needed = max(needed, self._replica.deferred_index)
+        if needed > applied_index:
+            self._host.begin_wait_applied(self._group, needed, read.deadline, read)
             return
         if read.level is Level.NONE and read.freshness_s is not None:
             self._require_fresh(read.freshness_s)
@@ -550,7 +614,7 @@ class GroupStore:
         self._log_clock.follow(machine.applied_index, machine.clock_ms, self._clock.now(), leads=replica.is_leader)
         if self._leaderless:
             self._release_leaderless()
-        if self._writes and not self._batch_delay.holds(self._clock.now()):
+        if self._writes and not self._held_until(self._clock.now()):
             self._hand_over_writes(replica)
         if self._readers:
             readers = [reader for reader in self._readers if not reader.done]
@@ -581,7 +645,10 @@ class GroupStore:
         writes, self._writes = waiting[:count], waiting[count:]
         if self._writes:
             self._host.wake(self._group)
+        else:
+            self._is_urgent = False
         start, now = 0, self._clock.now()
+        self._host.pacing.proposed(now, self._host.turns, self._writing)
         for payload in form_payloads([(write.commands, write.size_bytes) for write in writes]):
             sharing = writes[start : start + len(payload.lengths)]
             start += len(sharing)
@@ -630,7 +697,7 @@ class GroupStore:
     def next_timer(self, replica: Replica[KeyValue]) -> float:
         """When a turn is due though nothing arrives: for writes that gathered, or keys that expire. Clock seconds."""
         due = self._expiry_due(replica)
-        return min(due, self._batch_delay.until) if self._writes else due
+        return min(due, self._held_until(self._clock.now())) if self._writes else due
 
     # ---- time to live
 

@@ -13,7 +13,7 @@ from typing import Final, NoReturn
 from dkv.errors import NotReady
 from dkv.kv.commands import Command, Result, Row
 from dkv.protocol.levels import Level
-from dkv.raft.contracts import Ticket
+from dkv.raft.contracts import GroupId, Ticket
 from dkv.store.contract import Keys, Look, Looked, ReadReply, Scan, ScanReply, View
 from dkv.store.locks import LockWaiters
 
@@ -86,6 +86,15 @@ class NotReadyStore:
         self._refuse()
 
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
+        self._refuse()
+
+    def write_queue(self, commands: Sequence[Command], group: GroupId) -> None:
+        self._refuse()
+
+    def read_queue(self, keys: Sequence[str], group: GroupId) -> None:
+        self._refuse()
+
+    def begin_split_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> None:
         self._refuse()
 
     def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> None:

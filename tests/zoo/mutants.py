@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from tests.zoo.backups import BACKUPS
 from tests.zoo.consensus import CONSENSUS
+from tests.zoo.pipelines import PIPELINES
 from tests.zoo.serving import SERVING
 from tests.zoo.shards import SHARDS
 from tests.zoo.storage import STORAGE
 from tests.zoo.watches import WATCHES
 
-MUTANTS = {mutant.name: mutant for mutant in (*STORAGE, *CONSENSUS, *SERVING, *WATCHES, *BACKUPS, *SHARDS)}
+MUTANTS = {mutant.name: mutant for mutant in (*STORAGE, *CONSENSUS, *SERVING, *WATCHES, *PIPELINES, *BACKUPS, *SHARDS)}

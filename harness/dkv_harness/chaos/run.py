@@ -34,6 +34,7 @@ from dkv_harness.plan.operations import keys_of
 from dkv_harness.plan.plan import Operation, Plan
 from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.workloads.clients import Clients, LastWrite, press
+from dkv_harness.workloads.pipelines import Pipelines
 from dkv_harness.workloads.watchers import Watchers
 
 READ_S = 5.0
@@ -119,6 +120,10 @@ class Run:
         if plan.workload == "watch":
             assert target.watch is not None, "only a system that tells of changes is built for this workload"
             self._watchers = Watchers(target.watch, lambda: target.system.nodes, clock)
+        self._pipelines: Pipelines | None = None
+        if plan.workload == "pipeline":
+            assert target.pipeliner is not None, "only a system that takes pipelines is built for this workload"
+            self._pipelines = Pipelines(target.pipeliner, plan.seed, clock, plan.duration_s)
         self._renewals = Renewals(target.certificates, plan, clock) if target.certificates else None
         self._audit: ShardAudit | None = None
         if target.shards and (target.shards.layout.groups != 1 or AddGroup.name in {f.kind for f in plan.faults}):
@@ -182,7 +187,8 @@ class Run:
         )
         async with asyncio.TaskGroup() as group:
             nemesis = group.create_task(self._inject_faults())
-            chores = [chore.run() for chore in (self._renewals, self._backups, self._audit) if chore is not None]
+            beside = (self._renewals, self._backups, self._audit, self._pipelines)
+            chores = [chore.run() for chore in beside if chore is not None]
             tasks = [*map(group.create_task, (reading, *chores, self._run_clients(nemesis)))]
             await asyncio.wait((nemesis,))
             if self._controller is not None and not nemesis.cancelled():
@@ -236,6 +242,8 @@ class Run:
         for record in checks.not_begun(due):
             experiment.record_fault(record)
         own = self._audit.checks() if self._audit else []
+        if self._pipelines is not None:
+            own.append(self._pipelines.check())
         if not experiment.is_stopped:  # A run that was cut short was no test of its faults, and found something anyway.
             own.append(checks.harmed(len(due), sum(not idle for _, idle in due)))
         rate = checks.rate(self._plan.rate, punctuality.succeeded, experiment.elapsed_s)

@@ -11,7 +11,7 @@ import click
 from click.core import ParameterSource
 
 from dkv.errors import exit_codes
-from dkv_harness.cluster.layout import GROUPS_MAX
+from dkv_harness.cluster.layout import GROUPS_MAX, PER_NODE
 from dkv_harness.cluster.ports import OFFSET_MAX
 from dkv_harness.exits import ended, wants_json
 
@@ -72,12 +72,22 @@ def _seeds(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int
     return tuple(dict.fromkeys(seeds))
 
 
+def _groups(context: click.Context, parameter: click.Parameter, text: str | None) -> int | str | None:
+    if text is None or text == PER_NODE:
+        return text
+    if not text.isdecimal() or not 1 <= int(text) <= GROUPS_MAX:
+        raise click.BadParameter(f"{text!r} is neither {PER_NODE} nor a number from 1 to {GROUPS_MAX}.")
+    return int(text)
+
+
 @click.command("chaos", epilog=exit_codes("dkv-harness chaos"))
 @click.option("--nodes", type=click.IntRange(1, 15), default=5, show_default=True)
 @click.option(
     "--groups",
-    type=click.IntRange(1, GROUPS_MAX),
-    help="Shard dkv over so many Raft groups; `all` then has the family `shards` too. Default: 1.",
+    metavar="N|per-node",
+    callback=_groups,
+    help="Shard dkv over so many Raft groups, or one for each node; "
+    "`all` then has the family `shards` too. Default: 1.",
 )
 @click.option("--replicas", type=click.IntRange(1), help="Nodes that hold each group but the first. Default: 5.")
 @click.option("--time", "duration_s", type=Number(3.0, LONGEST_S), default=60.0, show_default=True, help="Seconds.")
@@ -97,13 +107,16 @@ def _seeds(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int
 @click.option("--faults", default="all", show_default=True, help="Families and kinds, with commas; see `doctor`.")
 @click.option(
     "--workload",
-    type=click.Choice(["register", "write", "txn", "store", "bank", "watch", "lock", "append", "set", "counter"]),
+    type=click.Choice(
+        ["register", "write", "txn", "store", "bank", "watch", "pipeline", "lock", "append", "set", "counter"]
+    ),
     default="register",
     show_default=True,
     help="write: hardly any reads; txn: each read and write as a transaction; "
     "store: transactions with compare, else and delete, pages and "
     "prefix deletions; bank: transfers between accounts, whose sum must hold; "
-    "watch: with watchers beside the clients.",
+    "watch: with watchers beside the clients; "
+    "pipeline: with clients that send many requests on one connection.",
 )
 @click.option("--rate", type=Number(1.0, RATE_MAX), default=300.0, show_default=True, help="Operations a second.")
 @click.option(

@@ -131,9 +131,9 @@ def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]
 @click.option("-d", "--detach", is_flag=True, help="Return when it serves; `down` stops it.")
 @click.option(
     "--groups",
-    metavar="N|auto",
-    help=f"Spread the keys over so many Raft groups, 1 to {layout.GROUPS_MAX}; a stopped cluster may get more. "
-    "[default: 1]",
+    metavar="N|per-node|auto",
+    help=f"Spread the keys over so many Raft groups, 1 to {layout.GROUPS_MAX}, or one for each node; a stopped "
+    "cluster may get more. [default: 1]",
 )
 @click.option("--replicas", type=click.IntRange(1), help="Nodes that hold each group but the first. [default: 5]")
 @click.option("--zones", metavar="NAME,...", help="The nodes take these zones in turn; replicas spread over them.")

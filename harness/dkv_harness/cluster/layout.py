@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from dkv_harness.errors import Refused, UsageError
 
-AUTO = "auto"
+AUTO, PER_NODE = "auto", "per-node"
 GROUPS_MAX, REPLICAS_MAX = 64, 9
 """The nodes' own limits."""
 REPLICAS = 5
@@ -24,8 +24,8 @@ class Layout:
     zones: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
-        if self.groups not in (None, AUTO, *range(1, GROUPS_MAX + 1)):
-            raise UsageError(f"a cluster has 1 to {GROUPS_MAX} groups, or {AUTO}, not {self.groups!r}")
+        if self.groups not in (None, AUTO, PER_NODE, *range(1, GROUPS_MAX + 1)):
+            raise UsageError(f"a cluster has 1 to {GROUPS_MAX} groups, {PER_NODE} or {AUTO}, not {self.groups!r}")
         if self.replicas is not None and not 1 <= self.replicas <= REPLICAS_MAX:
             raise UsageError(f"a group has 1 to {REPLICAS_MAX} replicas, not {self.replicas}")
         for zone in self.zones:
@@ -34,8 +34,12 @@ class Layout:
 
     @property
     def groups_min(self) -> int:
-        """How many groups the cluster has at least once it has settled."""
-        return 2 if self.groups == AUTO else int(self.groups or 1)
+        """How many groups the cluster has at least once it has settled, if it has several nodes."""
+        return 2 if self.groups in (AUTO, PER_NODE) else int(self.groups or 1)
+
+    def groups_for(self, nodes: int) -> int:
+        """The same for a cluster of this size."""
+        return min(nodes, GROUPS_MAX) if self.groups == PER_NODE else self.groups_min
 
     @property
     def environment(self) -> dict[str, str]:

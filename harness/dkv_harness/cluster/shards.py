@@ -72,6 +72,7 @@ class Table(msgspec.Struct, frozen=True):
     settled: bool
     node: str = ""
     balance: bool = True
+    per_node: bool = False
     replicas: int = 0
     slots: tuple[int, ...] = ()
     epochs: tuple[int, ...] = ()

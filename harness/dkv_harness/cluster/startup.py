@@ -245,7 +245,7 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
         cluster.wait(lambda s: _all_vote(s, names), VOTERS_S, counted(len(names), "voter"), names)
         all_voters_s = time.time() - began
         known = cluster.run_dir.load()
-        moves.settle(cluster, known.layout.groups_min if known else 1, names)
+        moves.settle(cluster, known.layout.groups_for(len(names)) if known else 1, names)
         settled_s = time.time() - began
     except Undecided:
         pass  # it serves: whoever started it sees in the table who does not vote

@@ -51,7 +51,7 @@ class Manifest:
     tls: bool = False
     tokens: bool = False
     backups: int = 0
-    groups: int = 1
+    groups: int | str = 1
     replicas: int | None = None
 
 

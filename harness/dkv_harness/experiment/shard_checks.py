@@ -115,8 +115,11 @@ def _uneven(table: Table, replicas: Replicas, *, has_zones: bool) -> Iterator[st
     if not table.balance:
         return
     held = Counter(name for group in table.groups for name in group.replicas)
-    led = Counter(node for node, _ in _leaders(replicas))
-    counts = {"slot": {f"group {group.id}": table.slots.count(group.id) for group in table.groups}}
+    sharing = [group.id for group in table.groups if not table.per_node or group.id <= len(held)]
+    if idle := sorted(set(table.slots) - set(sharing)):
+        yield f"group {idle[0]} has slots, though there are only {counted(len(held), 'node')} to lead one each"
+    led = Counter(node for node, replica in _leaders(replicas) if replica.group in sharing)
+    counts = {"slot": {f"group {group}": table.slots.count(group) for group in sharing}}
     if not has_zones:
         counts |= {"replica": held, "leadership": {name: led[name] for name in held}}
     for what, count in counts.items():

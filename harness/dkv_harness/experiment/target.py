@@ -25,10 +25,11 @@ from dkv_harness.systems.dkv_client import DkvClient, MakeClient
 from dkv_harness.systems.dkv_lock import FencedRegisters, LockClient
 from dkv_harness.systems.dkv_txn import TxnClient
 from dkv_harness.systems.network_kernel import KernelNetwork
+from dkv_harness.workloads.pipelines import MakePipeliner
 from dkv_harness.workloads.watchers import Watches
 
 BY_CAS = ("append", "set", "counter")
-DKV_ONLY = ("txn", "store", "bank", "lock", "watch")
+DKV_ONLY = ("txn", "store", "bank", "lock", "watch", "pipeline")
 """Workloads that need more than a register of the system."""
 CONFIGURATION = "dkv.toml"
 
@@ -48,6 +49,7 @@ class Target:
     """Whether a node's role and term are of one moment. etcd tells the term of the last entry that it applied, so two
     of its leaders may seem to share one."""
     watch: Watches | None = None
+    pipeliner: MakePipeliner | None = None
     backups: Backups | None = None
     certificates: Certificates | None = None
     shards: DkvSystem | None = None
@@ -169,6 +171,7 @@ def dkv_target(system: DkvSystem) -> Target:
         system,
         system,
         watch=system.watches,
+        pipeliner=system.pipeliner,
         backups=DkvBackups(system),
         certificates=system if system.tls else None,
         shards=system,

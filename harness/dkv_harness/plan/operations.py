@@ -73,6 +73,8 @@ WORKLOADS: dict[str, Workload] = {
 }
 WORKLOADS["watch"] = WORKLOADS["register"]
 """With watchers beside the clients."""
+WORKLOADS["pipeline"] = WORKLOADS["register"]
+"""With clients beside them that send requests ahead of their replies."""
 
 
 @dataclass(frozen=True, slots=True)

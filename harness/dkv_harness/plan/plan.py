@@ -74,7 +74,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def model(self) -> str:
         """Which of the checker's models judges the workload."""
-        return "register" if self.workload in ("write", "txn", "lock", "watch") else self.workload
+        return "register" if self.workload in ("write", "txn", "lock", "watch", "pipeline") else self.workload
 
 
 def to_json(plan: Plan) -> bytes:

@@ -86,7 +86,7 @@ def _execute(script: Script, older: Build | None, options: dict[str, Any], as_js
 
     say(f"starting {nodes} nodes{f' of {older.name}' if older else ''}; everything goes to {out}")
     experiment = Experiment(dkv_target(system), plan, files, SubprocessChecker())
-    experiment.order.by_key = manifest.groups > 1
+    experiment.order.by_key = manifest.groups != 1
     return present(out, run_to_end(Scenario(experiment, system, say).run(script)), [manifest.again], as_json)
 
 

@@ -39,6 +39,7 @@ from dkv_harness.history.records import NodeSample, ReplicaSample
 from dkv_harness.system import Ability, Change, Link, Network, NotApplied, Shape, Unknown
 from dkv_harness.systems import crashes, network_kernel
 from dkv_harness.systems.dkv_client import DkvClient, MakeClient
+from dkv_harness.systems.dkv_pipeline import DkvPipeliner
 from dkv_harness.systems.fault_port import Call, FaultPorts
 from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.systems.supervised import Supervised
@@ -284,6 +285,11 @@ class DkvSystem(Supervised):
 
         async with self.session(self.nodes) as client:
             yield watch
+
+    @asynccontextmanager
+    async def pipeliner(self) -> AsyncIterator[DkvPipeliner]:
+        async with self.session(self.nodes) as client:
+            yield DkvPipeliner(client, lambda: [node.rest for node in self.roster.nodes], self.user)
 
     async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
         """Every node now, by ``/status``; ``digests``: by ``/hashkv`` as well."""

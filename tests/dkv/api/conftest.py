@@ -114,6 +114,15 @@ class FakeStore:
         if self.fail is not None:
             raise self.fail
 
+    def write_queue(self, commands: Sequence[Command], group: int) -> None:
+        return None
+
+    def read_queue(self, keys: Sequence[str], group: int) -> None:
+        return None
+
+    def begin_split_write(self, commands: Sequence[Command], ticket: Any, *, deadline: float) -> None:
+        self.begin_write(commands, ticket, deadline=deadline)
+
     def begin_write(self, commands: Sequence[Command], ticket: Any, *, deadline: float) -> None:
         self._begin(self.write(commands, deadline=deadline), ticket)
 

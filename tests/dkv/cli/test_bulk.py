@@ -13,7 +13,7 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from dkv.cli import bulk
+from dkv.cli import bulk, importer
 from dkv.cli.bulk import bulk_commands
 
 
@@ -86,7 +86,7 @@ def line(key: str, **more: Any) -> str:
 
 
 def test_lines_go_in_batches_and_one_can_go_on_from_any(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bulk, "BATCH_LINES_MAX", 2)
+    monkeypatch.setattr(importer, "BATCH_LINES_MAX", 2)
     node.script = [stored(node, 2), stored(node, 1)]
     imported = run(
         "import", "-", "--from-line", "3", "-n", node.address, input="".join(map(line, "abcd")) + "\n" + line("e")
@@ -143,7 +143,7 @@ def test_the_line_that_a_node_refuses_is_found(node: Any) -> None:
 
 
 def test_an_unknown_end_says_what_is_certain(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bulk, "BATCH_LINES_MAX", 1)
+    monkeypatch.setattr(importer, "BATCH_LINES_MAX", 1)
     node.script = [stored(node, 1), refusal(node, 503, "LEADERSHIP_LOST", "unknown")]
     imported = run("import", "-n", node.address, input=line("a") + line("b"))
     assert imported.exit_code == 3

@@ -1,0 +1,166 @@
+"""One HTTP connection in an event loop, with one exchange in flight or with many. ``pool_aio`` makes them.
+
+Each exchange has a deadline and an end of its own, and replies come in the order of the requests. Invariant:
+``NOT_SENT`` is reported only for a request that was never written, or that stood behind a reply which closed the
+connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import Final, cast
+
+from dkv.client.http1 import ReplyStream, Target
+from dkv.client.protocol import Reply
+from dkv.client.steps import Failed, Failure
+from dkv.runtime.certificates import explain
+
+_NEVER: Final = float("inf")
+
+
+class _Exchange:
+    __slots__ = ("data", "deadline", "outcome")
+
+    def __init__(self, data: bytes, deadline: float, outcome: asyncio.Future[Reply | Failed]) -> None:
+        self.data, self.deadline, self.outcome = data, deadline, outcome
+
+    def end(self, result: Reply | Failed) -> None:
+        if not self.outcome.done():
+            self.outcome.set_result(result)
+
+
+class Connection(asyncio.Protocol):
+    """Up to ``in_flight_max`` requests are sent ahead of their replies; further ones wait here, as all do until it is
+    connected. Once it is no longer ``is_open`` it gets no new ones, and it closes when nobody waits any more."""
+
+    def __init__(self, target: Target, in_flight_max: int = 1) -> None:
+        self.target, self._in_flight_max, self._loop = target, in_flight_max, asyncio.get_running_loop()
+        self._transport: asyncio.Transport | None = None
+        self._stream = ReplyStream()
+        self._unsent: deque[_Exchange] = deque()
+        self._sent: deque[_Exchange] = deque()
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_due = _NEVER
+        self._is_due = False
+        self.is_open, self.is_closed = True, False
+        self.idle_since_s = self._loop.time()
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._sent and not self._unsent
+
+    def exchange(self, data: bytes, deadline: float) -> asyncio.Future[Reply | Failed]:
+        """``deadline`` is by the loop's clock. To cancel the future disturbs no other exchange."""
+        exchange = _Exchange(data, deadline, self._loop.create_future())
+        if self.is_closed:
+            exchange.end(Failed(Failure.NOT_SENT, "the server hung up"))
+            return exchange.outcome
+        self._unsent.append(exchange)
+        if deadline < self._timer_due:
+            self._arm(deadline)
+        if self._in_flight_max == 1:
+            self._send()
+        elif not self._is_due:  # What the tasks ask in one pass of the loop leaves in one write.
+            self._is_due = True
+            self._loop.call_soon(self._send)
+        return exchange.outcome
+
+    def retire(self) -> None:
+        """It takes no new exchanges."""
+        self.is_open = False
+        if all(each.outcome.done() for each in (*self._sent, *self._unsent)):
+            self.close()
+
+    def close(self) -> None:
+        self.fail("the client was closed")
+
+    def fail(self, reason: str, sent: Failure = Failure.LOST) -> None:
+        """End the connection, and all its exchanges."""
+        self.is_open, self.is_closed = False, True
+        while self._sent:
+            self._sent.popleft().end(Failed(sent, reason))
+        while self._unsent:
+            self._unsent.popleft().end(Failed(Failure.NOT_SENT, reason))
+        if self._timer is not None:
+            self._timer.cancel()
+        self._stream.close()
+        if self._transport is not None:
+            self._transport.abort()
+        self._transport = self._timer = None
+
+    def _send(self) -> None:
+        self._is_due, transport = False, self._transport
+        if transport is None:
+            return
+        if transport.is_closing():
+            self.fail("the server hung up")
+            return
+        requests: list[bytes] = []
+        while self._unsent and len(self._sent) < self._in_flight_max:
+            exchange = self._unsent.popleft()
+            if not exchange.outcome.done():
+                self._sent.append(exchange)
+                requests.append(exchange.data)
+                exchange.data = b""
+        if requests:
+            transport.write(requests[0] if len(requests) == 1 else b"".join(requests))
+
+    def _arm(self, due: float) -> None:
+        # One timer that now and then rings for nothing costs less than one for each exchange.
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._timer_due = self._loop.call_at(due, self._ring), due
+
+    def _ring(self) -> None:
+        now, due, is_late = max(self._loop.time(), self._timer_due), _NEVER, False
+        self._timer, self._timer_due = None, _NEVER
+        for exchanges, failure in ((self._sent, Failure.SILENT), (self._unsent, Failure.NOT_SENT)):
+            for exchange in exchanges:
+                if exchange.deadline <= now:
+                    exchange.end(Failed(failure, "timed out"))
+                    is_late = True
+                else:
+                    due = min(due, exchange.deadline)
+        if due < _NEVER:
+            self._arm(due)
+        if is_late:  # The connection may be dead.
+            self.retire()
+
+    # ---- what the transport calls
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's has its methods, not its type.
+        if self.is_closed:
+            self.close()
+        else:
+            self._send()
+
+    def data_received(self, data: bytes) -> None:
+        transport, sent, stream = self._transport, self._sent, self._stream
+        if transport is None or not sent:
+            self.fail("the server hung up" if not data else "the server spoke out of turn")
+            return
+        try:
+            replies = stream.feed(data, len(sent))
+        except ConnectionError as error:
+            self.fail(str(error))
+            return
+        for reply in replies:
+            sent.popleft().end(reply)
+        if not stream.keeps_alive:
+            self.fail("the server hung up", Failure.NOT_SENT if stream.is_closed_in_order else Failure.LOST)
+        elif not sent and transport.get_write_buffer_size():
+            self.fail("the server answered before it had the whole request")
+        elif replies:
+            self.idle_since_s = self._loop.time()
+            if self._unsent:
+                self._send()
+            if not self.is_open:
+                self.retire()
+
+    def eof_received(self) -> None:
+        self.data_received(b"")
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.fail("the server hung up" if error is None else explain(error))

@@ -1,0 +1,44 @@
+"""How a client learns that pipelining pays on a connection, and how calls that are independent share one.
+
+A client asks with ``Keep-Alive: pipeline``, and a node that serves that connection's requests together answers with
+``Keep-Alive: pipeline=1024``. The header is hop-by-hop (RFC 9110 §7.6.1), so a proxy, which may serve a pipeline one by
+one, passes on neither the question nor the answer.
+
+``Keep-Alive: pipeline, group=3`` says that others wait behind this request. The node puts it into the queue of that
+group at once, or refuses it with 421. So it waits for nothing that the others do not wait for as well.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+HEADER: Final = "Keep-Alive"
+QUESTION: Final = "pipeline"
+
+REQUESTS_MAX: Final = 1024
+"""That a node serves together on one connection; further ones wait unread. An entry of so many sets is a full one."""
+
+ANNOUNCEMENT: Final = f"{QUESTION}={REQUESTS_MAX}"
+
+_ASKED: Final = re.compile(rf"{QUESTION}(?:, ?group=([1-9][0-9]{{0,3}}))?")
+_ANNOUNCED: Final = re.compile(rf"{QUESTION}=([0-9]{{1,6}})")
+
+
+def shared_by(group: int) -> str:
+    """The header of a request on a connection that calls to this group share."""
+    return f"{QUESTION}, group={group}"
+
+
+def asked_group(header: str) -> int | None:
+    """0 for the bare question, and None for a header that means something else."""
+    asked = _ASKED.fullmatch(header)
+    return None if asked is None else int(asked[1] or 0)
+
+
+def announced(header: str) -> int:
+    """How many requests may be in flight, by a reply's header; 0 if the reply announces nothing."""
+    if header == ANNOUNCEMENT:
+        return REQUESTS_MAX
+    told = _ANNOUNCED.fullmatch(header)
+    return 0 if told is None else int(told[1])

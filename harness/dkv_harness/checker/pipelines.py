@@ -1,0 +1,88 @@
+"""Whether requests that were sent ahead of their replies took effect in the order in which they were sent. Pure.
+
+A history cannot say that: to its checker, operations that overlap in time may take effect in any order. So each sender
+has keys of its own, and sets them to 1, 2, 3 and so on in the order of sending. A set whose outcome is unknown may take
+effect at any later time, and so excuses any read that finds its number.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from dkv_harness.history.events import EventType
+from dkv_harness.history.records import Check, Validity
+
+NAME = "pipelines in order"
+ANSWERED_MIN = 20
+"""Requests of all senders. Fewer show nothing."""
+
+
+@dataclass(slots=True)
+class Step:
+    """A set of ``key`` to ``number``, or a get that found ``number`` (0: no value)."""
+
+    key: str
+    is_set: bool
+    number: int = 0
+    end: EventType = EventType.INFO
+    time_s: float = 0.0
+
+
+@dataclass(slots=True)
+class Sender:
+    """``steps``: in the order of sending. ``snapshots``: all its keys as of one moment, read by somebody else."""
+
+    name: str
+    steps: list[Step] = field(default_factory=list)
+    snapshots: list[tuple[float, Mapping[str, int]]] = field(default_factory=list)
+
+
+def judge(senders: Sequence[Sender]) -> Check:
+    wrong = [each for sender in senders for each in (*_wrong_gets(sender), *_wrong_snapshots(sender))]
+    answered = sum(step.end is EventType.OK for sender in senders for step in sender.steps)
+    detail = {"answered": answered, "snapshots": sum(len(sender.snapshots) for sender in senders)}
+    if wrong:
+        time_s, sentence = min(wrong)
+        return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=time_s, detail=detail)
+    if answered < ANSWERED_MIN:
+        sentence = f"only {answered} pipelined requests succeeded"
+        return Check(name=NAME, validity=Validity.UNKNOWN, sentence=sentence, detail=detail)
+    return Check(name=NAME, validity=Validity.VALID, detail=detail)
+
+
+def _wrong_gets(sender: Sender) -> Iterator[tuple[float, str]]:
+    acknowledged: dict[str, int] = {}
+    doubtful: set[tuple[str, int]] = set()
+    sent = 0
+    for step in sender.steps:
+        if step.is_set:
+            sent = step.number
+            if step.end is EventType.OK:
+                acknowledged[step.key] = sent
+            elif step.end is EventType.INFO:
+                doubtful.add((step.key, sent))
+        elif step.end is EventType.OK and (step.key, step.number) not in doubtful:
+            found, last = f"a get of {step.key} by {sender.name} found {step.number}", acknowledged.get(step.key, 0)
+            if step.number > sent:
+                yield step.time_s, f"{found}, which was set behind it on its connection"
+            elif step.number != last:
+                yield step.time_s, f"{found}, though {last} was the last that was set before it, and acknowledged"
+
+
+def _wrong_snapshots(sender: Sender) -> Iterator[tuple[float, str]]:
+    acknowledged: defaultdict[str, list[int]] = defaultdict(list)
+    ends = {step.number: step.end for step in sender.steps if step.is_set}
+    for step in sender.steps:
+        if step.is_set and step.end is EventType.OK:
+            acknowledged[step.key].append(step.number)
+    for time_s, found in sender.snapshots:
+        certain = {key: number for key, number in found.items() if ends.get(number) is not EventType.INFO}
+        newest = max(certain, key=certain.__getitem__, default="")
+        for key, number in certain.items():
+            before = bisect_left(acknowledged[key], certain[newest])
+            if before and number < acknowledged[key][before - 1]:
+                missed = f"the set of {key} to {acknowledged[key][before - 1]}, which {sender.name} had sent before it"
+                yield time_s, f"the set of {newest} to {certain[newest]} was seen without {missed}"

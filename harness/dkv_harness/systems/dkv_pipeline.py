@@ -1,0 +1,87 @@
+"""``DkvPipeliner`` sends the requests of the workload ``pipeline`` to dkv: pipelines as plain HTTP, and calls by one
+``AsyncClient``."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing, suppress
+
+from dkv.client import AsyncClient, DkvError, Outcome
+from dkv.client.http1 import ReplyStream, Target, encoded
+from dkv.client.protocol import Reply, Request, parse_answer, parse_refusal
+from dkv_harness.checker.pipelines import Step
+from dkv_harness.cluster.exchange import Credentials
+from dkv_harness.history.events import EventType
+from dkv_harness.systems.dkv_client import as_outcome
+
+REQUEST_S, PIPELINE_S = 1.0, 3.0
+"""For one request, at the node; and for all replies of a pipeline."""
+READ_BYTES = 64 * 1024
+
+
+class DkvPipeliner:
+    """``addresses``: of the present nodes."""
+
+    def __init__(self, client: AsyncClient, addresses: Callable[[], Sequence[str]], credentials: Credentials) -> None:
+        self._client, self._addresses, self._credentials = client, addresses, credentials
+        self._leader = ""
+
+    async def pipeline(self, steps: Sequence[Step], rng: random.Random) -> None:
+        """Mostly at a node that was named as a leader. A step without a reply stays unknown."""
+        target = Target(self._leader if self._leader and rng.random() < 0.7 else rng.choice(self._addresses()))
+        data = b"".join(encoded(target, self._request(step)) for step in steps)
+        cut = rng.randrange(len(data))
+        with suppress(OSError):  # A time-out is one, and so is a reply that is cut off.
+            async with asyncio.timeout(PIPELINE_S):
+                reader, writer = await asyncio.open_connection(
+                    target.host, target.port, ssl=self._credentials.context()
+                )
+                with closing(writer), closing(ReplyStream()) as stream:
+                    writer.write(data[:cut])
+                    await asyncio.sleep(rng.choice((0, 0.001)))
+                    writer.write(data[cut:])
+                    awaited = deque(steps)
+                    while awaited and stream.keeps_alive:
+                        for reply in stream.feed(await reader.read(READ_BYTES), len(awaited)):
+                            self._note(awaited.popleft(), reply)
+
+    def _request(self, step: Step) -> Request:
+        command = {"cmd": "set", "val": str(step.number)} if step.is_set else {"cmd": "get"}
+        headers = {**self._credentials.headers, "X-DKV-Timeout": str(REQUEST_S)}
+        return Request("POST", "/?forward=false", json.dumps({**command, "key": step.key}).encode(), headers)
+
+    def _note(self, step: Step, reply: Reply) -> None:
+        if reply.status == 200:
+            step.end = EventType.OK
+            step.number = step.number if step.is_set else int(parse_answer(reply).val or 0)
+            return
+        error = parse_refusal(reply).error
+        step.end = EventType.OK if error.code == "KEY_NOT_FOUND" else _end_of(error)
+        if error.leader is not None:
+            self._leader = error.leader.rest
+
+    async def call(self, step: Step) -> None:
+        try:
+            if step.is_set:
+                await self._client.set(step.key, str(step.number))
+            else:
+                step.number = int(await self._client.get(step.key) or 0)
+            step.end = EventType.OK
+        except DkvError as error:
+            step.end = _end_of(error)
+
+    async def snapshot(self, keys: Sequence[str]) -> Mapping[str, int]:
+        try:
+            answers = await self._client.batch([{"cmd": "get", "key": key} for key in keys])
+        except DkvError as error:
+            raise as_outcome(error, None) from error
+        found = zip(keys, answers, strict=True)
+        return {key: int(answer.val or 0) for key, answer in found if not isinstance(answer, DkvError)}
+
+
+def _end_of(error: DkvError) -> EventType:
+    return EventType.FAIL if error.outcome is Outcome.NOT_APPLIED else EventType.INFO
