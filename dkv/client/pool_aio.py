@@ -144,7 +144,7 @@ class Pool:
 
     async def _exchange_alone(self, node: _Node, send: Send, deadline: float) -> Reply | Failed:
         try:
-            connection = await self._take(send.node, min(deadline, self._loop.time() + CONNECT_TIMEOUT_S))
+            connection = await self._take(send.node, min(deadline, self._loop.time() + send.connect_timeout_s))
         except (OSError, ValueError) as error:  # The latter is a host name that cannot be one.
             node.heard.set()
             return Failed(Failure.NOT_SENT, _reason(error))

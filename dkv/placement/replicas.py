@@ -44,7 +44,7 @@ def repair(table: Table, picture: ClusterReport, group: int) -> Shift | None:
                 return Shift(group, node, heir, "the node leaves" if picture.must_go(node) else "the node has failed")
     reason = f"a group has {wanted} replicas"
     if len(replicas) > wanted:
-        held = _replica_counts(table)
+        held = _replica_counts(table, picture)
         spare = max(replicas, key=lambda node: (node not in picture.able, _crowd(picture, node, replicas), held[node]))
         return Shift(group, spare, None, reason)
     heir = _newcomer(table, picture, replicas, replicas) if len(replicas) < wanted else None
@@ -54,7 +54,7 @@ def repair(table: Table, picture: ClusterReport, group: int) -> Shift | None:
 def spread(table: Table, picture: ClusterReport) -> Shift | None:
     """A replica that would be better off elsewhere: in another zone first, then at an emptier node."""
     shifts: list[Shift] = []
-    for group in sorted(table.groups.keys() - {HOME}, key=lambda each: (table.groups[each].version, each)):
+    for group in sorted({*table.sharing(picture.size)} - {HOME}, key=lambda each: (table.groups[each].version, each)):
         replicas = table.groups[group].replicas
         for node in replicas:
             others = [each for each in replicas if each != node]
@@ -72,22 +72,20 @@ def spread(table: Table, picture: ClusterReport) -> Shift | None:
         return table.groups[shift.group].version == last, shift.source == leader, -led[leader]
 
     shifts.sort(key=cost)
-    return _evening(picture.able, _replica_counts(table).__getitem__, shifts) or _for_leading(table, picture, shifts)
+    return _evening(picture.able, _replica_counts(table, picture).__getitem__, shifts) or _for_leading(
+        table, picture, shifts
+    )
 
 
 def _for_leading(table: Table, picture: ClusterReport, shifts: Sequence[Shift]) -> Shift | None:
     """Where no handovers can even the leaderships out, a node that leads too little needs a replica of another group.
     It takes that from a node with more, so the replicas stay even."""
-    led, held = _led_counts(table, picture), _replica_counts(table)
+    led, held = _led_counts(table, picture), _replica_counts(table, picture)
     if not picture.is_level or handover(table, picture):
         return None
     for shift in shifts:
         leader, source, target = picture.groups[shift.group].leader, shift.source or "", shift.target or ""
-        if (
-            shift.group in table.sharing(picture.size)
-            and led[leader] >= led[target] + 2
-            and held[source] > held[target]
-        ):
+        if led[leader] >= led[target] + 2 and held[source] > held[target]:
             return shift._replace(reason="that node leads too few groups")
     return None
 
@@ -128,8 +126,9 @@ def _led_counts(table: Table, picture: ClusterReport) -> Counter[str]:
     return Counter(report.leader for group, report in picture.groups.items() if group not in idle)
 
 
-def _replica_counts(table: Table) -> Counter[str]:
-    return Counter(node for group, each in table.groups.items() if group != HOME for node in each.replicas)
+def _replica_counts(table: Table, picture: ClusterReport) -> Counter[str]:
+    groups = [group for group in table.sharing(picture.size) if group != HOME]
+    return Counter(node for group in groups for node in table.groups[group].replicas)
 
 
 def _crowd(picture: ClusterReport, node: str, others: Iterable[str]) -> int:
@@ -137,6 +136,6 @@ def _crowd(picture: ClusterReport, node: str, others: Iterable[str]) -> int:
 
 
 def _newcomer(table: Table, picture: ClusterReport, staying: Sequence[str], taken: Sequence[str]) -> str | None:
-    held = _replica_counts(table)
+    held = _replica_counts(table, picture)
     free = [node for node in picture.able if node not in taken]
     return min(free, key=lambda node: (_crowd(picture, node, staying), held[node], node), default=None)

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
+import random
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
+from dkv_harness.checker.pipelines import Sender, judge
+from dkv_harness.cluster.exchange import ANONYMOUS
+from dkv_harness.history.records import Validity
+from dkv_harness.systems.dkv_pipeline import DkvPipeliner
+from dkv_harness.workloads.pipelines import draw_steps
 
-from dkv.client import Client, Get, Set
-from dkv.errors import TooLarge, Unauthorized
+from dkv.client import AsyncClient, Client, Get, Retry, Set
+from dkv.errors import DkvError, TooLarge, Unauthorized
 from dkv.kv.commands import VALUE_BYTES_MAX, VALUE_BYTES_MOST
 from dkv.slots import slot_of
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
@@ -173,3 +180,37 @@ def test_a_token_is_revoked_in_all_groups_at_once(start, tmp_path):
         for key in KEYS[:12]:
             with pytest.raises(Unauthorized):
                 app.set(key, "y")
+
+
+def test_a_group_for_each_node_takes_pipelines_shared_calls_and_split_batches(start):
+    nodes = cluster(start, 3, "--groups", "per-node", "--replicas", "1")
+    eventually(lambda: len(table(nodes[0])["groups"]), 3)
+    shards = settled(nodes)
+    assert shards["per_node"]
+    assert sorted(group["leader"]["id"] for group in shards["groups"] if group["slots"]) == ["n1", "n2", "n3"]
+
+    async def shared():
+        async with AsyncClient([node.ready["rest"] for node in nodes], timeout=PATIENCE_S) as client:
+            for _ in range(2):  # The first calls learn of the table.
+                await asyncio.gather(*(client.set(key, key) for key in KEYS))
+            assert await asyncio.gather(*map(client.get, KEYS)) == KEYS
+            pool = (await client._lease()).pool
+            assert {group for node in pool._nodes.values() for group, _ in node.shared} == {1, 2, 3}
+            home = leading(nodes).ready["rest"]  # It relays the keys of the other groups.
+            steps = draw_steps(random.Random(1), "s", 0, 100)
+            await DkvPipeliner(client, lambda: [home], ANONYMOUS).pipeline(steps, random.Random(1))
+            assert judge([Sender("s", steps)]).validity is Validity.VALID
+
+    asyncio.run(shared())
+    lost = next(node for node in nodes if node is not leading(nodes))
+    (group,) = [each["id"] for each in shards["groups"] if each["leader"]["rest"] == lost.ready["rest"]]
+    with client_of(nodes) as client:
+        assert {each.val for each in client.batch([Set(key, "all") for key in KEYS], atomic=False)} == {"all"}
+    lost.end(signal.SIGKILL)
+    left = [node for node in nodes if node is not lost]
+    with client_of(left, retry=Retry(max_attempts=1)) as client:
+        answers = client.batch([Set(key, "some") for key in KEYS], atomic=False)
+        is_lost = [shards["slots"][slot_of(key)] == group for key in KEYS]
+        assert [isinstance(each, DkvError) for each in answers] == is_lost
+    with client_of(left) as client:
+        assert {client.get(key) for key, gone in zip(KEYS, is_lost, strict=True) if not gone} == {"some"}

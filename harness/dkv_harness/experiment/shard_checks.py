@@ -114,8 +114,8 @@ def _misplaced(table: Table, replicas: Replicas) -> Iterator[str]:
 def _uneven(table: Table, replicas: Replicas, *, has_zones: bool) -> Iterator[str]:
     if not table.balance:
         return
-    held = Counter(name for group in table.groups for name in group.replicas)
-    sharing = [group.id for group in table.groups if not table.per_node or group.id <= len(held)]
+    sharing = [group.id for group in table.groups if not table.per_node or group.id <= len(table.groups[0].replicas)]
+    held = Counter(name for group in table.groups if group.id in sharing for name in group.replicas)
     if idle := sorted(set(table.slots) - set(sharing)):
         yield f"group {idle[0]} has slots, though there are only {counted(len(held), 'node')} to lead one each"
     led = Counter(node for node, replica in _leaders(replicas) if replica.group in sharing)

@@ -489,3 +489,40 @@ def test_every_read_ends_in_time_without_an_effect(events: list[Reply | Failed],
     assert isinstance(step, Raise)
     assert step.error.outcome is Outcome.NOT_APPLIED
     assert now <= 5.0 + 1e-9
+
+
+def parts(*rows: str) -> Reply:
+    """The reply to a split batch: "ok", or a code with its outcome."""
+    told = [
+        {"val": "v", "revision": 7}
+        if row == "ok"
+        else dict(zip(("code", "outcome"), row.split(), strict=True), error="e")
+        for row in rows
+    ]
+    return Reply(
+        503, {}, json.dumps({"error": "e", "code": "NO_LEADER", "outcome": "unknown", "replies": told}).encode()
+    )
+
+
+DOWN, LATE, MISMATCH = "NO_LEADER not_applied", "TIMEOUT unknown", "CAS_MISMATCH not_applied"
+
+
+@pytest.mark.parametrize(
+    ("id", "events", "wanted"),
+    [
+        ("one", [parts("ok", MISMATCH)], ["Answer", "CasMismatch"]),
+        ("one", [parts("ok", DOWN), parts(DOWN, "ok")], ["Answer", "Answer"]),
+        ("one", [parts("ok", DOWN), parts("ok", DOWN)], ["Answer", "NoLeader"]),
+        ("one", [parts("ok", LATE), parts("ok", DOWN)], ["Answer", "UnknownOutcome"]),
+        ("one", [parts("ok", LATE), parts("ok", MISMATCH)], ["Answer", "CasMismatch"]),
+        ("one", [LOST, parts("ok", DOWN)], ["Answer", "UnknownOutcome"]),
+        ("one", [parts("ok", DOWN), LOST], ["Answer", "UnknownOutcome"]),
+        ("one", [parts("ok", DOWN), REFUSED], ["Answer", "NoLeader"]),
+        ("", [parts(DOWN, LATE)], ["NoLeader", "UnknownOutcome"]),
+    ],
+)
+def test_each_command_of_a_split_batch_has_an_outcome_over_all_attempts(id, events, wanted) -> None:
+    call = calls.batch([{"cmd": "set", "key": key, "val": "v"} for key in "ab"], "linearizable", id, atomic=False)
+    assert call.request.path == "/?atomic=false"
+    done = play(operation(call, retry=Retry(max_attempts=2)), *events)[-1]
+    assert [type(each).__name__ for each in done.value] == wanted

@@ -15,7 +15,7 @@ from dkv.placement import orders, planner, slots
 from dkv.placement import table as tables
 from dkv.placement.orders import MoveOrder, SettingsOrder
 from dkv.placement.reports import DRAIN_S, ClusterReport, GroupReport, NodeReport, Roll
-from dkv.placement.table import AUTO, Settings
+from dkv.placement.table import AUTO, PER_NODE, Settings
 from dkv.slots import HOME, SLOTS, slot_of
 
 
@@ -265,3 +265,27 @@ def test_groups_only_grow_and_flags_undo_nothing():
         orders.settings_after(table, SettingsOrder(groups=5))
     assert [order_of(groups, 5, table) for groups in (None, 1, AUTO, 6, 7)] == [None] * 4 + [SettingsOrder(7)]
     assert order_of(AUTO, 3, tables.unsharded(["n1"], "n1")) == SettingsOrder(AUTO, 3)
+    assert order_of(PER_NODE, 3, tables.unsharded(["n1"], "n1")) == SettingsOrder(PER_NODE, 3)
+    assert [order_of(PER_NODE, 3, table), order_of(9, 3, Cluster(3, PER_NODE).table)] == [None, None]
+
+
+@pytest.mark.parametrize("replicas", [1, 3, 5])
+def test_each_node_leads_one_group_with_slots_as_nodes_come_and_go(replicas):
+    cluster = Cluster(1, PER_NODE, replicas)
+    for nodes in (1, 2, 3, 4, 5, 7, 9, 8, 4, 3, 6):
+        cluster.members = [f"n{number}" for number in range(1, nodes + 1)]
+        cluster.settle()
+        owned = Counter(cluster.table.slots)
+        assert sorted(cluster.leaders[group] for group in owned) == cluster.members
+        assert spread(owned, owned) <= 1
+        assert cluster.table.settled_for == tuple(cluster.members)
+    assert len(cluster.table.groups) == 9
+
+
+def test_hot_slots_never_go_to_a_group_that_is_to_be_empty():
+    cluster = Cluster(5, PER_NODE)
+    cluster.members = cluster.members[:3]
+    cluster.settle()
+    cluster.load = [1000.0 if slot in cluster.table.slots_of(2)[:6] else 1.0 for slot in range(SLOTS)]
+    assert cluster.settle(minds_load=True)
+    assert set(cluster.table.slots) == {1, 2, 3}

@@ -1,0 +1,253 @@
+"""Requests that are sent ahead of their replies: served together, with the effect of one after the other."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+from contextlib import asynccontextmanager, closing
+from dataclasses import dataclass, field
+
+import pytest
+
+from dkv.api import hot, pipeline
+from dkv.api.limits import Limits
+from dkv.client.http1 import ReplyStream
+from dkv.errors import Outcome, Timeout
+from dkv.kv.commands import Batch, Command, Op, Row, encode_batch
+from dkv.store.contract import ReadReply, elsewhere
+from tests.dkv.api.conftest import FakeStore
+from tests.dkv.api.test_lanes import GENEROUS_S, request
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.parametrize("start_edge", [True], indirect=True, ids=["lane"])]
+
+
+class Group:
+    """A ``Queue`` whose log and read rounds move only when the test says so."""
+
+    def __init__(self, store, group):
+        self.store, self.group, self.applied_index = store, group, 0
+        self.log, self.round = [], []
+
+    def value_length(self, key):
+        row = self.store.machine.get(key)
+        return len(row.value) if row else 0
+
+    def take_write(self, commands, ticket, deadline):
+        self.log.append((commands, ticket, None))
+
+    def take_log_read(self, key, level, ticket, deadline):
+        self.log.append(([Command(Op.GET, key)], ticket, level))
+
+    def begin_read(self, keys, level, ticket, **options):
+        self.round.append((keys, ticket, level))
+
+    def commit(self, refused=lambda: None):
+        log, self.log, store = self.log, [], self.store
+        for commands, ticket, level in log:
+            if error := refused():
+                ticket.fail(error)
+                continue
+            store.index += 1
+            store.writes.append(tuple(commands))
+            results = store.machine.apply(store.index, encode_batch(Batch(1, list(commands))))
+            rows = [Row(each.value, each.revision) if each.found else None for each in results]
+            ticket.complete(results if level is None else ReadReply(rows, store.index, level))
+
+    def confirm(self, refused=lambda: None):
+        reads, self.round = self.round, []
+        for keys, ticket, level in reads:
+            if error := refused():
+                ticket.fail(error)
+            else:
+                ticket.complete(ReadReply([self.store.machine.get(key) for key in keys], self.store.index, level))
+
+
+@dataclass
+class Groups(FakeStore):
+    """Keys that begin with a are in group 1, those with b in group 2, and all others are relayed."""
+
+    groups: dict = field(default_factory=dict)
+
+    def __post_init__(self):
+        self.groups = {"a": Group(self, 1), "b": Group(self, 2)}
+
+    def write_queue(self, commands, group):
+        return self.read_queue([command.key for command in commands], group)
+
+    def read_queue(self, keys, group):
+        queue = self.groups.get(keys[0][0])
+        return queue if queue and group in (0, queue.group) else None
+
+
+def put(key, value, *lines):
+    return request("PUT", f"/v1/kv/{key}", json.dumps(str(value)).encode(), *lines)
+
+
+def get(key, query="", *lines):
+    return request("GET", f"/v1/kv/{key}{query}", b"", *lines)
+
+
+async def until(is_so):
+    async with asyncio.timeout(GENEROUS_S):
+        while not is_so():  # noqa: ASYNC110 - what is waited for happens in a transport
+            await asyncio.sleep(0.001)
+
+
+@asynccontextmanager
+async def sent(edge, *requests):
+    """→ the replies, as they come."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+    replies, stream = [], ReplyStream()
+
+    async def read():
+        while len(replies) < len(requests) and (data := await reader.read(1 << 16)):
+            replies.extend(stream.feed(data, len(requests) - len(replies)))
+
+    writer.write(b"".join(requests))
+    reading = asyncio.create_task(read())
+    with closing(writer):
+        try:
+            yield replies
+        finally:
+            reading.cancel()
+
+
+def told(replies):
+    return [(body := json.loads(reply.body)).get("code") or body["val"] for reply in replies]
+
+
+async def moving(store, replies, count, rng=None, refused=lambda: None):
+    """Commit and confirm until all are answered."""
+
+    def step():
+        for group in store.groups.values():
+            for move in (group.commit, group.confirm):
+                if rng is None or rng.random() < 0.5:
+                    move(refused)
+        return len(replies) == count
+
+    await until(step)
+
+
+async def test_sets_and_the_gets_between_them_share_a_log_and_another_group_waits(start_edge):
+    store = Groups()
+    first, second = store.groups.values()
+    requests = [put("a", 1), get("a"), put("a", 2), get("a", "?level=none"), put("b", 3), get("b")]
+    async with start_edge(store) as edge, sent(edge, *requests) as replies:
+        await until(lambda: len(first.log) == 4)
+        assert (first.round, second.log) == ([], [])
+        await moving(store, replies, 6)
+        assert told(replies) == ["1", "1", "2", "2", "3", "3"]
+        assert replies[3].headers["x-dkv-effective-level"] == "none"
+
+
+async def test_gets_share_a_round_and_a_set_behind_them_waits_for_it(start_edge):
+    store = Groups()
+    group = store.groups["a"]
+    async with start_edge(store) as edge, sent(edge, get("a"), get("a"), get("a"), put("a", 1)) as replies:
+        await until(lambda: len(group.round) == 3)
+        assert not group.log
+        await moving(store, replies, 4)
+        assert told(replies) == [*["KEY_NOT_FOUND"] * 3, "1"]
+
+
+@pytest.mark.parametrize(
+    ("refusals", "wanted"),
+    [("-xx", ["1", "2", "3"]), ("x-x", ["SLOT_MOVED", "2", "3"]), ("xx-", ["SLOT_MOVED", "SLOT_MOVED", "3"])],
+)
+async def test_a_refused_set_is_served_again_unless_it_was_overtaken(start_edge, refusals, wanted):
+    store, marks = Groups(), iter(refusals)
+    async with start_edge(store) as edge, sent(edge, put("a", 1), put("a", 2), put("a", 3)) as replies:
+        await until(lambda: len(store.groups["a"].log) == 3)
+        store.groups["a"].commit(lambda: next(marks) == "x" and elsewhere())
+        await until(lambda: len(replies) == 3)
+        assert told(replies) == wanted
+        assert [commands[0].value for commands in store.writes] == [each for each in wanted if each.isdigit()]
+
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_whatever_is_refused_the_effect_is_that_of_one_after_the_other(start_edge, seed):
+    rng, store = random.Random(seed), Groups()
+    keys = rng.choices(("a1", "a2", "b", "c"), (10, 10, 3, 1), k=150)
+    steps = [(key, str(number) if rng.random() < 0.5 else None) for number, key in enumerate(keys)]
+    queries = ("", "", "", "?level=none", "?level=strong", "?meta")
+    requests = [get(key, rng.choice(queries)) if value is None else put(key, value) for key, value in steps]
+    errors = (None, elsewhere(), Timeout("Late.", outcome=Outcome.NOT_APPLIED))
+    async with start_edge(store) as edge, sent(edge, *requests) as replies:
+        await moving(store, replies, len(steps), rng, lambda: rng.choices(errors, (12, 2, 1))[0])
+        assert edge.server._admission.in_flight == 0
+    state, acknowledged = {}, []
+    for (key, value), answer in zip(steps, told(replies), strict=True):
+        if answer in ("SLOT_MOVED", "TIMEOUT"):
+            continue
+        assert answer == (value or state.get(key, "KEY_NOT_FOUND"))
+        if value is not None:
+            state[key] = value
+            acknowledged.append(value)
+    assert [commands[0].value for commands in store.writes if commands[0].op is Op.SET] == acknowledged
+    assert len(acknowledged) > 40
+
+
+async def test_requests_in_flight_have_a_limit_for_a_connection_and_one_in_all(start_edge):
+    store, many = Groups(), [put("a", number) for number in range(1100)]
+    log = store.groups["a"].log
+    async with start_edge(store, limits=Limits(in_flight_max=3, pipelined_max=1030)) as edge:
+        async with sent(edge, *many) as first:
+            await until(lambda: len(log) == pipeline.REQUESTS_MAX)
+            async with sent(edge, *many[:50]) as second:
+                await until(lambda: len(log) == 1032)
+                assert (await edge.ask("PUT", "/v1/kv/c", "alone")).status == 200
+                assert len(log) == 1032
+                await moving(store, first, 1100)
+                await moving(store, second, 50)
+        assert {reply.status for reply in first + second} == {200}
+
+
+async def test_who_sends_gets_of_large_values_and_never_reads_costs_bounded_memory(start_edge):
+    store = Groups()
+    group = store.groups["a"]
+    store.machine.apply(1, encode_batch(Batch(1, [Command(Op.SET, "a", "x" * 200_000)])))
+    async with start_edge(store) as edge:
+        _, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+        writer.transport.pause_reading()
+        writer.write(get("a") * 500)
+        await until(lambda: len(group.round) == 500)
+        group.confirm()
+        (lane,) = edge.server._lanes.open
+        assert hot.UNSENT_BYTES_MAX < lane.unsent_bytes() < hot.UNSENT_BYTES_MAX + 300_000
+        assert edge.server._admission.in_flight == 0
+        writer.transport.abort()
+
+
+async def test_a_get_of_a_large_value_does_not_go_into_the_log(start_edge):
+    store = Groups()
+    async with start_edge(store) as edge:
+        for value, requests in (("x" * 3000, [put("a", "x" * 3000), get("a")]), ("1", [put("a2", 1), get("a")])):
+            async with sent(edge, *requests) as replies:
+                await moving(store, replies, 2)
+                assert told(replies) == [value, "x" * 3000]
+    assert [commands[0].op for commands in store.writes] == [Op.SET, Op.SET]
+
+
+async def test_a_node_that_stops_answers_what_it_has_begun_before_it_closes(start_edge):
+    store = Groups()
+    async with start_edge(store) as edge, sent(edge, put("a", 1), put("a", 2), put("b", 3)) as replies:
+        await until(lambda: len(store.groups["a"].log) == 2)
+        edge.server.drain()
+        await moving(store, replies, 2)
+        assert [reply.headers.get("connection") for reply in replies] == [None, "close"]
+        assert len(store.writes) == 2
+
+
+async def test_pipelining_is_announced_to_who_asks_and_a_shared_connection_never_waits_elsewhere(start_edge):
+    store, shared = Groups(), "Keep-Alive: pipeline, group=1"
+    requests = [put("a", 1, shared), put("b", 2, shared), put("c", 3, shared), put("c", 4, "Keep-Alive: pipeline")]
+    async with start_edge(store) as edge:
+        async with sent(edge, *requests, put("c", 5, "Keep-Alive: timeout=5")) as replies:
+            await moving(store, replies, 5)
+            assert told(replies) == ["1", "MISDIRECTED", "MISDIRECTED", "4", "5"]
+            assert [reply.headers.get("keep-alive") for reply in replies] == [*["pipeline=1024"] * 4, None]
+        async with sent(edge, put("a", 6, shared)) as replies:
+            await moving(store, replies, 1, refused=elsewhere)
+            assert told(replies) == ["MISDIRECTED"]

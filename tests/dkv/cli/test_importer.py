@@ -1,0 +1,90 @@
+"""An import with several batches in flight ends as one that sends them one by one."""
+
+from __future__ import annotations
+
+import io
+import json
+import random
+import threading
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from dkv.cli import importer
+from dkv.cli.importer import Importer
+from dkv.client.protocol import STORED
+from dkv.errors import BadRequest, CasMismatch, DkvError, NoLeader
+
+
+class Cluster:
+    """In the place of a client. Batches overtake each other; the one with the value ``refused`` is refused once."""
+
+    def __init__(self, seed, refused=None, *, is_sharded=False, splits=True):
+        self._session = SimpleNamespace(nodes=SimpleNamespace(routes=SimpleNamespace(is_sharded=is_sharded)))
+        self.rng, self.refused, self.splits, self.state, self.paths = random.Random(seed), refused, splits, {}, []
+
+    def _run(self, call):
+        time.sleep(self.rng.choice((0, 0.001, 0.003)))
+        self.paths.append(call.request.path)
+        if (call.is_split and not self.splits) or not all(command["key"] for command in call.value):
+            raise BadRequest("No.")
+        if any(command["val"] == self.refused for command in call.value):
+            self.refused = None
+            raise NoLeader("None.")
+        return [self._set(command) for command in call.value]
+
+    def _set(self, command):
+        if "cas" in command and command["key"] in self.state:
+            return CasMismatch("It is there.")
+        self.state[command["key"]] = command["val"]
+        return STORED
+
+
+@pytest.fixture(autouse=True)
+def small_batches(monkeypatch):
+    monkeypatch.setattr(importer, "BATCH_LINES_MAX", 2)
+
+
+def run(cluster, keys, *, keep=False, first=1):
+    lines = "".join(json.dumps({"key": key, "val": str(number)}) + "\n" for number, key in enumerate(keys, 1))
+    importing = Importer(cluster, keep=keep, first=first)
+    list(importing.run(io.BytesIO(lines.encode())))
+    return importing
+
+
+@pytest.mark.parametrize("keep", [False, True])
+@pytest.mark.parametrize("seed", range(4))
+def test_the_right_line_of_a_key_wins_also_after_going_on(seed, keep):
+    keys = random.Random(seed).choices("abcdefghijklmnopqrst", k=60)
+    lines = [(key, str(number)) for number, key in enumerate(keys, 1)]
+    wanted = dict(reversed(lines) if keep else lines)
+    whole = run(cluster := Cluster(seed), keys, keep=keep)
+    assert cluster.state == wanted
+    assert (whole.stored, whole.kept) == ((len(wanted), 60 - len(wanted)) if keep else (60, 0))
+    with pytest.raises(DkvError) as raised:
+        run(cluster := Cluster(seed, "32"), keys, keep=keep)
+    assert raised.value.message.endswith("go on with --from-line 31.")
+    assert "perhaps some behind" in raised.value.message or max(map(int, cluster.state.values())) < 31
+    run(cluster, keys, keep=keep, first=31)
+    assert cluster.state == wanted
+
+
+def test_batches_without_a_key_in_common_are_in_flight_together():
+    cluster, together = Cluster(0), threading.Barrier(importer.IN_FLIGHT_MAX, timeout=60)
+    apply = cluster._run
+    cluster._run = lambda call: (call.value[0]["key"] == "a" or together.wait(), apply(call))[1]
+    assert run(cluster, "abcdefghij").stored == 10
+
+
+def test_nothing_is_stored_behind_a_line_that_is_refused():
+    with pytest.raises(BadRequest) as raised:
+        run(cluster := Cluster(0), [*"abcde", "", *"ghijkl"])
+    assert raised.value.message.startswith("Line 6 is refused: No. The lines before 6 are stored; go on")
+    assert sorted(cluster.state) == [*"abcde"]
+
+
+@pytest.mark.parametrize(("splits", "paths"), [(True, ["/?atomic=false"] * 2), (False, ["/?atomic=false", "/", "/"])])
+def test_a_sharded_cluster_is_spared_two_phases_if_it_knows_how(splits, paths):
+    assert run(cluster := Cluster(0, is_sharded=True, splits=splits), "abcd").stored == 4
+    assert cluster.paths == paths

@@ -1,0 +1,128 @@
+"""Calls share connections to a node that announces pipelining, and each still has an end of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import socket
+from contextlib import asynccontextmanager, closing, suppress
+
+import pytest
+
+from dkv.client import pool_aio
+from dkv.client.protocol import Request
+from dkv.client.steps import Failure, Send
+
+pytestmark = pytest.mark.asyncio
+
+
+class Node:
+    """Answers in order with the path. ``/stall…`` waits for ``gate``, ``/relayed…`` is sent back if it comes on a
+    shared connection, ``/close`` is the last reply of its connection, and ``/drop`` ends it without one."""
+
+    def __init__(self, announces):
+        self.announcement = b"Keep-Alive: pipeline=8\r\n" if announces else b""
+        self.pool = pool_aio.Pool(None, lambda address: socket.socket(*address[:3]))
+        self.tasks, self.seen, self.gate, self.is_stalled = [], [], asyncio.Event(), asyncio.Event()
+
+    async def serve(self, reader, writer):
+        self.tasks.append(asyncio.current_task())
+        with closing(writer), suppress(asyncio.IncompleteReadError, ConnectionError):
+            while True:
+                head = await reader.readuntil(b"\r\n\r\n")
+                path, group = head.split()[1], re.search(rb"group=(\d+)", head)
+                self.seen.append((path.decode(), group and int(group[1])))
+                if path == b"/drop":
+                    return
+                if path.startswith(b"/stall"):
+                    self.is_stalled.set()
+                    await self.gate.wait()
+                status = 421 if group and path.startswith(b"/relayed") else 200
+                more = b"Connection: close\r\n" if path == b"/close" else self.announcement
+                writer.write(b"HTTP/1.1 %d X\r\nContent-Length: %d\r\n%s\r\n%s" % (status, len(path), more, path))
+                if path == b"/close":
+                    await reader.read()
+
+    def ask(self, path, group=1, timeout_s=60):
+        return asyncio.create_task(
+            self.pool.exchange(Send(self.address, Request("GET", path), timeout_s, group, "log"))
+        )
+
+
+@asynccontextmanager
+async def serving(monkeypatch, *, announces=True, unshared=0):
+    monkeypatch.setattr(pool_aio, "ANNOUNCEMENT_S", 15)
+    monkeypatch.setattr(pool_aio, "UNSHARED_S", 60)
+    monkeypatch.setattr(pool_aio, "CONNECT_TIMEOUT_S", 60)
+    node = Node(announces)
+    async with await asyncio.start_server(node.serve, "127.0.0.1", 0) as server:
+        node.address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        try:
+            if not unshared:
+                await node.ask("/first")
+            monkeypatch.setattr(pool_aio, "UNSHARED_CALLS_MAX", unshared)
+            yield node
+        finally:
+            node.gate.set()
+            await node.pool.close()
+            await asyncio.gather(*node.tasks)
+
+
+def ends(outcomes):
+    return [getattr(each, "failure", None) or each.body.decode() for each in outcomes]
+
+
+@pytest.mark.parametrize("announces", [True, False])
+async def test_a_burst_shares_a_connection_only_where_that_is_announced(monkeypatch, announces):
+    paths = [f"/{number}" for number in range(50)]
+    async with serving(monkeypatch, announces=announces, unshared=4) as node:
+        assert ends(await asyncio.gather(*map(node.ask, paths))) == paths
+        assert sum(group is not None for _, group in node.seen) == (46 if announces else 0)
+        assert not announces or len(node.tasks) == 5
+
+
+async def test_a_group_that_stalls_delays_no_other_and_each_call_has_its_own_end(monkeypatch):
+    async with serving(monkeypatch) as node:
+        stalled, cancelled, hasty, patient = node.ask("/stall"), node.ask("/b"), node.ask("/c", 1, 0.05), node.ask("/d")
+        await node.is_stalled.wait()
+        cancelled.cancel()
+        assert ends([await node.ask("/other", 2), await hasty]) == ["/other", Failure.SILENT]
+        assert ends([await node.ask("/later")]) == ["/later"]  # A connection on which a call timed out gets no more.
+        node.gate.set()
+        assert ends([await stalled, await patient]) == ["/stall", "/d"]
+
+
+async def test_no_more_are_sent_than_the_node_has_announced(monkeypatch):
+    async with serving(monkeypatch) as node:
+        calls = [node.ask("/stall") for _ in range(8)]
+        assert ends([await node.ask("/ninth", 1, 0.05)]) == [Failure.NOT_SENT]
+        node.gate.set()
+        assert ends(await asyncio.gather(*calls)) == ["/stall"] * 8
+        assert "/ninth" not in dict(node.seen)
+
+
+async def test_what_is_sent_back_gets_a_connection_of_its_own_and_so_do_the_next_calls(monkeypatch):
+    async with serving(monkeypatch) as node:
+        assert ends([await node.ask("/relayed"), await node.ask("/a"), await node.ask("/b", 2)]) == [
+            "/relayed",
+            "/a",
+            "/b",
+        ]
+        assert node.seen[1:] == [("/relayed", 1), ("/relayed", None), ("/a", None), ("/b", 2)]
+
+
+@pytest.mark.parametrize(
+    ("path", "wanted"), [("/close", ["/close", Failure.NOT_SENT]), ("/drop", [Failure.LOST, Failure.LOST])]
+)
+async def test_what_is_in_flight_when_a_connection_ends_is_lost_unless_the_node_said_so(monkeypatch, path, wanted):
+    async with serving(monkeypatch) as node:
+        assert ends(await asyncio.gather(node.ask(path), node.ask("/behind"))) == wanted
+        assert ends([await node.ask("/again")]) == ["/again"]
+
+
+async def test_sharing_ends_when_the_announcement_does(monkeypatch):
+    async with serving(monkeypatch) as node:
+        node.announcement = b""
+        await node.ask("/a")
+        await node.ask("/b")
+        assert node.seen[1:] == [("/a", 1), ("/b", None)]
