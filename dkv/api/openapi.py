@@ -75,6 +75,10 @@ _FLAG: Final = {"type": "boolean", "default": False}
 PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
     "after": ({"type": "string"}, "The page begins behind this key."),
     "cas": (_REVISION, "Take effect only if the key is at this revision; 0: only if it has no value."),
+    "atomic": (
+        {"type": "boolean", "default": True},
+        "false: in a sharded cluster each group's commands of a batch may take effect by themselves.",
+    ),
     "encoding": (
         {"type": "string", "enum": ["base64"]},
         "The value is, or comes as, base64: for bytes that are no text.",
