@@ -16,19 +16,19 @@ from dkv.errors import Busy, DkvError, LeaderHint, NoLeader, NotLeader, Outcome,
 from dkv.kv import features
 from dkv.kv.batches import check_values, form_payloads, validate_request
 from dkv.kv.commands import SYSTEM_PREFIX, Batch, Code, Command, Op, Result, Row, encode_batch
-from dkv.kv.log_clock import LogClock
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.host import Host, Phase
 from dkv.raft.space import Room
 from dkv.raft.waiters import Waiter
-from dkv.runtime.clock import NEVER, Clock
+from dkv.runtime.clock import Clock
 from dkv.store.batch_delay import BatchDelay
 from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View, elsewhere
 from dkv.store.locks import LockWaiters
 from dkv.store.quota import KEY_OVERHEAD_BYTES, Quota, grows
 from dkv.store.scans import Scans
+from dkv.store.timekeeper import Timekeeper
 
 if TYPE_CHECKING:
     from dkv.raft.replica import Replica
@@ -38,14 +38,6 @@ if TYPE_CHECKING:
 # Requests under way in a store, as the tickets that they are: each is told of the next stage, or of its failure.
 #
 # Invariant: every ticket ends its request once, in the word of the log or in an error that says what became of it.
-
-
-CLOCK_PAUSE_S: Final = 0.005
-"""Between two entries that only remove rows, of which a million takes a thousand or two: each keeps the node busy for
-some milliseconds, and whoever asks it for something else is to have a turn in between."""
-
-CLOCK_RETRY_S: Final = 0.1
-"""After a refused attempt to let keys expire: it must not be repeated in each turn."""
 
 
 _ELSEWHERE: Final = Code.ELSEWHERE
@@ -251,22 +243,6 @@ class RoundTicket:
             reader.fail(self._store.explained(error))
 
 
-class ClockTicket:
-    """The ticket of an entry that only moves the state's clock on. No request waits for it; the store proposes the
-    next such entry only when this one has ended."""
-
-    __slots__ = ("_store",)
-
-    def __init__(self, store: GroupStore) -> None:
-        self._store = store
-
-    def complete(self, value: Any) -> None:
-        self._store.clock_moved(CLOCK_PAUSE_S)
-
-    def fail(self, error: DkvError) -> None:
-        self._store.clock_moved(CLOCK_RETRY_S)
-
-
 REQUESTS_MAX = 4096
 """Writes, and likewise reads, that may be under way: about half a second's work; a longer queue only adds latency."""
 
@@ -276,10 +252,6 @@ meanwhile nobody is answered. The rest goes with the next turn."""
 
 WRITE_BYTES_MAX = 64 * 1024 * 1024
 """Of all writes under way: they are in memory three times (request, payload, log)."""
-
-CLOCK_PERIOD_MS: Final = 60_000
-"""While keys wait for their end the log hears of the time at least so often: what it has not heard of is lost when all
-nodes are started again, and a key that nobody writes beside would live that much longer each time."""
 
 RETRY_AFTER_S: Final = 1.0
 """An election takes about that long, and so does a full queue to drain."""
@@ -317,8 +289,7 @@ class GroupStore:
         self._directory = directory
         self._clock = clock
         self._commit_duration = commit_duration
-        self._wall_ms = wall_ms
-        self._log_clock = LogClock()
+        self._timekeeper = Timekeeper(clock, wall_ms)
         self._group: GroupId = replica.group
         self._writes: list[Write] = []
         self._readers: list[Waiter] = []
@@ -334,8 +305,6 @@ class GroupStore:
         self._batch_delay = BatchDelay()
         self._is_urgent = False
         """A write waits that holds keys or locks up, and is not paced."""
-        self._clock_asked = False
-        self._clock_due = float("-inf")
 
     # ---- what is known
 
@@ -405,7 +374,7 @@ class GroupStore:
 
     def time_ms(self) -> int:
         """By which keys expire, carried on since the last entry."""
-        return self._time_ms(self._replica, self._clock.now())
+        return self._timekeeper.time_ms(self._replica, self._clock.now())
 
     async def write(self, commands: Sequence[Command], *, deadline: float) -> list[Result]:
         """``begin_write``, awaited."""
@@ -610,8 +579,7 @@ class GroupStore:
     # ---- Source: once a turn
 
     def hand_over(self, replica: Replica[KeyValue]) -> None:
-        machine = replica.machine
-        self._log_clock.follow(machine.applied_index, machine.clock_ms, self._clock.now(), leads=replica.is_leader)
+        self._timekeeper.follow(replica)
         if self._leaderless:
             self._release_leaderless()
         if self._writes and not self._held_until(self._clock.now()):
@@ -621,8 +589,7 @@ class GroupStore:
             self._readers = []
             if readers:
                 replica.read(RoundTicket(self, readers))
-        if self._expiry_due(replica) <= self._clock.now():
-            self._let_expire(replica)
+        self._timekeeper.let_expire(replica)
 
     def _release_leaderless(self) -> None:
         known = self._knows_leader()
@@ -656,7 +623,7 @@ class GroupStore:
                 write.appended = True
             self._batch_delay.proposed(now)
             lengths = None if replica.machine.shard is None else payload.lengths
-            batch = Batch(self._time_ms(replica, now), payload.commands, lengths)
+            batch = Batch(self._timekeeper.time_ms(replica, now), payload.commands, lengths)
             replica.propose(encode_batch(batch), EntryTicket(self, sharing, now))
 
     def refuse(self, error: DkvError) -> None:
@@ -696,33 +663,8 @@ class GroupStore:
 
     def next_timer(self, replica: Replica[KeyValue]) -> float:
         """When a turn is due though nothing arrives: for writes that gathered, or keys that expire. Clock seconds."""
-        due = self._expiry_due(replica)
+        due = self._timekeeper.due(replica)
         return min(due, self._held_until(self._clock.now())) if self._writes else due
-
-    # ---- time to live
-
-    def _time_ms(self, replica: Replica[KeyValue], now: float) -> int:
-        """For an entry that is proposed now."""
-        return self._log_clock.time_ms(replica.machine.clock_ms or self._wall_ms(), now)
-
-    def _expiry_due(self, replica: Replica[KeyValue]) -> float:
-        """When a turn must move the clock on, because a key has expired and nobody writes. Clock seconds."""
-        machine = replica.machine
-        expiry_ms = machine.next_expiry_ms()
-        if expiry_ms is None or self._clock_asked or not replica.is_leader:
-            return NEVER
-        now = self._clock.now()
-        due_ms = min(expiry_ms, machine.clock_ms + CLOCK_PERIOD_MS)
-        return max(self._clock_due, now + (due_ms - self._time_ms(replica, now)) / 1000)
-
-    def _let_expire(self, replica: Replica[KeyValue]) -> None:
-        self._clock_asked = True
-        payload = encode_batch(Batch(self._time_ms(replica, self._clock.now()), [Command(Op.CLOCK)]))
-        replica.propose(payload, ClockTicket(self))
-
-    def clock_moved(self, pause_s: float) -> None:
-        """The attempt ended; the next one comes after ``pause_s`` at the earliest."""
-        self._clock_asked, self._clock_due = False, self._clock.now() + pause_s
 
 
 _SPARING: Final = frozenset({Op.DELETE, Op.DELETE_PREFIX, Op.RENEW_LOCK, Op.UNLOCK, Op.REVOKE_LOCK})

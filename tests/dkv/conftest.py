@@ -57,6 +57,8 @@ class MemoryReplica:
         """Become a follower."""
         self.role, self.leader = Role.FOLLOWER, leader
 
+    deferred_index = 0
+
     def attend(self) -> None:
         pass
 

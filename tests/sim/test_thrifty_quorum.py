@@ -45,7 +45,8 @@ def test_most_rounds_go_to_a_bare_majority(ask, voters):
 def test_everybody_is_addressed_after_a_rest_or_if_it_is_turned_off(ask):
     off = busy(ask, options=replace(OPTIONS, spare_s=0))
     assert [round_of(off, ask) for _ in range(10)] == [{B, C}] * 10
-    stage = busy(ask)  # One after the other, since the library has one clock in a process.
+    # One after the other, since the library has one clock in a process.
+    stage = busy(ask, options=replace(OPTIONS, apply_s=0))
     stage.run(OPTIONS.heartbeat_s)
     assert [round_of(stage, ask) for _ in range(10)] == [{B, C}] * 10
     assert stage[B].applied_index == stage[C].applied_index == stage[A].applied_index
@@ -79,7 +80,7 @@ def test_a_follower_that_dies_holds_up_no_write():
 
 
 def test_all_are_level_soon_after_the_last_write():
-    stage = busy()
+    stage = busy(options=replace(OPTIONS, apply_s=0))
     assert stage[C].applied_index < stage[B].applied_index < stage[A].applied_index
     assert stage[A].next_timer() <= stage.time + OPTIONS.spare_s
     stage.time = stage[A].next_timer()
@@ -117,3 +118,18 @@ def test_a_probe_is_confirmed_without_a_turn_only_in_the_term_that_is_on_disk():
     assert [stage[B].confirms(ReadProbe(each, 1)) for each in (term - 1, term, term + 1)] == [False, True, False]
     stage[B].receive(C, HigherTerm(term + 1))
     assert not any(stage[B].confirms(ReadProbe(each, 1)) for each in (term, term + 1))
+
+
+def test_a_follower_at_which_nobody_reads_applies_in_portions_and_at_once_for_a_read():
+    stage = busy()
+    applied = {round_of(stage) and stage[B].applied_index for _ in range(40)}
+    assert len(applied) in (2, 3, 4)
+    while stage[B].deferred_index <= stage[B].applied_index:
+        round_of(stage)
+    assert stage[B].next_timer() <= stage.time + 2 * OPTIONS.apply_s
+    stage[B].attend()
+    stage.turn(B)
+    assert stage[B].applied_index >= stage[B].deferred_index
+    stage = busy()
+    stage[B].apply_eagerly()
+    assert len({round_of(stage) and stage[B].applied_index for _ in range(40)}) > 30

@@ -422,3 +422,12 @@ async def test_what_an_older_member_could_not_read_is_refused(inside: Inside) ->
             await write(inside, command)
     await write(inside, put(features.KEY, str(features.LATEST)))
     await write(inside, put("a", b"\xff"))
+
+
+@pytest.mark.asyncio
+async def test_a_stale_read_first_has_applied_what_a_follower_has_put_off(inside: Inside) -> None:
+    inside.replica.deferred_index = inside.replica.applied_index + 1
+    reading = asyncio.ensure_future(read(inside, "a", level=Level.NONE))
+    await asyncio.sleep(0)
+    await write(inside, put("a"))
+    assert (await reading).rows[0].value == "v"

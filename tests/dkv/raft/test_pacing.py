@@ -1,0 +1,37 @@
+"""When a node's proposals are paced."""
+
+import pytest
+
+from dkv.raft.pacing import PERIOD_S, PERIOD_S_MAX, WRITES_MIN, Pacing
+
+
+def paced(ran_s, waited_s, writes):
+    """After a second like this."""
+    pacing = Pacing()
+    pacing.observe(10.0, 5.0, 5.0)
+    pacing.proposed(10.5, 1, writes)
+    pacing.observe(11.0, 5.0 + ran_s, 5.0 + waited_s)
+    return pacing
+
+
+@pytest.mark.parametrize(
+    ("ran_s", "waited_s", "writes", "period_s"),
+    [
+        (1.0, 0.0, 500, 0.0),
+        (0.3, 0.3, 500, 0.0),
+        (0.2, 0.8, WRITES_MIN - 1, 0.0),
+        (0.2, 0.8, WRITES_MIN, 4 * PERIOD_S),
+        (0.01, 0.99, 500, PERIOD_S_MAX),
+        (0.0, 0.0, 500, 0.0),
+    ],
+    ids=["a core of its own", "time to spare", "few clients", "short", "starved", "no word from the system"],
+)
+def test_only_a_node_that_waits_for_a_processor_is_paced(ran_s, waited_s, writes, period_s):
+    assert paced(ran_s, waited_s, writes).period_s == pytest.approx(period_s)
+
+
+def test_all_groups_propose_in_one_turn_and_then_wait():
+    pacing = paced(0.2, 0.8, 100)
+    assert not pacing.holds(11.0, 7)
+    pacing.proposed(11.0, 7, 100)
+    assert [pacing.holds(11.001, 7), pacing.holds(11.001, 8), pacing.holds(pacing.until, 9)] == [False, True, False]
