@@ -92,7 +92,7 @@ MUTANTS = (
            planner._observed, "report.is_steady and set(report.voters) == set(placement.replicas)", "True",
            nodes=3, replicas=2, delay_s=0.03, bursts_per_s=5.0),
     Mutant(Rule.ATOMIC, "one vote commits",
-           votes.verdict_of, "any(vote.stand is not", "all(vote.stand is not", "batch"),
+           votes.verdict_of, "any(vote.kind is not", "all(vote.kind is not", "batch"),
     Mutant(Rule.ATOMIC, "writes pass the locks of a transaction",
            Shard.admits_all, " and not self.prepared.taken", "", "single transaction"),
     Mutant(Rule.ATOMIC, "an orphan is given up without the votes",
