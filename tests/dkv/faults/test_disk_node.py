@@ -113,13 +113,13 @@ def test_a_failing_disk_ends_the_node_and_loses_nothing(start):
 def test_a_power_loss_in_the_midst_of_writes(start):
     with start() as node:
         node.fault("disk", {"volatile": True, "torn": True})
+        acknowledged = 6  # Before the count begins, which a young node's own flushes may use up.
+        assert all(node.command(cmd="set", key=f"k{number}", val="1")[0] == 200 for number in range(acknowledged))
         node.fault("points", {"fsync": {"kill_at": 15}})
-        acknowledged = 0
         while node.command(cmd="set", key=f"k{acknowledged}", val="1")[0] == 200:
             acknowledged += 1
-            assert acknowledged < 20, "it should have died"
+            assert acknowledged < 26, "it should have died"
         assert node.child.wait(TIMEOUT_S) == -signal.SIGKILL
     with start() as node:
-        assert acknowledged > 5
         for number in range(acknowledged):
             assert node.command(cmd="get", key=f"k{number}")[0] == 200
