@@ -198,7 +198,7 @@ def test_a_group_for_each_node_takes_pipelines_shared_calls_and_split_batches(st
             assert {group for node in pool._nodes.values() for group, _ in node.shared} == {1, 2, 3}
             home = leading(nodes).ready["rest"]  # It relays the keys of the other groups.
             steps = draw_steps(random.Random(1), "s", 0, 100)
-            await DkvPipeliner(client, lambda: [home], ANONYMOUS).pipeline(steps, random.Random(1))
+            await DkvPipeliner(client, lambda: {"home": home}, ANONYMOUS).pipeline(steps, random.Random(1))
             assert judge([Sender("s", steps)]).validity is Validity.VALID
 
     asyncio.run(shared())

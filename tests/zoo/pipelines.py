@@ -6,16 +6,17 @@ from dkv.api.hot import HotRoutes
 from dkv.api.pipeline import ALONE, Pipeline
 from dkv.api.plans import WritePlan
 from dkv.kv.commands import Command, Op
+from dkv.protocol.levels import Level
 from dkv.slots import slot_of
 from dkv.store.group import GroupStore, LogRead
 from tests.zoo.mutant import Mutant, edit, put, wrap
 
 FAULTS = "none"
-"""The clients' own races show all three."""
+"""The clients' own races show these. A set overtakes another visibly only where a link is slower than the rest."""
 
 
 def _from_the_state(self, key, level, ticket, deadline):
-    return self.begin_read((key,), level, ticket, deadline=deadline)
+    return self.begin_read((key,), Level.NONE, ticket, deadline=deadline)
 
 
 def _after_its_entry(self, key, level, ticket, deadline):
@@ -30,6 +31,7 @@ def _not_waiting_for_other_groups(serve):
         begun = exchange.pipeline._begun
         if all(each.way is not ALONE for each in begun) and serve(self, exchange):
             return True
+        self._plan(exchange, exchange.head.method)
         if not all(isinstance(each.plan, WritePlan) for each in (*begun, exchange)) or exchange.refusal:
             return False
         if any(group_of(self, each) == group_of(self, exchange) for each in begun):
@@ -44,7 +46,7 @@ def _not_waiting_for_other_groups(serve):
 PIPELINES = (
     Mutant(
         "early-get",
-        "A get behind a set on one connection is answered by a read round: it misses the set that was sent before it.",
+        "A get behind a set on one connection is answered from the state as it is, and misses that set.",
         (put(GroupStore, "take_log_read", _from_the_state),),
         faults=FAULTS,
         workload="pipeline",
@@ -61,10 +63,17 @@ PIPELINES = (
         "A set does not wait for the one before it on its connection if that is in another group, and is seen first.",
         (
             wrap(HotRoutes, "serve", _not_waiting_for_other_groups),
-            edit(Pipeline, "begin", ("assert not self._begun or", "assert True or")),
+            edit(
+                Pipeline,
+                "begin",
+                ("assert not self._begun or", "assert True or"),
+                ("group, way is not ALONE", "group, True"),
+            ),
         ),
+        nodes=5,
         groups=6,
-        faults=FAULTS,
+        replicas=3,
+        faults="delay",
         workload="pipeline",
     ),
 )

@@ -7,9 +7,9 @@ effect at any later time, and so excuses any read that finds its number.
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from dkv_harness.history.events import EventType
@@ -33,17 +33,17 @@ class Step:
 
 @dataclass(slots=True)
 class Sender:
-    """``steps``: in the order of sending. ``snapshots``: all its keys as of one moment, read by somebody else."""
+    """``steps``: in the order of sending. ``observed``: gets of its keys by somebody else, one after the other."""
 
     name: str
     steps: list[Step] = field(default_factory=list)
-    snapshots: list[tuple[float, Mapping[str, int]]] = field(default_factory=list)
+    observed: list[Step] = field(default_factory=list)
 
 
 def judge(senders: Sequence[Sender]) -> Check:
-    wrong = [each for sender in senders for each in (*_wrong_gets(sender), *_wrong_snapshots(sender))]
+    wrong = [each for sender in senders for each in (*_wrong_gets(sender), *_wrong_observations(sender))]
     answered = sum(step.end is EventType.OK for sender in senders for step in sender.steps)
-    detail = {"answered": answered, "snapshots": sum(len(sender.snapshots) for sender in senders)}
+    detail = {"answered": answered, "observed": sum(len(sender.observed) for sender in senders)}
     if wrong:
         time_s, sentence = min(wrong)
         return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=time_s, detail=detail)
@@ -72,17 +72,18 @@ def _wrong_gets(sender: Sender) -> Iterator[tuple[float, str]]:
                 yield step.time_s, f"{found}, though {last} was the last that was set before it, and acknowledged"
 
 
-def _wrong_snapshots(sender: Sender) -> Iterator[tuple[float, str]]:
+def _wrong_observations(sender: Sender) -> Iterator[tuple[float, str]]:
     acknowledged: defaultdict[str, list[int]] = defaultdict(list)
     ends = {step.number: step.end for step in sender.steps if step.is_set}
     for step in sender.steps:
         if step.is_set and step.end is EventType.OK:
             acknowledged[step.key].append(step.number)
-    for time_s, found in sender.snapshots:
-        certain = {key: number for key, number in found.items() if ends.get(number) is not EventType.INFO}
-        newest = max(certain, key=certain.__getitem__, default="")
-        for key, number in certain.items():
-            before = bisect_left(acknowledged[key], certain[newest])
-            if before and number < acknowledged[key][before - 1]:
-                missed = f"the set of {key} to {acknowledged[key][before - 1]}, which {sender.name} had sent before it"
-                yield time_s, f"the set of {newest} to {certain[newest]} was seen without {missed}"
+    newest = Step("", is_set=False)
+    for read in sender.observed:
+        if read.end is not EventType.OK or ends.get(read.number) is EventType.INFO:
+            continue
+        before = acknowledged[read.key][: bisect_right(acknowledged[read.key], newest.number)]
+        if before and read.number < before[-1]:
+            missed = f"the set of {read.key} to {before[-1]}, which {sender.name} had sent before it"
+            yield read.time_s, f"the set of {newest.key} to {newest.number} was seen without {missed}"
+        newest = max(newest, read, key=lambda step: step.number)

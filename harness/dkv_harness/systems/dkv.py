@@ -289,7 +289,7 @@ class DkvSystem(Supervised):
     @asynccontextmanager
     async def pipeliner(self) -> AsyncIterator[DkvPipeliner]:
         async with self.session(self.nodes) as client:
-            yield DkvPipeliner(client, lambda: [node.rest for node in self.roster.nodes], self.user)
+            yield DkvPipeliner(client, lambda: {node.name: node.rest for node in self.roster.nodes}, self.user)
 
     async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
         """Every node now, by ``/status``; ``digests``: by ``/hashkv`` as well."""

@@ -16,7 +16,6 @@ from dkv.client.protocol import Reply, Request, parse_answer, parse_refusal
 from dkv_harness.checker.pipelines import Step
 from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.history.events import EventType
-from dkv_harness.systems.dkv_client import as_outcome
 
 REQUEST_S, PIPELINE_S = 1.0, 3.0
 """For one request, at the node; and for all replies of a pipeline."""
@@ -24,15 +23,18 @@ READ_BYTES = 64 * 1024
 
 
 class DkvPipeliner:
-    """``addresses``: of the present nodes."""
+    """``addresses``: of the present nodes, by their names."""
 
-    def __init__(self, client: AsyncClient, addresses: Callable[[], Sequence[str]], credentials: Credentials) -> None:
+    def __init__(
+        self, client: AsyncClient, addresses: Callable[[], Mapping[str, str]], credentials: Credentials
+    ) -> None:
         self._client, self._addresses, self._credentials = client, addresses, credentials
         self._leader = ""
 
     async def pipeline(self, steps: Sequence[Step], rng: random.Random) -> None:
-        """Mostly at a node that was named as a leader. A step without a reply stays unknown."""
-        target = Target(self._leader if self._leader and rng.random() < 0.7 else rng.choice(self._addresses()))
+        """Mostly at the leader, which relays the keys of other groups. A step without a reply stays unknown."""
+        nodes = self._addresses()
+        target = Target(nodes[self._leader if self._leader in nodes and rng.random() < 0.8 else rng.choice([*nodes])])
         data = b"".join(encoded(target, self._request(step)) for step in steps)
         cut = rng.randrange(len(data))
         with suppress(OSError):  # A time-out is one, and so is a reply that is cut off.
@@ -55,14 +57,13 @@ class DkvPipeliner:
         return Request("POST", "/?forward=false", json.dumps({**command, "key": step.key}).encode(), headers)
 
     def _note(self, step: Step, reply: Reply) -> None:
+        self._leader = reply.headers.get("x-dkv-leader", "")
         if reply.status == 200:
             step.end = EventType.OK
             step.number = step.number if step.is_set else int(parse_answer(reply).val or 0)
             return
         error = parse_refusal(reply).error
         step.end = EventType.OK if error.code == "KEY_NOT_FOUND" else _end_of(error)
-        if error.leader is not None:
-            self._leader = error.leader.rest
 
     async def call(self, step: Step) -> None:
         try:
@@ -73,14 +74,6 @@ class DkvPipeliner:
             step.end = EventType.OK
         except DkvError as error:
             step.end = _end_of(error)
-
-    async def snapshot(self, keys: Sequence[str]) -> Mapping[str, int]:
-        try:
-            answers = await self._client.batch([{"cmd": "get", "key": key} for key in keys])
-        except DkvError as error:
-            raise as_outcome(error, None) from error
-        found = zip(keys, answers, strict=True)
-        return {key: int(answer.val or 0) for key, answer in found if not isinstance(answer, DkvError)}
 
 
 def _end_of(error: DkvError) -> EventType:

@@ -1,6 +1,6 @@
 """``Pipelines`` are the clients of ``chaos --workload pipeline`` that send requests ahead of their replies.
 
-Some write pipelines of sets and gets to a connection, while a reader takes snapshots of their keys. Others are tasks
+Some write pipelines of sets and gets to a connection, while a reader looks at their keys. Others are tasks
 that share one client of the system. ``dkv_harness.checker.pipelines`` judges all of them.
 """
 
@@ -8,18 +8,20 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 from dkv_harness.checker.pipelines import Sender, Step, judge
 from dkv_harness.history.records import Check
-from dkv_harness.system import NotApplied, Unknown
 
 CONNECTIONS, TASKS = 2, 12
 """The tasks are more than a client gives connections of their own."""
 STEPS_MAX = 32
 """Of a pipeline."""
+PAIR_SHARE = 0.7
+"""Of the pipelines: two sets of different tags. A reader waits for the second and then looks for the first, which is
+the surest way to see one overtake the other."""
 TAGS, KEYS_A_TAG = 4, 2
 """Keys of one tag are in one group, so pipelines have runs within a group and changes between groups."""
 PAUSE_S = 0.1
@@ -27,16 +29,13 @@ PAUSE_S = 0.1
 
 
 class Pipeliner(Protocol):
-    """The methods that take steps fill in how they ended, and raise nothing."""
+    """The methods fill in how the steps ended, and raise nothing."""
 
     async def pipeline(self, steps: Sequence[Step], rng: random.Random) -> None:
         """On one connection, without waiting for replies."""
 
     async def call(self, step: Step) -> None:
         """By the client that all calls share."""
-
-    async def snapshot(self, keys: Sequence[str]) -> Mapping[str, int]:
-        """Raises NotApplied or Unknown."""
 
 
 MakePipeliner = Callable[[], AbstractAsyncContextManager[Pipeliner]]
@@ -49,12 +48,17 @@ def draw_steps(rng: random.Random, name: str, last_number: int, count: int) -> l
         tag = rng.randrange(TAGS) if rng.random() < 0.25 else tag
         is_set = rng.random() < set_share
         last_number += is_set
-        steps.append(Step(rng.choice(keys_of(name, tag)), is_set, last_number if is_set else 0))
+        steps.append(Step(_draw_key(rng, name, tag), is_set, last_number if is_set else 0))
     return steps
 
 
-def keys_of(name: str, *tags: int) -> list[str]:
-    return [f"pipeline/{{{name}-{tag}}}/{place}" for tag in tags for place in range(KEYS_A_TAG)]
+def draw_pair(rng: random.Random, name: str, last_number: int) -> list[Step]:
+    tags = enumerate(rng.sample(range(TAGS), 2), last_number + 1)
+    return [Step(_draw_key(rng, name, tag), True, number) for number, tag in tags]
+
+
+def _draw_key(rng: random.Random, name: str, tag: int) -> str:
+    return f"pipeline/{{{name}-{tag}}}/{rng.randrange(KEYS_A_TAG)}"
 
 
 class Pipelines:
@@ -78,14 +82,21 @@ class Pipelines:
     async def _send_pipelines(self, pipeliner: Pipeliner, sender: Sender) -> None:
         rng = random.Random(f"{self._seed} {sender.name}")
         while self._clock() < self._duration_s:
-            steps = self._next(sender, rng, rng.randint(2, STEPS_MAX))
+            is_pair = rng.random() < PAIR_SHARE
+            steps = self._next(sender, rng, 2 if is_pair else rng.randint(2, STEPS_MAX), is_pair=is_pair)
             async with asyncio.TaskGroup() as group:
-                group.create_task(pipeliner.pipeline(steps, rng))
-                await asyncio.sleep(rng.uniform(0, PAUSE_S / 10))
-                with suppress(NotApplied, Unknown):
-                    found = await pipeliner.snapshot(keys_of(sender.name, *range(TAGS)))
-                    sender.snapshots.append((self._clock(), found))
-            await asyncio.sleep(PAUSE_S)
+                sending = group.create_task(pipeliner.pipeline(steps, rng))
+                while is_pair and not sending.done():
+                    if await self._observe(pipeliner, sender, steps[1].key) == steps[1].number:
+                        await self._observe(pipeliner, sender, steps[0].key)
+                        break
+            await asyncio.sleep(PAUSE_S / 5 if is_pair else PAUSE_S)
+
+    async def _observe(self, pipeliner: Pipeliner, sender: Sender, key: str) -> int:
+        sender.observed.append(read := Step(key, is_set=False, time_s=self._clock()))
+        await pipeliner.call(read)
+        await asyncio.sleep(0)
+        return read.number
 
     async def _call(self, pipeliner: Pipeliner, sender: Sender) -> None:
         rng = random.Random(f"{self._seed} {sender.name}")
@@ -93,9 +104,11 @@ class Pipelines:
             await pipeliner.call(self._next(sender, rng, 1)[0])
             await asyncio.sleep(PAUSE_S - self._clock() % PAUSE_S)  # All tasks wake together.
 
-    def _next(self, sender: Sender, rng: random.Random, count: int) -> list[Step]:
+    def _next(self, sender: Sender, rng: random.Random, count: int, *, is_pair: bool = False) -> list[Step]:
         last_number = next((step.number for step in reversed(sender.steps) if step.is_set), 0)
-        steps = draw_steps(rng, sender.name, last_number, count)
+        steps = (
+            draw_pair(rng, sender.name, last_number) if is_pair else draw_steps(rng, sender.name, last_number, count)
+        )
         for step in steps:
             step.time_s = self._clock()
         sender.steps += steps

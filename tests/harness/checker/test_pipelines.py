@@ -9,10 +9,13 @@ from dkv_harness.history.records import Validity
 ENDS = {"=": EventType.OK, "?": EventType.INFO, "!": EventType.FAIL}
 
 
-def sender(steps, **snapshot):
+def parsed(steps):
     """a=1: acknowledged; a?1: unknown; a!1: refused; a>1: a get found 1."""
-    parsed = [Step(each[0], each[1] != ">", int(each[2:]), ENDS.get(each[1], EventType.OK)) for each in steps.split()]
-    return Sender("s", parsed, [(0.0, snapshot)] if snapshot else [])
+    return [Step(each[0], each[1] != ">", int(each[2:]), ENDS.get(each[1], EventType.OK)) for each in steps.split()]
+
+
+def sender(steps, observed=""):
+    return Sender("s", parsed(steps), parsed(observed))
 
 
 @pytest.mark.parametrize(
@@ -24,11 +27,11 @@ def sender(steps, **snapshot):
         (sender("a>1 a?1"), "set behind it"),
         (sender("a?1 a=2 a>2 a>1"), ""),
         (sender("a=1 a!2 a>2"), "though 1 was the last"),
-        (sender("a=1 b=2 a=3", a=1, b=2), ""),
-        (sender("a=1 b=2 a=3", a=3, b=0), "a to 3 was seen without the set of b to 2"),
-        (sender("a=1 a=2 b=3", a=1, b=3), "without the set of a to 2"),
-        (sender("a?1 a=2 b=3", a=1, b=3), ""),
-        (sender("a!1 b=2", a=0, b=2), ""),
+        (sender("a=1 b=2 a=3", "b>0 a>3 b>2"), ""),
+        (sender("a=1 b=2 a=3", "a>3 b>0"), "a to 3 was seen without the set of b to 2"),
+        (sender("a=1 a=2 b=3", "b>3 a>1"), "without the set of a to 2"),
+        (sender("a?1 a=2 b=3", "b>3 a>1"), ""),
+        (sender("a!1 b=2", "b>2 a>0"), ""),
     ],
 )
 def test_what_is_in_order(sent, wrong, monkeypatch):
