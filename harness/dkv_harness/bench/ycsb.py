@@ -1,0 +1,82 @@
+"""YCSB's core workloads A to F, as ``bench`` and the Locust users both run them. Pure.
+
+The shares, the distributions and the lengths of scans are YCSB's defaults (Cooper et al., SoCC 2010). A record is one
+value here, not ten fields. Every draw is of the ``random.Random`` that is given.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import random
+
+THETA = 0.99
+"""YCSB's exponent of Zipf's law."""
+SCAN_KEYS_MAX = 100
+"""A scan asks for 1 to so many keys, each length as often."""
+_STRIDE = 2_654_435_761
+"""A prime above any number of records, so that its multiples reach each record once."""
+
+
+class Operation(StrEnum):
+    """An update writes a key that is there, an insert a new one. The last is a read and then an update of that key."""
+
+    READ = "read"
+    UPDATE = "update"
+    INSERT = "insert"
+    SCAN = "scan"
+    READ_MODIFY_WRITE = "read-modify-write"
+
+
+class Distribution(StrEnum):
+    """Which records are popular. Both follow Zipf's law with ``THETA``; ``record`` has the difference."""
+
+    ZIPFIAN = "zipfian"
+    LATEST = "latest"
+
+
+@dataclass(frozen=True)
+class Workload:
+    """A mix of operations, and how their records are chosen."""
+
+    title: str
+    per_cent: Mapping[Operation, int]
+    distribution: Distribution = Distribution.ZIPFIAN
+
+    def operation(self, rng: random.Random) -> Operation:
+        """The next one."""
+        place = rng.random() * 100
+        for operation, per_cent in self.per_cent.items():
+            if (place := place - per_cent) < 0:
+                return operation
+        raise AssertionError(f"the shares of {self.title} do not add up to 100")
+
+    def record(self, rank: int, loaded: int, inserted: int = 0) -> int:
+        """The number of the record with that rank of popularity, where 0 is the most popular.
+
+        Records 0 to ``loaded - 1`` were there before the run, and ``inserted`` more are surely there by now. Popular
+        records are the newest (latest), or lie scattered among the loaded ones, so that no scan finds them all.
+        """
+        assert 0 <= rank < loaded, f"rank {rank} of {loaded} records"
+        if self.distribution is Distribution.LATEST:
+            return loaded + inserted - 1 - rank
+        return rank * _STRIDE % loaded
+
+
+def scan_keys(rng: random.Random) -> int:
+    """How many keys the next scan asks for."""
+    return rng.randint(1, SCAN_KEYS_MAX)
+
+
+WORKLOADS: Mapping[str, Workload] = {
+    "ycsb-a": Workload("update heavy", {Operation.READ: 50, Operation.UPDATE: 50}),
+    "ycsb-b": Workload("read mostly", {Operation.READ: 95, Operation.UPDATE: 5}),
+    "ycsb-c": Workload("read only", {Operation.READ: 100}),
+    "ycsb-d": Workload("read latest", {Operation.READ: 95, Operation.INSERT: 5}, Distribution.LATEST),
+    "ycsb-e": Workload("short ranges", {Operation.SCAN: 95, Operation.INSERT: 5}),
+    "ycsb-f": Workload("read-modify-write", {Operation.READ: 50, Operation.READ_MODIFY_WRITE: 50}),
+}

@@ -1,0 +1,49 @@
+"""That the workloads are YCSB's: their mixes, their popular records and their scans."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+
+import pytest
+from dkv_harness.bench.ycsb import WORKLOADS, scan_keys
+
+DRAWS = 10_000
+
+
+@pytest.mark.parametrize(
+    ("name", "shares"),
+    [
+        ("ycsb-a", {"read": 0.5, "update": 0.5}),
+        ("ycsb-b", {"read": 0.95, "update": 0.05}),
+        ("ycsb-c", {"read": 1.0}),
+        ("ycsb-d", {"read": 0.95, "insert": 0.05}),
+        ("ycsb-e", {"scan": 0.95, "insert": 0.05}),
+        ("ycsb-f", {"read": 0.5, "read-modify-write": 0.5}),
+    ],
+)
+def test_operations_are_drawn_by_their_shares(name: str, shares: dict[str, float]) -> None:
+    rng = random.Random(1)
+    drawn = Counter(WORKLOADS[name].operation(rng).value for _ in range(DRAWS))
+    assert {operation: count / DRAWS for operation, count in drawn.items()} == pytest.approx(shares, abs=0.015)
+    assert sum(WORKLOADS[name].per_cent.values()) == 100
+
+
+@pytest.mark.parametrize("loaded", [1, 2, 100, 1_000, 4_096, 9_973])
+def test_each_loaded_record_has_one_rank(loaded: int) -> None:
+    assert sorted(WORKLOADS["ycsb-a"].record(rank, loaded, 7) for rank in range(loaded)) == list(range(loaded))
+
+
+@pytest.mark.parametrize("loaded", [1_000, 10_000, 1_000_000])
+def test_popular_records_lie_in_every_part_of_the_keys(loaded: int) -> None:
+    assert {WORKLOADS["ycsb-e"].record(rank, loaded) * 4 // loaded for rank in range(20)} == {0, 1, 2, 3}
+
+
+@pytest.mark.parametrize(("rank", "inserted", "record"), [(0, 0, 99), (99, 0, 0), (0, 5, 104), (5, 5, 99)])
+def test_the_latest_record_is_the_most_popular_in_d(rank: int, inserted: int, record: int) -> None:
+    assert WORKLOADS["ycsb-d"].record(rank, 100, inserted) == record
+
+
+def test_scans_have_every_length_up_to_a_hundred() -> None:
+    rng = random.Random(1)
+    assert {scan_keys(rng) for _ in range(DRAWS)} == set(range(1, 101))
