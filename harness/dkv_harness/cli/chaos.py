@@ -114,7 +114,7 @@ def _seeds(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int
     default="dkv",
     show_default=True,
     metavar="NAME",
-    help="dkv, etcd, zookeeper, redis, pysyncobj, an installed adapter, or your own as package.module:Class.",
+    help="dkv, etcd, zookeeper, nats, redis, pysyncobj, an installed adapter, or your own as package.module:Class.",
 )
 @click.option(
     "--setting",

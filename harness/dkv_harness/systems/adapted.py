@@ -19,7 +19,7 @@ from dkv_harness.errors import NodeDied, Undecided, in_words
 from dkv_harness.history.records import NodeSample
 from dkv_harness.system import Ability, NotApplied, Unknown
 from dkv_harness.systems import crashes
-from dkv_harness.systems.adapted_client import AdaptedClient, answer_of, status_of
+from dkv_harness.systems.adapted_client import FAILURES, AdaptedClient, answer_of, status_of
 from dkv_harness.systems.adapter import Adapter, Node, Role, Status
 from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.systems.supervised import Supervised
@@ -27,6 +27,8 @@ from dkv_harness.systems.supervised import Supervised
 SERVE_S = 90.0
 """For a new cluster to serve. Five Java machines that start on a busy computer take a third of it."""
 WRITE_S = 2.0
+SETUP_S = 1.0
+"""For one attempt. A request that comes before the first election may never be answered."""
 DIGEST_S = 10.0
 """A digest may read all of a node's data."""
 POLL_S = 0.1
@@ -80,7 +82,7 @@ class AdaptedSystem(Supervised):
         port_offset: int = 0,
     ) -> None:
         adapter.require()
-        super().__init__(run_dir, adapter.crash)
+        super().__init__(run_dir, adapter.crash, adapter.stop_exit_codes)
         self.name, self.adapter = name, adapter
         self.abilities = abilities_of(type(adapter), has_kernel=kernel is not None)
         self.layout: tuple[Node, ...] = ()
@@ -93,7 +95,7 @@ class AdaptedSystem(Supervised):
     async def start(self, stopwatch: Callable[[float], Awaitable[None]] | None = None) -> None:
         """Returns when every node has a role and a write was acknowledged. Raises HarnessError.
 
-        ``stopwatch`` gets the ``time.monotonic()`` of the launch, and is awaited before any node is asked anything.
+        ``stopwatch`` gets the ``time.monotonic()`` of the launch, and is awaited right after the adapter's setup.
         """
         self._fresh()
         self.layout, members, held = lay_out(
@@ -104,13 +106,10 @@ class AdaptedSystem(Supervised):
         patience = Patience(SERVE_S)
         await self._serving(lambda supervisor: startup.wait_supervisor(self.run_dir, supervisor, patience))
         try:
+            await self._wait_complete(self._lacking_setup, patience)
             if stopwatch is not None:
                 await stopwatch(launched_s)
-            while lacking := await self._lacking():
-                if patience.is_over:
-                    logs = f"the logs are in {self.run_dir.path}"
-                    raise Undecided(f"{self.name} did not serve within {SERVE_S:g} s: {lacking}; {logs}")
-                await asyncio.sleep(POLL_S)
+            await self._wait_complete(self._lacking, patience)
         except BaseException:
             await self.stop()
             raise
@@ -165,11 +164,28 @@ class AdaptedSystem(Supervised):
                 await self._start([name])
             return True
 
+    async def _wait_complete(self, lacking: Callable[[], Awaitable[str]], patience: Patience) -> None:
+        """Until nothing is lacking. Raises Undecided, NodeDied."""
+        while what := await lacking():
+            for facts in await self._refresh():
+                if facts["exit_code"] is not None:
+                    raise NodeDied(facts["name"], facts["exit_code"], self.run_dir.log_tail(facts["name"], LOG_LINES))
+            if patience.is_over:
+                logs = f"the logs are in {self.run_dir.path}"
+                raise Undecided(f"{self.name} did not serve within {SERVE_S:g} s: {what}; {logs}")
+            await asyncio.sleep(POLL_S)
+
+    async def _lacking_setup(self) -> str:
+        """Why the adapter's setup failed, or ""."""
+        try:
+            async with asyncio.timeout(SETUP_S):
+                await self.adapter.setup(self.layout)
+        except FAILURES as error:
+            return f"its setup ended with {error!r}"
+        return ""
+
     async def _lacking(self) -> str:
-        """Why the cluster does not serve yet, or "". Raises NodeDied."""
-        for facts in await self._refresh():
-            if facts["exit_code"] is not None:
-                raise NodeDied(facts["name"], facts["exit_code"], self.run_dir.log_tail(facts["name"], LOG_LINES))
+        """Why the cluster does not serve yet, or ""."""
         for node, sample in zip(self.layout, await self.observe(), strict=True):
             if sample.role in ("", Role.CANDIDATE):
                 return f"{node.name} {'follows nobody' if sample.role else 'does not answer'} at {node.address}"

@@ -129,6 +129,8 @@ class Adapter(ABC):
     """Default settings under faults, such as timeouts short enough for a failover within a fault of two seconds."""
     recovery_s: ClassVar[float] = 20.0
     """How long it may take, after the last fault, until all nodes serve."""
+    stop_exit_codes: ClassVar[Sequence[int]] = ()
+    """Further exit codes that are no crash after SIGTERM."""
     durability: ClassVar[str] = "not stated"
     """What an acknowledged write survives. Benchmarks keep it beside their figures."""
     linearizable_reads: ClassVar[bool] = True
@@ -153,6 +155,14 @@ class Adapter(ABC):
     def sidecars(self, node: Node, nodes: Sequence[Node]) -> Sequence[Sequence[str]]:
         """Further command lines of a node. Its processes are started, paused, cut off and killed together."""
         return ()
+
+    async def setup(self, nodes: Sequence[Node]) -> None:
+        """Make what a new cluster needs before its first write, such as a table or a stream.
+
+        It is called when the nodes were launched, and again for as long as it raises what a connection may raise or
+        takes more than a second. So it must be safe to repeat. Restarts do not call it.
+        """
+        return
 
     async def status(self, node: Node, nodes: Sequence[Node]) -> Status:
         """Asked four times a second. Tell roles here, and faults can aim at the leader."""

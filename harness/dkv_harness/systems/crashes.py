@@ -65,12 +65,14 @@ def with_the_living(over: Sequence[Life], nodes: Iterable[str]) -> list[Life]:
     return [*over, *(Life(node, ends.get(node, 0)) for node in nodes)]
 
 
-def sentences(life: Life, log: bytes, armed: Sequence[Armed], sign: Sign) -> Iterator[str]:
+def sentences(
+    life: Life, log: bytes, armed: Sequence[Armed], sign: Sign, stopped: frozenset[int] = STOPPED
+) -> Iterator[str]:
     """What went wrong in this life: how it ended, and the first bad line of its log."""
     by = {arm.by for arm in armed if arm.node == life.node and _covers(life, arm.at)}
     had_no_room = "full" in by and life.exit_code == NodeExit.REFUSED and NO_ROOM in log[life.start : life.end]
     has_damage = is_damaged(life, armed)
-    if not had_no_room and not has_damage and (ending := _ending(life, by)) is not None:
+    if not had_no_room and not has_damage and (ending := _ending(life, by, stopped)) is not None:
         yield f"{life.node} {ending}"
     for line in log[life.start : life.end].decode(errors="replace").splitlines():
         wrong = sign(line)
@@ -89,12 +91,12 @@ def _covers(life: Life, at: int) -> bool:
     return life.start <= at and (life.end is None or at <= life.end)
 
 
-def _ending(life: Life, by: set[str]) -> str | None:
+def _ending(life: Life, by: set[str], stopped: frozenset[int]) -> str | None:
     if life.exit_code in (None, 0) or life.asked == "kill":
         return None
     if life.asked == "stop":
         asked = "when it was asked to stop"
-        return None if life.exit_code in STOPPED else f"ended {describe_exit(life.exit_code)} {asked}"
+        return None if life.exit_code in stopped else f"ended {describe_exit(life.exit_code)} {asked}"
     if (life.exit_code == -signal.SIGKILL and "points" in by) or (life.exit_code == NodeExit.BROKEN and "disk" in by):
         return None
     return f"ended {describe_exit(life.exit_code)} by itself"

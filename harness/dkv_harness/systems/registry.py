@@ -17,6 +17,7 @@ GROUP = "dkv_harness.systems"
 BUILT_IN = {
     "etcd": "dkv_harness.systems.etcd:Etcd",
     "zookeeper": "dkv_harness.systems.zookeeper:ZooKeeper",
+    "nats": "dkv_harness.systems.nats:Nats",
     "redis": "dkv_harness.systems.redis:Redis",
     "pysyncobj": "dkv_harness.systems.pysyncobj:PySyncObj",
 }

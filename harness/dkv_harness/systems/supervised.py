@@ -37,9 +37,9 @@ LOG_BYTES_MAX = 256 << 20
 class Supervised:
     """Nodes under ``run_dir``, which must be a new one. ``sign``: what a bad line looks like in their logs."""
 
-    def __init__(self, run_dir: RunDir, sign: Sign) -> None:
+    def __init__(self, run_dir: RunDir, sign: Sign, stop_exit_codes: Sequence[int] = ()) -> None:
         self.run_dir = run_dir
-        self._sign = sign
+        self._sign, self._stopped = sign, crashes.STOPPED.union(stop_exit_codes)
         self._supervisor: subprocess.Popen[bytes] | None = None
         self._facts: dict[str, dict[str, Any]] = {}
         self._armed: list[Armed] = []
@@ -108,7 +108,7 @@ class Supervised:
         return [
             sentence
             for life in crashes.with_the_living(over, sorted(names))
-            for sentence in crashes.sentences(life, logs[life.node], self._armed, self._sign)
+            for sentence in crashes.sentences(life, logs[life.node], self._armed, self._sign, self._stopped)
         ]
 
     async def _start(self, names: Sequence[str]) -> None:

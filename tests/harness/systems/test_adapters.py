@@ -17,6 +17,7 @@ from dkv_harness.experiment.target import adapter_for, build
 from dkv_harness.systems import Ability, Adapter, Connection, Mismatch, Node, Version, registry
 from dkv_harness.systems.adapted import AdaptedSystem
 from dkv_harness.systems.etcd import Etcd
+from dkv_harness.systems.nats import Nats
 
 from tests.harness.command import PORT_OFFSET
 
@@ -64,7 +65,8 @@ async def test_from_start_to_stop(name: str, tmp_path: Path) -> None:
             await client.cas("k", first, "3")
         assert await agreed_digest(system) != before
         roles = {sample.node: sample.role for sample in await system.observe()}
-        assert sorted(roles.values()) == ["follower", "follower", "leader"]
+        is_old_nats = isinstance(adapter, Nats) and not adapter.can_sync  # It has no page that tells terms.
+        assert sorted(roles.values()) == (["member"] * 3 if is_old_nats else ["follower", "follower", "leader"])
         victim = min(roles, key=roles.__getitem__)
         await system.kill([victim])
         assert [node for node, digest in (await system.digests()).items() if digest is None] == [victim]
