@@ -104,6 +104,7 @@ LINUX_ONLY = re.compile(
 """Names and texts that macOS lacks, or where they mean less, as ``fsync``."""
 BESIDE_THE_DOOR = {
     "dkv/cli/lock_watchdog.py": {"CLOCK_BOOTTIME", "ctypes", "prctl"},  # It runs by its path, without dkv.
+    "harness/dkv_harness/bench/control_groups.py": {"/proc/self/cgroup", "/proc/self/mountinfo"},
     "harness/dkv_harness/bench/machine.py": {"io_counters"},  # `bench` refuses to run on other systems.
 }
 

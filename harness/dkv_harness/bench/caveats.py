@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 
-from dkv_harness.bench import machine, statistics, wording
+from dkv_harness.bench import control_groups, machine, statistics, wording
 from dkv_harness.bench.machine import PAUSES
 from dkv_harness.bench.measurements import Cell, Loop, Sample
 from dkv_harness.bench.recording import Recording
@@ -49,7 +49,8 @@ def caveats(recording: Recording) -> tuple[str, ...]:
         _load(recording),
         _relative_speed(recording),
         _closed(blocks),
-        _projected(recording),
+        _unconfirmed(blocks),
+        _shares(recording),
     )
     return tuple(sentence for sentence in told if sentence)
 
@@ -194,12 +195,21 @@ def _closed(blocks: Sequence[Block]) -> str:
     )
 
 
-def _projected(recording: Recording) -> str:
-    if not any(figure.name == "projected-rate" for figure in recording.figures):
+def _unconfirmed(blocks: Sequence[Block]) -> str:
+    """Runs from before the counters were read name no connections either."""
+    systems = {system for _, system, samples in blocks for one in samples if one.connections and one.served is None}
+    if not systems:
+        return ""
+    names = ", ".join(wording.style(system).label for system in sorted(systems, key=wording.order))
+    return f"No counter of the servers confirms what the generator counted of {names}."
+
+
+def _shares(recording: Recording) -> str:
+    if not any(figure.name == "shared-rate" for figure in recording.figures):
         return ""
     return (
-        "The projected rate is not measured: it is the sets for each second of the busiest node's processor time. It "
-        "assumes a core for each node, disks and a network that keep up, and as many sets in each log entry as here."
+        f"Growth is measured with {control_groups.SHARE:.0%} of a core for each node. Disk and network are shared and "
+        "not slowed, so it shows how the processor's work spreads, and its rates are no machine's."
     )
 
 

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 import msgspec
 
-from dkv_harness.bench import statistics, targets, wording
+from dkv_harness.bench import control_groups, statistics, targets, wording
 from dkv_harness.bench.measurements import Cell, Figure, Loop, Sample
 from dkv_harness.bench.plots import Chart, Curves, Forest, Line, Point, RatioRow, Strip
 from dkv_harness.bench.recording import Recording
@@ -25,7 +25,7 @@ Systems = Mapping[str, Sequence[Sample]]
 
 
 def rates(systems: Systems, where: str) -> str:
-    """``At 64 connections dkv does 18,300/s, 2.60 × etcd (JSON), 1.10 × ZooKeeper``; "" without ours."""
+    """``With 64 in flight dkv does 18,300/s, 2.60 × etcd (JSON), 1.10 × ZooKeeper``; "" without ours."""
     if OURS not in systems:
         return ""
     beside = []
@@ -70,7 +70,7 @@ def ahead(intervals: Sequence[Interval], label: str) -> str:
 
 
 BUSY = 64
-"""Connections of the plots that show one number of them; the nearest that was measured, if it was not."""
+"""Requests in flight of the plots that show one number of them; the nearest that was measured, if it was not."""
 
 FOREST_ROWS_MAX = 60
 """More do not fit on a screen: the rest is in the tables."""
@@ -101,7 +101,7 @@ GROWN = {
 
 
 def _by_connections(cells: Cells) -> Iterator[Curves]:
-    """Rates of cells that differ in nothing but their connections, where there are two numbers of them at least."""
+    """Rates of cells that differ in nothing but their requests in flight, where there are two numbers at least."""
     groups: dict[Cell, dict[int, Systems]] = {}
     for cell, systems in cells.items():
         groups.setdefault(msgspec.structs.replace(cell, connections=0), {})[cell.connections] = systems
@@ -112,11 +112,11 @@ def _by_connections(cells: Cells) -> Iterator[Curves]:
         at = min(places, key=lambda place: abs(place - BUSY))
         yield Curves(
             f"throughput-{_stem(group)}",
-            f"{_sentence(wording.work(group))}: operations a second by connections",
-            rates(of[at], f"At {wording.count(at, 'connection')}"),
-            f"connections   ({_rest(group, 'connections')})",
+            f"{_sentence(wording.work(group))}: operations a second by requests in flight",
+            rates(of[at], f"With {at:,} in flight"),
+            f"requests in flight   ({_rest(group, 'connections')})",
             "operations/s",
-            tuple((float(place), wording.short(place)) for place in places),
+            tuple((float(place), f"{place:,}") for place in places),
             _lines({place: of[place] for place in places}, statistics.rate),
         )
 
@@ -158,7 +158,7 @@ def _tails(cells: Cells) -> Iterator[Curves]:
             f"latency-{_stem(cell)}" + (f"-open-{cell.offered_per_s}" if cell.offered_per_s else ""),
             f"{_sentence(wording.work(cell))}: how long an operation takes" + (", open loop" if is_open else ""),
             f"p99: {said}",
-            f"percentile   ({loop}, {cell.connections} connections, {_rest(cell, 'connections')}; "
+            f"percentile   ({loop}, {wording.pressure(cell)}, {_rest(cell, 'connections')}; "
             "lines: all rounds together)",
             "ms",
             ticks,
@@ -232,10 +232,22 @@ def _sharding(recording: Recording) -> Iterator[Chart]:
     for systems in (systems for key, systems in figures.items() if key.name == "cpu-64"):
         rows = tuple((system, spread(map(_value, systems[system]))) for system in sorted(systems))
         yield Strip("cpu", "Processor time for a set", "All 5 nodes together, 64 clients", "µs", rows)
-    if of := {key.nodes: systems for key, systems in figures.items() if key.name == "projected-rate"}:
-        title, how = "Sets a second with a core for each node", "Projected from the busiest node's processor time"
-        ticks = tuple((nodes, str(nodes)) for nodes in of)
-        yield Curves("growth", title, how, "nodes", "sets a second", ticks, _lines(of, _value), log_x=False)
+    if of := {key.nodes: systems for key, systems in figures.items() if key.name == "shared-rate"}:
+        most = max(of)
+        told = [
+            f"{wording.style(system).label} {number(spread(map(_value, of[most][system])).median)}/s"
+            for system in sorted(of[most], key=wording.order)
+        ]
+        yield Curves(
+            "growth",
+            "Sets a second as the cluster grows, with an equal share of a core for each node",
+            f"With {most} nodes: {', '.join(told)}",
+            f"nodes   ({control_groups.SHARE:.0%} of a core and 64 clients for each; all sizes in turn)",
+            "sets a second",
+            tuple((nodes, str(nodes)) for nodes in of),
+            _lines(of, _value),
+            log_x=False,
+        )
 
 
 def _forests(cells: Cells, rng: Random) -> Iterator[Forest]:
@@ -306,12 +318,12 @@ def _usual(cell: Cell) -> Cell:
 
 
 def _row_label(cell: Cell) -> str:
-    return ", ".join([f"{wording.work(cell)} · {cell.connections} conn.", *wording.unusual(cell)])
+    return ", ".join([f"{wording.work(cell)} · {wording.pressure(cell)}", *wording.unusual(cell)])
 
 
 def _rest(cell: Cell, axis: str) -> str:
     """The circumstances that stay the same along ``axis``."""
-    told = [("connections", f"{cell.connections} connections"), ("value_bytes", wording.size(cell.value_bytes))]
+    told = [("connections", wording.pressure(cell)), ("value_bytes", wording.size(cell.value_bytes))]
     told += [("nodes", f"{cell.nodes} nodes"), ("keys", f"{wording.short(cell.keys)} keys")]
     return ", ".join(words for name, words in told if name != axis)
 

@@ -28,6 +28,7 @@ import dkv
 from dkv.errors import BenchExit
 from dkv_harness import signals
 from dkv_harness.bench import (
+    clients,
     costs,
     failovers,
     machine,
@@ -50,6 +51,7 @@ from dkv_harness.bench.systems import lineup
 from dkv_harness.bench.systems.lineup import Programs
 from dkv_harness.bench.systems.sharded_nodes import ShardedNodes
 from dkv_harness.cluster.builds import builds, part, this_build
+from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.errors import HarnessError, Refused, UsageError, how_to_install
 
 PACKAGES = ("dkv", "dkv_harness")
@@ -76,22 +78,27 @@ class FigureGroup:
     repetitions: int
     minutes: float
     what: str
+    is_of_load: bool = True
+    """False where it makes no difference by which protocol a system is loaded, so that etcd is measured once."""
 
 
 GROUPS: Mapping[str, FigureGroup] = {
-    "failover": FigureGroup(failovers.failovers, 20, 4, "kill -9 of the leader to the next acknowledged write"),
+    "failover": FigureGroup(failovers.failovers, 20, 4, "kill -9 of the leader to the next acknowledged write", False),
     "first-write": FigureGroup(
-        failovers.first_writes, 5, 4, "start of 3 and of 5 nodes to the first acknowledged write"
+        failovers.first_writes, 5, 4, "start of 3 and of 5 nodes to the first acknowledged write", False
     ),
     "costs": FigureGroup(costs.costs, 5, 2, "processor time, disk and wire for each set"),
-    "keys": FigureGroup(costs.key_costs, 1, 6, "memory and disk for each key, restart; 1e5 and 1e6 keys"),
+    "keys": FigureGroup(costs.key_costs, 1, 6, "memory and disk for each key, restart; 1e5 and 1e6 keys", False),
     "install": FigureGroup(failovers.installs, 3, 4, "p99 of sets while a snapshot of 1e6 keys is installed (dkv)"),
     "openloop": FigureGroup(
         scaling.offered_rates, 5, 4, "latency of sets against the rate that is offered, in an open loop"
     ),
     "growth-nodes": FigureGroup(scaling.by_nodes, 5, 4, "sets a second with 3, 5 and 7 nodes, in turn"),
     "growth-keys": FigureGroup(scaling.by_keys, 5, 7, "sets a second with 1e3, 1e5 and 1e6 keys, in turn"),
-    "watches": FigureGroup(watches.delays, 5, 1, "delay from a set to its event at 100 watchers (dkv, etcd)"),
+    "watches": FigureGroup(watches.delays, 5, 1, "delay from a set to its event at 100 watchers (dkv, etcd)", False),
+    "pipelining": FigureGroup(clients.pipelining, 5, 2, "64 requests on one connection and on 64 (dkv)"),
+    "clients": FigureGroup(clients.clients, 5, 3, "sets of 1 and 8 clients, and of one AsyncClient (builds of dkv)"),
+    "import": FigureGroup(clients.imports, 5, 1, "keys a second of dkv import (builds of dkv)"),
     "calm": FigureGroup(
         failovers.false_elections, 1, 11, "elections without a reason in ten minutes under full load (dkv)"
     ),
@@ -116,7 +123,9 @@ async def measure_figures(
     for name, group in groups.items():
         runner.progress.begin(f"figures: {group.what}", left_s)
         async with runner.part(f"figures {name}"):
-            await group.measure(runner, systems, repetitions or group.repetitions)
+            is_twice = not group.is_of_load and wording.ETCD_JSON in systems
+            measured = [system for system in systems if not (is_twice and system == wording.ETCD_GRPC)]
+            await group.measure(runner, measured, repetitions or group.repetitions)
         left_s -= 60.0 * group.minutes
 
 
@@ -155,10 +164,8 @@ def _sharding_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
         raise UsageError(f"--matrix shards has no part called {unknown[0]!r}: there are {', '.join(sharding.PARTS)}")
     if len(options["build"]) > 1:
         raise UsageError("--matrix shards takes one --build: the version that one group is compared with")
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # Each client may connect to each node.
     ours, block_s = this_build(options["node_command"]), options["seconds"] if "seconds" in given else sharding.BLOCK_S
-    systems = dict.fromkeys((wording.ONE_GROUP, *sharding.SHAPES), ours)
+    systems = dict.fromkeys((wording.ONE_GROUP, *sharding.SHAPES, wording.PER_NODE), ours)
     if options["build"]:
         (systems[wording.BEFORE],) = builds(options["build"])
     groups = {
@@ -167,7 +174,10 @@ def _sharding_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     }
 
     def make(system: str, path: Path, count: int) -> Contender:
-        return ShardedNodes(path, count, replace(systems[system], name=system), options["port_offset"])
+        layout = (
+            Layout(sharding.PER_NODE_GROUPS, sharding.PER_NODE_REPLICAS) if system == wording.PER_NODE else ONE_GROUP
+        )
+        return ShardedNodes(path, count, replace(systems[system], name=system), options["port_offset"], layout)
 
     manifest = {"question": sharding.QUESTION, "versions": {"dkv": ours.version}, "seconds": block_s}
     return Plan([*systems], (), (), groups, make, manifest)
@@ -181,6 +191,8 @@ OTHERS_PER_PROCESSOR = 0.5
 def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
     """Returns the exit code. ``given`` names the options that were typed. Raises HarnessError."""
     plan = _sharding_plan(options, given) if options["matrix"] == "shards" else _peers_plan(options)
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # A thousand connections, and more to shards.
     wanted = run.stages(plan.cells, plan.systems, options["rounds"], matrix.is_able)
     files, seed = _files(options, plan)
     if uncompiled := compile_bytecode():
@@ -201,7 +213,7 @@ def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
             notes = (*plan.missing, *_busy(), *_unable(plan.cells, plan.systems), *_taken(wanted, stages))
             for sentence in (*notes, *_announced(stages, plan.groups, options)):
                 progress.say(sentence)
-            runner = Runner(make, files, progress, seed)
+            runner = Runner(make, files, progress, seed, options["seconds"])
             code = _execute(lambda: measure(runner), files, progress)
             if runner.broken:
                 files.note("ended", f"broken off: {', '.join(runner.broken)}")

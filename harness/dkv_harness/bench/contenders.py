@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -21,11 +22,13 @@ from typing import Any, ClassVar
 
 import psutil
 
+from dkv_harness.bench import fairness
 from dkv_harness.bench.dialects import Dialect
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.traffic import Traffic, Values
 from dkv_harness.cluster.awake_clock import Patience
+from dkv_harness.cluster.exchange import Unanswered, exchange
 from dkv_harness.errors import NodeDied, Refused, Undecided
 from dkv_harness.history.records import NodeSample
 from dkv_harness.systems.adapted import AdaptedSystem
@@ -45,6 +48,9 @@ ATTEMPT_S = 0.25
 STATUS_S = 1.0
 """A node that runs answers within milliseconds."""
 LOG_LINES = 20
+METRICS_S = 10.0
+ONE_EACH = sys.maxsize
+"""As a number of connections: one for each request in flight."""
 
 
 class Unmeasurable(Refused):
@@ -70,6 +76,8 @@ class Contender(ABC):
     dialect: Dialect
     batch_max: ClassVar[int]
     """Most sets in one request, where many keys are loaded."""
+    connection_counts: ClassVar[Sequence[int]] = (ONE_EACH,)
+    """The numbers of connections to a node among which its best is looked for."""
     first_write_s: float
     """From the start of the nodes to the first acknowledged write. ``start`` sets it."""
 
@@ -98,15 +106,21 @@ class Contender(ABC):
         """Whether the node has the key in its own state, by a read of level none. Blocks for STATUS_S at most."""
 
     @abstractmethod
-    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> LoadResult:
-        """Send the cell's load to these nodes."""
+    async def load(
+        self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float, connections: int
+    ) -> LoadResult:
+        """Send the cell's load to these nodes, on so many connections in all."""
+
+    async def served(self, addresses: Sequence[str]) -> int | None:
+        """The replies that these nodes have given so far by their own count; None if the system has no counter."""
+        return None
 
     @abstractmethod
     async def fill(self, keys: int, values: Values) -> None:
         """Give the first ``keys`` keys (``traffic.key``) their values."""
 
     @abstractmethod
-    def generator(self, cell: Cell) -> str:
+    def generator(self, cell: Cell, connections: int) -> str:
         """The name of the generator that makes this cell's load."""
 
     async def first_acknowledged(self, names: Sequence[str], every_s: float, workers: int = 1) -> float:
@@ -146,14 +160,14 @@ class Contender(ABC):
         await self.system.resume(self.system.nodes)
         return await self.wait_settled()
 
-    async def wait_settled(self) -> Leader:
-        """Wait until one leader has been followed by all nodes for STEADY_S and has acknowledged a write."""
+    async def wait_settled(self, *, at_once: bool = False) -> Leader:
+        """Wait until one leader is followed by all nodes and has acknowledged a write: for STEADY_S, or ``at_once``."""
         deadline_s, since_s, last = time.monotonic() + SETTLE_S, 0.0, None
         while time.monotonic() < deadline_s:
             leader, now_s = await self.leader(), time.monotonic()
             if leader != last:
                 last, since_s = leader, now_s
-            is_steady = now_s - since_s >= STEADY_S
+            is_steady = at_once or now_s - since_s >= STEADY_S
             if leader and is_steady and await asyncio.to_thread(self.acknowledges, self.address(leader.name)):
                 return leader
             self._raise_if_dead(self.system.nodes)
@@ -192,3 +206,19 @@ class Contender(ABC):
             program, *words = psutil.Process(pid).cmdline()
             commands[name] = [Path(program).name, *(word.replace(home, "DIR") for word in words)]
         return {"version": self.version(), "durability": self.durability, "nodes": commands}
+
+
+async def counted_at(
+    addresses: Sequence[str], name: str, labels: Sequence[str], without: Sequence[str] = ()
+) -> int | None:
+    """See ``fairness.counter``; the sum over these nodes' ``/metrics``. Raises HarnessError."""
+
+    def read(address: str) -> int | None:
+        try:
+            page = exchange(address, "GET", "/metrics", timeout_s=METRICS_S).raw
+        except Unanswered as error:
+            raise Undecided(f"{address} did not tell its metrics: {error}") from error
+        return fairness.counter(page.decode(), name, labels, without)
+
+    counts = await asyncio.gather(*(asyncio.to_thread(read, address) for address in addresses))
+    return None if None in counts else sum(filter(None, counts))

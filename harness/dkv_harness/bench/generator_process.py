@@ -11,14 +11,14 @@ import os
 import resource
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import TypeVar
 
 import msgspec
 import uvloop
 
-from dkv_harness.cluster.process import die_with_parent, module_command
+from dkv_harness.cluster.process import die_with_parent, module_command, without_settings
 from dkv_harness.errors import HarnessError
 
 SLACK_S = 60.0
@@ -38,6 +38,8 @@ class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
     duration_s: float = 0.0
     completed: int = 0
     failed: int = 0
+    replies: int = 0
+    """What the servers' own counter must have grown by, at least."""
     cpu_s: float = 0.0
     latencies: dict[int, int] = {}
     late: str = ""
@@ -46,30 +48,36 @@ class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
 
 async def run(module: str, job: msgspec.Struct, duration_s: float) -> LoadResult:
     """Have ``python -m module`` do the job. Raises HarnessError."""
+    told = await output_of(module, module_command(module), msgspec.msgpack.encode(job), duration_s)
+    counted = msgspec.msgpack.decode(told, type=LoadResult)
+    if counted.error:
+        raise HarnessError(counted.error)
+    return counted
+
+
+async def output_of(name: str, command: Sequence[str], stdin: bytes, duration_s: float) -> bytes:
+    """Run a program that makes load for about so long. Raises HarnessError unless it ends well."""
     process = await asyncio.create_subprocess_exec(
-        *module_command(module),
+        *command,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
+        env=without_settings(os.environ),
         preexec_fn=die_with_parent(os.getpid()),
     )
     try:
         async with asyncio.timeout(duration_s + SLACK_S):
-            told, errors = await process.communicate(msgspec.msgpack.encode(job))
+            told, errors = await process.communicate(stdin)
     except TimeoutError:
-        raise HarnessError(f"{module} did not end within {duration_s + SLACK_S:g} s") from None
+        raise HarnessError(f"{name} did not end within {duration_s + SLACK_S:g} s") from None
     finally:
         with suppress(ProcessLookupError):
             process.kill()
         await process.wait()
-    try:
-        counted = msgspec.msgpack.decode(told, type=LoadResult)
-    except msgspec.DecodeError as error:
+    if process.returncode:
         said = errors.decode(errors="replace").strip()[-2000:] or "nothing"
-        raise HarnessError(f"{module} ended with {process.returncode} and left no report; it said: {said}") from error
-    if counted.error:
-        raise HarnessError(counted.error)
-    return counted
+        raise HarnessError(f"{name} ended with {process.returncode} and left no report; it said: {said}")
+    return told
 
 
 def serve(kind: type[Job], work: Callable[[Job], Awaitable[LoadResult]]) -> None:
@@ -80,7 +88,7 @@ def serve(kind: type[Job], work: Callable[[Job], Awaitable[LoadResult]]) -> None
     try:
         report = uvloop.run(_working(work, job))
     except OSError as error:
-        report = LoadResult(error=f"no load: {error}")
+        report = LoadResult(error=f"no load: {str(error) or 'the servers did not answer in time'}")
     sys.stdout.buffer.write(msgspec.msgpack.encode(report))
 
 
@@ -92,3 +100,9 @@ def cpu_s() -> float:
     """Processor time that this process has used."""
     used = resource.getrusage(resource.RUSAGE_SELF)
     return used.ru_utime + used.ru_stime
+
+
+def divided(total: int, parts: int) -> list[int]:
+    """As evenly as they go; the first ones have one more."""
+    share, rest = divmod(total, parts)
+    return [share + (number < rest) for number in range(parts)]

@@ -1,25 +1,30 @@
-"""``HttpContender`` is the base of contenders with a JSON API: wrk makes closed loops, ``openloop`` open ones."""
+"""``HttpContender`` is the base of contenders with a JSON API. It chooses among three generators."""
 
 from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from dkv_harness.bench import openloop, wrk
+from dkv_harness.bench import closed_loop, openloop, wrk
 from dkv_harness.bench.contenders import STATUS_S, Contender, Unmeasurable
 from dkv_harness.bench.dialects import NONE, Request
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.measurements import Cell, Loop
 from dkv_harness.bench.traffic import Traffic, Values, key
+from dkv_harness.bench.wires.http1 import Http1Wire
 from dkv_harness.cluster.exchange import Reply, Unanswered, exchange
 from dkv_harness.cluster.startup import PROBE_KEY
 from dkv_harness.errors import HarnessError
 
 TRIED_AMONG = 100
 """Of an order: what comes later may depend on what goes before it."""
-VERB_BYTES = 12
+VERB = re.compile(rb'\{"cmd":"\w+"')
 """By which dkv's bodies tell a set from a get; the others' differ by their path."""
+WRK_CONNECTIONS = range(2, 257)
+"""With a request on each of so many, wrk takes least of the cores that the nodes need. With more, its connecting would
+be much of a short block. A lone request is timed by the generator that the peers have, whose delay is then in all."""
 
 
 class HttpContender(Contender):
@@ -35,21 +40,27 @@ class HttpContender(Contender):
         reply = ask(address, self.dialect.get(key, NONE))
         return reply is not None and reply.status == 200
 
-    def generator(self, cell: Cell) -> str:
-        """wrk for closed loops, ``openloop`` for open ones."""
-        return wrk.version() if cell.loop is Loop.CLOSED else openloop.NAME
+    def generator(self, cell: Cell, connections: int) -> str:
+        if cell.loop is Loop.OPEN:
+            return openloop.NAME
+        return wrk.version() if _suits_wrk(cell, connections) else closed_loop.NAME
 
-    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> LoadResult:
+    async def load(
+        self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float, connections: int
+    ) -> LoadResult:
         """Each kind of request is tried once before: a load of refusals would be fast, and mean nothing."""
         for address in addresses:
             await asyncio.to_thread(self._try, address, traffic)
         if cell.loop is Loop.OPEN:
-            return await openloop.load(addresses, cell.connections, traffic, duration_s, cell.offered_per_s)
-        return await wrk.load(addresses, cell.connections, traffic, duration_s)
+            return await openloop.load(addresses, connections, traffic, duration_s, cell.offered_per_s)
+        if _suits_wrk(cell, connections) and duration_s >= 1:  # wrk knows whole seconds only.
+            return await wrk.load(addresses, connections, traffic, duration_s)
+        return await closed_loop.load(Http1Wire, addresses, cell.connections, connections, traffic, duration_s)
 
     def _try(self, address: str, traffic: Traffic) -> None:
         first = [traffic.requests[index] for index in traffic.order[:TRIED_AMONG]]
-        for request in {(request.path, request.body[:VERB_BYTES]): request for request in reversed(first)}.values():
+        kinds = {_kind(request): request for request in reversed(first)}
+        for request in kinds.values():
             reply = ask(address, request)
             if reply is None or reply.status != 200:
                 said = "nothing" if reply is None else f"{reply.status} {reply.body}"
@@ -70,6 +81,16 @@ class HttpContender(Contender):
             pairs = ([(name, values.of(name)) for name in chunk] for chunk in chunks)
             requests = (self.dialect.batch(each, anywhere=True) for each in pairs)  # the leader may change meanwhile
         await fill(self.address(leader.name), requests)
+
+
+def _suits_wrk(cell: Cell, connections: int) -> bool:
+    """wrk's own pipelining sends a burst and waits for all of it, so it is never used."""
+    return connections == cell.connections and connections in WRK_CONNECTIONS
+
+
+def _kind(request: Request) -> tuple[str, bytes]:
+    verb = VERB.match(request.body)
+    return request.path.partition("?")[0], verb[0] if verb else b""
 
 
 def ask(address: str, request: Request, timeout_s: float = STATUS_S) -> Reply | None:

@@ -172,6 +172,12 @@ def _cpu_s(pid: int) -> float:
     return float(sum(time.user + time.system for time in times))
 
 
+def own_cpu_s(pid: int) -> float:
+    """Of this process alone, by its clock (clock_getcpuclockid(3)): the ticks of 10 ms would be too coarse for a node
+    that gets 160 ms in a block. Raises OSError if it has ended."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
 def cores(before: Mapping[str, float], after: Mapping[str, float], duration_s: float) -> Cores:
     """Between two readings of ``cpu_s``."""
     used = [(after[name] - before[name]) / duration_s for name in before]

@@ -9,13 +9,14 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from fnmatch import fnmatchcase
 
+from dkv_harness.bench import ycsb
 from dkv_harness.bench.dialects import LINEARIZABLE, NONE
 from dkv_harness.bench.measurements import Cell, Loop
 from dkv_harness.errors import UsageError
 
-CONNECTIONS = (1, 16, 64, 256)
+IN_FLIGHT = (1, 64, 256, 1_024)
 BUSY = 64
-"""Connections where one number has to do: from here on it is CPU that decides, and no longer the wait for the disk."""
+"""Requests in flight where one number has to do: from here on processor time decides, and no longer the disk."""
 KEYS, MANY_KEYS = 1_000, 1_000_000
 KIB = 1_024
 BATCH = 100
@@ -24,27 +25,32 @@ PAGE = 100
 TXN_KEYS = 2
 OFFERED_PER_S = (500, 2_000, 4_000)
 """Of open loops: what every peer can serve on two cores, so that latencies and not queues are compared."""
-READS_PER_CENT = {"mixed-95": 95, "mixed-50": 50, "ycsb-a": 50, "ycsb-b": 95, "ycsb-c": 100, "ycsb-d": 95, "ycsb-f": 50}
-"""Mixed loads. The mixed ones take keys in turn, YCSB's by Zipf's law; what is no read in F is a read and a write."""
+READS_PER_CENT = {"mixed-95": 95, "mixed-50": 50}
+"""Mixed loads that take their keys in turn."""
+MIXES = (*READS_PER_CENT, *ycsb.WORKLOADS)
 
 _COMMON = (("batch", ""), ("set", ""), ("mix", LINEARIZABLE), ("get", LINEARIZABLE), ("get", NONE))
 
 ABLE: dict[str, Sequence[tuple[str, str]]] = {
     "dkv": [*_COMMON, ("scan", LINEARIZABLE), ("txn", "")],
     "etcd": [*_COMMON, ("scan", LINEARIZABLE), ("txn", "")],
+    "etcd-grpc": [*_COMMON, ("scan", LINEARIZABLE), ("txn", "")],
+    "nats": [("set", "")],
     # A sync before each get: the nearest that it has, since a sync is not committed (ZOOKEEPER-1675).
     "zookeeper": _COMMON,
     "pysyncobj": [("set", ""), ("get", NONE)],
     "an old build": _COMMON,
 }
 """System → (kind of operation, level of its reads) that it has."""
+CLOSED_ONLY = frozenset({"etcd-grpc", "nats", "zookeeper"})
+"""The open loop speaks HTTP/1.1 alone."""
 WHOLE_SINCE = (0, 5)
 """From this version on every build of dkv has all of them."""
 
 
 def kind(operation: str) -> str:
     """set, get, batch, scan, txn or mix."""
-    return "mix" if operation in READS_PER_CENT else operation.partition("-")[0]
+    return "mix" if operation in MIXES else operation.partition("-")[0]
 
 
 def is_able(system: str, cell: Cell) -> bool:
@@ -52,16 +58,18 @@ def is_able(system: str, cell: Cell) -> bool:
     is another build of dkv, whose name has its version."""
     version = re.match(r"dkv-(\d+)\.(\d+)", system)
     row = "dkv" if version and (int(version[1]), int(version[2])) >= WHOLE_SINCE else "an old build"
-    return (kind(cell.operation), cell.level) in ABLE.get(system, ABLE[row]) and (
-        cell.loop is Loop.CLOSED or system != "zookeeper"  # its load is of a protocol of its own, in a closed loop
+    workload = ycsb.WORKLOADS.get(cell.operation)
+    needed = "scan" if workload and ycsb.Operation.SCAN in workload.per_cent else kind(cell.operation)
+    return (needed, cell.level) in ABLE.get(system, ABLE[row]) and (
+        cell.loop is Loop.CLOSED or system not in CLOSED_ONLY
     )
 
 
 def quick() -> tuple[Cell, ...]:
     """The cells that the targets ask for."""
     return (
-        *(_set(connections) for connections in (1, BUSY, 256)),
-        *(_get("leader", connections) for connections in (1, BUSY)),
+        *(_set(in_flight) for in_flight in IN_FLIGHT),
+        *(_get("leader", in_flight) for in_flight in IN_FLIGHT),
         _get("follower", BUSY),
         _get("follower", BUSY, NONE),
         _batch(16),
@@ -70,12 +78,18 @@ def quick() -> tuple[Cell, ...]:
     )
 
 
+def ycsb_workloads() -> tuple[Cell, ...]:
+    """A to F."""
+    return tuple(map(_mix, ycsb.WORKLOADS))
+
+
 def full() -> tuple[Cell, ...]:
     """Everything; cells of one cluster stand together."""
-    cells = [_set(connections, target) for target in ("leader", "spread") for connections in CONNECTIONS]
-    cells += [_get(target, connections) for target in ("leader", "follower", "spread") for connections in CONNECTIONS]
-    cells += [_get(target, connections, NONE) for target in ("leader", "follower") for connections in CONNECTIONS]
-    cells += [_mix(operation) for operation in READS_PER_CENT]
+    levels = sorted((*IN_FLIGHT, 16))
+    cells = [_set(connections, target) for target in ("leader", "spread") for connections in levels]
+    cells += [_get(target, connections) for target in ("leader", "follower", "spread") for connections in levels]
+    cells += [_get(target, connections, NONE) for target in ("leader", "follower") for connections in levels]
+    cells += [_mix(operation) for operation in MIXES]
     cells += [_batch(connections) for connections in (1, 16, BUSY)]
     cells += [_scan(target, connections) for target in ("leader", "follower") for connections in (1, BUSY)]
     cells += [_txn(connections) for connections in (1, BUSY)]
@@ -88,7 +102,12 @@ def full() -> tuple[Cell, ...]:
     return tuple(cells)
 
 
-MATRICES: dict[str, Callable[[], tuple[Cell, ...]]] = {"quick": quick, "full": full, "none": lambda: ()}
+MATRICES: dict[str, Callable[[], tuple[Cell, ...]]] = {
+    "quick": quick,
+    "ycsb": ycsb_workloads,
+    "full": full,
+    "none": lambda: (),
+}
 
 
 def name(cell: Cell) -> str:

@@ -12,7 +12,7 @@ import msgspec
 
 
 class Loop(StrEnum):
-    """Closed: each connection sends when it was answered. Open: at intended times, whatever became of the last."""
+    """Closed: each answer is followed by the next request. Open: at intended times, whatever became of the last."""
 
     CLOSED = "closed"
     OPEN = "open"
@@ -25,6 +25,8 @@ class Cell(msgspec.Struct, frozen=True, kw_only=True):
     operation: str
     target: str
     connections: int
+    """Of a closed loop, the requests in flight: each system takes them on as many connections as suit it, up to so
+    many (``Sample.connections``). Of an open loop, the connections."""
     level: str = ""
     value_bytes: int = 16
     nodes: int = 3
@@ -58,6 +60,10 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
     histogram: str = ""
     part: int = 1
     """Of a run that was measured in parts (``bench --into``)."""
+    connections: int = 0
+    """That carried the load; 0 if as many as the cell names."""
+    served: int | None = None
+    """Replies by the servers' own counter, which agreed with the generator's; None for a system without one."""
 
     @property
     def rate_per_s(self) -> float:

@@ -193,6 +193,7 @@ class OpenLoop:
         return LoadResult(
             duration_s=duration_s,
             completed=self.completed,
+            replies=self.completed,
             failed=self._total - self.completed,
             cpu_s=used_s,
             latencies=Counter(latency_ns // 1_000 for latency_ns in self.latencies),

@@ -194,7 +194,7 @@ def _curves(chart: Curves) -> Figure:
 
 def _line(axes: Axes, line: Line) -> None:
     """Medians with whiskers from least to greatest; ours is the thickest, and above the others."""
-    style, ours = wording.style(line.system), line.system == wording.OURS
+    style, ours = wording.style(line.system), line.system in (wording.OURS, wording.PER_NODE)
     finite = [point for point in line.points if math.isfinite(point.y.high)]
     xs = [point.x for point in finite]
     ys = [point.y.median for point in finite]

@@ -11,7 +11,7 @@ import random
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import cycle
 
@@ -19,7 +19,8 @@ from dkv.client.core import HOPS_MAX
 from dkv.client.protocol import Reply, parse_refusal
 from dkv.slots import SLOTS, slot_of
 from dkv_harness.bench import openloop
-from dkv_harness.bench.dialects import DkvDialect
+from dkv_harness.bench.closed_loop import CONNECT_S, DIALLING_MAX
+from dkv_harness.bench.dialects import NONE, DkvDialect
 from dkv_harness.bench.load.zipf import Zipf
 from dkv_harness.bench.traffic import key
 
@@ -28,6 +29,8 @@ VALUE = "v" * 16
 BATCH = 100
 DRAWN = 200_000
 """Sets that are drawn beforehand. The sequence then repeats."""
+
+GREETING = DkvDialect().get(key(0), NONE).encoded("dkv")
 
 Work = Sequence[tuple[int, bytes]]
 """Requests as they are sent, each with the slot that decides where it goes."""
@@ -39,10 +42,11 @@ def sets(rng: random.Random, zipf_exponent: float = 0.0) -> Work:
     return [each[zipf.draw(rng)] for _ in range(DRAWN)]
 
 
-def batches(rng: random.Random) -> Work:
+def batches(rng: random.Random, *, atomic: bool = True) -> Work:
     pairs = [(key(number), VALUE) for number in rng.sample(range(KEYS), KEYS)]
     chunks = (pairs[first : first + BATCH] for first in range(0, KEYS, BATCH))
-    return [(slot_of(chunk[0][0]), DkvDialect().batch(chunk).encoded("dkv")) for chunk in chunks]
+    path = "/" if atomic else "/v1/batch?atomic=false"
+    return [(slot_of(chunk[0][0]), replace(DkvDialect().batch(chunk), path=path).encoded("dkv")) for chunk in chunks]
 
 
 @dataclass(slots=True)
@@ -61,6 +65,8 @@ class RoutedLoad:
     def __init__(self, work: Work, leaders: list[str]) -> None:
         self.leaders = leaders
         self.counts = Counts()
+        self.replies = 0
+        """Of status 200, since the first connection."""
         self._work: Iterator[tuple[int, bytes]] = cycle(work)
         self._idle: defaultdict[str, list[_Connection]] = defaultdict(list)
         self._connections: set[_Connection] = set()
@@ -68,13 +74,17 @@ class RoutedLoad:
         self._ended = asyncio.Event()
 
     async def start(self, clients: int) -> None:
-        """Each client gets a connection to each leader first, so that dialling is not measured."""
-        for node in set(self.leaders):
-            for _ in range(clients):
-                connection = _Connection(self, node, b"")
-                self._connections.add(connection)
-                self._idle[node].append(connection)
-                await connection.dialling
+        """Each client gets a connection to each leader first, so that dialling is not measured.
+
+        Each connection has had a reply before the load begins: a node that has little processor time would otherwise
+        spend it on accepting them. Raises TimeoutError.
+        """
+        async with asyncio.timeout(CONNECT_S):
+            for node in set(self.leaders):
+                for first in range(0, clients, DIALLING_MAX):
+                    dialled = [_Connection(self, node, b"") for _ in range(min(DIALLING_MAX, clients - first))]
+                    self._connections.update(dialled)
+                    await asyncio.gather(*(connection.greet() for connection in dialled))
         self._clients = clients
         for _ in range(clients):
             self._next()
@@ -83,11 +93,12 @@ class RoutedLoad:
         """Wait for the last replies, and close all connections. Idempotent."""
         self._work = iter(())
         try:
-            await asyncio.wait_for(self._ended.wait(), openloop.LAST_ANSWERS_S)
+            if self._clients:
+                await asyncio.wait_for(self._ended.wait(), openloop.LAST_ANSWERS_S)
         except TimeoutError:
             self.counts.failures["TIMEOUT"] += self._clients
         finally:
-            self._ended.set()
+            self._clients = 0
             while self._connections:
                 self._connections.pop().close()
 
@@ -113,6 +124,7 @@ class RoutedLoad:
         """Status 0 means that the connection is lost, or never came about."""
         awaited, connection.awaited = connection.awaited, None
         idle, counts = self._idle[connection.node], self.counts
+        self.replies += status == 200
         if status:
             idle.append(connection)
         else:
@@ -120,6 +132,7 @@ class RoutedLoad:
             if connection in idle:
                 idle.remove(connection)
         if awaited is None:
+            connection.greeted.set()
             return
         slot, request, began_s, hops = awaited
         if status == 200:
@@ -146,7 +159,15 @@ class _Connection:
     def __init__(self, generator: RoutedLoad, node: str, request: bytes) -> None:
         self.node = node
         self.awaited: tuple[int, bytes, float, int] | None = None
+        self.greeted = asyncio.Event()
         self.dialling = asyncio.create_task(self._dial(partial(generator.on_reply, self), request))
+
+    async def greet(self) -> None:
+        """Until a first request is answered, in whatever way, or the connection is lost."""
+        await self.dialling
+        if not self.greeted.is_set():
+            self.link.send(GREETING)
+            await self.greeted.wait()
 
     async def _dial(self, on_reply: openloop.OnReply, request: bytes) -> None:
         try:

@@ -2,7 +2,8 @@
 
 A block: let the contender go on, wait until it is settled, load it, look who leads, stop it again. If another node
 leads than before, part of the load met an election or the wrong node: the block is done again, and the run says so. The
-same where the machine stalled (``Runner.steadily``).
+same where the servers' own counter disagrees with the generator's, and where the machine stalled. A cell's first round
+does not count: in it each system tries several numbers of connections, and keeps the best.
 """
 
 from __future__ import annotations
@@ -11,16 +12,16 @@ import asyncio
 import os
 import random
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 import msgspec
 
-from dkv_harness.bench import machine, matrix, traffic
+from dkv_harness.bench import fairness, machine, matrix, traffic
 from dkv_harness.bench.contenders import Contender, Leader, Unmeasurable
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.machine import Cores
-from dkv_harness.bench.measurements import Cell, Sample
+from dkv_harness.bench.measurements import Cell, Loop, Sample
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.statistics import US_PER_MS, histogram
 from dkv_harness.errors import HarnessError
@@ -35,33 +36,43 @@ class BlockResult:
     counted: LoadResult
     used: Cores
     load_average: float
+    connections: int
+    served: int | None = None
+    """See ``Sample``."""
+
+    @property
+    def rate_per_s(self) -> float:
+        return self.counted.completed / self.counted.duration_s
 
 
 async def measure(
-    contender: Contender, leader: Leader, cell: Cell, rng: random.Random, duration_s: float
+    contender: Contender, leader: Leader, cell: Cell, rng: random.Random, duration_s: float, connections: int = 0
 ) -> BlockResult:
-    """The contender must be settled and have its keys. Raises HarnessError."""
-    load = traffic.generate(cell, contender.dialect, rng)
+    """The contender must be settled and have its keys. Without ``connections``, one for each request in flight.
+
+    Raises HarnessError.
+    """
+    load, connections = traffic.generate(cell, contender.dialect, rng), connections or cell.connections
     pids = contender.pids()
     load_average = os.getloadavg()[0]
     before = await asyncio.to_thread(machine.cpu_s, pids)
-    counted = await contender.load(cell, load, contender.targets(cell, leader), duration_s)
+    counted = await contender.load(cell, load, contender.targets(cell, leader), duration_s, connections)
     after = await asyncio.to_thread(machine.cpu_s, pids)
-    return BlockResult(counted, machine.cores(before, after, counted.duration_s), load_average)
+    return BlockResult(counted, machine.cores(before, after, counted.duration_s), load_average, connections)
 
 
-def sample(system: str, cell: Cell, number: int, generator: str, started_s: float, measured: BlockResult) -> Sample:
+def sample(contender: Contender, cell: Cell, number: int, started_s: float, measured: BlockResult) -> Sample:
     """What is kept of a block. ``number``: of its round."""
     counted, used = measured.counted, measured.used
     latencies = histogram(counted.latencies)
     p50, p90, p99, p999, most = (latencies.get_value_at_percentile(place) / US_PER_MS for place in PERCENTILES)
     return Sample(
-        system=system,
+        system=contender.name,
         cell=cell,
         round=number,
         started_s=started_s,
         duration_s=counted.duration_s,
-        generator=generator,
+        generator=contender.generator(cell, measured.connections),
         completed=counted.completed,
         failed=counted.failed,
         p50_ms=p50,
@@ -74,6 +85,8 @@ def sample(system: str, cell: Cell, number: int, generator: str, started_s: floa
         busiest_cores=round(used.busiest, 3),
         load_average=round(measured.load_average, 2),
         histogram=latencies.encode().decode("ascii") if counted.latencies else "",
+        connections=measured.connections,
+        served=measured.served,
     )
 
 
@@ -90,9 +103,13 @@ WARM_UP_S_MAX = 2.0
 """Longest warm-up of one cell: connections, caches."""
 WITH_JIT = frozenset({"zookeeper"})
 JIT_FIRST_S, JIT_LATER_S = 40.0, 6.0
-"""Their warm-ups, of the first cell and of each other. A JVM interprets until code was called often enough, and its
-compilers share the cores with it: ZooKeeper's rate of sets still doubled after ten seconds."""
-AROUND_S = 1.6
+"""Their warm-ups, of the first cell and of each other operation. A JVM interprets until code was called often enough,
+and its compilers share the cores with it: ZooKeeper's rate of sets still doubled after ten seconds."""
+TRIALS = 4
+"""Numbers of connections that a system tries, by about; each for half of a warm-up."""
+CHOICES = "connections_tried"
+"""Field of a manifest: the rate of each system in each cell with each number of connections that it tried."""
+AROUND_S = 0.9
 """Measured around a block: resuming, finding the leader, trying a request, making and reading the load."""
 START_S = 4.0
 """Measured for one system: from nothing to all voters, and its keys."""
@@ -181,10 +198,8 @@ def _turns(cell: Cell, systems: Sequence[str], rounds: Iterable[int]) -> Iterabl
 
 
 def block_s(block: Block, seconds: float) -> float:
-    """How long its load goes on."""
-    if block.counts:
-        return seconds
-    return JIT_LATER_S if block.system in WITH_JIT else min(seconds, WARM_UP_S_MAX)
+    """How long its load goes on, unless it is the warm-up of a JVM."""
+    return seconds if block.counts else min(seconds, WARM_UP_S_MAX)
 
 
 def load_of(block: Block, seconds: float, *, is_first: bool) -> tuple[Cell, float]:
@@ -200,61 +215,84 @@ def estimate_s(stages: Iterable[MatrixStage], seconds: float) -> float:
     total = 0.0
     for stage in stages:
         total += len(stage.systems) * (START_S + stage.keys / LOAD_PER_S)
-        total += len(WITH_JIT.intersection(stage.systems)) * (JIT_FIRST_S - JIT_LATER_S)
+        operations = {_operation(block) for block in stage.blocks if block.system in WITH_JIT}
+        total += JIT_FIRST_S + JIT_LATER_S * (len(operations) - 1) if operations else 0.0
         total += blocks_s(stage.blocks, seconds) + CALIBRATION_S * len({block.cell for block in stage.blocks})
     return total
 
 
 def blocks_s(blocks: Iterable[Block], seconds: float) -> float:
     """How long these blocks take, by about."""
-    return sum(block_s(block, seconds) + AROUND_S for block in blocks)
+    return sum(block_s(block, seconds) * (1 if block.counts else TRIALS / 2) + AROUND_S for block in blocks)
+
+
+def _operation(block: Block) -> tuple[str, str, str, str]:
+    """Blocks that agree in it run the same code, so one warm-up serves them all."""
+    return block.system, matrix.kind(block.cell.operation), block.cell.level, block.cell.target
 
 
 ATTEMPTS = 5
-"""Of one block during which the leadership moved."""
+"""Of one block that does not count."""
 BUSY_GENERATOR = 0.9
 """Cores of a generator with one thread from which on it may be what limits the rate."""
 
 
-class LeaderUnstable(HarnessError):
-    """No leader stayed for a whole block."""
+class Unreliable(HarnessError):
+    """No attempt at a block could be counted."""
 
 
 async def load_settled(
-    runner: Runner,
-    contender: Contender,
-    cell: Cell,
-    number: int,
-    seconds: float,
-    prepare: Callable[[], Awaitable[None]] | None = None,
+    runner: Runner, contender: Contender, cell: Cell, number: int, seconds: float, connections: int = 0
 ) -> tuple[BlockResult, float]:
     """One block under one leader, and when it began; the contender stands still before and after it.
 
-    ``number``: of its round, by which its requests are drawn. ``prepare``: done before the load, while it goes on.
-    Raises Unsteady, Unmeasurable, and HarnessError for what broke.
+    ``number``: of its round, by which its requests are drawn. Raises Unreliable, Unmeasurable, and HarnessError for
+    what broke.
     """
 
-    async def once() -> tuple[BlockResult, float, Leader, Leader]:
+    async def once() -> tuple[BlockResult, float, str]:
         leader = await contender.resume_all()
-        if prepare is not None:
-            await prepare()
-        started_s = runner.elapsed_s
-        rng = random.Random(f"{runner.seed} {matrix.name(cell)} {number}")
-        measured = await measure(contender, leader, cell, rng, seconds)
-        after = await contender.wait_settled()
+        targets, started_s = contender.targets(cell, leader), runner.elapsed_s
+        before = await contender.served(targets)
+        measured = await measure(contender, leader, cell, _drawing(runner, cell, number), seconds, connections)
+        now = await contender.served(targets)
+        after = await contender.wait_settled(at_once=True)
         await contender.pause_all()
-        return measured, started_s, leader, after
+        if after != leader:
+            terms = f"term {leader.term} to {after.term}"
+            return measured, started_s, f"the leadership moved from {leader.name} to {after.name} ({terms})"
+        if before is None or now is None:
+            return measured, started_s, ""
+        # A failed request may be two packets of ZooKeeper; and wrk leaves one request behind on each connection.
+        unsure = 2 * measured.counted.failed + measured.connections
+        flaw = fairness.disagreement(now - before, measured.counted.replies, unsure)
+        return replace(measured, served=now - before), started_s, flaw
 
     what = described(contender.name, cell, number)
     for _ in range(ATTEMPTS):
-        measured, started_s, leader, after = await runner.retry_after_stalls(what, once)
-        if after == leader:
+        measured, started_s, flaw = await runner.retry_after_stalls(what, once)
+        if not flaw:
             return measured, started_s
-        runner.remark(
-            f"{what}: the leadership moved from {leader.name} to {after.name} (term {leader.term} to {after.term}), so "
-            "the block was thrown away"
-        )
-    raise LeaderUnstable(f"{what}: left out, since the leadership moved in {ATTEMPTS} blocks on end")
+        runner.remark(f"{what}: {flaw}, so the block was thrown away")
+    raise Unreliable(f"{what}: left out, since {ATTEMPTS} blocks on end were thrown away")
+
+
+def _drawing(runner: Runner, cell: Cell, number: int) -> random.Random:
+    return random.Random(f"{runner.seed} {matrix.name(cell)} {number}")
+
+
+async def choose_connections(runner: Runner, contender: Contender, leader: Leader, cell: Cell, trial_s: float) -> int:
+    """The number of connections that served the cell best in a short block of each. The contender must be settled."""
+    counts = fairness.candidates(cell.connections, contender.connection_counts, len(contender.targets(cell, leader)))
+    rates_per_s = {}
+    for count in counts if cell.loop is Loop.CLOSED else (cell.connections,):
+        rng = _drawing(runner, cell, -count)
+        rates_per_s[count] = round((await measure(contender, leader, cell, rng, trial_s, count)).rate_per_s)
+        if fairness.is_past_best(rates_per_s):
+            break
+    tried = ", ".join(f"{rate}/s on {count}" for count, rate in rates_per_s.items())
+    runner.files.add(CHOICES, f"{contender.name}: {matrix.name(cell)}: {tried}")
+    return fairness.best(rates_per_s)
 
 
 class MatrixRun:
@@ -267,12 +305,15 @@ class MatrixRun:
         self._value_bytes: dict[str, int] = {}
         """System → size of the values that its keys have now."""
         self._unmeasurable: set[tuple[str, Cell]] = set()
+        self._connections: dict[tuple[str, Cell], int] = {}
+        self._warm: set[tuple[str, str, str, str]] = set()
 
     async def run(self) -> None:
         """One stage after the other, whatever becomes of each."""
         for number, stage in enumerate(self._stages):
             later_s = estimate_s(self._stages[number + 1 :], self._seconds)
             self._value_bytes.clear()
+            self._warm.clear()
             async with self._runner.part(f"{stage.nodes} nodes, {stage.keys:,} keys"):
                 await self._stage(stage, later_s)
 
@@ -289,19 +330,37 @@ class MatrixRun:
                     await self._block(contenders[block.system], block)
 
     async def _block(self, contender: Contender, block: Block) -> None:
-        cell, seconds = load_of(block, self._seconds, is_first=contender.name not in self._value_bytes)
-        prepare = partial(self._fill, contender, block.cell)
+        place = block.system, block.cell
         try:
-            measured, started_s = await load_settled(self._runner, contender, cell, block.round, seconds, prepare)
+            if block.counts:
+                settled = load_settled(
+                    self._runner, contender, block.cell, block.round, self._seconds, self._connections[place]
+                )
+                self._keep(contender, block, *await settled)
+            else:
+                warming = partial(self._warm_up, contender, block)
+                self._connections[place] = await self._runner.retry_after_stalls(_described(block), warming)
         except Unmeasurable as refusal:
             self._runner.remark(f"{_described(block)}: left out: {refusal}")
-            self._unmeasurable.add((block.system, block.cell))
+            self._unmeasurable.add(place)
             await contender.pause_all()
-        except LeaderUnstable as error:
+        except Unreliable as error:
             self._runner.remark(str(error))
-        else:
-            if block.counts:
-                self._keep(block, measured, contender.generator(block.cell), started_s)
+
+    async def _warm_up(self, contender: Contender, block: Block) -> int:
+        """Returns the number of connections. Their trials are warm-up enough for an operation that was done before."""
+        cell, seconds = load_of(block, self._seconds, is_first=contender.name not in self._value_bytes)
+        await contender.resume_all()
+        await self._fill(contender, block.cell)
+        leader = await contender.wait_settled(at_once=True)
+        if _operation(block) not in self._warm:
+            connections = fairness.candidates(cell.connections, contender.connection_counts, 1)[0]
+            await measure(contender, leader, cell, _drawing(self._runner, cell, WARM_UP), seconds, connections)
+            self._warm.add(_operation(block))
+        trial_s = block_s(block, self._seconds) / 2
+        connections = await choose_connections(self._runner, contender, leader, block.cell, trial_s)
+        await contender.pause_all()
+        return connections
 
     async def _fill(self, contender: Contender, cell: Cell) -> None:
         """The keys that are read must be there, with values of the cell's size; sets leave theirs."""
@@ -312,8 +371,8 @@ class MatrixRun:
             await contender.fill(cell.keys, traffic.Values(cell.value_bytes, rng))
             self._value_bytes[contender.name] = cell.value_bytes
 
-    def _keep(self, block: Block, measured: BlockResult, generator: str, started_s: float) -> None:
-        taken = sample(block.system, block.cell, block.round, generator, started_s, measured)
+    def _keep(self, contender: Contender, block: Block, measured: BlockResult, started_s: float) -> None:
+        taken = sample(contender, block.cell, block.round, started_s, measured)
         self._runner.sample(taken)
         if taken.generator_cores > BUSY_GENERATOR:
             self._runner.remark(

@@ -41,6 +41,8 @@ class Runner:
     files: RunFiles
     progress: Progress
     seed: int
+    block_s: float = 1.0
+    """``--seconds``, for the groups of figures that have no length of their own."""
     broken: list[str] = field(default_factory=list)
     began_s: float = field(default_factory=time.monotonic)
 

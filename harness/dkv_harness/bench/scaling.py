@@ -138,5 +138,5 @@ async def offered_rates(runner: Runner, systems: Sequence[str], rounds: int) -> 
 async def _offer(runner: Runner, contender: Contender, cell: Cell, number: int) -> bool:
     """Whether the generator was late."""
     measured, started_s = await load_settled(runner, contender, cell, number, OFFERED_S)
-    runner.sample(sample(contender.name, cell, number, contender.generator(cell), started_s, measured))
+    runner.sample(sample(contender, cell, number, started_s, measured))
     return bool(measured.counted.late)

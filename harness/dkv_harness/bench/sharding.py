@@ -11,22 +11,26 @@ import random
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from functools import partial
+from statistics import fmean
 
 from dkv.client import Client
 from dkv.slots import SLOTS
-from dkv_harness.bench import routed_load
-from dkv_harness.bench.routed_load import Work
+from dkv_harness.bench import fairness, routed_load
+from dkv_harness.bench.control_groups import SHARE, ControlGroups, NoControlGroups
+from dkv_harness.bench.routed_load import RoutedLoad, Work
+from dkv_harness.bench.run import BUSY_GENERATOR, Unreliable
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.systems.sharded_nodes import RoutedBlock, ShardedNodes, moved_slots, moves, unevenness
 from dkv_harness.bench.traffic import Values
-from dkv_harness.bench.wording import AUTO_GROUPS, BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5
+from dkv_harness.bench.wording import BEFORE, ONE_GROUP, PER_NODE, SIX_OF_3, SIX_OF_5
 from dkv_harness.errors import HarnessError
 from dkv_harness.report.statistics import percentile
 
 SHAPES = {SIX_OF_3: (6, 3), SIX_OF_5: (6, 5)}
 """Groups and replicas."""
+PER_NODE_GROUPS, PER_NODE_REPLICAS = "per-node", 3
 QUESTION = "What do several Raft groups cost and bring, beside one?"
 BLOCK_S = 3
 """The default of ``--seconds``."""
@@ -37,12 +41,23 @@ ZIPF = 1.2
 """The hottest key then has a fifth of all sets, which is just what one node of five should carry."""
 BALANCING_BLOCKS = 11
 """With blocks of 3 s, a cluster looks for hot slots three times in so many."""
-SIZES = (3, 5, 12)
-CLIENTS_PER_NODE = 32
+SIZES = (3, 6, 9)
+CLIENTS_PER_NODE = 64
+LIMITED_WARM_S = 0.5
+"""After the limit is set, for the queues to fill: a set then takes up to a fifth of a second."""
+BUSIEST_MIN = 0.93
+"""Of its share. If no node uses so much, something else sets the rate: the generator, the disk, other work."""
+ATTEMPTS = 3
+"""Of one block that does not count."""
 
 
 def percentile_ms(latencies_s: Iterable[float], percent: int) -> float:
     return 1e3 * percentile(sorted(latencies_s), percent / 100)
+
+
+def shares_used(block: RoutedBlock) -> list[float]:
+    """How much of its share of a core each node has used: 1 is all of it."""
+    return [used_s / block.duration_s / SHARE for used_s in block.cpu_s.values()]
 
 
 class ShardingBenchmark:
@@ -56,11 +71,9 @@ class ShardingBenchmark:
     async def costs(self) -> None:
         """Sets and batches, at each cluster in turn while the others stand still."""
         batches = routed_load.batches(random.Random(self._runner.seed))
-        async with AsyncExitStack() as stack:
-            clusters = []
-            for system in self._systems:
-                clusters.append(await stack.enter_async_context(self._up(system, "costs")))
-                await clusters[-1].pause_all()
+        async with self._all_up(
+            [(system, NODES) for system in self._systems if system != PER_NODE], "costs"
+        ) as clusters:
             for number in self._rounds:
                 for nodes in in_turn(clusters, number):
                     await nodes.resume_all()
@@ -148,20 +161,68 @@ class ShardingBenchmark:
                 by_group = Counter(table["slots"][slot] for slot, _ in work)
                 self._note(nodes, name, 100 * max(by_group.values()) / len(work), "%")
 
+    async def per_node(self) -> None:
+        """What a set and a batch cost with a group for each node, beside one group."""
+        shapes = [(system, NODES) for system in (PER_NODE, ONE_GROUP, BEFORE) if system in self._systems]
+        async with self._all_up(shapes, "per-node") as clusters:
+            for number in self._rounds:
+                for nodes in in_turn(clusters, number):
+                    note = partial(self._note, nodes, number=number)
+                    batches = routed_load.batches(random.Random(self._runner.seed), atomic=nodes.name != PER_NODE)
+                    await nodes.resume_all()
+                    block = await self._block(nodes, self._sets, CLIENTS, self._block_s)
+                    note("set-rate", block.count / block.duration_s, "sets/s")
+                    note("set-cpu", 1e6 * sum(block.cpu_s.values()) / block.count, "µs")
+                    block = await self._block(nodes, batches, 1, self._block_s / 2)
+                    note("batch-time", percentile_ms(block.counts.latencies_s, 50), "ms")
+                    await nodes.pause_all()
+
     async def growth(self) -> None:
-        """Sets for each second of the busiest node's processor time: the rate if each node had a core of its own."""
-        for size in SIZES:
-            async with self._up(ONE_GROUP, "growth", size) as nodes:
-                for system in (ONE_GROUP, AUTO_GROUPS):
-                    if system == AUTO_GROUPS:
-                        await nodes.shard(groups=0, replicas=3)
-                    block = await self._block(nodes, self._sets, CLIENTS_PER_NODE * size, self._block_s)
-                    for name, value, unit in (
-                        ("growth-rate", block.count / block.duration_s, "sets/s"),
-                        ("growth-cpu", 1e6 * sum(block.cpu_s.values()) / block.count, "µs"),
-                        ("projected-rate", block.count / max(block.cpu_s.values()), "sets/s"),
-                    ):
-                        self._runner.figure(system, name, 1, value, unit, nodes=size)
+        """Sets a second by the number of nodes, each of which has the same share of a core."""
+        try:
+            groups = ControlGroups()
+        except NoControlGroups as refusal:
+            self._runner.remark(f"growth is left out: {refusal}")
+            return
+        shapes = [(system, size) for size in SIZES for system in (ONE_GROUP, PER_NODE)]
+        shapes += [(BEFORE, SIZES[-1])] if BEFORE in self._systems else []
+        with closing(groups):
+            async with self._all_up(shapes, "growth") as clusters:
+                for number in self._rounds:
+                    for nodes in in_turn(clusters, number):
+                        await nodes.resume_all()
+                        await self._limited_round(nodes, groups, number)
+                        await nodes.pause_all()
+
+    async def _limited_round(self, nodes: ShardedNodes, groups: ControlGroups, number: int) -> None:
+        size = len(nodes.system.nodes)
+
+        async def limited(load: RoutedLoad) -> RoutedBlock:
+            with groups.limited(nodes.pids().values()):
+                await asyncio.sleep(LIMITED_WARM_S)
+                return await nodes.measure(load, asyncio.sleep(self._block_s), ends=False)
+
+        def idleness(block: RoutedBlock) -> str:
+            busiest = max(shares_used(block))
+            return "" if busiest >= BUSIEST_MIN else f"the busiest node used only {busiest:.0%} of its share"
+
+        try:
+            block = await self._counted(nodes, self._sets, CLIENTS_PER_NODE * size, limited, idleness)
+        except Unreliable as error:
+            self._runner.remark(str(error))
+            return
+        self._runner.figure(nodes.name, "shared-rate", number, block.count / block.duration_s, "sets/s", nodes=size)
+        self._runner.figure(nodes.name, "shared-use", number, 100 * fmean(shares_used(block)), "%", nodes=size)
+
+    @asynccontextmanager
+    async def _all_up(self, shapes: Iterable[tuple[str, int]], what: str) -> AsyncIterator[list[ShardedNodes]]:
+        """A cluster of each system and size, all standing still."""
+        async with AsyncExitStack() as stack:
+            clusters = []
+            for system, size in shapes:
+                clusters.append(await stack.enter_async_context(self._up(system, what, size)))
+                await clusters[-1].pause_all()
+            yield clusters
 
     @asynccontextmanager
     async def _up(self, system: str, what: str, size: int = NODES) -> AsyncIterator[ShardedNodes]:
@@ -174,13 +235,39 @@ class ShardingBenchmark:
             yield nodes
 
     async def _block(self, nodes: ShardedNodes, work: Work, clients: int, duration_s: float) -> RoutedBlock:
-        async def measure() -> RoutedBlock:
-            async with nodes.loaded(work, clients) as load:
-                return await nodes.measure(load, asyncio.sleep(duration_s))
+        return await self._counted(nodes, work, clients, lambda load: nodes.measure(load, asyncio.sleep(duration_s)))
 
-        block = await self._runner.retry_after_stalls(nodes.name, measure)
-        self._tell_failures(nodes, "under steady load", block)
-        return block
+    async def _counted(
+        self,
+        nodes: ShardedNodes,
+        work: Work,
+        clients: int,
+        measure: Callable[[RoutedLoad], Awaitable[RoutedBlock]],
+        flaw_of: Callable[[RoutedBlock], str] = lambda _: "",
+    ) -> RoutedBlock:
+        """A block under steady load that the nodes' own counters confirm, and that has no flaw. Raises Unreliable."""
+
+        async def once() -> tuple[RoutedBlock, str]:
+            before = await nodes.served_by_all()
+            async with nodes.loaded(work, clients) as load:
+                block = await measure(load)
+            after = await nodes.served_by_all()
+            if before is None or after is None:
+                return block, flaw_of(block)
+            # A request that one node relays to another is counted by both.
+            unsure = load.replies + block.counts.failures.total()
+            return block, fairness.disagreement(after - before, load.replies, unsure) or flaw_of(block)
+
+        what = f"{nodes.name}, {len(nodes.system.nodes)} nodes"
+        for _ in range(ATTEMPTS):
+            block, flaw = await self._runner.retry_after_stalls(what, once)
+            if not flaw:
+                self._tell_failures(nodes, "under steady load", block)
+                if (cores := block.generator_cpu_s / block.duration_s) > BUSY_GENERATOR:
+                    self._runner.remark(f"{what}: the generator used {cores:.1f} cores: it may limit the rate")
+                return block
+            self._runner.remark(f"{what}: {flaw}, so the block was thrown away")
+        raise Unreliable(f"{what}: a round is left out, since {ATTEMPTS} blocks on end were thrown away")
 
     def _tell_failures(self, nodes: ShardedNodes, when: str, block: RoutedBlock) -> None:
         for code, count in block.counts.failures.items():
@@ -212,7 +299,8 @@ PARTS: Mapping[str, tuple[Callable[[ShardingBenchmark], Awaitable[None]], float,
     "placement": (ShardingBenchmark.placement, 0.6, "idle cost, evenness, a node joins"),
     "moves": (ShardingBenchmark.moves, 0.5, "64 slots move under load"),
     "hot": (ShardingBenchmark.hot, 0.75, "skewed keys before and after balancing"),
-    "growth": (ShardingBenchmark.growth, 1, "sets with 3, 5 and 12 nodes"),
+    "per-node": (ShardingBenchmark.per_node, 2, "a set and a batch with a group for each node"),
+    "growth": (ShardingBenchmark.growth, 5, "sets with 3, 6 and 9 nodes that have equal shares of a core"),
 }
 """Each part, about the minutes that it takes by default, and what it measures."""
 

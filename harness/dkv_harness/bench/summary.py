@@ -38,6 +38,35 @@ def markdown_table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "".join("| " + " | ".join(cell.replace("|", "\\|") for cell in line) + " |\n" for line in lines)
 
 
+def _targets(results: Sequence[TargetResult]) -> Iterator[str]:
+    """Those that have an aim stand in a table of their own, if any of them was measured."""
+    aimed = [result for result in results if result.target.aim is not None]
+    if any(result.value is not None for result in aimed):
+        yield aims_table(aimed)
+        results = [result for result in results if result.target.aim is None]
+    yield targets_table(results)
+
+
+def aims_table(results: Sequence[TargetResult]) -> str:
+    """What must be reached, what is aimed at, and what was found."""
+    head = ("what", " measured [interval]", " must", " aim", "verdict", "from", " rounds", "remark")
+    return markdown_table(head, map(_aimed, results))
+
+
+def _aimed(result: TargetResult) -> tuple[str, ...]:
+    target, verdict = result.target, MARKS[result.outcome]
+    if result.value is not None and target.reaches_aim(result.value):
+        verdict = "✅ aim met"
+    elif result.outcome is TargetOutcome.MET:
+        verdict = "✅ must met, aim missed"
+    elif result.outcome is TargetOutcome.MISSED and not target.is_required:
+        verdict = "aim missed"
+    must = f"{target.sign} {target.limit:g}" if target.is_required else ""
+    rounds = "" if result.values is None else str(result.values.count)
+    aim = f"{target.sign} {target.aim:g}"
+    return target.what, measured(result), must, aim, verdict, result.detail, rounds, result.remark
+
+
 def targets_table(results: Sequence[TargetResult]) -> str:
     """What was asked for, and what was found; of what there is nothing to tell, only the names."""
     told = [each for each in results if each.outcome is not TargetOutcome.NOT_MEASURED or each.detail or each.remark]
@@ -66,7 +95,8 @@ def operations(recording: Recording, rng: Random) -> Iterator[tuple[str, str]]:
         first = cells[0][0]
         of = "p99" if first.loop is Loop.OPEN else "rate"
         head = (
-            "load", "system", " rounds", " operations/s", " p50 ms", " p99 ms", f" {of}: {OURS} / system, pair by pair",
+            "load", "system", " connections", " rounds", " operations/s", " p50 ms", " p99 ms",
+            f" {of}: {OURS} / system, pair by pair",
             " µs of CPU an operation", " busiest node, cores", " generator, cores",
         )  # fmt: skip
         yield (
@@ -90,9 +120,9 @@ def _heading(first: Cell) -> str:
 
 
 def load(cell: Cell) -> str:
-    """What of the cell is not in the heading: ``64 connections, 1 KiB``."""
+    """What of the cell is not in the heading: ``64 in flight, 1 KiB``."""
     told = [wording.operation(cell)] if _is_mix(cell) else []
-    return ", ".join([*told, wording.count(cell.connections, "connection"), *wording.unusual(cell)])
+    return ", ".join([*told, wording.pressure(cell), *wording.unusual(cell)])
 
 
 def _rows(cell: Cell, systems: Mapping[str, Sequence[Sample]], rng: Random) -> Iterator[tuple[str, ...]]:
@@ -104,6 +134,7 @@ def _rows(cell: Cell, systems: Mapping[str, Sequence[Sample]], rng: Random) -> I
         yield (
             load(cell),
             wording.style(system).label,
+            ", ".join(map(str, sorted({sample.connections or cell.connections for sample in samples}))),
             str(len(samples)),
             *map(wording.spread, columns),
             "" if system == OURS else _ratio(cell, systems, system, rng),
@@ -197,7 +228,7 @@ def markdown(run: Recording, read: Sequence[TargetResult], drawn: Sequence[Chart
         f"**Question.** {run.manifest.get('question') or QUESTION}\n",
         "## Targets\n",
         "A ratio is one of medians, in brackets its bootstrap interval: 95 %, or what the rounds can give.\n",
-        targets_table(read),
+        *_targets(read),
         "## Caveats\n",
         "".join(f"- {sentence}\n" for sentence in caveats.caveats(run)) or "The samples themselves show none.\n",
         *_pictures(drawn, why_no_plots),
@@ -253,7 +284,7 @@ def abstract(run: Recording, read: Sequence[TargetResult]) -> str:
 def _beside_builds(run: Recording) -> str:
     """Where all others are builds of dkv, whose ratios are the answer; "" where there are peers, or nobody."""
     others = {sample.system for sample in run.samples} - {OURS}
-    if not others or any(not system.startswith(f"{OURS}-") for system in others):
+    if not others or not all(map(wording.is_other_build, others)):
         return ""
     told = []
     for other in sorted(others):
@@ -280,6 +311,7 @@ def _systems(run: Recording) -> str:
     found = {sample.system for sample in run.samples} | {figure.system for figure in run.figures}
     if found and found <= {*wording.SHARDING}:
         return "dkv with one Raft group and with several"
+    found -= {*wording.SHARDING}
     return ", ".join(wording.style(system).label for system in sorted(found, key=wording.order)) or "nothing"
 
 
@@ -353,6 +385,7 @@ def as_data(run: Recording, read: Sequence[TargetResult]) -> dict[str, Any]:
             {
                 "what": result.target.what,
                 "target": result.target.wanted,
+                "aim": result.target.aim,
                 "outcome": result.outcome,
                 "value": result.value,
                 "interval": result.interval,
@@ -366,6 +399,7 @@ def as_data(run: Recording, read: Sequence[TargetResult]) -> dict[str, Any]:
             {
                 "cell": cell,
                 "system": system,
+                "connections": sorted({sample.connections or cell.connections for sample in samples}),
                 "failed": sum(sample.failed for sample in samples),
                 "rate_per_s": _numbers(spread(map(statistics.rate, samples))),
                 "p50_ms": _numbers(spread(map(statistics.p50, samples))),

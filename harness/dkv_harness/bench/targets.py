@@ -13,6 +13,7 @@ from enum import StrEnum
 from random import Random
 
 from dkv_harness.bench import statistics
+from dkv_harness.bench.matrix import IN_FLIGHT
 from dkv_harness.bench.measurements import Cell, Figure, Sample
 from dkv_harness.bench.recording import Recording
 from dkv_harness.bench.statistics import (
@@ -25,14 +26,18 @@ from dkv_harness.bench.statistics import (
 )
 from dkv_harness.bench.wording import (
     BEFORE,
+    ETCD_GRPC,
     NOTHING,
     ONE_GROUP,
+    OTHER_BUILD,
     OURS,
+    PER_NODE,
     SHARDING,
     SIX_OF_3,
     SIX_OF_5,
     extent,
     figure_name,
+    is_other_build,
     number,
     ratio,
     style,
@@ -59,11 +64,12 @@ UNITS: Mapping[Metric, str] = {Metric.RATE: "/s", Metric.P50: "ms", Metric.P99: 
 
 @dataclass(frozen=True, slots=True)
 class CellRatio:
-    """The ratio of dkv to a peer, in the first of ``cells`` that has both."""
+    """The ratio of dkv to a peer, in the first of ``cells`` that has both; or the ``worst`` of them all."""
 
     cells: tuple[Cell, ...]
     peer: str
     metric: Metric = Metric.RATE
+    worst: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,11 +99,19 @@ class Target:
     measure: CellRatio | FigureValue
     limit: float
     at_least: bool = True
+    aim: float | None = None
+    """What is hoped for beyond the limit."""
+    is_required: bool = True
+    """False for a target that has an aim alone, which is then its limit too."""
+
+    @property
+    def sign(self) -> str:
+        return "≥" if self.at_least else "≤"
 
     @property
     def wanted(self) -> str:
         """``≥ 2.5 × etcd``, ``≤ 400 B``."""
-        sign, measure = "≥" if self.at_least else "≤", self.measure
+        sign, measure = self.sign, self.measure
         if isinstance(measure, CellRatio):
             base = style(measure.peer).label
         elif measure.over is None:
@@ -114,6 +128,9 @@ class Target:
 
     def meets(self, value: float) -> bool:
         return value >= self.limit if self.at_least else value <= self.limit
+
+    def reaches_aim(self, value: float) -> bool:
+        return self.aim is not None and replace(self, limit=self.aim).meets(value)
 
 
 def _sharded(name: str, system: str, limit: float, unit: str = "", over: Series | None = None) -> Target:
@@ -136,34 +153,74 @@ SCAN, TXN = _cells("scan-100", (64,), level="linearizable"), _cells("txn-2", (64
 BATCH = _cells("batch-100", (64, 16, 256))
 MILLION = 1_000_000
 
+ALL_SETS, ALL_GETS = _cells("set", IN_FLIGHT), _cells("get", IN_FLIGHT, level="linearizable")
+WORST = "the worst of 1, 64, 256 and 1,024 in flight"
+
+
+def _beside_build(name: str, limit: float, aim: float) -> Target:
+    measure = FigureValue(Series(name), "/s", Series(name, OTHER_BUILD))
+    return Target(f"{figure_name(name).label} / {OTHER_BUILD}", measure, limit, aim=aim)
+
+
+def _per_node(what: str, name: str, nodes: int, unit: str, limit: float, aim: float) -> Target:
+    measure = FigureValue(Series(name, PER_NODE, nodes), unit, Series(name, BEFORE, nodes))
+    what = f"{what}: `per-node` / one group of {OTHER_BUILD}"
+    return Target(what, measure, limit, figure_name(name).more_is_better, aim)
+
+
+AIMED: tuple[Target, ...] = (
+    *(
+        Target(
+            f"{figure_name(f'{what}-pipelined').label} / on 64 connections",
+            FigureValue(Series(f"{what}-pipelined"), "/s", Series(f"{what}-connected")),
+            0.9,
+            aim=1.5,
+        )
+        for what in ("set", "get")
+    ),
+    Target(f"sets / etcd by gRPC, {WORST}", CellRatio(ALL_SETS, ETCD_GRPC, worst=True), 1.3, aim=2),
+    Target(f"linearizable gets / etcd by gRPC, {WORST}", CellRatio(ALL_GETS, ETCD_GRPC, worst=True), 1.0, aim=1.5),
+    Target(f"sets / NATS syncing always, {WORST}", CellRatio(ALL_SETS, "nats", worst=True), 0.7, aim=1.2),
+    _beside_build("async-client", 1.5, 3),
+    _beside_build("import", 2, 4),
+    _per_node("sets of nine nodes with equal shares of a core", "shared-rate", 9, "sets/s", 2.7, 3.5),
+    _per_node("processor time of a set, five nodes, 64 clients", "set-cpu", 5, "µs", 2.3, 1.5),
+    replace(_per_node("time of a batch of 100 with `atomic=false`", "batch-time", 5, "ms", 2, 2), is_required=False),
+    # No slower than before. Two clusters of one build differ by some per cent.
+    _beside_build("set-1-client", 0.95, 1),
+    _beside_build("set-8-clients", 0.95, 1),
+)
+"""The targets that have an aim. A summary shows them first, in a table of their own."""
+
 TARGETS: tuple[Target, ...] = (
-    Target("set at the leader, 64 connections", CellRatio((SET_64,), "etcd"), 5.0),
-    Target("set at the leader, 256 connections", CellRatio((SET_256,), "etcd"), 2.5),
-    Target("set at the leader, 64 connections", CellRatio((SET_64,), "zookeeper"), 2.3),
-    Target("set at the leader, 256 connections", CellRatio((SET_256,), "zookeeper"), 1.8),
+    *AIMED,
+    Target("set at the leader, 64 in flight", CellRatio((SET_64,), "etcd"), 5.0),
+    Target("set at the leader, 256 in flight", CellRatio((SET_256,), "etcd"), 2.5),
+    Target("set at the leader, 64 in flight", CellRatio((SET_64,), "zookeeper"), 2.3),
+    Target("set at the leader, 256 in flight", CellRatio((SET_256,), "zookeeper"), 1.8),
     Target(
-        "set at the leader, 64 connections: processor time",
+        "set at the leader, 64 in flight: processor time",
         CellRatio((SET_64,), "etcd", Metric.CPU),
         0.2,
         at_least=False,
     ),
-    Target("set at the leader, 64 connections: p99", CellRatio((SET_64,), "etcd", Metric.P99), 1.0, at_least=False),
-    Target("set at the leader, 256 connections: p99", CellRatio((SET_256,), "etcd", Metric.P99), 1.0, at_least=False),
-    Target("set at the leader, 1 connection: p50", CellRatio((SET_1,), "etcd", Metric.P50), 0.85, at_least=False),
-    Target("linearizable get at the leader, 64 connections", CellRatio(GET_64, "etcd"), 2.5),
-    Target("linearizable get at the leader, 64 connections", CellRatio(GET_64, "zookeeper"), 1.2),
-    Target("linearizable get at the leader, 1 connection", CellRatio(GET_1, "zookeeper"), 0.7),
+    Target("set at the leader, 64 in flight: p99", CellRatio((SET_64,), "etcd", Metric.P99), 1.0, at_least=False),
+    Target("set at the leader, 256 in flight: p99", CellRatio((SET_256,), "etcd", Metric.P99), 1.0, at_least=False),
+    Target("set at the leader, 1 in flight: p50", CellRatio((SET_1,), "etcd", Metric.P50), 0.85, at_least=False),
+    Target("linearizable get at the leader, 64 in flight", CellRatio(GET_64, "etcd"), 2.5),
+    Target("linearizable get at the leader, 64 in flight", CellRatio(GET_64, "zookeeper"), 1.2),
+    Target("linearizable get at the leader, 1 in flight", CellRatio(GET_1, "zookeeper"), 0.7),
     Target(
-        "linearizable get at the leader, 64 connections: p99",
+        "linearizable get at the leader, 64 in flight: p99",
         CellRatio(GET_64, "etcd", Metric.P99),
         1.0,
         at_least=False,
     ),
-    Target("linearizable get at a follower, 64 connections", CellRatio(GET_FOLLOWER_64, "etcd"), 2.0),
-    Target("get `level=none`, 64 connections", CellRatio(STALE_64, "zookeeper"), 1.05),
+    Target("linearizable get at a follower, 64 in flight", CellRatio(GET_FOLLOWER_64, "etcd"), 2.0),
+    Target("get `level=none`, 64 in flight", CellRatio(STALE_64, "zookeeper"), 1.05),
     Target("batches of 100 sets", CellRatio(BATCH, "zookeeper"), 1.4),
-    Target("page of 100 keys, 64 connections", CellRatio(SCAN, "etcd"), 2.5),
-    Target("transaction of a comparison and two sets, 64 connections", CellRatio(TXN, "etcd"), 2.5),
+    Target("page of 100 keys, 64 in flight", CellRatio(SCAN, "etcd"), 2.5),
+    Target("transaction of a comparison and two sets, 64 in flight", CellRatio(TXN, "etcd"), 2.5),
     *(
         Target(what, FigureValue(series, unit, replace(series, system=peer) if peer else None), limit, at_least=False)
         for what, series, unit, peer, limit in (
@@ -246,6 +303,8 @@ def judge(recording: Recording, rng: Random, targets: Sequence[Target] = TARGETS
 
 
 def _of_cells(target: Target, measure: CellRatio, samples: Sequence[Sample], rng: Random) -> TargetResult:
+    if measure.worst:
+        return _worst(target, measure, samples, rng)
     cells, metric, peer = statistics.by_cell(samples), measure.metric, measure.peer
     ours = [cells[cell] for cell in measure.cells if OURS in cells.get(cell, {})]
     if both := next((systems for systems in ours if peer in systems), None):
@@ -256,6 +315,19 @@ def _of_cells(target: Target, measure: CellRatio, samples: Sequence[Sample], rng
     median = statistics.spread(map(QUANTITIES[metric], ours[0][OURS])).median
     detail = f"{number(median)} {UNITS[metric]}, and no {style(peer).label} beside it"
     return TargetResult(target, TargetOutcome.NOT_MEASURED, detail=detail)
+
+
+def _worst(target: Target, measure: CellRatio, samples: Sequence[Sample], rng: Random) -> TargetResult:
+    """Not measured unless every cell was: the one that is missing may be the worst."""
+    each = {
+        cell: _of_cells(target, CellRatio((cell,), measure.peer, measure.metric), samples, rng)
+        for cell in measure.cells
+    }
+    values = {cell: result.value for cell, result in each.items() if result.value is not None}
+    detail = ", ".join(f"{number(value)} with {cell.connections:,}" for cell, value in values.items())
+    if len(values) < len(each):
+        return TargetResult(target, TargetOutcome.NOT_MEASURED, detail=detail and f"only {detail}")
+    return replace(each[(min if target.at_least else max)(values, key=values.__getitem__)], detail=detail)
 
 
 def _of_figures(target: Target, measure: FigureValue, figures: Sequence[Figure], rng: Random) -> TargetResult:
@@ -279,8 +351,9 @@ def _of_figures(target: Target, measure: FigureValue, figures: Sequence[Figure],
 def _select(series: Series, figures: Sequence[Figure]) -> list[Figure]:
     """If several sizes match, the smallest counts."""
     for key, systems in statistics.by_figure(one for one in figures if one.name == series.name).items():
-        if series.system in systems and series.nodes in (0, key.nodes) and series.keys in (0, key.keys):
-            return list(systems[series.system])
+        system = next(filter(is_other_build, systems), "") if series.system == OTHER_BUILD else series.system
+        if system in systems and series.nodes in (0, key.nodes) and series.keys in (0, key.keys):
+            return list(systems[system])
     return []
 
 

@@ -1,26 +1,28 @@
 """``Traffic`` is a block's requests and their order, made beforehand for a load generator to repeat. Pure.
 
-Keys go in turn, so that no system is helped by a cache line that is always warm; YCSB's by Zipf's law with theta 0.99,
-over shuffled keys, as YCSB has it. Every draw is of the ``random.Random`` that is given.
+Keys go in turn, so that no system is helped by a cache line that is always warm; YCSB's are drawn as ``ycsb`` says.
+Every draw is of the ``random.Random`` that is given.
 """
 
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Sequence
+from bisect import bisect
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import accumulate
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
+from dkv_harness.bench import ycsb
 from dkv_harness.bench.dialects import Dialect, FullDialect, Request
+from dkv_harness.bench.load.zipf import Zipf
 from dkv_harness.bench.matrix import BATCH, PAGE, READS_PER_CENT, TXN_KEYS, kind
 from dkv_harness.bench.measurements import Cell
+from dkv_harness.bench.ycsb import Operation
 
 if TYPE_CHECKING:
     import random
 
-THETA = 0.99
-"""YCSB's constant of Zipf's law."""
 DRAWS = 50_000
 """Length of an order that is drawn: a block of four seconds begins anew with it once or twice."""
 DISTINCT_MAX = 50_000
@@ -98,8 +100,15 @@ def generate(cell: Cell, dialect: Dialect, rng: random.Random) -> Traffic:
         return _batches(cell, dialect, values, rng)
     if kind(operation) in ("scan", "txn"):
         return _wide(cell, cast("FullDialect", dialect), values, rng)
-    if kind(operation) == "mix":
-        _mixed(cell, get, put, rng)
+    if operation in ycsb.WORKLOADS:
+        for action, name, limit in _ycsb(ycsb.WORKLOADS[operation], cell.keys, rng):
+            if action is Operation.SCAN:
+                writer.append(f"scan-{limit}", name, partial(cast("FullDialect", dialect).scan, name, limit))
+            else:
+                (get if action is Operation.READ else put)(name)
+    elif operation in READS_PER_CENT:
+        for place in range(DRAWS):
+            (get if rng.random() * 100 < READS_PER_CENT[operation] else put)(key(place % cell.keys))
     else:
         for number in _in_turn(cell.keys, rng):
             (put if operation == "set" else get)(key(number))
@@ -130,39 +139,22 @@ def _wide(cell: Cell, dialect: FullDialect, values: Values, rng: random.Random) 
     return Traffic(tuple(requests), tuple(range(len(requests))))
 
 
-def _mixed(cell: Cell, get: Callable[[str], None], put: Callable[[str], None], rng: random.Random) -> None:
-    reads, draw = READS_PER_CENT[cell.operation] / 100, _drawer(cell, rng)
-    inserted, prefix = 0, f"new{rng.randrange(10**6):06d}-"  # a block before this one has inserted others
+def _ycsb(workload: ycsb.Workload, keys: int, rng: random.Random) -> Iterator[tuple[Operation, str, int]]:
+    """Each request's operation, its key, and the length of a scan. A read-modify-write is two requests."""
+    zipf, prefix = Zipf(keys, ycsb.THETA), f"new{rng.randrange(10**6):06d}-"  # An earlier block has inserted others.
+    inserted_at: list[int] = []
+
+    def name(record: int) -> str:
+        return key(record) if record < keys else f"{prefix}{record - keys:06d}"
+
     for place in range(DRAWS):
-        reading = rng.random() < reads
-        if cell.operation == "ycsb-d":
-            if reading:
-                get(_recent(place, inserted, reads, draw(), prefix))
-            else:
-                put(f"{prefix}{inserted:06d}")
-                inserted += 1
+        action = workload.operation(rng)
+        if action is Operation.INSERT:
+            yield action, name(keys + len(inserted_at)), 0
+            inserted_at.append(place)
             continue
-        name = key(draw())
-        if reading or cell.operation == "ycsb-f":
-            get(name)
-        if not reading:
-            put(name)
-
-
-def _recent(place: int, inserted: int, reads: float, back: int, prefix: str) -> str:
-    """The key so far ``back`` among those that are surely there; the old ones come after the first new one."""
-    there = max(0, inserted - int(RECENT_AFTER * (1 - reads)) - 1) if place > RECENT_AFTER else 0
-    return f"{prefix}{there - 1 - back:06d}" if back < there else key(back - there)
-
-
-def _drawer(cell: Cell, rng: random.Random) -> Callable[[], int]:
-    """The next key's number: in turn, by Zipf's law over shuffled keys, or (YCSB D) over how long ago it came."""
-    if not cell.operation.startswith("ycsb-"):
-        turn = iter(number % cell.keys for number in range(DRAWS))
-        return lambda: next(turn)
-    weights = list(accumulate(1 / rank**THETA for rank in range(1, cell.keys + 1)))
-    numbers = list(range(cell.keys))
-    if cell.operation != "ycsb-d":
-        rng.shuffle(numbers)
-    drawn = iter(rng.choices(numbers, cum_weights=weights, k=DRAWS))
-    return lambda: next(drawn)
+        chosen = name(workload.record(zipf.draw(rng), keys, bisect(inserted_at, place - RECENT_AFTER)))
+        if action is Operation.READ_MODIFY_WRITE:
+            yield from ((Operation.READ, chosen, 0), (Operation.UPDATE, chosen, 0))
+        else:
+            yield action, chosen, ycsb.scan_keys(rng) if action is Operation.SCAN else 0

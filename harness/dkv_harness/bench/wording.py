@@ -95,8 +95,13 @@ def unusual(cell: Cell) -> list[str]:
 
 
 def place(cell: Cell) -> str:
-    """The cell in one line: ``set at the leader, 64 connections, 64 KiB``."""
-    return ", ".join([work(cell), count(cell.connections, "connection"), *unusual(cell)])
+    """The cell in one line: ``set at the leader, 64 in flight, 64 KiB``."""
+    return ", ".join([work(cell), pressure(cell), *unusual(cell)])
+
+
+def pressure(cell: Cell) -> str:
+    """``1,024 in flight``; of an open loop ``64 connections``."""
+    return count(cell.connections, "connection") if cell.loop is Loop.OPEN else f"{cell.connections:,} in flight"
 
 
 # A system or a figure that is not listed below is shown under its own name. Colours are Okabe and Ito's, which the
@@ -104,10 +109,19 @@ def place(cell: Cell) -> str:
 
 
 OURS = "dkv"
-BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5, AUTO_GROUPS = SHARDING = (
-    "before", "1 group", "6 groups of 3", "6 groups of 5", "groups of 3"
+ETCD_GRPC, ETCD_JSON = "etcd-grpc", "etcd"
+"""The gateway has the plain name in every run, so that ``compare`` never holds it against gRPC."""
+BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5, PER_NODE = SHARDING = (
+    "before", "1 group", "6 groups of 3", "6 groups of 5", "a group per node"
 )  # fmt: skip
 """The systems of ``--matrix shards``. BEFORE is one group of another build."""
+OTHER_BUILD = "the other build"
+"""In a target, it stands for the first ``--build`` of the run."""
+
+
+def is_other_build(system: str) -> bool:
+    """By the names that ``cluster.builds`` gives."""
+    return system.startswith(f"{OURS}-")
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,10 +136,18 @@ class Style:
 
 SYSTEMS: dict[str, Style] = {
     "dkv": Style("dkv", "#c2410c", "#ff8a5c", "o"),
-    "etcd": Style("etcd (JSON)", "#0072b2", "#58b0ea", "s"),
+    ETCD_GRPC: Style("etcd (gRPC)", "#0072b2", "#58b0ea", "D"),
+    ETCD_JSON: Style("etcd (JSON)", "#5b8fb0", "#a5d6f7", "s"),
+    "nats": Style("NATS", "#b0558a", "#e79cc6", "v"),
     "zookeeper": Style("ZooKeeper", "#00805f", "#35c79a", "^"),
     "pysyncobj": Style("PySyncObj's example", "#4d4d4d", "#c9c9c9", "X"),
 }
+SHARDING_STYLES: dict[str, Style] = {
+    PER_NODE: Style(PER_NODE, "#c2410c", "#ff8a5c", "o"),
+    ONE_GROUP: Style(ONE_GROUP, "#0072b2", "#58b0ea", "s"),
+    BEFORE: Style(f"1 group of {OTHER_BUILD}", "#4d4d4d", "#c9c9c9", "X"),
+}
+"""They stand in no plot with SYSTEMS, and borrow their colours."""
 OTHER_STYLES: tuple[Style, ...] = (
     Style("", "#6b4fbb", "#b39df5", "h"),
     Style("", "#946200", "#f0b44d", "<"),
@@ -137,7 +159,7 @@ OTHER_STYLES: tuple[Style, ...] = (
 
 def style(system: str) -> Style:
     """An unknown system's style depends on its name alone, so that it is the same in every plot."""
-    known = SYSTEMS.get(system)
+    known = SYSTEMS.get(system) or SHARDING_STYLES.get(system)
     if known:
         return known
     other = OTHER_STYLES[sum(system.encode()) % len(OTHER_STYLES)]
@@ -177,6 +199,19 @@ FIGURES: dict[str, FigureName] = {
         "Raft and log in process over 60 s, checkpoints included", more_is_better=True
     ),
     "log-path-p99": FigureName("p99 of Raft and log in process over 60 s"),
+    **{
+        name: FigureName(label, more_is_better=True)
+        for name, label in {
+            "set-pipelined": "sets, 64 pipelined on one connection",
+            "set-connected": "sets on 64 connections",
+            "get-pipelined": "linearizable gets, 64 pipelined on one connection",
+            "get-connected": "linearizable gets on 64 connections",
+            "set-1-client": "sets of 1 client",
+            "set-8-clients": "sets of 8 clients",
+            "async-client": "sets of one `AsyncClient` with 256 tasks",
+            "import": "keys of `dkv import`",
+        }.items()
+    },
     # Of --matrix shards.
     **{
         f"{name}-{clients}": FigureName(f"{what}, {clients} clients", more_is_better=name == "rate")
@@ -206,9 +241,11 @@ FIGURES: dict[str, FigureName] = {
     "hot-slots": FigureName("slots moved for hot keys"),
     "unbalanced-group": FigureName("share of the busiest group, hot keys"),
     "balanced-group": FigureName("share of the busiest group, after balancing"),
-    "growth-rate": FigureName("sets, 32 clients a node", more_is_better=True),
-    "growth-cpu": FigureName("processor per set, 32 clients a node"),
-    "projected-rate": FigureName("sets with a core for each node, projected", more_is_better=True),
+    "set-rate": FigureName("sets, 64 clients", more_is_better=True),
+    "set-cpu": FigureName("processor time of a set, 64 clients"),
+    "batch-time": FigureName("batch of 100, over groups with `atomic=false`"),
+    "shared-rate": FigureName("sets with an equal share of a core for each node", more_is_better=True),
+    "shared-use": FigureName("mean use of the nodes' shares", more_is_better=True),
 }
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import msgspec
 
-from dkv_harness.bench.generator_process import LoadResult
+from dkv_harness.bench.generator_process import LoadResult, divided
 from dkv_harness.bench.traffic import Traffic
 from dkv_harness.cluster.process import die_with_parent
 from dkv_harness.errors import HarnessError, Refused
@@ -87,12 +87,6 @@ async def load(
     return counted(reports, shares, max(request.operations for request in traffic.requests))
 
 
-def divided(connections: int, parts: int) -> list[int]:
-    """As evenly as they go; the first ones have one more."""
-    share, rest = divmod(connections, parts)
-    return [share + (number < rest) for number in range(parts)]
-
-
 def encode(traffic: Traffic, host: str) -> bytes:
     """The file that ``wrk.lua`` reads."""
     requests = [request.encoded(host) for request in traffic.requests]
@@ -109,9 +103,11 @@ def counted(reports: Sequence[Report], shares: Sequence[int], operations: int) -
         latencies.update(_measured(report, share))
     duration_s = max(report.duration_us for report in reports) / 1e6
     failed = sum(report.status + report.connect + report.read + report.write + report.timeout for report in reports)
+    replies = sum(report.requests - report.status for report in reports)
     return LoadResult(
         duration_s=duration_s,
-        completed=sum(report.requests - report.status for report in reports) * operations,
+        replies=replies,
+        completed=replies * operations,
         failed=failed * operations,
         cpu_s=sum(report.cpu_s for report in reports),
         latencies=latencies,

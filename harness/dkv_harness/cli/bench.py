@@ -16,7 +16,7 @@ from dkv_harness.cluster.ports import OFFSET_MAX
 from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json
 
-MATRICES = ("quick", "full", "shards", "none")
+MATRICES = ("quick", "ycsb", "full", "shards", "none")
 LOADTESTS = Path(__file__).parent.parent / "bench" / "load" / "dkv_users.py"
 _OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
 
@@ -26,8 +26,8 @@ _OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), h
     "--against",
     default="etcd",
     show_default=True,
-    help="Peers, with commas: etcd, zookeeper, redis, pysyncobj, an installed adapter, package.module:Class; "
-    "none for dkv alone.",
+    help="Peers, with commas: etcd (which is etcd-grpc and etcd-json), nats, zookeeper, redis, pysyncobj, an installed "
+    "adapter, package.module:Class; none for dkv alone.",
 )
 @click.option(
     "--build",
@@ -62,32 +62,36 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
 
     Every system of a comparison is up at the same time, and one at a time is loaded while the others are paused. In
     each round each has its turn, so whatever disturbs the machine disturbs all alike; compare ratios, not figures of
-    two runs. quick takes about ten minutes and has the cells of the targets; full takes about an hour; none is for
-    figures alone.
+    two runs. A cell keeps a number of requests in flight, and each system gets the number of connections that serves
+    it best. quick takes about twenty minutes and has the cells of the targets; ycsb has the workloads A to F; full
+    takes about two hours; none is for figures alone.
 
     --figures adds what is measured once at a time: failover (kill -9 of the leader to the next acknowledged write),
     first-write (start of 3 and 5 nodes), costs (processor time, disk and wire for each set), keys (memory, disk and
     restart with 1e5 and 1e6 keys), install (a snapshot under load), openloop (latency against the rate offered),
-    growth-nodes and growth-keys (sets a second with 3, 5, 7 nodes; with 1e3, 1e5, 1e6 keys), calm (elections in ten
-    minutes of full load).
+    growth-nodes and growth-keys (sets a second with 3, 5, 7 nodes; with 1e3, 1e5, 1e6 keys), watches (from a set to
+    its event), pipelining (one connection beside 64), clients (1 and 8 clients, one AsyncClient) and import (both
+    beside each --build), calm (elections in ten minutes of full load).
 
     --into RUN measures one part more of a run that is there, on the same machine and of the same commit: other groups,
     with peers and repetitions of their own, or what is left of a run that was interrupted. Rounds that it has of all
     these systems are not taken again. The summary tells in which part each thing was measured.
 
     --only takes words of a cell's name, all of which must fit, with * and ?. The name of a cell is like
-    "set@leader 64c 16B 3n 1000keys": operation@target, connections, size of values, nodes, keys. Operations are set,
-    get-linearizable, get-none, batch-100, mixed-95, mixed-50, ycsb-a, b, c, d, f; targets leader, follower, spread.
+    "set@leader 64c 16B 3n 1000keys": operation@target, concurrent requests, size of values, nodes, keys. Operations are
+    set, get-linearizable, get-none, batch-100, scan-100, txn-2, mixed-95, mixed-50, ycsb-a to ycsb-f; targets leader,
+    follower, spread.
 
-    --matrix shards compares six groups with one, in about six minutes, with samples of 3 s. Its --only takes parts:
+    --matrix shards compares several groups with one, in about 12 minutes, with samples of 3 s. Its --only takes parts:
     costs (sets and batches), placement (idle cost, evenness, a node joins), moves (64 slots under load), hot (skewed
-    keys before and after balancing), growth (3, 5 and 12 nodes). Its --build is a version to compare one group with.
+    keys before and after balancing), per-node (a set and a batch with a group for each node), growth (3, 6 and 9 nodes
+    with equal shares of a core). Its --build is a version whose one group is measured too.
 
     \b
     Examples:
       dkv-harness bench
       dkv-harness bench --matrix shards --only moves --only hot
-      dkv-harness bench --against etcd,zookeeper --matrix full --out results/evening
+      dkv-harness bench --against etcd,nats,zookeeper --matrix full --out results/evening
       dkv-harness bench --only "set 64c" --only "get* 64c" --rounds 9
       dkv-harness bench --matrix none --figures failover,first-write --against etcd,zookeeper
       dkv-harness bench --build ../dkv-0.1.0 --against none

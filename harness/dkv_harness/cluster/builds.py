@@ -41,11 +41,13 @@ class Build:
     version: str
     command: str | None = None
     """What starts a node, as a shell reads it; None for this installation's own."""
+    python: tuple[str, ...] = ()
+    """What starts a Python that imports this build, for its command and its client library."""
 
 
 def this_build(node_command: str | None = None) -> Build:
     """This installation. Nothing is known of a ``node_command`` that replaces it, so the version stays ours."""
-    return Build("dkv", _version(dkv.BUILD, git()), node_command)
+    return Build("dkv", _version(dkv.BUILD, git()), node_command, tuple(_python_with(Path(dkv.__file__).parents[1])))
 
 
 def builds(folders: Iterable[Path]) -> tuple[Build, ...]:
@@ -62,7 +64,7 @@ def _build(folder: Path) -> Build:
     """A virtual environment runs by its own Python; a checkout or an unpacked wheel by ours, with our libraries, so
     that dkv is all that differs."""
     if (folder / "dkv" / "__init__.py").is_file():
-        python = ["env", f"PYTHONPATH={folder.resolve()}", sys.executable, "-P"]
+        python = _python_with(folder)
     elif (folder / "bin" / "python").is_file():
         python = [str(folder.absolute() / "bin" / "python"), "-P"]
     else:
@@ -77,7 +79,12 @@ def _build(folder: Path) -> Build:
     version, place, of_python = json.loads(asked.stdout)
     commit = git(Path(place))
     name = "-".join(filter(None, ("dkv", *(word.strip("()") for word in version.split()), commit)))
-    return Build(name, f"{_version(version, commit)}, Python {of_python}", shlex.join([*python, "-m", "dkv", "serve"]))
+    command = shlex.join([*python, "-m", "dkv", "serve"])
+    return Build(name, f"{_version(version, commit)}, Python {of_python}", command, tuple(python))
+
+
+def _python_with(folder: Path) -> list[str]:
+    return ["env", f"PYTHONPATH={folder.resolve()}", sys.executable, "-P"]
 
 
 def _version(version: str, commit: str) -> str:

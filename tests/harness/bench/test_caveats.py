@@ -36,16 +36,16 @@ def test_a_clean_run_has_only_what_every_closed_loop_has() -> None:
 @pytest.mark.parametrize(
     ("samples", "sentence"),
     [
-        (rounds(generator_cores=0.81), "set at the leader, 64 connections: dkv 0.810 cores"),
-        (rounds(failed=2), "set at the leader, 64 connections: dkv 10 of 5,010"),
+        (rounds(generator_cores=0.81), "set at the leader, 64 in flight: dkv 0.810 cores"),
+        (rounds(failed=2), "set at the leader, 64 in flight: dkv 10 of 5,010"),
         (rounds(2), "dkv 2 rounds. From least to greatest of 2 values covers the true median with 50%"),
         (rounds(1), "dkv 1 round. From least to greatest of 1 value covers the true median with none at all"),
         (
             [*rounds(4), *rounds(5, max_ms=2_600.0)[4:]],
-            "set at the leader, 64 connections: dkv 2.60 s, in 1 of 5 rounds",
+            "set at the leader, 64 in flight: dkv 2.60 s, in 1 of 5 rounds",
         ),
         (rounds(load_average=6.5), "load average 6.50 in the median, 6.50 at most, on 2 processors"),
-        ([*rounds(4), *rounds(5, completed=1_400)[4:]], "set at the leader, 64 connections: dkv 40%"),
+        ([*rounds(4), *rounds(5, completed=1_400)[4:]], "set at the leader, 64 in flight: dkv 40%"),
     ],
     ids=["generator", "failed", "two rounds", "one round", "hung", "load", "spread"],
 )
@@ -62,7 +62,7 @@ def test_just_below_the_limits_nothing_is_told() -> None:
 def test_systems_of_one_cell_stand_together_and_many_are_counted() -> None:
     samples = synthetic.samples(Random(1), 2, ("dkv", "etcd"), [synthetic.set_cell(number) for number in range(1, 9)])
     (few,) = (sentence for sentence in told(*samples) if "Too few rounds" in sentence)
-    assert "set at the leader, 1 connection: dkv 2 rounds, etcd (JSON) 2 rounds;" in few
+    assert "set at the leader, 1 in flight: dkv 2 rounds, etcd (JSON) 2 rounds;" in few
     assert "; and 10 more." in few
 
 
@@ -90,3 +90,8 @@ def test_a_run_that_was_broken_off_says_so_first() -> None:
     found = told(*rounds(), ended="interrupted", remarks=["n1 of etcd was slow", "it said so."])
     assert found[0].startswith("**The run did not come to its end** (interrupted)")
     assert found[1:3] == ["N1 of etcd was slow.", "It said so."]
+
+
+def test_a_system_without_a_counter_is_named() -> None:
+    told = [caveats(Recording("run", {}, tuple(rounds(connections=4, served=served)), ())) for served in (None, 9)]
+    assert ["No counter of the servers confirms" in " ".join(each) for each in told] == [True, False]

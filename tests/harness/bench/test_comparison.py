@@ -144,7 +144,7 @@ def test_other_hosts_and_versions_and_what_only_one_has_are_told() -> None:
     assert "not taken in turn" in told
     assert "Different host: system Linux-6.18 → none, processors 2 → 8, memory_bytes 25769803776 → none." in told
     assert "Different versions: dkv 0.1.0 → 0.2.0, etcd 3.4.23 → none, zookeeper 3.8.0 → none." in told
-    assert "Only A has: linearizable get at the leader, 64 connections." in told
+    assert "Only A has: linearizable get at the leader, 64 in flight." in told
 
 
 def test_the_machines_own_change_is_told() -> None:

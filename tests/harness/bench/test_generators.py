@@ -10,13 +10,13 @@ from collections.abc import Callable
 from typing import Any, ClassVar
 
 import pytest
-from dkv_harness.bench import openloop
+from dkv_harness.bench import closed_loop, openloop
 from dkv_harness.bench.dialects import LINEARIZABLE, DkvDialect
 from dkv_harness.bench.http_contender import fill, refusal
 from dkv_harness.bench.measurements import Cell
-from dkv_harness.bench.systems import zookeeper_load
-from dkv_harness.bench.systems.zookeeper_load import ZooKeeperDialect
 from dkv_harness.bench.traffic import Traffic, generate
+from dkv_harness.bench.wires.http1 import Http1Wire
+from dkv_harness.bench.wires.zookeeper import ZooKeeperDialect, ZooKeeperWire
 from dkv_harness.errors import HarnessError
 
 from tests.harness.bench.test_wrk import Server, served
@@ -146,10 +146,11 @@ def read_load() -> Traffic:
 async def test_a_closed_loop_over_zookeepers_protocol() -> None:
     server, address = await zookeeper(lambda kind: 0)
     async with server:
-        counted = await zookeeper_load.load([address, address], 4, read_load(), 1.0)
+        counted = await closed_loop.load(ZooKeeperWire, [address, address], 12, 4, read_load(), 0.2)
     syncs, reads = ZooKeeper.kinds.count(9), ZooKeeper.kinds.count(4)
     assert counted.failed == 0
-    assert counted.completed == syncs == reads > 4
+    assert counted.completed + 4 == syncs == reads >= 16, "the first of each session is not timed"
+    assert counted.replies == 4 + syncs + reads
     assert sum(counted.latencies.values()) == counted.completed
 
 
@@ -158,21 +159,52 @@ async def test_an_error_is_a_failure_and_a_node_that_exists_is_none() -> None:
     server, address = await zookeeper(lambda kind: {4: -101, 1: -110}[kind])
     load = Traffic((ZooKeeperDialect().get("k", "none"), ZooKeeperDialect().set("new", "v")), (0, 1, 1, 0, 1))
     async with server:
-        counted = await zookeeper_load.load([address], 2, load, 10.0, once=True)
+        counted = await closed_loop.load(ZooKeeperWire, [address], 2, 2, load, 10.0, once=True)
     assert (counted.completed, counted.failed) == (3, 2)
 
 
 @pytest.mark.asyncio
 async def test_a_server_that_hangs_up_is_a_failure_and_no_hang() -> None:
     class HangUp(ZooKeeper):
+        has_answered = False
+
         def data_received(self, data: bytes) -> None:
-            if self.connected:
+            if self.has_answered:
                 self.transport.close()
             else:
                 super().data_received(data)
+                self.has_answered = True
 
+    ZooKeeper.answer = staticmethod(lambda kind: 0)
     server = await asyncio.get_running_loop().create_server(HangUp, "127.0.0.1", 0)
     host, port = server.sockets[0].getsockname()
     async with server:
-        counted = await zookeeper_load.load([f"{host}:{port}"], 2, read_load(), 5.0)
+        counted = await closed_loop.load(ZooKeeperWire, [f"{host}:{port}"], 2, 2, read_load(), 5.0)
     assert (counted.completed, counted.failed) == (0, 2)
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_the_window_slides_and_is_never_exceeded() -> None:
+    """The server answers one request only while it holds a whole window, so a generator of bursts would stand still."""
+    held: list[int] = []
+
+    class Reluctant(asyncio.Protocol):
+        def connection_made(self, transport: Any) -> None:
+            self.transport, self.waiting = transport, 0
+
+        def data_received(self, data: bytes) -> None:
+            self.waiting += data.count(b"POST ")
+            held.append(self.waiting)
+            if len(held) == 1 or self.waiting == 8:
+                self.waiting -= 1
+                self.transport.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+            if len(held) == 21:
+                self.transport.close()
+
+    server = await asyncio.get_running_loop().create_server(Reluctant, "127.0.0.1", 0)
+    host, port = server.sockets[0].getsockname()
+    async with server:
+        counted = await closed_loop.load(Http1Wire, [f"{host}:{port}"], 8, 1, http_load(), 60.0)
+    assert held == [1, *[8] * 20]
+    assert (counted.completed, counted.replies, counted.failed) == (20, 21, 8)

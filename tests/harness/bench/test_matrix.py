@@ -18,7 +18,7 @@ def test_every_cell_is_there_once_and_dkv_can_do_it(make: object) -> None:
 
 def test_the_full_matrix_has_all_that_was_asked_for() -> None:
     cells = matrix.full()
-    assert {cell.connections for cell in cells} == {1, 16, 64, 256}
+    assert {cell.connections for cell in cells} == {1, 16, 64, 256, 1_024}
     assert {cell.value_bytes for cell in cells} == {16, 1_024, 65_536}
     assert {cell.nodes for cell in cells} == {3, 5, 7}
     assert {(cell.operation, cell.target, cell.level) for cell in cells} >= {
@@ -31,7 +31,7 @@ def test_the_full_matrix_has_all_that_was_asked_for() -> None:
         ("batch-100", "leader", ""),
         ("scan-100", "follower", "linearizable"),
         ("txn-2", "leader", ""),
-        *((operation, "leader", "linearizable") for operation in matrix.READS_PER_CENT),
+        *((operation, "leader", "linearizable") for operation in matrix.MIXES),
     }
     assert any(cell.loop is Loop.OPEN for cell in cells)
 
@@ -72,6 +72,8 @@ def test_what_a_system_lacks_is_left_out() -> None:
     read = Cell(operation="get", target="leader", connections=1, level="linearizable")
     assert not matrix.is_able("pysyncobj", read)
     assert matrix.is_able("zookeeper", read)
+    scans = Cell(operation="ycsb-e", target="leader", connections=1, level="linearizable")
+    assert [matrix.is_able(system, scans) for system in ("etcd-grpc", "zookeeper", "nats")] == [True, False, False]
     opened = Cell(operation="set", target="leader", connections=1, loop=Loop.OPEN, offered_per_s=10)
     assert matrix.is_able("etcd", opened)
     assert not matrix.is_able("zookeeper", opened)

@@ -63,9 +63,9 @@ def test_little_data_make_few_charts() -> None:
 def test_titles_and_findings_tell_what_the_points_say(drawn: dict[str, Chart]) -> None:
     throughput = drawn["throughput-set-leader"]
     assert isinstance(throughput, Curves)
-    assert throughput.title == "Set at the leader: operations a second by connections"
+    assert throughput.title == "Set at the leader: operations a second by requests in flight"
     ours = next(line for line in throughput.lines if line.system == "dkv")
-    assert re.match(rf"At 64 connections dkv does {ours.points[1].y.median:,.0f}/s, 2\.\d\d × etcd", throughput.finding)
+    assert re.match(rf"With 64 in flight dkv does {ours.points[1].y.median:,.0f}/s, 2\.\d\d × etcd", throughput.finding)
     assert drawn["failover-3-nodes"].finding.startswith("Median: dkv 0.0")
 
 
@@ -89,9 +89,9 @@ def test_ratios_have_every_cell_and_the_targets_that_were_set(drawn: dict[str, C
     forest = drawn["ratios-etcd"]
     assert isinstance(forest, Forest)
     assert [row.label for row in forest.rows][:3] == [
-        "set at the leader · 1 conn.",
-        "set at the leader · 64 conn.",
-        "linearizable get at the leader · 64 conn.",
+        "set at the leader · 1 in flight",
+        "set at the leader · 64 in flight",
+        "linearizable get at the leader · 64 in flight",
     ]
     assert [row.target for row in forest.rows[:3]] == [None, 5.0, 2.5]
     assert forest.finding.startswith("dkv is ahead of etcd (JSON) in ")

@@ -14,7 +14,7 @@ import pytest
 from dkv_harness.bench import commands, matrix, recording, run
 from dkv_harness.bench import run as run_module
 from dkv_harness.bench.commands import FigureGroup
-from dkv_harness.bench.contenders import Contender, Leader, Unmeasurable
+from dkv_harness.bench.contenders import ONE_EACH, Contender, Leader, Unmeasurable
 from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.measurements import Cell, Figure, Sample
@@ -39,6 +39,7 @@ class Fake:
     """A contender and its system. ``moves``: the blocks after which another node leads. ``broken``: its crashes."""
 
     dialect = DkvDialect()
+    connection_counts: Sequence[int] = (ONE_EACH,)
 
     def __init__(self, name: str, path: Path, calls: list[tuple[str, ...]]) -> None:
         self.name, self.system, self.run_dir, self._calls = name, self, RunDir(path), calls
@@ -46,12 +47,16 @@ class Fake:
         self.broken: list[str] = []
         self.unable: set[str] = set()
         self.late = ""
-        self._loads, self._term = 0, 1
+        self.miscounted: set[int] = set()
+        """The blocks of which its own counter misses a reply."""
+        self.completed: dict[int, int] = {}
+        """By the number of connections; 200 on any other."""
+        self._loads, self._term, self._served = 0, 1, 0
 
     def note(self, *what: str) -> None:
         self._calls.append((self.name, *what))
 
-    def generator(self, cell: Cell) -> str:
+    def generator(self, cell: Cell, connections: int) -> str:
         return "fake"
 
     def configuration(self) -> dict[str, Any]:
@@ -79,20 +84,28 @@ class Fake:
         self.note("resume")
         return await self.wait_settled()
 
-    async def wait_settled(self) -> Leader:
+    async def served(self, addresses: Sequence[str]) -> int:
+        return self._served
+
+    async def wait_settled(self, *, at_once: bool = False) -> Leader:
         return Leader("n1", self._term)
 
     async def fill(self, keys: int, values: Values) -> None:
         self.note("fill", str(values.size_bytes))
 
-    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> LoadResult:
-        self.note("load", cell.operation)
+    async def load(
+        self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float, connections: int
+    ) -> LoadResult:
+        self.note("load", cell.operation, str(connections))
         if cell.operation in self.unable:
             raise Unmeasurable("404")
         self._loads += 1
         self._term += self._loads in self.moves
-        counts = {1_000: 90, 9_000: 10}
-        return LoadResult(duration_s=2.0, completed=200, failed=1, cpu_s=1.9, latencies=counts, late=self.late)
+        counts, done = {1_000: 90, 9_000: 10}, self.completed.get(connections, 200)
+        self._served += done - (self._loads in self.miscounted)
+        return LoadResult(
+            duration_s=2.0, completed=done, replies=done, failed=1, cpu_s=1.9, latencies=counts, late=self.late
+        )
 
 
 class Remembered:
@@ -171,7 +184,9 @@ async def test_one_is_loaded_while_the_others_stand_still_and_all_are_stopped(sc
 async def test_the_machine_itself_is_measured_before_each_cell(scene: Scene) -> None:
     await scene.run(SET, GET, rounds=2)
     loads = [system for system, what, *_ in scene.calls if what == "load"]
-    assert [place for place, system in enumerate(loads) if system == "machine"] == [0, 7], "six blocks a cell"
+    assert [place for place, system in enumerate(loads) if system == "machine"] == [0, 9], (
+        "a warm-up, a trial and two rounds of each"
+    )
 
 
 @pytest.mark.slow
@@ -185,19 +200,53 @@ async def test_keys_are_loaded_when_their_size_changes(scene: Scene) -> None:
 
 @pytest.mark.asyncio
 async def test_a_block_in_which_the_leadership_moved_is_done_again(scene: Scene) -> None:
-    scene.contenders["dkv"].moves = {2}
+    scene.contenders["dkv"].moves = {3}
     found = await scene.run(SET)
     assert len(found.samples) == 4
-    assert len([entry for entry in scene.calls if entry[:2] == ("dkv", "load")]) == 4
+    assert len([entry for entry in scene.calls if entry[:2] == ("dkv", "load")]) == 5
     assert any("thrown away" in sentence for sentence in scene.progress.said)
 
 
 @pytest.mark.asyncio
 async def test_a_leadership_that_never_rests_costs_that_block_alone(scene: Scene) -> None:
-    scene.contenders["dkv"].moves = set(range(2, 7))
+    scene.contenders["dkv"].moves = set(range(3, 8))
     found = await scene.run(SET)
     assert sorted((sample.system, sample.round) for sample in found.samples) == [("dkv", 2), ("etcd", 1), ("etcd", 2)]
     assert any("left out" in remark for remark in found.manifest["remarks"])
+
+
+@pytest.mark.asyncio
+async def test_a_block_that_the_servers_counted_otherwise_is_done_again(scene: Scene) -> None:
+    scene.contenders["dkv"].miscounted = {3}
+    found = await scene.run(SET)
+    assert [sample.served for sample in found.samples] == [200] * 4
+    (remark,) = (remark for remark in found.manifest["remarks"] if "thrown away" in remark)
+    assert "round 1: the generator counted 200 replies and the servers 199" in remark
+
+
+@pytest.mark.asyncio
+async def test_each_system_keeps_the_number_of_connections_that_served_it_best(scene: Scene) -> None:
+    for contender in scene.contenders.values():
+        contender.connection_counts = (1, 4, 16, ONE_EACH)
+    scene.contenders["dkv"].completed = {64: 900, 16: 300}
+    scene.contenders["etcd"].completed = {4: 300}
+    found = await scene.run(Cell(operation="set", target="leader", connections=64))
+    assert {(sample.system, sample.connections) for sample in found.samples} == {("dkv", 64), ("etcd", 4)}
+    assert [call[3] for call in scene.calls if call[:2] == ("etcd", "load")][-2:] == ["4", "4"]
+    assert found.manifest[run.CHOICES][0].endswith("1000keys: 450/s on 64, 150/s on 16"), "fewer would be hopeless"
+
+
+@pytest.mark.asyncio
+async def test_etcd_is_measured_once_where_its_protocol_does_not_matter(scene: Scene) -> None:
+    measured = []
+
+    async def note(runner: Runner, systems: Sequence[str], repetitions: int) -> None:
+        measured.append(list(systems))
+
+    groups = {"load": FigureGroup(note, 1, 1, ""), "kills": FigureGroup(note, 1, 1, "", is_of_load=False)}
+    for systems in (("etcd-grpc", "etcd"), ("etcd-grpc",)):
+        await commands.measure_figures(scene.runner, systems, groups, None)
+    assert measured == [["etcd-grpc", "etcd"], ["etcd"], ["etcd-grpc"], ["etcd-grpc"]]
 
 
 @pytest.mark.asyncio
@@ -434,9 +483,9 @@ def test_a_jvm_is_warmed_up_longer_and_with_many_calls(
     assert (cell.connections, seconds) == wanted
 
 
-def test_the_quick_matrix_beside_etcd_takes_at_most_twelve_minutes_as_it_comes() -> None:
-    stages = run.stages(matrix.quick(), ("dkv", "etcd"), 5, matrix.is_able)
-    assert 300.0 < run.estimate_s(stages, 4.0) <= 720.0
+def test_the_quick_matrix_beside_etcd_takes_about_twenty_minutes_as_it_comes() -> None:
+    stages = run.stages(matrix.quick(), ("dkv", "etcd-grpc", "etcd"), 5, matrix.is_able)
+    assert 900.0 < run.estimate_s(stages, 4.0) <= 1_320.0
 
 
 def test_rounds_that_are_there_are_not_taken_again_and_nobody_takes_his_turn_later() -> None:

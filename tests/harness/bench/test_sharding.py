@@ -21,7 +21,10 @@ from tests.dkv.client.conftest import Answer, ScriptedNode
 @pytest.mark.asyncio
 async def test_the_generator_follows_redirects_and_counts_all_else_as_failures() -> None:
     old, new = ScriptedNode(), ScriptedNode()
-    old.script = [Answer(307, {"error": "", "code": "NOT_LEADER", "leader": {"id": "n2", "rest": new.address}})]
+    old.script = [
+        Answer(),
+        Answer(307, {"error": "", "code": "NOT_LEADER", "leader": {"id": "n2", "rest": new.address}}),
+    ]
     new.script = [Answer(), Answer(503, {"error": "", "code": "BUSY"}), Answer(cut_to=0), Answer()]
     generator = RoutedLoad([(1, b"GET / HTTP/1.1\r\n\r\n")], [old.address] * 2)
     await generator.start(1)
@@ -31,9 +34,10 @@ async def test_the_generator_follows_redirects_and_counts_all_else_as_failures()
         await generator.stop()
         await asyncio.gather(asyncio.to_thread(old.stop), asyncio.to_thread(new.stop))
     counts = generator.counts
-    assert len(old.seen) == 1
+    assert len(old.seen) == 2, "a greeting, and the request that is redirected"
     assert counts.failures == {"BUSY": 1, "UNREACHABLE": 1}
     assert counts.answered_by == {new.address: len(new.seen) - 2}
+    assert generator.replies == len(new.seen) - 1
     assert counts.longest_s[:2] == [0, max(counts.latencies_s)]
 
 
@@ -66,7 +70,7 @@ def test_the_summary_judges_ratios_by_their_median_and_errors_by_the_worst_round
         (ONE_GROUP, "rate-64", (10,)),
         (SIX_OF_3, "rate-64", (10,)),
         (SIX_OF_3, "moving-errors", (0, 0, 1)),
-        (ONE_GROUP, "projected-rate", (10,)),
+        (ONE_GROUP, "shared-rate", (10,)),
     ):
         for number, value in enumerate(values):
             files.figure(Figure(system=system, name=name, round=number, value=value, unit="", nodes=5))
@@ -74,7 +78,7 @@ def test_the_summary_judges_ratios_by_their_median_and_errors_by_the_worst_round
     page = (files.path / "summary.md").read_text()
     assert "| ≤ 0.65 × 1 group | 0.600 [0.500, 0.900] | ✅ met |" in page
     assert "| errors while 64 slots move: 6 groups of 3 | ≤ 0 | 1.00 [0, 1.00] | ❌ **missed** |" in page
-    assert "The projected rate is not measured" in page
-    assert "1 met, 2 missed, 20 not measured" in index.index(tmp_path)
+    assert "Growth is measured with 16% of a core for each node" in page
+    assert "1 met, 2 missed, 23 not measured" in index.index(tmp_path)
     assert SIX_OF_3 in (files.path / "plots" / "cpu.svg").read_text()
     assert sorted(path.name for path in (files.path / "plots").iterdir()) == ["cpu.svg", "growth.svg"]

@@ -64,7 +64,7 @@ def test_its_first_quote_is_the_sentence_of_the_index(run: Path) -> None:
     found = json.loads((run / summary.JSON).read_bytes())
     assert quote == f"> {found['abstract']}"
     assert re.match(r"> dkv, etcd \(JSON\) in turn, 5 rounds: of \d+ targets \d+ met", quote)
-    assert re.search(r"Set at the leader, 64 connections: dkv [\d,]+/s \([\d,]+–[\d,]+\), etcd", quote)
+    assert re.search(r"Set at the leader, 64 in flight: dkv [\d,]+/s \([\d,]+–[\d,]+\), etcd", quote)
 
 
 def test_every_target_and_every_plot_is_there(run: Path) -> None:
@@ -80,13 +80,13 @@ def test_no_median_goes_without_its_spread(run: Path) -> None:
     rows = [line.strip("| ").split(" | ") for line in table[2:]]
     assert [row[:2] for row in rows] == [
         [load, system]
-        for load in ("1 connection", "64 connections", "64 connections, 64 KiB")
+        for load in ("1 in flight", "64 in flight", "64 in flight, 64 KiB")
         for system in ("dkv", "etcd (JSON)")
     ]
     for row in rows:
-        assert row[2] == "5"
-        assert all(re.fullmatch(r"\S+ \(\S+–\S+\)", row[column]) for column in (3, 4, 5, 7, 8, 9)), row
-    assert all(re.fullmatch(r"\S+ \[\S+, \S+\]", row[6]) for row in rows[1::2])
+        assert row[2:4] == [row[0].split()[0], "5"]
+        assert all(re.fullmatch(r"\S+ \(\S+–\S+\)", row[column]) for column in (4, 5, 6, 8, 9, 10)), row
+    assert all(re.fullmatch(r"\S+ \[\S+, \S+\]", row[7]) for row in rows[1::2])
 
 
 def test_open_loops_are_compared_by_their_latency() -> None:
@@ -205,13 +205,13 @@ def test_numbers(value: float, text: str) -> None:
 @pytest.mark.parametrize(
     ("changes", "text"),
     [
-        ({}, "set at the leader, 64 connections"),
-        ({"operation": "get", "level": "none", "target": "follower"}, "stale get at a follower, 64 connections"),
-        ({"operation": "get", "level": "weak", "nodes": 5}, "weak get at the leader, 64 connections, 5 nodes"),
-        ({"operation": "mixed-95", "level": "linearizable"}, "mixed 95/5 at the leader, 64 connections"),
-        ({"operation": "ycsb-f", "target": "spread"}, "YCSB F over all nodes, 64 connections"),
-        ({"operation": "batch-100", "connections": 1}, "batch of 100 at the leader, 1 connection"),
-        ({"value_bytes": 100, "keys": 1_000_000}, "set at the leader, 64 connections, 100 B, 1M keys"),
+        ({}, "set at the leader, 64 in flight"),
+        ({"operation": "get", "level": "none", "target": "follower"}, "stale get at a follower, 64 in flight"),
+        ({"operation": "get", "level": "weak", "nodes": 5}, "weak get at the leader, 64 in flight, 5 nodes"),
+        ({"operation": "mixed-95", "level": "linearizable"}, "mixed 95/5 at the leader, 64 in flight"),
+        ({"operation": "ycsb-f", "target": "spread"}, "YCSB F over all nodes, 64 in flight"),
+        ({"operation": "batch-100", "connections": 1}, "batch of 100 at the leader, 1 in flight"),
+        ({"value_bytes": 100, "keys": 1_000_000}, "set at the leader, 64 in flight, 100 B, 1M keys"),
         ({"loop": Loop.OPEN, "offered_per_s": 500}, "set at the leader, 64 connections, 500/s offered"),
     ],
 )  # fmt: skip

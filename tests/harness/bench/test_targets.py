@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from dkv_harness.bench import matrix, targets, wording
+from dkv_harness.bench import matrix, summary, targets, wording
 from dkv_harness.bench.measurements import Cell, Figure, Sample
 from dkv_harness.bench.recording import Recording
 from dkv_harness.bench.targets import (
@@ -196,10 +196,37 @@ def test_the_full_matrix_has_what_the_targets_ask_for(target: Target) -> None:
         assert set(matrix.full()) & set(measure.cells)
         assert measure.peer in wording.SYSTEMS
     elif measure.over:
-        assert measure.over.system in (*wording.SYSTEMS, *wording.SHARDING)
+        assert measure.over.system in (*wording.SYSTEMS, *wording.SHARDING, wording.OTHER_BUILD)
 
 
 def test_the_quick_matrix_is_what_the_speed_table_asks_for() -> None:
     quick = set(matrix.quick())
     asked = [target.measure for target in targets.TARGETS if isinstance(target.measure, CellRatio)]
     assert [measure for measure in asked if not quick & set(measure.cells)] == []
+
+
+def test_the_worst_cell_counts_and_none_may_be_missing() -> None:
+    target = Target("sets", CellRatio((CELL, OTHER), "etcd", worst=True), 2.0)
+    first = block("dkv", [300.0] * 5) + block("etcd", [100.0] * 5)
+    found = read(target, recording(first + block("dkv", [150.0] * 5, OTHER) + block("etcd", [100.0] * 5, OTHER)))
+    assert (found.outcome, found.value, found.detail) == (TargetOutcome.MISSED, 1.5, "3.00 with 64, 1.50 with 16")
+    half = read(target, recording(first))
+    assert (half.outcome, half.detail) == (TargetOutcome.NOT_MEASURED, "only 3.00 with 64")
+
+
+@pytest.mark.parametrize(
+    ("name", "ours", "theirs", "row"),
+    [
+        ("import", 1.9, "dkv-0.5.0", "| ≥ 2 | ≥ 4 | ❌ **missed** |"),
+        ("import", 2.0, "dkv-0.5.0", "| ≥ 2 | ≥ 4 | ✅ must met, aim missed |"),
+        ("import", 4.0, "dkv-0.5.0", "| ≥ 2 | ≥ 4 | ✅ aim met |"),
+        ("set-cpu", 2.0, wording.BEFORE, "| ≤ 2.3 | ≤ 1.5 | ✅ must met, aim missed |"),
+        ("batch-time", 3.0, wording.BEFORE, "|  | ≤ 2 | aim missed |"),
+    ],
+)
+def test_must_and_aim_beside_another_build(name: str, ours: float, theirs: str, row: str) -> None:
+    system = wording.PER_NODE if theirs == wording.BEFORE else "dkv"
+    figures = times(system, [ours] * 5, name, nodes=5) + times(theirs, [1.0] * 5, name, nodes=5)
+    run = Recording("run", {"continued": [{"matrix": "shards"}]}, (), tuple(figures))
+    table = summary.aims_table(judge(run, Random(1), targets.AIMED))
+    assert [row in line for line in table.splitlines()[2:] if "not measured" not in line] == [True]

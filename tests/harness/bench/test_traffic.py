@@ -11,8 +11,8 @@ import pytest
 from dkv_harness.bench import matrix, traffic
 from dkv_harness.bench.dialects import Dialect, DkvDialect, EtcdDialect
 from dkv_harness.bench.measurements import Cell
-from dkv_harness.bench.systems.zookeeper_load import ZooKeeperDialect
 from dkv_harness.bench.traffic import generate
+from dkv_harness.bench.wires.zookeeper import ZooKeeperDialect
 
 DKV, ETCD = DkvDialect(), EtcdDialect()
 MIXES = [cell for cell in matrix.full() if matrix.kind(cell.operation) == "mix"]
@@ -43,14 +43,26 @@ def test_the_same_seed_makes_the_same_load(dialect: Dialect) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("cell", MIXES, ids=lambda cell: cell.operation)
-def test_a_mix_has_its_share_of_reads(cell: Cell) -> None:
-    verbs = Counter(body["cmd"] for body in bodies(generate(cell, DKV, random.Random(5))))
-    reads = verbs["get"] / verbs.total()
-    if cell.operation == "ycsb-f":  # every second operation is a read and a write
-        assert reads == pytest.approx(2 / 3, abs=0.01)
-    else:
-        assert reads == pytest.approx(matrix.READS_PER_CENT[cell.operation] / 100, abs=0.01)
+@pytest.mark.parametrize(
+    ("operation", "shares"),
+    [
+        ("mixed-95", {"get": 0.95, "set": 0.05}),
+        ("mixed-50", {"get": 0.5, "set": 0.5}),
+        ("ycsb-a", {"get": 0.5, "set": 0.5}),
+        ("ycsb-b", {"get": 0.95, "set": 0.05}),
+        ("ycsb-c", {"get": 1}),
+        ("ycsb-d", {"get": 0.95, "set": 0.05}),
+        ("ycsb-e", {"scan": 0.95, "set": 0.05}),
+        ("ycsb-f", {"get": 2 / 3, "set": 1 / 3}),  # Every second operation is a read and a write.
+    ],
+)
+def test_a_mix_has_its_shares(operation: str, shares: dict[str, float]) -> None:
+    load = generate(next(cell for cell in MIXES if cell.operation == operation), DKV, random.Random(5))
+    verbs = [json.loads(request.body)["cmd"] if request.body else "scan" for request in load.requests]
+    counts = Counter(verbs[index] for index in load.order)
+    assert {verb: count / counts.total() for verb, count in counts.items()} == pytest.approx(shares, abs=0.01)
+    limits = {int(request.path.rpartition("limit=")[2]) for request in load.requests if not request.body}
+    assert limits == (set(range(1, 101)) if "scan" in shares else set())
 
 
 def test_zipf_prefers_few_and_forgets_none_of_the_middle() -> None:
@@ -60,7 +72,7 @@ def test_zipf_prefers_few_and_forgets_none_of_the_middle() -> None:
     assert most / keys.total() == pytest.approx(0.13, abs=0.02)  # 1 / sum of rank**-0.99 over 1,000 ranks
     assert second / most == pytest.approx(0.5, abs=0.08)
     assert len(keys) > 900
-    assert keys.most_common(1)[0][0] != traffic.key(0), "keys are shuffled: popularity is no order of theirs"
+    assert keys.most_common(2)[1][0] != traffic.key(1), "keys are scattered: popularity is no order of theirs"
 
 
 @pytest.mark.slow

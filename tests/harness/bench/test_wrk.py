@@ -11,6 +11,7 @@ from typing import ClassVar
 import pytest
 from dkv_harness.bench import wrk
 from dkv_harness.bench.dialects import DkvDialect
+from dkv_harness.bench.generator_process import divided
 from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.traffic import Traffic, generate
 from dkv_harness.errors import HarnessError, Refused
@@ -28,7 +29,7 @@ def report(requests: int, latencies: list[tuple[int, int]], **errors: int) -> wr
 
 @pytest.mark.parametrize(("connections", "parts"), [(1, 3), (64, 3), (256, 7), (2, 5)])
 def test_connections_are_divided_evenly(connections: int, parts: int) -> None:
-    shares = wrk.divided(connections, parts)
+    shares = divided(connections, parts)
     assert (sum(shares), len(shares)) == (connections, parts)
     assert max(shares) - min(shares) <= 1
 

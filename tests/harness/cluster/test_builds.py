@@ -72,7 +72,7 @@ def test_a_folder_that_has_none_is_refused(tmp_path: Path, text: str | None, tol
 def test_a_build_takes_part_like_any_peer(tmp_path: Path) -> None:
     others = builds([unpacked(tmp_path, "__version__ = '0.0.7'")])
     programs = Programs(builds=others)
-    assert lineup.chosen("etcd,none", others) == ("dkv", "dkv-0.0.7", "etcd")
+    assert lineup.chosen("etcd,none", others) == ("dkv", "dkv-0.0.7", "etcd-grpc", "etcd")
     assert lineup.present(("dkv", "dkv-0.0.7"), programs) == (("dkv", "dkv-0.0.7"), ())
     ours, theirs = (lineup.make(name, tmp_path / "run", 3, programs) for name in ("dkv", "dkv-0.0.7"))
     assert (ours.name, ours.version()) == ("dkv", this_build().version)

@@ -1,23 +1,26 @@
 """``AdaptedNodes`` is the contender for any system that has an adapter.
 
-Its load goes through the adapter's connections, unless a subclass (see ``lineup``) has a faster generator.
+Its load goes through the adapter's connections, unless a subclass has a wire or speaks HTTP.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+import itertools
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import ClassVar, TypeVar
+from typing import Any, ClassVar, TypeVar
 
-from dkv_harness.bench import matrix
+from dkv_harness.bench import closed_loop, matrix
 from dkv_harness.bench.contenders import POLL_S, STATUS_S, Contender, Unmeasurable
-from dkv_harness.bench.dialects import LINEARIZABLE, NONE, Dialect
+from dkv_harness.bench.dialects import LINEARIZABLE, NONE, Dialect, Pairs, Request
 from dkv_harness.bench.generator_process import LoadResult
+from dkv_harness.bench.http_contender import BATCH_BYTES_MAX
 from dkv_harness.bench.measurements import Cell, Loop
 from dkv_harness.bench.systems import adapted_load
 from dkv_harness.bench.traffic import Traffic, Values, key
+from dkv_harness.bench.wires.wire import Wire
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.history.records import NodeSample
@@ -28,14 +31,18 @@ from dkv_harness.systems.adapter import Adapter, Connection, Node, Role
 T = TypeVar("T")
 
 FILL_CONNECTIONS = 32
-FILL_S = 1800.0
-"""A million keys at 600 writes a second."""
+PORTION = 100_000
+"""Keys that are sent to the generator's process at once."""
+FILL_S = 600.0
+"""For one portion: a busy machine has taken a tenth of it."""
 
 
 class AdaptedNodes(Contender):
     system: AdaptedSystem
     batch_max: ClassVar[int] = 1
     dialect: Dialect = adapted_load.AdapterDialect()
+    wire: ClassVar[type[Wire[Any]] | None] = None
+    """With one, ``closed_loop`` makes the load, and ``matrix.ABLE`` says which loads there are."""
 
     def __init__(self, name: str, adapter: Adapter, path: Path, count: int, port_offset: int = 0) -> None:
         self.name, self.durability, self._adapter = name, adapter.durability, adapter
@@ -67,28 +74,49 @@ class AdaptedNodes(Contender):
         version = self._once(address, lambda connection: connection.read(key), STATUS_S)
         return version is not None and version.value is not None
 
-    def generator(self, cell: Cell) -> str:
-        return adapted_load.NAME
+    def generator(self, cell: Cell, connections: int) -> str:
+        return closed_loop.NAME if self.wire else adapted_load.NAME
 
-    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> LoadResult:
+    async def load(
+        self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float, connections: int
+    ) -> LoadResult:
         level = LINEARIZABLE if self._adapter.linearizable_reads else NONE
         if cell.loop is Loop.OPEN:
-            raise Unmeasurable(f"{self.name} is loaded through its adapter, which is done in closed loops only")
-        if matrix.kind(cell.operation) != "set" and cell.level != level:
+            raise Unmeasurable(f"{self.name} is loaded in closed loops only")
+        if self.wire is None and matrix.kind(cell.operation) != "set" and cell.level != level:
             raise Unmeasurable(f"the reads of {self.name} have the level {level}")
-        return await self._load(addresses, cell.connections, traffic, duration_s)
+        return await self._load(addresses, cell.connections, connections, traffic, duration_s)
 
     async def fill(self, keys: int, values: Values) -> None:
         address = self.address((await self.wait_settled()).name)
-        requests = tuple(self.dialect.set(name, values.of(name)) for name in map(key, range(keys)))
-        traffic = Traffic(requests, tuple(range(keys)))
-        counted = await self._load([address], FILL_CONNECTIONS, traffic, FILL_S, once=True)
-        if counted.completed != keys:
-            raise HarnessError(f"{self.name} acknowledged only {counted.completed} of {keys} keys that were loaded")
+        for first in range(0, keys, PORTION):
+            pairs = [(name, values.of(name)) for name in map(key, range(first, min(first + PORTION, keys)))]
+            most = max(1, min(self.batch_max, BATCH_BYTES_MAX // (values.size_bytes + 1)))
+            requests = tuple(self._filling(first, pairs, most))
+            traffic = Traffic(requests, tuple(range(len(requests))))
+            counted = await self._load([address], FILL_CONNECTIONS, FILL_CONNECTIONS, traffic, FILL_S, once=True)
+            if (taken := sum(counted.latencies.values())) != len(requests):
+                raise HarnessError(f"{self.name} acknowledged only {taken} of {len(requests)} requests that load keys")
+
+    def _filling(self, first: int, pairs: Pairs, most: int) -> Iterable[Request]:
+        """The requests that store the keys from number ``first`` on, with so many in each at most."""
+        if self.batch_max == 1:
+            return itertools.starmap(self.dialect.set, pairs)
+        return map(self.dialect.batch, chunks(pairs, most))
 
     async def _load(
-        self, addresses: Sequence[str], connections: int, traffic: Traffic, duration_s: float, *, once: bool = False
+        self,
+        addresses: Sequence[str],
+        in_flight: int,
+        connections: int,
+        traffic: Traffic,
+        duration_s: float,
+        *,
+        once: bool = False,
     ) -> LoadResult:
+        if self.wire is not None:
+            return await closed_loop.load(self.wire, addresses, in_flight, connections, traffic, duration_s, once=once)
+        assert in_flight == connections, "an adapter's connection does one operation at a time"
         targets = [self._node_at(addresses[number % len(addresses)]) for number in range(connections)]
         return await adapted_load.load(self.name, self.system.layout, targets, traffic, duration_s, once=once)
 
@@ -103,3 +131,8 @@ class AdaptedNodes(Contender):
                 return await act(connection)
 
         return asyncio.run(answer_of(attempt(), timeout_s))
+
+
+def chunks(pairs: Pairs, most: int) -> Iterator[Pairs]:
+    """In their order."""
+    return (pairs[start : start + most] for start in range(0, len(pairs), most))

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
+from dkv_harness.bench.contenders import ONE_EACH, counted_at
 from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.http_contender import HttpContender
 from dkv_harness.cluster.builds import Build
+from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.history.records import NodeSample
 from dkv_harness.systems.dkv import DkvSystem
+
+OBSERVED = ('route="/metrics"', 'route="/status"', 'route="/v1/shards"')
+"""What the benchmark asks to observe a cluster."""
 
 
 class DkvNodes(HttpContender):
@@ -17,11 +23,20 @@ class DkvNodes(HttpContender):
     durability = "fsync on a majority of disks before the answer"
     batch_max = 1_000
     dialect = DkvDialect()
+    connection_counts = (1, 4, 16, ONE_EACH)
 
-    def __init__(self, path: Path, count: int, build: Build, port_offset: int = 0) -> None:
-        self.name, self._build = build.name, build
-        command = build.command
-        self.system = DkvSystem(RunDir(path), count, node_command=command, port_offset=port_offset, fault_ports=False)
+    def __init__(self, path: Path, count: int, build: Build, port_offset: int = 0, layout: Layout = ONE_GROUP) -> None:
+        self.name, self.build = build.name, build
+        self.system = DkvSystem(
+            RunDir(path), count, node_command=build.command, port_offset=port_offset, layout=layout, fault_ports=False
+        )
+
+    async def served(self, addresses: Sequence[str]) -> int | None:
+        return await counted_at(addresses, "dkv_http_requests_total", ['code="200"'], OBSERVED)
+
+    async def applied(self, name: str) -> int | None:
+        """The commands that this node has applied; None for a build that does not count them."""
+        return await counted_at([self.address(name)], "dkv_server_proposals_applied_total", ())
 
     async def start(self) -> None:
         """The stopwatch is that of ``dkv-harness up``, which starts the founder ahead of the others."""
@@ -29,7 +44,7 @@ class DkvNodes(HttpContender):
         self.first_write_s = self.system.first_write_s
 
     def version(self) -> str:
-        return self._build.version
+        return self.build.version
 
     def peer_ports(self) -> frozenset[int]:
         return frozenset(int(self.system.facts(name)["raft"].rpartition(":")[2]) for name in self.system.nodes)

@@ -2,41 +2,73 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar
 
-from dkv_harness.bench.contenders import Contender
-from dkv_harness.bench.dialects import NONE, EtcdDialect, ExampleDialect
+from dkv_harness.bench.contenders import METRICS_S, ONE_EACH, Contender, counted_at
+from dkv_harness.bench.dialects import NONE, Dialect, EtcdDialect, ExampleDialect
 from dkv_harness.bench.http_contender import HttpContender, ask
 from dkv_harness.bench.systems.adapted_nodes import AdaptedNodes
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
 from dkv_harness.bench.systems.zookeeper_nodes import ZooKeeperNodes
-from dkv_harness.bench.wording import OURS
+from dkv_harness.bench.wires.grpc import EtcdGrpcDialect, GrpcWire
+from dkv_harness.bench.wires.nats import NatsDialect, NatsWire
+from dkv_harness.bench.wording import ETCD_GRPC, ETCD_JSON, OURS
 from dkv_harness.cluster.builds import Build, this_build
 from dkv_harness.errors import Refused
-from dkv_harness.systems import registry
+from dkv_harness.systems import nats, registry
+from dkv_harness.systems.adapted_client import answer_of
 from dkv_harness.systems.adapter import Adapter
+from dkv_harness.systems.etcd import Etcd
 
 QUOTA_BYTES = 8 << 30
 """etcd keeps every revision until it is told to forget; its default of 2 GiB would end a run with large values."""
 
 
-class EtcdNodes(HttpContender, AdaptedNodes):
-    """etcd, loaded by wrk over its JSON gateway."""
+class EtcdGrpcNodes(AdaptedNodes):
+    """etcd, loaded by gRPC, as its own clients do it."""
 
     batch_max: ClassVar[int] = 100
-    dialect = EtcdDialect()
+    dialect: Dialect = EtcdGrpcDialect()
+    wire = GrpcWire
+    connection_counts: ClassVar[Sequence[int]] = (1, 4, 16)
 
     def holds(self, address: str, key: str) -> bool:
         """A key that is absent is a 200 without any."""
-        reply = ask(address, self.dialect.get(key, NONE))
+        reply = ask(address, EtcdDialect().get(key, NONE))
         return reply is not None and reply.status == 200 and bool(reply.body.get("kvs"))
+
+    async def served(self, addresses: Sequence[str]) -> int | None:
+        labels = ['grpc_code="OK"', 'grpc_service="etcdserverpb.KV"']
+        return await counted_at(addresses, "grpc_server_handled_total", labels)
+
+
+class EtcdNodes(HttpContender, EtcdGrpcNodes):
+    """etcd, loaded over its JSON gateway, which makes a gRPC call of each request, one at a time on a connection."""
+
+    dialect = EtcdDialect()
+    connection_counts = (64, ONE_EACH)
+    holds = EtcdGrpcNodes.holds
+
+
+class NatsNodes(AdaptedNodes):
+    """NATS JetStream, loaded with sets."""
+
+    dialect = NatsDialect(nats.STREAM)
+    wire = NatsWire
+    connection_counts = (1, 4, 16)
+
+    async def served(self, addresses: Sequence[str]) -> int:
+        """The stream's last sequence number, by the replica that is furthest."""
+        streams = await asyncio.gather(*(answer_of(nats.stream_at(node), METRICS_S) for node in self.system.layout))
+        return max((int(stream["state"]["last_seq"]) for stream in streams if stream), default=0)
 
 
 class PySyncObjNodes(HttpContender, AdaptedNodes):
-    """The library that dkv is built on, loaded by wrk: what dkv adds and costs is seen beside it."""
+    """The library that dkv is built on, loaded over HTTP: what dkv adds and costs is seen beside it."""
 
     dialect = ExampleDialect()
 
@@ -51,21 +83,34 @@ class Programs:
     builds: tuple[Build, ...] = ()
 
 
-TUNED: Mapping[str, type[AdaptedNodes]] = {"etcd": EtcdNodes, "zookeeper": ZooKeeperNodes, "pysyncobj": PySyncObjNodes}
+TUNED: Mapping[str, type[AdaptedNodes]] = {
+    ETCD_GRPC: EtcdGrpcNodes,
+    ETCD_JSON: EtcdNodes,
+    "nats": NatsNodes,
+    "zookeeper": ZooKeeperNodes,
+    "pysyncobj": PySyncObjNodes,
+}
 """Systems that have a faster load generator than their adapter's connections."""
+ROWS: Mapping[str, Sequence[str]] = {
+    "etcd": (ETCD_GRPC, ETCD_JSON),
+    "etcd-grpc": (ETCD_GRPC,),
+    "etcd-json": (ETCD_JSON,),
+}
+"""A word of ``--against`` → the systems of a run that it stands for."""
 
 
 def _adapter(system: str, programs: Programs) -> Adapter:
-    """Raises Refused if the system is not installed."""
-    kind = registry.find(system)
-    is_etcd = system == "etcd"
-    adapter = (
-        kind([programs.etcd] if programs.etcd else (), {"quota_backend_bytes": QUOTA_BYTES}) if is_etcd else kind()
-    )
+    """Raises Refused if the system is not installed, or cannot promise what the others do."""
+    if system in ROWS["etcd"]:
+        adapter: Adapter = Etcd([programs.etcd] if programs.etcd else (), {"quota_backend_bytes": QUOTA_BYTES})
+    else:
+        adapter = registry.find(system)()
     try:
         adapter.require()
     except Refused as refusal:
-        raise Refused(f"{refusal}; or --etcd PATH" if is_etcd else str(refusal)) from None
+        raise Refused(f"{refusal}; or --etcd PATH" if system in ROWS["etcd"] else str(refusal)) from None
+    if isinstance(adapter, nats.Nats) and not adapter.can_sync:
+        raise Refused(f"{adapter.version()} cannot flush a write before its answer: put 2.10 or later first on PATH")
     return adapter
 
 
@@ -83,9 +128,10 @@ def chosen(against: str, builds: Iterable[Build] = ()) -> tuple[str, ...]:
     """dkv, other builds of it, and its peers, as given. UsageError for a name that nobody has; "none": no peer."""
     words = [word.strip() for word in against.split(",") if word.strip() and word.strip() != "none"]
     for word in words:
-        if word != OURS:
+        if word != OURS and word not in ROWS:
             registry.find(word)
-    return tuple(dict.fromkeys([OURS, *(build.name for build in builds), *words]))
+    peers = [system for word in words for system in ROWS.get(word, (word,))]
+    return tuple(dict.fromkeys([OURS, *(build.name for build in builds), *peers]))
 
 
 def present(systems: tuple[str, ...], programs: Programs) -> tuple[tuple[str, ...], tuple[str, ...]]:

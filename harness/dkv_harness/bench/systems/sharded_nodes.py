@@ -13,12 +13,12 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
-import psutil
-
 from dkv.client import Client, DkvError
 from dkv.slots import HOME, SLOTS
+from dkv_harness.bench import machine
 from dkv_harness.bench.routed_load import Counts, RoutedLoad, Work
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
+from dkv_harness.cluster.layout import ONE_GROUP
 from dkv_harness.errors import HarnessError, Undecided
 
 SETTLE_S = 90.0
@@ -50,6 +50,13 @@ class ShardedNodes(DkvNodes):
     """Its methods raise HarnessError."""
 
     _is_sharded = False
+
+    async def start(self) -> None:
+        await super().start()
+        self._is_sharded = self.system.layout != ONE_GROUP
+
+    async def served_by_all(self) -> int | None:
+        return await self.served([*map(self.address, self.system.nodes)])
 
     async def ask(self, question: Callable[[Client], Table]) -> Table:
         def ask() -> Table:
@@ -90,7 +97,11 @@ class ShardedNodes(DkvNodes):
         else:
             leaders = [self.address((await self.leader() or await self.wait_settled()).name)] * SLOTS
         generator = RoutedLoad(work, leaders)
-        await generator.start(clients)
+        try:
+            await generator.start(clients)
+        except TimeoutError:
+            await generator.stop()
+            raise Undecided(f"{self.name} did not answer on all connections of {clients} clients in time") from None
         following = asyncio.create_task(self._follow(generator))
         try:
             await asyncio.sleep(WARM_S)
@@ -111,16 +122,22 @@ class ShardedNodes(DkvNodes):
     def cpu_s(self) -> dict[str, float]:
         """It looks for no children of the nodes: that search would hold up the generator for milliseconds."""
         try:
-            return {name: sum(psutil.Process(pid).cpu_times()[:2]) for name, pid in self.pids().items()}
-        except psutil.NoSuchProcess as error:
+            return {name: machine.own_cpu_s(pid) for name, pid in self.pids().items()}
+        except OSError as error:
             raise HarnessError(f"a node of {self.name} has ended; its log is in {self.system.run_dir.path}") from error
 
-    async def measure(self, generator: RoutedLoad, meanwhile: Awaitable[object]) -> RoutedBlock:
-        """Count until ``meanwhile`` is done. The load ends then, so that no slow request is left out."""
+    async def measure(self, generator: RoutedLoad, meanwhile: Awaitable[object], *, ends: bool = True) -> RoutedBlock:
+        """Count until ``meanwhile`` is done. If the load ``ends`` then, no slow request is left out.
+
+        Otherwise every client is busy from the first moment to the last, which a rate needs where requests take long.
+        """
         before_s, own_s, began_s = self.cpu_s(), time.process_time(), time.monotonic()
         counts = generator.counts = Counts(failures=generator.counts.failures)
         await meanwhile
-        await generator.stop()
+        if ends:
+            await generator.stop()
+        else:
+            generator.counts = Counts(failures=counts.failures)
         duration_s, own_s = time.monotonic() - began_s, time.process_time() - own_s
         if not counts.latencies_s:
             raise HarnessError(f"{self.name} acknowledged no write in {duration_s:.1f} s: {dict(counts.failures)}")

@@ -2,29 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import ClassVar
 
-from dkv_harness.bench.contenders import STATUS_S
-from dkv_harness.bench.dialects import NONE
-from dkv_harness.bench.generator_process import LoadResult
-from dkv_harness.bench.http_contender import BATCH_BYTES_MAX
-from dkv_harness.bench.measurements import Cell
-from dkv_harness.bench.systems import zookeeper_load
-from dkv_harness.bench.systems.adapted_nodes import AdaptedNodes
-from dkv_harness.bench.systems.zookeeper_load import ZooKeeperDialect, creations
-from dkv_harness.bench.traffic import Traffic, Values, key
+from dkv_harness.bench.contenders import METRICS_S, STATUS_S
+from dkv_harness.bench.dialects import NONE, Pairs, Request
+from dkv_harness.bench.systems.adapted_nodes import AdaptedNodes, chunks
+from dkv_harness.bench.traffic import Values
+from dkv_harness.bench.wires.zookeeper import ZooKeeperDialect, ZooKeeperWire, creations
 from dkv_harness.cluster.startup import PROBE_KEY
-from dkv_harness.errors import HarnessError
+from dkv_harness.errors import Undecided
 from dkv_harness.systems.zookeeper_wire import NODE_EXISTS, OK, Replies, close, connect, create
 
 SESSION_MS = 10_000
-FILL_SESSIONS = 16
-FILL_S = 600.0
-"""For one portion: a busy machine has taken a tenth of it."""
-PORTION = 100_000
-"""Keys that are loaded at once: a hundred bytes each, sent to the generator's process."""
 
 
 class ZooKeeperNodes(AdaptedNodes):
@@ -32,6 +24,8 @@ class ZooKeeperNodes(AdaptedNodes):
 
     batch_max: ClassVar[int] = 100
     dialect = ZooKeeperDialect()
+    wire = ZooKeeperWire
+    connection_counts = (1, 4, 16, 64)
     _created = 0
     """So many of the keys are there."""
 
@@ -49,32 +43,27 @@ class ZooKeeperNodes(AdaptedNodes):
         except (OSError, ValueError):
             return False
 
-    def generator(self, cell: Cell) -> str:
-        """The one of this package, because wrk does not speak ZooKeeper's protocol."""
-        return zookeeper_load.NAME
-
-    async def load(self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float) -> LoadResult:
-        """A closed loop of sessions."""
-        return await zookeeper_load.load(addresses, cell.connections, traffic, duration_s)
+    async def served(self, addresses: Sequence[str]) -> int:
+        """The packets that they have sent to clients."""
+        return sum(await asyncio.gather(*(asyncio.to_thread(_sent, address) for address in addresses)))
 
     async def fill(self, keys: int, values: Values) -> None:
-        """Nodes must be created before they can be set: those that an earlier call made are there."""
-        leader = await self.wait_settled()
-        most = max(1, min(self.batch_max, BATCH_BYTES_MAX // (values.size_bytes + 1)))
-        for start in range(0, keys, PORTION):
-            pairs = [(name, values.of(name)) for name in map(key, range(start, min(start + PORTION, keys)))]
-            there = max(0, self._created - start)
-            requests = [self.dialect.batch(chunk) for chunk in _chunks(pairs[:there], most)]
-            requests += [creations(chunk) for chunk in _chunks(pairs[there:], most)]
-            load = Traffic(tuple(requests), tuple(range(len(requests))))
-            counted = await zookeeper_load.load([self.address(leader.name)], FILL_SESSIONS, load, FILL_S, once=True)
-            if counted.failed or sum(counted.latencies.values()) != len(requests):
-                raise HarnessError(f"ZooKeeper refused {counted.failed} keys of {len(pairs)} that were loaded")
+        await super().fill(keys, values)
         self._created = max(self._created, keys)
 
+    def _filling(self, first: int, pairs: Pairs, most: int) -> Iterable[Request]:
+        """A znode must be created before it can be set: those that an earlier call made are there."""
+        there = max(0, self._created - first)
+        return [*super()._filling(first, pairs[:there], most), *map(creations, chunks(pairs[there:], most))]
 
-def _chunks(pairs: Sequence[tuple[str, str]], most: int) -> Iterator[Sequence[tuple[str, str]]]:
-    return (pairs[start : start + most] for start in range(0, len(pairs), most))
+
+def _sent(address: str) -> int:
+    try:
+        with _connection(address, METRICS_S) as link, link.makefile("rb") as reply:
+            link.sendall(b"srvr")
+            return int(reply.read().partition(b"\nSent: ")[2].partition(b"\n")[0])
+    except (OSError, ValueError) as error:
+        raise Undecided(f"ZooKeeper at {address} did not tell how many packets it has sent: {error}") from error
 
 
 def _connection(address: str, timeout_s: float) -> socket.socket:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 
 import pytest
-from dkv_harness.bench.systems.zookeeper_load import ZooKeeperDialect, creations
+from dkv_harness.bench.wires.zookeeper import ZooKeeperDialect, creations
 from dkv_harness.systems import zookeeper_wire as wire
 from hypothesis import given
 from hypothesis import strategies as st

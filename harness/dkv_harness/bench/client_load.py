@@ -1,0 +1,46 @@
+"""This program makes sets with one ``AsyncClient`` and many tasks, as an application does. ``clients`` runs it.
+
+Any build of dkv runs it by its path, so it imports nothing of the testbed: the library is that of the build.
+Arguments: the nodes, tasks, keys, seconds. It prints a JSON object with fields of a ``LoadResult``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import sys
+import time
+
+from dkv.client import AsyncClient
+
+VALUE = "v" * 16
+WARM_S = 0.3
+"""Load before the clock starts, in which the client finds the leader and makes its connections."""
+
+
+async def main(nodes: str, tasks: int, keys: int, duration_s: float) -> dict[str, float]:
+    """A set that fails ends the program with its error."""
+    names = itertools.cycle([f"k{number:07d}" for number in range(keys)])
+
+    async def sets(until_s: float) -> int:
+        done = 0
+        while time.monotonic() < until_s:
+            await client.set(next(names), VALUE)
+            done += 1
+        return done
+
+    async def block(length_s: float) -> int:
+        until_s = time.monotonic() + length_s
+        return sum(await asyncio.gather(*(sets(until_s) for _ in range(tasks))))
+
+    async with AsyncClient(nodes) as client:
+        warming = await block(WARM_S)
+        began_s, cpu_before_s = time.monotonic(), time.process_time()
+        completed = await block(duration_s)
+        took_s, cpu_s = time.monotonic() - began_s, time.process_time() - cpu_before_s
+    return {"completed": completed, "replies": warming + completed, "duration_s": took_s, "cpu_s": cpu_s}
+
+
+if __name__ == "__main__":
+    print(json.dumps(asyncio.run(main(sys.argv[1], int(sys.argv[2]), int(sys.argv[3]), float(sys.argv[4])))))

@@ -1,0 +1,128 @@
+"""These groups of ``bench --figures`` measure what dkv's clients get, for this build and each ``--build`` in turn.
+
+``pipelining`` holds one connection against many. ``clients`` has a few plain clients, and one ``AsyncClient`` with many
+tasks. ``import`` times the command. Each build is used through its own library and its own command.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+import tempfile
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import msgspec
+
+from dkv_harness.bench import generator_process, traffic
+from dkv_harness.bench.contenders import Leader
+from dkv_harness.bench.dialects import LINEARIZABLE
+from dkv_harness.bench.generator_process import LoadResult
+from dkv_harness.bench.matrix import BUSY, KEYS
+from dkv_harness.bench.measurements import Cell
+from dkv_harness.bench.run import WARM_UP, load_settled
+from dkv_harness.bench.runner import Runner, in_turn
+from dkv_harness.bench.systems.dkv_nodes import DkvNodes
+from dkv_harness.bench.wording import OURS, is_other_build
+from dkv_harness.errors import HarnessError
+
+NODES = 3
+VALUE_BYTES = 16
+TASKS = 256
+IMPORTED_KEYS = 150_000
+"""New ones in each round. The command's own start is then about a tenth of its time at most."""
+IMPORT_S = 120.0
+CLIENT_LOAD = Path(__file__).with_name("client_load.py")
+
+Rate = Callable[[Runner, DkvNodes, int], Awaitable[float]]
+"""Measures one round, by its number. The nodes stand still before and after."""
+
+
+def _plain(operation: str, in_flight: int, connections: int) -> Rate:
+    level = LINEARIZABLE if operation == "get" else ""
+    cell = Cell(operation=operation, target="leader", connections=in_flight, level=level)
+
+    async def rate(runner: Runner, nodes: DkvNodes, number: int) -> float:
+        return (await load_settled(runner, nodes, cell, number, runner.block_s, connections))[0].rate_per_s
+
+    return rate
+
+
+async def pipelining(runner: Runner, systems: Sequence[str], rounds: int) -> None:
+    """Figures ``set-pipelined``, ``set-connected``, and the same of gets; this build alone. Raises HarnessError."""
+    ways = {"pipelined": 1, "connected": BUSY}
+    rates = {f"{what}-{way}": _plain(what, BUSY, count) for what in ("set", "get") for way, count in ways.items()}
+    await _measure(runner, [OURS], range(rounds + 1), "pipelining", rates)
+
+
+async def clients(runner: Runner, systems: Sequence[str], rounds: int) -> None:
+    """Figures ``set-1-client``, ``set-8-clients`` and ``async-client``. Raises HarnessError."""
+    rates = {"set-1-client": _plain("set", 1, 1), "set-8-clients": _plain("set", 8, 8), "async-client": _async_client}
+    await _measure(runner, systems, range(rounds + 1), "clients", rates)
+
+
+async def imports(runner: Runner, systems: Sequence[str], rounds: int) -> None:
+    """Figures ``import``, which takes long enough to need no warm-up. Raises HarnessError."""
+    await _measure(runner, systems, range(1, rounds + 1), "import", {"import": _import})
+
+
+async def _measure(runner: Runner, systems: Sequence[str], rounds: range, what: str, rates: Mapping[str, Rate]) -> None:
+    builds = [system for system in systems if system == OURS or is_other_build(system)]
+    async with runner.all_up(builds, NODES, what) as contenders:
+        clusters = [nodes for nodes in contenders.values() if isinstance(nodes, DkvNodes)]
+        for nodes in clusters:
+            await nodes.resume_all()
+            await nodes.fill(KEYS, traffic.Values(VALUE_BYTES, random.Random(runner.seed)))
+            await nodes.pause_all()
+        places = [(name, nodes) for name in rates for nodes in clusters]
+        for number in rounds:
+            for name, nodes in in_turn(places, number):
+                rate = await rates[name](runner, nodes, number)
+                if number != WARM_UP:
+                    runner.figure(nodes.name, name, number, rate, "/s", nodes=NODES)
+
+
+async def _async_client(runner: Runner, nodes: DkvNodes, number: int) -> float:
+    async def once() -> float:
+        async with _checked(nodes, "AsyncClient") as (leader, check):
+            words = map(str, (CLIENT_LOAD, nodes.address(leader.name), TASKS, KEYS, runner.block_s))
+            told = await generator_process.output_of("AsyncClient", [*nodes.build.python, *words], b"", runner.block_s)
+            counted = msgspec.json.decode(told, type=LoadResult)
+            check(counted.replies)
+        return counted.completed / counted.duration_s
+
+    return await runner.retry_after_stalls(f"{nodes.name}: AsyncClient, round {number}", once)
+
+
+async def _import(runner: Runner, nodes: DkvNodes, number: int) -> float:
+    """From the start of the command to its end."""
+    values = traffic.Values(VALUE_BYTES, random.Random(runner.seed))
+    names = (f"import-{number}/{traffic.key(index)}" for index in range(IMPORTED_KEYS))
+
+    async def once() -> float:
+        async with _checked(nodes, "dkv import") as (leader, check):
+            command = [*nodes.build.python, "-m", "dkv", "import", "--nodes", nodes.address(leader.name), file.name]
+            began_s = time.monotonic()
+            await generator_process.output_of("dkv import", command, b"", IMPORT_S)
+            took_s = time.monotonic() - began_s
+            check(IMPORTED_KEYS)
+        return IMPORTED_KEYS / took_s
+
+    with tempfile.NamedTemporaryFile("w", prefix="dkv-bench-", suffix=".jsonl") as file:
+        file.writelines(json.dumps({"key": name, "val": values.of(name)}) + "\n" for name in names)
+        file.flush()
+        return await runner.retry_after_stalls(f"{nodes.name}: import, round {number}", once)
+
+
+@asynccontextmanager
+async def _checked(nodes: DkvNodes, client: str) -> AsyncIterator[tuple[Leader, Callable[[int], None]]]:
+    """Lets the nodes go on meanwhile. The sets that are claimed by the call must have been applied at the leader."""
+    leader, claimed = await nodes.resume_all(), list[int]()
+    before = await nodes.applied(leader.name)
+    yield leader, claimed.append
+    applied = await nodes.applied(leader.name)
+    await nodes.pause_all()
+    if before is not None and applied is not None and applied - before < sum(claimed):
+        raise HarnessError(f"{client} told of {sum(claimed):,} sets, but {nodes.name} applied {applied - before:,}")

@@ -1,0 +1,191 @@
+"""This generator keeps a number of requests in flight on a number of connections, in any protocol of ``wires``.
+
+The window slides: each answer is followed at once by the next request on its connection, and each request has a latency
+of its own. The clock starts when every connection has had a reply, and stops at the last answer. It runs in a process
+of its own, for every contender that has a wire, and also loads keys.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import pkgutil
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Any, cast
+
+import msgspec
+
+from dkv_harness.bench import generator_process
+from dkv_harness.bench.dialects import Request
+from dkv_harness.bench.generator_process import LoadResult, cpu_s, divided
+from dkv_harness.bench.traffic import Traffic
+from dkv_harness.bench.wires.wire import FAILED, Wire
+
+NAME = "closed loop of dkv-harness"
+CONNECT_S = 20.0
+"""For all connections and their first replies: each of ZooKeeper's sessions is a transaction."""
+DIALLING_MAX = 64
+"""Connections that are made at a time. More would overflow a server's backlog, and wait a second for TCP's retry."""
+LAST_ANSWERS_S = 10.0
+"""For what is in flight at the end; then it has failed."""
+NS_PER_S = 1_000_000_000
+
+
+class Job(msgspec.Struct, frozen=True, kw_only=True):
+    """``wire`` is ``module:Class``. With ``once`` the load ends after one pass, and ``duration_s`` is its limit."""
+
+    wire: str
+    addresses: list[str]
+    in_flight: int
+    connections: int
+    requests: Sequence[Request]
+    order: Sequence[int]
+    duration_s: float
+    once: bool
+
+
+async def load(
+    wire: type[Wire[Any]],
+    addresses: Sequence[str],
+    in_flight: int,
+    connections: int,
+    traffic: Traffic,
+    duration_s: float,
+    *,
+    once: bool = False,
+) -> LoadResult:
+    """The connections are dealt out to the addresses, and the requests to the connections. Raises HarnessError."""
+    assert 0 < connections <= in_flight, f"{in_flight} requests on {connections} connections"
+    job = Job(
+        wire=f"{wire.__module__}:{wire.__qualname__}",
+        addresses=list(addresses),
+        in_flight=in_flight,
+        connections=connections,
+        requests=traffic.requests,
+        order=traffic.order,
+        duration_s=duration_s,
+        once=once,
+    )
+    return await generator_process.run(__name__, job, duration_s)
+
+
+class ClosedLoop:
+    """One job, and what its connections share."""
+
+    def __init__(self, job: Job) -> None:
+        self._job = job
+        self.order: Iterator[int] = iter(job.order) if job.once else itertools.cycle(job.order)
+        self.deadline_ns = 0
+        """Until when an answer is followed by the next request."""
+        self.latencies_ns: list[int] = []
+        self.failed = 0
+
+    async def run(self) -> LoadResult:
+        """Raises OSError, or TimeoutError (which is one), if there are no connections in time."""
+        job, connections = self._job, list[_Connection]()
+        try:
+            async with asyncio.timeout(CONNECT_S):
+                await self._connect(connections)
+            self.latencies_ns.clear()
+            cpu_before_s, began_ns = cpu_s(), time.monotonic_ns()
+            self.deadline_ns = began_ns + int(job.duration_s * NS_PER_S)
+            for connection, window in zip(connections, divided(job.in_flight, job.connections), strict=True):
+                connection.send(window, time.monotonic_ns())
+            with suppress(TimeoutError):
+                async with asyncio.timeout(job.duration_s + LAST_ANSWERS_S):
+                    await _wait_idle(connections)
+            used_s, duration_s = cpu_s() - cpu_before_s, (time.monotonic_ns() - began_ns) / NS_PER_S
+        finally:
+            for connection in connections:
+                connection.close()
+        operations = max(request.operations for request in job.requests)
+        return LoadResult(
+            duration_s=duration_s,
+            completed=len(self.latencies_ns) * operations,
+            failed=self.failed * operations,
+            replies=sum(connection.wire.replies for connection in connections),
+            cpu_s=used_s,
+            latencies=Counter(latency_ns // 1_000 for latency_ns in self.latencies_ns),
+        )
+
+    async def _connect(self, connections: list[_Connection]) -> None:
+        """A first request has the server accept each connection and set it up. A single pass has none to spare."""
+        job, loop = self._job, asyncio.get_running_loop()
+        kind: type[Wire[Any]] = pkgutil.resolve_name(job.wire)
+        prepared = {address: [kind.prepare(each, address) for each in job.requests] for address in job.addresses}
+        for number, address in zip(range(job.connections), itertools.cycle(job.addresses)):
+            host, _, port = address.rpartition(":")
+            connections.append(_Connection(self, kind(address, os.getpid() << 16 | number), prepared[address]))
+            await loop.create_connection(lambda: connections[-1], host, int(port))
+            connections[-1].send(0 if job.once else 1, time.monotonic_ns())
+            if len(connections) % DIALLING_MAX == 0:
+                await _wait_idle(connections[-DIALLING_MAX:])
+        await _wait_idle(connections)
+
+
+async def _wait_idle(connections: Sequence[_Connection]) -> None:
+    for connection in connections:
+        await connection.idle.wait()
+
+
+class _Connection(asyncio.Protocol):
+    """A connection that is lost or breaks the protocol fails what it has in flight, and is not made again."""
+
+    def __init__(self, closed_loop: ClosedLoop, wire: Wire[Any], prepared: Sequence[Any]) -> None:
+        self._loop, self.wire, self._requests = closed_loop, wire, map(prepared.__getitem__, closed_loop.order)
+        self._transport: asyncio.Transport | None = None
+        self._in_flight = 0
+        self.idle = asyncio.Event()
+        self.idle.set()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's is none by its class
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._loop.failed += self._in_flight
+        self._transport, self._in_flight = None, 0
+        self.idle.set()
+
+    def data_received(self, data: bytes) -> None:
+        loop, now_ns = self._loop, time.monotonic_ns()
+        try:
+            answered = self.wire.feed(data)
+        except ValueError:
+            self.close()
+            return
+        latencies_ns = [now_ns - sent_ns for sent_ns in answered if sent_ns != FAILED]
+        loop.latencies_ns += latencies_ns
+        loop.failed += len(answered) - len(latencies_ns)
+        self._in_flight -= len(answered)
+        self.send(len(answered) if now_ns < loop.deadline_ns else 0, now_ns)
+
+    def send(self, count: int, now_ns: int) -> None:
+        """The next requests, as far as there are any, and whatever the wire owes."""
+        if self._transport is None:
+            return
+        requests = list(itertools.islice(self._requests, count))
+        if data := self.wire.send(requests, now_ns):
+            self._transport.write(data)
+        self._in_flight += len(requests)
+        if self._in_flight:
+            self.idle.clear()
+        else:
+            self.idle.set()
+
+    def close(self) -> None:
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(self.wire.farewell)
+            self._transport.close()
+        self.connection_lost(None)
+
+
+async def _work(job: Job) -> LoadResult:
+    return await ClosedLoop(job).run()
+
+
+if __name__ == "__main__":
+    generator_process.serve(Job, _work)

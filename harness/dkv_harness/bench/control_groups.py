@@ -1,0 +1,135 @@
+"""This module holds each node to a share of a core, by Linux's control groups of version 1 or 2, for ``sharding``.
+
+Nodes on shared cores show only what they cost in all. With an equal share each, the busiest node sets the rate, as it
+does where every node has a machine. Invariant: nothing is written but in the groups that are made here.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+
+from dkv_harness.errors import Refused
+
+PERIOD_US = 10_000
+"""Short, so that a node which has used its share holds up the others for milliseconds only."""
+QUOTA_US = 1_600
+"""Nine nodes with so much of each period leave a light generator room on two cores."""
+SHARE = QUOTA_US / PERIOD_US
+MOUNTS, MEMBERSHIPS = Path("/proc/self/mountinfo"), Path("/proc/self/cgroup")
+
+
+class NoControlGroups(Refused):
+    """This machine, or this user, cannot limit processor time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Parent:
+    """A control group in which ours might be made."""
+
+    path: Path
+    version: int
+
+
+def parents(mounts: str, memberships: str) -> list[Parent]:
+    """The places to try, the best first, by this process's ``mountinfo`` and ``cgroup`` (proc(5)). Pure.
+
+    In version 2 a group that has processes cannot have limited children, so the ancestors of our own are tried too.
+    """
+    rows = (line.split(":", 2) for line in memberships.splitlines())
+    own = {controller: PurePosixPath(path) for _, names, path in rows for controller in names.split(",")}
+    found = []
+    for line in mounts.splitlines():
+        mount, _, file_system = line.partition(" - ")
+        (root, point), (kind, *_, options) = mount.split()[3:5], file_system.split()
+        version = 2 if kind == "cgroup2" else 1 if kind == "cgroup" and "cpu" in options.split(",") else 0
+        ours = own.get("" if version == 2 else "cpu")
+        if version and ours is not None and ours.is_relative_to(root):
+            below = ours.relative_to(root)
+            found += [Parent(Path(point, path), version) for path in (below, *(below.parents if version == 2 else ()))]
+    return sorted(found, key=lambda parent: parent.version)
+
+
+def settings(version: int, quota_us: int | None) -> dict[str, str]:
+    """The files that set a limit, in the order of writing, and their texts. None lifts the limit. Pure."""
+    if version == 2:
+        return {"cpu.max": f"{quota_us or 'max'} {PERIOD_US}"}
+    return {"cpu.cfs_period_us": str(PERIOD_US), "cpu.cfs_quota_us": str(quota_us or -1)}
+
+
+class ControlGroups:
+    """A group for each process that it is given. ``close`` removes them, once the processes have ended.
+
+    Raises NoControlGroups, here and in each method.
+    """
+
+    def __init__(self) -> None:
+        self._groups: dict[int, Path] = {}
+        self._made: list[Path] = []
+        self._parent = self._find_parent()
+
+    @contextmanager
+    def limited(self, pids: Iterable[int]) -> Iterator[None]:
+        """Each of these processes, with all its threads, gets SHARE of a core meanwhile."""
+        with ExitStack() as lifting:
+            for pid in pids:
+                with _refusing():
+                    if pid not in self._groups:
+                        self._groups[pid] = self._make(self._parent)
+                        _write(self._groups[pid], {"cgroup.procs": str(pid)})
+                lifting.callback(self._limit, pid, None)
+                self._limit(pid, QUOTA_US)
+            yield
+
+    def close(self) -> None:
+        while self._made:
+            with suppress(OSError):  # It still has a process, and stays without a limit.
+                self._made.pop().rmdir()
+
+    def _limit(self, pid: int, quota_us: int | None) -> None:
+        with _refusing():
+            _write(self._groups[pid], settings(self._parent.version, quota_us))
+
+    def _make(self, parent: Parent) -> Path:
+        self._made.append(Path(tempfile.mkdtemp(prefix=f"dkv-bench-{os.getpid()}-", dir=parent.path)))
+        return self._made[-1]
+
+    def _find_parent(self) -> Parent:
+        """The first in which a group can be made and limited."""
+        with _refusing():
+            places = parents(MOUNTS.read_text(), MEMBERSHIPS.read_text())
+        why = "no controller for processor time is mounted"
+        for parent in places:
+            try:
+                _write(self._make(parent), settings(parent.version, QUOTA_US))
+                return parent
+            except OSError as error:
+                why = f"{parent.path}: {error.strerror}"
+            finally:
+                self.close()
+        raise _refusal(why)
+
+
+def _write(group: Path, texts: dict[str, str]) -> None:
+    for name, text in texts.items():
+        with (group / name).open("r+") as file:  # A file that the kernel does not offer is not made.
+            file.write(text)
+
+
+@contextmanager
+def _refusing() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise _refusal(f"{error.filename or 'the kernel'}: {error.strerror}") from error
+
+
+def _refusal(why: str) -> NoControlGroups:
+    return NoControlGroups(
+        f"no control group can limit a node's processor time here ({why}). Run as root, or where the controller cpu is "
+        "delegated to you"
+    )

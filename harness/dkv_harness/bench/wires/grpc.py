@@ -1,0 +1,213 @@
+"""Unary gRPC calls over HTTP/2 without TLS (RFC 9113), and the requests of etcd's service ``KV``. Pure.
+
+A call is a stream: headers and one message go out, and headers, one message and trailers come back. A call that fails
+has no message, so its outcome is known without decoding any header. Ours are compressed as every client does it: a
+field goes into HPACK's dynamic table once (RFC 7541 §6.2.1), and is one byte from then on.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from dkv_harness.bench.dialects import LINEARIZABLE, Pairs, Request
+from dkv_harness.bench.wires.wire import FAILED, Wire
+
+# Protocol buffers, by the field numbers of etcd's ``rpc.proto``.
+
+
+def varint(number: int) -> bytes:
+    """Seven bits a byte, the lowest first."""
+    encoded = bytearray()
+    while number > 0x7F:
+        encoded.append(number & 0x7F | 0x80)
+        number >>= 7
+    return bytes([*encoded, number])
+
+
+def _field(number: int, value: int | str | bytes) -> bytes:
+    if isinstance(value, int):
+        return varint(number << 3) + varint(value)
+    data = value.encode() if isinstance(value, str) else value
+    return varint(number << 3 | 2) + varint(len(data)) + data
+
+
+class EtcdGrpcDialect:
+    """See ``dialects.EtcdDialect``, whose requests these are. A path is the method, and a body the message."""
+
+    def set(self, key: str, value: str, *, anywhere: bool = False) -> Request:
+        return Request("/etcdserverpb.KV/Put", _field(1, key) + _field(2, value))
+
+    def get(self, key: str, level: str) -> Request:
+        serializable = b"" if level == LINEARIZABLE else _field(7, 1)
+        return Request("/etcdserverpb.KV/Range", _field(1, key) + serializable)
+
+    def batch(self, pairs: Pairs, *, anywhere: bool = False) -> Request:
+        return Request("/etcdserverpb.KV/Txn", self._puts(pairs), len(pairs))
+
+    def scan(self, after: str, limit: int) -> Request:
+        return Request("/etcdserverpb.KV/Range", _field(1, f"{after}\0") + _field(2, "\0") + _field(3, limit))
+
+    def txn(self, pairs: Pairs, *, anywhere: bool = False) -> Request:
+        version_above_zero = _field(1, 1) + _field(3, pairs[0][0]) + _field(4, 0)
+        return Request("/etcdserverpb.KV/Txn", _field(1, version_above_zero) + self._puts(pairs))
+
+    def _puts(self, pairs: Pairs) -> bytes:
+        return b"".join(_field(2, _field(2, self.set(*pair).body)) for pair in pairs)
+
+
+# HTTP/2.
+
+
+PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+DATA, HEADERS, RESET, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
+END_STREAM = ACK = 1
+END_HEADERS = 4
+HEAD = struct.Struct(">IBI")
+"""Of a frame: its length shifted above its type, its flags, its stream."""
+INITIAL_WINDOW_SIZE = 4
+"""The number of that setting."""
+WINDOW_BYTES, FRAME_BYTES_MAX = 65_535, 16_384
+"""What every server takes unless it says more."""
+OUR_WINDOW_BYTES = 1 << 30
+"""So large that no reply ever waits for us."""
+POST_OVER_HTTP = b"\x83\x86"
+"""Two fields of HPACK's static table."""
+FIRST_DYNAMIC_INDEX = 62
+
+
+def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
+    return HEAD.pack(len(payload) << 8 | kind, flags, stream) + payload
+
+
+@dataclass(slots=True)
+class _Unsent:
+    """What flow control holds back of a message, and the window of its stream."""
+
+    stream: int
+    rest: bytes
+    window_bytes: int
+
+
+class GrpcWire(Wire[tuple[str, bytes]]):
+    """A request is prepared as its path and its message with the length before it. Answers come in any order."""
+
+    def __init__(self, address: str, number: int) -> None:
+        super().__init__(address, number)
+        window = struct.pack(">HI", INITIAL_WINDOW_SIZE, OUR_WINDOW_BYTES)
+        self._owed = PREFACE + frame(SETTINGS, 0, 0, window) + _more_window(OUR_WINDOW_BYTES)
+        self._address, self._stream, self._rest = address, -1, b""
+        self._table: list[tuple[str, str]] = []
+        """HPACK's dynamic table, the newest field first. A few paths never fill it, so nothing is evicted."""
+        self._headers: dict[str, bytes] = {}
+        self._calls: dict[int, int] = {}
+        """Stream → when it was sent."""
+        self._with_message: set[int] = set()
+        self._unsent: deque[_Unsent] = deque()
+        self._window_bytes = self._stream_window_bytes = WINDOW_BYTES
+        self._received_bytes = 0
+
+    @staticmethod
+    def prepare(request: Request, address: str) -> tuple[str, bytes]:
+        return request.path, struct.pack(">BI", 0, len(request.body)) + request.body
+
+    def send(self, requests: Sequence[tuple[str, bytes]], now_ns: int) -> bytes:
+        parts, self._owed, pack = [self._owed], b"", HEAD.pack
+        small_bytes = min(FRAME_BYTES_MAX, self._stream_window_bytes)
+        for path, message in requests:
+            stream = self._stream = self._stream + 2
+            self._calls[stream] = now_ns
+            headers, size_bytes = self._headers.get(path) or self._first_headers(path), len(message)
+            parts += pack(len(headers) << 8 | HEADERS, END_HEADERS, stream), headers
+            if size_bytes <= small_bytes and size_bytes <= self._window_bytes and not self._unsent:
+                self._window_bytes -= size_bytes
+                parts += pack(size_bytes << 8 | DATA, END_STREAM, stream), message
+            else:
+                self._unsent.append(_Unsent(stream, message, self._stream_window_bytes))
+        if self._unsent:
+            parts += self._released()
+        return b"".join(parts)
+
+    def _first_headers(self, path: str) -> bytes:
+        fields = [(":path", path), (":authority", self._address), ("content-type", "application/grpc")]
+        block, known = POST_OVER_HTTP, len(self._table)
+        for field in [*fields, ("te", "trailers")]:
+            if field in self._table:
+                block += bytes([0x80 | FIRST_DYNAMIC_INDEX + self._table.index(field)])
+            else:
+                assert all(len(text) < 0x7F for text in field), f"the length of {field} needs more than a byte"
+                block += b"\x40" + b"".join(bytes([len(text)]) + text.encode() for text in field)
+                self._table.insert(0, field)
+        if len(self._table) == known:
+            self._headers[path] = block
+        else:
+            self._headers.clear()  # Every index has moved.
+        return block
+
+    def _released(self) -> list[bytes]:
+        """As much of what was held back as the windows allow."""
+        frames = []
+        for unsent in self._unsent:
+            while size_bytes := max(0, min(len(unsent.rest), unsent.window_bytes, self._window_bytes, FRAME_BYTES_MAX)):
+                part, unsent.rest = unsent.rest[:size_bytes], unsent.rest[size_bytes:]
+                frames.append(frame(DATA, 0 if unsent.rest else END_STREAM, unsent.stream, part))
+                unsent.window_bytes -= size_bytes
+                self._window_bytes -= size_bytes
+        self._unsent = deque(unsent for unsent in self._unsent if unsent.rest and unsent.stream in self._calls)
+        return frames
+
+    def feed(self, data: bytes) -> list[int]:
+        buffer, place, answered = self._rest + data, 0, list[int]()
+        while len(buffer) - place >= HEAD.size:
+            length_and_kind, flags, stream = HEAD.unpack_from(buffer, place)
+            size_bytes, kind = length_and_kind >> 8, length_and_kind & 0xFF
+            if (end := place + HEAD.size + size_bytes) > len(buffer):
+                break
+            if kind == DATA:
+                self._with_message.add(stream)
+                self._received_bytes += size_bytes
+            elif kind == HEADERS:
+                if flags & END_STREAM:
+                    answered += self._ended(stream, is_reset=False)
+            elif kind == RESET:
+                answered += self._ended(stream, is_reset=True)
+            else:
+                self._control(kind, flags, stream, buffer[place + HEAD.size : end])
+            place = end
+        self._rest = buffer[place:]
+        if self._received_bytes > OUR_WINDOW_BYTES // 2:
+            self._owed += _more_window(self._received_bytes)
+            self._received_bytes = 0
+        return answered
+
+    def _ended(self, stream: int, *, is_reset: bool) -> tuple[int, ...]:
+        """Nothing for a reset that follows the trailers."""
+        if (sent_ns := self._calls.pop(stream, None)) is None:
+            return ()
+        is_good = stream in self._with_message and not is_reset
+        self._with_message.discard(stream)
+        self.replies += is_good
+        return (sent_ns if is_good else FAILED,)
+
+    def _control(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+        if kind == WINDOW_UPDATE and stream == 0:
+            self._window_bytes += int.from_bytes(payload)
+        elif kind == WINDOW_UPDATE:
+            for unsent in self._unsent:
+                unsent.window_bytes += int.from_bytes(payload) if unsent.stream == stream else 0
+        elif kind == PING and not flags & ACK:
+            self._owed += frame(PING, ACK, 0, payload)
+        elif kind == SETTINGS and not flags & ACK:
+            window_bytes = dict(struct.iter_unpack(">HI", payload)).get(INITIAL_WINDOW_SIZE, self._stream_window_bytes)
+            for unsent in self._unsent:
+                unsent.window_bytes += window_bytes - self._stream_window_bytes
+            self._stream_window_bytes = window_bytes
+            self._owed += frame(SETTINGS, ACK, 0)
+        elif kind == GOAWAY:
+            raise ValueError(f"the server ends the connection with error {int.from_bytes(payload[4:8])}")
+
+
+def _more_window(size_bytes: int) -> bytes:
+    return frame(WINDOW_UPDATE, 0, 0, size_bytes.to_bytes(4))

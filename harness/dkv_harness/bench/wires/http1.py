@@ -1,0 +1,40 @@
+"""HTTP/1.1 with pipelining (RFC 9112 §9.3.2), for dkv and for etcd's JSON gateway. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import httptools
+
+from dkv_harness.bench.dialects import Request
+from dkv_harness.bench.wires.wire import Wire
+
+
+class Http1Wire(Wire[bytes]):
+    """Any status but 200 is a failure, a redirect too."""
+
+    def __init__(self, address: str, number: int) -> None:
+        super().__init__(address, number)
+        self._parser = httptools.HttpResponseParser(self)
+        self._successes: list[bool] = []
+
+    @staticmethod
+    def prepare(request: Request, address: str) -> bytes:
+        return request.encoded(address)
+
+    def send(self, requests: Sequence[bytes], now_ns: int) -> bytes:
+        self._sent_ns.extend([now_ns] * len(requests))
+        return b"".join(requests)
+
+    def feed(self, data: bytes) -> list[int]:
+        successes = self._successes = []
+        try:
+            self._parser.feed_data(data)
+        except httptools.HttpParserError as error:
+            raise ValueError(f"this is no HTTP: {error}") from error
+        self.replies += sum(successes)
+        return self._answered(successes)
+
+    def on_message_complete(self) -> None:
+        """Called by the parser."""
+        self._successes.append(self._parser.get_status_code() == 200)

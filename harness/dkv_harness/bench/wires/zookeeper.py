@@ -1,0 +1,71 @@
+"""A ZooKeeper session with many requests in flight. Its servers answer a session's requests in their order. Pure."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+
+from dkv_harness.bench.dialects import LINEARIZABLE, Pairs, Request
+from dkv_harness.bench.wires.wire import Wire
+from dkv_harness.systems import zookeeper_wire as jute
+from dkv_harness.systems.zookeeper_wire import NODE_EXISTS, OK
+
+SESSION_MS = 30_000
+EXISTING = "k"
+"""Keys that begin so are there (``traffic.key``); all others are created when they are written first."""
+
+
+class ZooKeeperDialect:
+    """See ``dialects.Dialect``: bodies are packets, and a linearizable read is a sync and a getData, two of them."""
+
+    def set(self, key: str, value: str, *, anywhere: bool = False) -> Request:
+        return Request("", jute.set_data(key, value) if key.startswith(EXISTING) else jute.create(key, value))
+
+    def get(self, key: str, level: str) -> Request:
+        return Request("", (jute.sync(key) if level == LINEARIZABLE else b"") + jute.get_data(key))
+
+    def batch(self, pairs: Pairs, *, anywhere: bool = False) -> Request:
+        return Request("", jute.set_all(pairs), len(pairs))
+
+
+def creations(pairs: Pairs) -> Request:
+    """All of them created, or none if any is there."""
+    return Request("", jute.create_all(pairs), len(pairs))
+
+
+class ZooKeeperWire(Wire[tuple[bytes, int]]):
+    """A request is prepared as its packets and their number. ``replies`` counts packets, as the server does."""
+
+    farewell = jute.close()
+
+    def __init__(self, address: str, number: int) -> None:
+        super().__init__(address, number)
+        self._owed, self._reader = jute.connect(SESSION_MS), jute.Replies()
+        self._packets: deque[int] = deque()
+        """For each request in flight, how many replies are still to come."""
+        self._is_good, self._has_session = True, False
+
+    @staticmethod
+    def prepare(request: Request, address: str) -> tuple[bytes, int]:
+        return request.body, jute.packets(request.body)
+
+    def send(self, requests: Sequence[tuple[bytes, int]], now_ns: int) -> bytes:
+        self._packets.extend([count for _, count in requests])
+        return self._with_owed(b"".join([body for body, _ in requests]), len(requests), now_ns)
+
+    def feed(self, data: bytes) -> list[int]:
+        successes, packets = [], self._packets
+        for error, _ in self._reader.feed(data):
+            self.replies += 1
+            if not self._has_session:
+                self._has_session = True
+                continue
+            if not packets:
+                raise ValueError("an answer that nobody asked for")
+            self._is_good &= error in (OK, NODE_EXISTS)  # An insert of a pass before finds its key.
+            packets[0] -= 1
+            if not packets[0]:
+                packets.popleft()
+                successes.append(self._is_good)
+                self._is_good = True
+        return self._answered(successes)
