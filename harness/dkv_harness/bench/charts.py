@@ -240,7 +240,7 @@ def _sharding(recording: Recording) -> Iterator[Chart]:
         ]
         yield Curves(
             "growth",
-            "Sets a second as the cluster grows, with an equal share of a core for each node",
+            "Sets a second as the cluster grows, each node with an equal share",
             f"With {most} nodes: {', '.join(told)}",
             f"nodes   ({control_groups.SHARE:.0%} of a core and 64 clients for each; all sizes in turn)",
             "sets a second",

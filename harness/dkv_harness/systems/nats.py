@@ -130,7 +130,7 @@ class Nats(Adapter):
     """Settings are those of the ``jetstream`` block. The spare port serves the monitoring pages."""
 
     program = ("nats-server",)
-    install_hint = "Debian and conda-forge have it in nats-server"
+    install_hint = "Debian has it in nats-server"
     operations = ("read", "write", "cas", "delete")
     ordered_tokens = True
     recovery_s = 60.0  # An election waits for up to 9 s, and the streams' leaders are elected after the cluster's.
