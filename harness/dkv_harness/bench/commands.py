@@ -51,7 +51,7 @@ from dkv_harness.bench.systems import lineup
 from dkv_harness.bench.systems.lineup import Programs
 from dkv_harness.bench.systems.sharded_nodes import ShardedNodes
 from dkv_harness.cluster.builds import builds, part, this_build
-from dkv_harness.cluster.layout import ONE_GROUP, Layout
+from dkv_harness.cluster.layout import ONE_GROUP
 from dkv_harness.errors import HarnessError, Refused, UsageError, how_to_install
 
 PACKAGES = ("dkv", "dkv_harness")
@@ -174,9 +174,7 @@ def _sharding_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     }
 
     def make(system: str, path: Path, count: int) -> Contender:
-        layout = (
-            Layout(sharding.PER_NODE_GROUPS, sharding.PER_NODE_REPLICAS) if system == wording.PER_NODE else ONE_GROUP
-        )
+        layout = sharding.PER_NODE_LAYOUT if system == wording.PER_NODE else ONE_GROUP
         return ShardedNodes(path, count, replace(systems[system], name=system), options["port_offset"], layout)
 
     manifest = {"question": sharding.QUESTION, "versions": {"dkv": ours.version}, "seconds": block_s}

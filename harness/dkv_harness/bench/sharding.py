@@ -25,12 +25,13 @@ from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.systems.sharded_nodes import RoutedBlock, ShardedNodes, moved_slots, moves, unevenness
 from dkv_harness.bench.traffic import Values
 from dkv_harness.bench.wording import BEFORE, ONE_GROUP, PER_NODE, SIX_OF_3, SIX_OF_5
+from dkv_harness.cluster import layout
 from dkv_harness.errors import HarnessError
 from dkv_harness.report.statistics import percentile
 
 SHAPES = {SIX_OF_3: (6, 3), SIX_OF_5: (6, 5)}
 """Groups and replicas."""
-PER_NODE_GROUPS, PER_NODE_REPLICAS = "per-node", 3
+PER_NODE_LAYOUT = layout.Layout(layout.PER_NODE, replicas=3)
 QUESTION = "What do several Raft groups cost and bring, beside one?"
 BLOCK_S = 3
 """The default of ``--seconds``."""
