@@ -31,13 +31,14 @@ def best(rates_per_s: Mapping[int, float]) -> int:
     return max(sorted(rates_per_s), key=rates_per_s.__getitem__)
 
 
-def disagreement(served: int, replies: int, unsure: int) -> str:
+def disagreement(served: int, replies: int, unsure: int, *, may_relay: bool = False) -> str:
     """Why a block does not count, or "".
 
     The servers say that they ``served`` so many, and the generator has seen ``replies``. Of ``unsure`` more it cannot
-    know, because they failed or were in flight at the end.
+    know, because they failed or were in flight at the end. A request that one server relays to another is counted by
+    both.
     """
-    if replies <= served <= replies + unsure + STRAY_REPLIES_MAX:
+    if replies <= served <= (2 if may_relay else 1) * (replies + unsure + STRAY_REPLIES_MAX):
         return ""
     return f"the generator counted {replies:,} replies and the servers {served:,}"
 

@@ -45,7 +45,7 @@ def sets(rng: random.Random, zipf_exponent: float = 0.0) -> Work:
 def batches(rng: random.Random, *, atomic: bool = True) -> Work:
     pairs = [(key(number), VALUE) for number in rng.sample(range(KEYS), KEYS)]
     chunks = (pairs[first : first + BATCH] for first in range(0, KEYS, BATCH))
-    path = "/" if atomic else "/v1/batch?atomic=false"
+    path = "/" if atomic else "/?atomic=false"
     return [(slot_of(chunk[0][0]), replace(DkvDialect().batch(chunk), path=path).encoded("dkv")) for chunk in chunks]
 
 

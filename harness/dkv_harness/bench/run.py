@@ -263,9 +263,10 @@ async def load_settled(
             return measured, started_s, f"the leadership moved from {leader.name} to {after.name} ({terms})"
         if before is None or now is None:
             return measured, started_s, ""
+        counted = measured.counted
         # A failed request may be two packets of ZooKeeper; and wrk leaves one request behind on each connection.
-        unsure = 2 * measured.counted.failed + measured.connections
-        flaw = fairness.disagreement(now - before, measured.counted.replies, unsure)
+        unsure = 2 * counted.failed + measured.connections
+        flaw = fairness.disagreement(now - before, counted.replies, unsure, may_relay=len(targets) > 1)
         return replace(measured, served=now - before), started_s, flaw
 
     what = described(contender.name, cell, number)
@@ -283,11 +284,14 @@ def _drawing(runner: Runner, cell: Cell, number: int) -> random.Random:
 
 async def choose_connections(runner: Runner, contender: Contender, leader: Leader, cell: Cell, trial_s: float) -> int:
     """The number of connections that served the cell best in a short block of each. The contender must be settled."""
-    counts = fairness.candidates(cell.connections, contender.connection_counts, len(contender.targets(cell, leader)))
-    rates_per_s = {}
+    targets, load = (
+        contender.targets(cell, leader),
+        traffic.generate(cell, contender.dialect, _drawing(runner, cell, -1)),
+    )
+    counts, rates_per_s = fairness.candidates(cell.connections, contender.connection_counts, len(targets)), {}
     for count in counts if cell.loop is Loop.CLOSED else (cell.connections,):
-        rng = _drawing(runner, cell, -count)
-        rates_per_s[count] = round((await measure(contender, leader, cell, rng, trial_s, count)).rate_per_s)
+        counted = await contender.load(cell, load, targets, trial_s, count)
+        rates_per_s[count] = round(counted.completed / counted.duration_s)
         if fairness.is_past_best(rates_per_s):
             break
     tried = ", ".join(f"{rate}/s on {count}" for count, rate in rates_per_s.items())

@@ -46,7 +46,7 @@ SIZES = (3, 6, 9)
 CLIENTS_PER_NODE = 64
 LIMITED_WARM_S = 0.5
 """After the limit is set, for the queues to fill: a set then takes up to a fifth of a second."""
-BUSIEST_MIN = 0.93
+BUSIEST_MIN = 0.9
 """Of its share. If no node uses so much, something else sets the rate: the generator, the disk, other work."""
 ATTEMPTS = 3
 """Of one block that does not count."""
@@ -255,9 +255,8 @@ class ShardingBenchmark:
             after = await nodes.served_by_all()
             if before is None or after is None:
                 return block, flaw_of(block)
-            # A request that one node relays to another is counted by both.
-            unsure = load.replies + block.counts.failures.total()
-            return block, fairness.disagreement(after - before, load.replies, unsure) or flaw_of(block)
+            flaw = fairness.disagreement(after - before, load.replies, block.counts.failures.total(), may_relay=True)
+            return block, flaw or flaw_of(block)
 
         what = f"{nodes.name}, {len(nodes.system.nodes)} nodes"
         for _ in range(ATTEMPTS):

@@ -35,6 +35,11 @@ def test_servers_must_have_counted_every_reply_and_little_else(served: int, coun
     assert (fairness.disagreement(served, replies=1_000, unsure=64) == "") is counts
 
 
+def test_a_relayed_request_may_be_counted_twice() -> None:
+    found = [fairness.disagreement(served, 1_000, 0, may_relay=True) == "" for served in (999, 2_000, 3_000)]
+    assert found == [False, True, False]
+
+
 METRICS = """\
 # TYPE asked_total counter
 asked_total{code="200",route="/"} 1.2e+06
