@@ -23,6 +23,9 @@ LOAD_PER_PROCESSOR = 3.0
 HUNG_SHARE = 0.5
 """Of a block: a request that takes longer is no latency any more."""
 
+HUNG_MEDIANS = 5
+"""Nor has one hung unless it took so many times the median: a thousand requests in flight all wait long."""
+
 SHOWN_MAX = 6
 """Cells named in one sentence; the tables have them all."""
 
@@ -130,7 +133,9 @@ def _cores(samples: Sequence[Sample]) -> Spread:
 
 def _hung(blocks: Sequence[Block]) -> str:
     def longest(samples: Sequence[Sample]) -> list[Sample]:
-        return [sample for sample in samples if sample.max_ms / 1e3 > HUNG_SHARE * sample.duration_s]
+        return [
+            one for one in samples if one.max_ms > max(1e3 * HUNG_SHARE * one.duration_s, HUNG_MEDIANS * one.p50_ms)
+        ]
 
     hung = [block for block in blocks if longest(block[2])]
     if not hung:

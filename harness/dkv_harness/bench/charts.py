@@ -25,7 +25,7 @@ Systems = Mapping[str, Sequence[Sample]]
 
 
 def rates(systems: Systems, where: str) -> str:
-    """``With 64 in flight dkv does 18,300/s, 2.60 × etcd (JSON), 1.10 × ZooKeeper``; "" without ours."""
+    """``64 in flight: dkv does 18,300/s, 2.60 × etcd (JSON), 1.10 × ZooKeeper``; "" without ours."""
     if OURS not in systems:
         return ""
     beside = []
@@ -113,7 +113,7 @@ def _by_connections(cells: Cells) -> Iterator[Curves]:
         yield Curves(
             f"throughput-{_stem(group)}",
             f"{_sentence(wording.work(group))}: operations a second by requests in flight",
-            rates(of[at], f"With {at:,} in flight"),
+            rates(of[at], f"{at:,} in flight:"),
             f"requests in flight   ({_rest(group, 'connections')})",
             "operations/s",
             tuple((float(place), f"{place:,}") for place in places),

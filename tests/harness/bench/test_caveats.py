@@ -92,6 +92,10 @@ def test_a_run_that_was_broken_off_says_so_first() -> None:
     assert found[1:3] == ["N1 of etcd was slow.", "It said so."]
 
 
+def test_nothing_hung_where_all_requests_wait_long() -> None:
+    assert not any("hung" in sentence for sentence in told(*rounds(max_ms=2_600.0, p50_ms=1_500.0)))
+
+
 def test_a_system_without_a_counter_is_named() -> None:
     told = [caveats(Recording("run", {}, tuple(rounds(connections=4, served=served)), ())) for served in (None, 9)]
     assert ["No counter of the servers confirms" in " ".join(each) for each in told] == [True, False]
