@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 
-from dkv_harness.bench import machine, statistics, wording
+from dkv_harness.bench import control_groups, machine, statistics, wording
 from dkv_harness.bench.machine import PAUSES
 from dkv_harness.bench.measurements import Cell, Loop, Sample
 from dkv_harness.bench.recording import Recording
@@ -22,6 +22,9 @@ LOAD_PER_PROCESSOR = 3.0
 
 HUNG_SHARE = 0.5
 """Of a block: a request that takes longer is no latency any more."""
+
+HUNG_MEDIANS = 5
+"""Nor has one hung unless it took so many times the median: a thousand requests in flight all wait long."""
 
 SHOWN_MAX = 6
 """Cells named in one sentence; the tables have them all."""
@@ -49,7 +52,8 @@ def caveats(recording: Recording) -> tuple[str, ...]:
         _load(recording),
         _relative_speed(recording),
         _closed(blocks),
-        _projected(recording),
+        _unconfirmed(blocks),
+        _shares(recording),
     )
     return tuple(sentence for sentence in told if sentence)
 
@@ -129,7 +133,9 @@ def _cores(samples: Sequence[Sample]) -> Spread:
 
 def _hung(blocks: Sequence[Block]) -> str:
     def longest(samples: Sequence[Sample]) -> list[Sample]:
-        return [sample for sample in samples if sample.max_ms / 1e3 > HUNG_SHARE * sample.duration_s]
+        return [
+            one for one in samples if one.max_ms > max(1e3 * HUNG_SHARE * one.duration_s, HUNG_MEDIANS * one.p50_ms)
+        ]
 
     hung = [block for block in blocks if longest(block[2])]
     if not hung:
@@ -194,12 +200,21 @@ def _closed(blocks: Sequence[Block]) -> str:
     )
 
 
-def _projected(recording: Recording) -> str:
-    if not any(figure.name == "projected-rate" for figure in recording.figures):
+def _unconfirmed(blocks: Sequence[Block]) -> str:
+    """Runs from before the counters were read name no connections either."""
+    systems = {system for _, system, samples in blocks for one in samples if one.connections and one.served is None}
+    if not systems:
+        return ""
+    names = ", ".join(wording.style(system).label for system in sorted(systems, key=wording.order))
+    return f"No counter of the servers confirms what the generator counted of {names}."
+
+
+def _shares(recording: Recording) -> str:
+    if not any(figure.name == "shared-rate" for figure in recording.figures):
         return ""
     return (
-        "The projected rate is not measured: it is the sets for each second of the busiest node's processor time. It "
-        "assumes a core for each node, disks and a network that keep up, and as many sets in each log entry as here."
+        f"Growth is measured with {control_groups.SHARE:.0%} of a core for each node. Disk and network are shared and "
+        "not slowed, so it shows how the processor's work spreads, and its rates are no machine's."
     )
 
 

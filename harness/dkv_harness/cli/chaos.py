@@ -127,7 +127,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     default="dkv",
     show_default=True,
     metavar="NAME",
-    help="dkv, etcd, zookeeper, redis, pysyncobj, an installed adapter, or your own as package.module:Class.",
+    help="dkv, etcd, zookeeper, nats, redis, pysyncobj, an installed adapter, or your own as package.module:Class.",
 )
 @click.option(
     "--setting",
