@@ -21,11 +21,7 @@ OPTION = re.compile(r"(?<![\w-])--[a-z][a-z-]*")
 COMMAND = re.compile(r"`(?:dkv-harness )?([a-z]+)((?: [^`]*)?)`")
 VERBS = {
     "bench": ("bench", "compare"),
-    "bench/load/choices.py": ("loadtests",),
-    "bench/load/foreign.py": ("loadtests",),
-    "bench/load/run.py": ("loadtests",),
-    "bench/load/stages.py": ("loadtests",),
-    "bench/load/targets.py": ("loadtests",),
+    "bench/load": ("loadtests",),
     "cli/bench.py": ("bench", "compare", "loadtests"),
     "cluster/builds.py": ("bench",),
     "chaos": ("chaos",),
@@ -59,7 +55,7 @@ BARE = re.compile(r"strerror|explained\(|rstrip\('\.'\)")
 def options_of(names: tuple[str, ...]) -> set[str]:
     group = {option for parameter in verbs.params for option in parameter.opts}
     if "loadtests" in names:
-        group |= LOCUST | set(re.findall(r'"(--dkv-[a-z-]+)"', (ROOT / "bench" / "load" / "run.py").read_text("utf-8")))
+        group |= LOCUST | set(re.findall(r'"(--dkv-[a-z-]+)"', (ROOT / "bench/load/flags.py").read_text("utf-8")))
     return group.union(
         option
         for name in names
@@ -109,7 +105,7 @@ def double_stops(node: ast.expr) -> list[str]:
 @pytest.mark.parametrize("path", sorted(ROOT.rglob("*.py")), ids=lambda path: str(path.relative_to(ROOT)))
 def test_what_messages_advise_exists_and_they_end_once(path: Path) -> None:
     place = path.relative_to(ROOT)
-    readers = VERBS.get(place.as_posix()) or VERBS.get(place.parts[0], CLUSTERS)
+    readers = VERBS.get(place.as_posix()) or VERBS.get(place.parent.as_posix()) or VERBS.get(place.parts[0], CLUSTERS)
     wrong = []
     for node, text in messages(ast.parse(path.read_text("utf-8")), is_help=path.parent.name == "cli"):
         wrong += [f"line {node.lineno}: no {name} for users of {', '.join(readers)}" for name in unknown(text, readers)]

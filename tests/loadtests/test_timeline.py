@@ -1,5 +1,6 @@
 """Load and faults second by second, and their chart."""
 
+from collections import Counter
 from xml.etree import ElementTree
 
 from dkv_harness.bench.load.chart import LEFT, RIGHT, with_timeline
@@ -25,15 +26,18 @@ def test_the_seconds_of_workers_are_added_once() -> None:
     master, one, other = Timeline(), with_faults_at(), with_faults_at(101)
     for worker in (one, other, one):
         master.add(worker.take())
-    assert (master.seconds[100], master.seconds[101]) == (Second(2, 0, 4, 2), Second(1, 1, 2, 2))
+    assert (master.during([100]), master.during([101])) == (
+        Second(0, Counter({2008: 2})),
+        Second(1, Counter({2008: 1})),
+    )
 
 
 def test_a_fault_is_drawn_where_its_failures_are() -> None:
     page = with_timeline(REPORT, with_faults_at(105))
     svg = ElementTree.fromstring(page[page.index("<svg") : page.index("</section>")])
-    (bar,) = svg.findall("rect")
-    assert (float(bar.get("x")), bar.findtext("title")) == ((LEFT + RIGHT) / 2, "<n1> killed: 5.0 to 6.0 s")
-    steps = svg.find(f"path[@stroke='{bar.get('fill')}']").get("d")[1:].split("L")
+    (bar,) = svg.findall("{*}rect")
+    assert (float(bar.get("x")), bar.findtext("{*}title")) == ((LEFT + RIGHT) / 2, "<n1> killed: 5.0 to 6.0 s")
+    steps = svg.find(f"{{*}}path[@stroke='{bar.get('fill')}']").get("d")[1:].split("L")
     points = [tuple(map(float, step.partition("H")[0].split())) for step in steps]
     assert min(points, key=lambda point: point[1])[0] == float(bar.get("x"))
 

@@ -154,10 +154,16 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
             else "No peer is in both runs, so nothing tells the machine's change from ours."
         )
     )
-    for what in ("host", "versions"):
+    for what in ("host", "versions", "load"):
         differ = _differences(a.manifest.get(what), b.manifest.get(what))
         if differ:
             yield f"Different {what}: {differ}."
+    if "locust" in (a.manifest.get("kind"), b.manifest.get("kind")):
+        yield "The rounds of a load test are stretches of one test, so they are more alike than two tests would be."
+    for name, run in (("A", a), ("B", b)):
+        if failed := sum(sample.failed for sample in run.samples):
+            share = failed / (failed + sum(sample.completed for sample in run.samples))
+            yield f"In {name} {failed:,} requests failed ({share:.2%}); rates and latencies are of the others."
     speeds = machine.relative_speed(a), machine.relative_speed(b)
     if speeds[0] and speeds[1]:
         yield f"The machine itself: a bare HTTP server did {wording.number(speeds[1] / speeds[0])} × in B of A's rate."

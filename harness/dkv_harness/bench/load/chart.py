@@ -1,21 +1,30 @@
-"""A timeline as a section of Locust's HTML report: one SVG, in which load and faults share the time axis. Pure."""
+"""A timeline as one SVG, in which load, nodes and faults share the time axis; and that in Locust's report. Pure."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from html import escape
+from itertools import cycle
 
-from dkv_harness.bench.load.timeline import Second, Span, Timeline
+from dkv_harness.bench import wording
+from dkv_harness.bench.load.timeline import Span, Timeline
 
 MARK = 'id="dkv-timeline"'
 WIDTH, LEFT, RIGHT = 1150, 250, 1130
 PANEL, GAP, LANE = 100, 44, 22
 """Heights in pixels: of a plot, of the room for its title, and of a condition's row."""
 LABEL_CHARACTERS_MAX = 36
+STEPS_MAX = 600
+"""Of a line. A longer run has several seconds in each."""
+LEGEND_MAX = 6
+"""Names beside a title. Each line tells its own when it is pointed at."""
 GREEN, RED, BLUE, AMBER, GRID = "#15803d", "#dc2626", "#2563eb", "#b45309", "#d4d4d8"
+NODE_COLOURS = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#946200", "#56b4e9", "#4d4d4d")
+LATENCY = "Latency of successes, ms"
+"""The one plot with a logarithmic axis: an election takes a thousand times as long as a read."""
 
 Line = tuple[str, str, Mapping[int, float | None]]
 """A name, a colour and a value for each second. None leaves a gap."""
@@ -26,6 +35,16 @@ class Axis:
     """The whole seconds that the run touched."""
 
     seconds: range
+
+    @property
+    def steps(self) -> list[range]:
+        """The run had only a part of its first and last second, which would look like a drop of the rate."""
+        whole, size = self.seconds[1:-1], self.step_s
+        return [whole[first : first + size] for first in range(0, len(whole), size)]
+
+    @property
+    def step_s(self) -> int:
+        return math.ceil(len(self.seconds) / STEPS_MAX)
 
     def x(self, time_s: float) -> float:
         """Where that time lies."""
@@ -41,6 +60,21 @@ def with_timeline(report: str, timeline: Timeline) -> str:
 
 
 def _section(timeline: Timeline) -> str:
+    return (
+        f'<section {MARK} style="max-width:{WIDTH}px;margin:0 auto 40px;background:#fff;color:#18181b">'
+        '<h2 style="font-weight:400;font-size:2.125rem;margin:0">Load and Cluster Faults</h2>'
+        f"<p>{caption(timeline)}</p>{svg(timeline)}</section>"
+    )
+
+
+def caption(timeline: Timeline) -> str:
+    """For above the chart."""
+    began = datetime.fromtimestamp(min(timeline.users), UTC)
+    return f"Seconds since {began:%Y-%m-%d %H:%M:%S} UTC. Faults are shaded; point at a bar or a line for details."
+
+
+def svg(timeline: Timeline) -> str:
+    """The chart, of a timeline that has at least one look at the cluster."""
     axis = Axis(range(min(timeline.users), max(timeline.users) + 1))
     panels = _panels(timeline, axis)
     lanes = sorted(dict.fromkeys(span.condition for span in timeline.spans), key=lambda each: each.is_fault)
@@ -56,55 +90,73 @@ def _section(timeline: Timeline) -> str:
         label = lane.label if len(lane.label) <= LABEL_CHARACTERS_MAX else lane.label[: LABEL_CHARACTERS_MAX - 1] + "…"
         parts.append(_text(LEFT - 8, top + 12, label))
         parts += [_bar(axis, span, top, LANE - 7) for span in timeline.spans if span.condition == lane]
-    began = datetime.fromtimestamp(axis.seconds.start, UTC)
     return (
-        f'<section {MARK} style="max-width:{WIDTH}px;margin:0 auto 40px;background:#fff;color:#18181b">'
-        '<h2 style="font-weight:400;font-size:2.125rem;margin:0">Load and Cluster Faults</h2>'
-        f"<p>Seconds since {began:%Y-%m-%d %H:%M:%S} UTC. Faults are shaded; point at a bar for details.</p>"
-        f'<svg viewBox="0 0 {WIDTH} {bottom + 28}" font-size="13" role="img" aria-label="Load and faults over time">'
-        f"{''.join(parts)}</svg></section>"
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {bottom + 28}" font-size="13" role="img" '
+        'font-family="system-ui, sans-serif" style="background:#fff" aria-label="Load and faults over time">'
+        f"{''.join(parts)}</svg>"
     )
 
 
 def _panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
-    # The run had only a part of its first and last second, which would look like a drop of the rate.
-    seconds = [(at, timeline.seconds.get(at, Second())) for at in axis.seconds[1:-1]]
+    rates: tuple[dict[int, float], ...] = ({}, {})
+    latencies: dict[float, dict[int, float | None]] = {50: {}, 99: {}, 100: {}}
+    for step in axis.steps:
+        requests = timeline.during(step)
+        rates[0][step.start], rates[1][step.start] = requests.succeeded / len(step), requests.failed / len(step)
+        for per_cent, values in latencies.items():
+            values[step.start] = requests.percentile_ms(per_cent)
     panels: dict[str, list[Line]] = {
-        "Users": [("running", BLUE, timeline.users)],
-        "Requests per second": [
-            ("succeeded", GREEN, {at: each.succeeded for at, each in seconds}),
-            ("failed", RED, {at: each.failed for at, each in seconds}),
-        ],
-        "Latency of successes, ms": [
-            ("mean", BLUE, {at: each.total_ms / each.succeeded if each.succeeded else None for at, each in seconds}),
-            ("longest", AMBER, {at: each.longest_ms if each.succeeded else None for at, each in seconds}),
-        ],
+        "Users": [("running", BLUE, _means(axis, timeline.users))],
+        "Requests per second": [("succeeded", GREEN, rates[0]), ("failed", RED, rates[1])],
+        LATENCY: [("p50", BLUE, latencies[50]), ("p99", AMBER, latencies[99]), ("longest", "#71717a", latencies[100])],
     }
+    if timeline.cores:
+        panels["Processor time, % of a core"] = _by_node(axis, timeline.cores, 100)
+        panels["Memory, MiB"] = _by_node(axis, timeline.memory_bytes, 2**-20)
     if timeline.shares.seconds:
-        busiest = {at: _busiest_percent(timeline, at) for at, _ in seconds}
-        panels["Share of the requests, %"] = [("busiest node", AMBER, busiest)]
+        busiest = {at: 100 * max(each.values()) / each.total() for at, each in timeline.shares.seconds.items()}
+        panels["Share of the requests, %"] = [("busiest node", AMBER, _means(axis, busiest))]
     return panels
 
 
-def _busiest_percent(timeline: Timeline, at_s: int) -> float | None:
-    counts = timeline.shares.seconds.get(at_s)
-    return 100 * max(counts.values()) / counts.total() if counts else None
+def _by_node(axis: Axis, nodes: Mapping[str, Mapping[int, float]], factor: float) -> list[Line]:
+    coloured = zip(sorted(nodes), cycle(NODE_COLOURS), strict=False)
+    return [(node, colour, _means(axis, nodes[node], factor)) for node, colour in coloured]
+
+
+def _means(axis: Axis, values: Mapping[int, float], factor: float = 1) -> dict[int, float | None]:
+    known = {step.start: [values[at] for at in step if at in values] for step in axis.steps}
+    return {at: factor * sum(those) / len(those) if those else None for at, those in known.items()}
 
 
 def _panel(axis: Axis, top: int, title: str, lines: list[Line]) -> Iterator[str]:
-    most = _round_up(max((value or 0 for _, _, values in lines for value in values.values()), default=0))
-    legend = "".join(f'<tspan dx="16" fill="{colour}">— {name}</tspan>' for name, colour, _ in lines)
+    marks, share_of = _scale([value for _, _, values in lines for value in values.values() if value], title == LATENCY)
+    named = lines[:LEGEND_MAX]
+    legend = "".join(f'<tspan dx="16" fill="{colour}">— {escape(name)}</tspan>' for name, colour, _ in named)
+    legend += " …" if len(named) < len(lines) else ""
     yield f'<text x="{LEFT}" y="{top - 10}"><tspan font-weight="bold">{title}</tspan>{legend}</text>'
-    for share in (0, 0.5, 1):
-        y = top + PANEL * (1 - share)
-        yield f'<path d="M{LEFT} {y}H{RIGHT}" stroke="{GRID}"/>' + _text(LEFT - 8, y + 4, f"{most * share:,g}")
-    for _, colour, values in lines:
+    for mark in marks:
+        y = top + PANEL * (1 - share_of(mark))
+        yield f'<path d="M{LEFT} {y:.1f}H{RIGHT}" stroke="{GRID}"/>' + _text(LEFT - 8, y + 4, wording.short(mark))
+    for name, colour, values in lines:
         steps, pen = [], "M"
         for at, value in values.items():
             if value is not None:
-                steps.append(f"{pen}{axis.x(at)} {top + PANEL * (1 - value / most):.1f}H{axis.x(at + 1)}")
+                end_s = min(at + axis.step_s, axis.seconds[-1])
+                steps.append(f"{pen}{axis.x(at)} {top + PANEL * (1 - share_of(value)):.1f}H{axis.x(end_s)}")
             pen = "M" if value is None else "L"
-        yield f'<path d="{"".join(steps)}" fill="none" stroke="{colour}" stroke-width="2"/>'
+        style = f'fill="none" stroke="{colour}" stroke-width="2"'
+        yield f'<path d="{"".join(steps)}" {style}><title>{escape(name)}</title></path>'
+
+
+def _scale(values: Sequence[float], is_logarithmic: bool) -> tuple[list[float], Callable[[float], float]]:
+    """The marks of an axis for values above 0, and how far up a value lies, from 0 to 1."""
+    if is_logarithmic and values:
+        low, high = math.floor(math.log10(min(values))), math.floor(math.log10(max(values))) + 1
+        marks = [10.0**power for power in range(low, high + 1)]
+        return marks, lambda value: (math.log10(max(value, marks[0])) - low) / (high - low)
+    most = _round_up(max(values, default=0))
+    return [0, most / 2, most], lambda value: value / most
 
 
 def _ticks(axis: Axis, bottom: int) -> Iterator[str]:
@@ -116,15 +168,15 @@ def _ticks(axis: Axis, bottom: int) -> Iterator[str]:
 
 def _bar(axis: Axis, span: Span, top: int, height: int) -> str:
     left, zero_s = axis.x(span.from_s), axis.seconds.start
-    title = f"{escape(span.condition.label)}: {span.from_s - zero_s:.1f} to {span.to_s - zero_s:.1f} s"
+    title = f"{escape(span.condition.label)}: {span.when(zero_s)}"
     return (
-        f'<rect x="{left}" y="{top}" width="{max(axis.x(span.to_s) - left, 2):.1f}" height="{height}" '
+        f'<rect x="{left}" y="{top}" width="{max(axis.x(span.to_s) - left, 4):.1f}" height="{height}" '
         f'fill="{RED if span.condition.is_fault else GREEN}"><title>{title}</title></rect>'
     )
 
 
 def _text(x: float, y: float, text: str, anchor: str = "end") -> str:
-    return f'<text x="{x}" y="{y}" text-anchor="{anchor}">{escape(text)}</text>'
+    return f'<text x="{x}" y="{y:.1f}" text-anchor="{anchor}">{escape(text)}</text>'
 
 
 def _round_up(value: float) -> int:

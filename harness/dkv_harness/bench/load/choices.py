@@ -1,11 +1,13 @@
-"""Which users run, and how many of them: what ``--tags`` and ``--dkv-ramp`` change in Locust's environment."""
+"""Which users run, and how many of them: what names, ``--tags`` and ``--dkv-ramp`` change in Locust's environment."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import PurePath
 from typing import Any
 
 from locust import LoadTestShape
+from locust.runners import WorkerRunner
 
 from dkv_harness.bench.load.stages import Stage, parse_stages, users_at
 
@@ -26,9 +28,8 @@ class Ramp(LoadTestShape):
         return users, max(stage.users for stage in self._stages)
 
 
-def follow_ramp(environment: Any) -> None:
+def follow_ramp(environment: Any, options: Any) -> None:
     """Give the run the shape of ``--dkv-ramp``, if that is given. Raises ValueError."""
-    options = environment.parsed_options
     if not options.dkv_ramp:
         return
     if environment.shape_class is not None:
@@ -43,15 +44,33 @@ def fit_users(environment: Any, operations: Sequence[str]) -> None:
     for user in environment.user_classes:
         if tasks := [task for task in user.tasks if not getattr(task, "locust_tag_set", set()) & lacking]:
             user.tasks = tasks
-        elif user.weight and not environment.parsed_options.worker:
+        elif not isinstance(environment.runner, WorkerRunner):
             raise ValueError(f"{user.__name__} needs what only dkv has: an adapter reads, writes and may delete")
 
 
-def drop_idle_users(environment: Any) -> None:
+def drop_unnamed_users(environment: Any, options: Any) -> None:
+    """Leave out users that run only on request, unless they or their files are named, or nobody else is there.
+
+    They have a weight all the same: Locust forgets a class without one before it reads its page, or a master's wish.
+    """
+    if getattr(options, "user_classes", None):
+        return
+    files = {PurePath(file.strip()).name for file in getattr(options, "locustfile", "").split(",")}
+    configured = {
+        each.get("user_class_name") for group in getattr(options, "config_users", None) or () for each in group
+    }
+
+    def stays(user: Any) -> bool:
+        own_file = vars(user).get("only_by_name_or_file")
+        return own_file is None or own_file in files or user.__name__ in configured
+
+    environment.user_classes[:] = list(filter(stays, environment.user_classes)) or environment.user_classes
+
+
+def drop_idle_users(environment: Any, options: Any) -> None:
     """Leave out users to whom the tags leave no task: Locust would start them, and they would fail. Raises ValueError
     if nobody is left."""
-    options = environment.parsed_options
-    wanted, unwanted = set(options.tags or ()), set(options.exclude_tags or ())
+    wanted, unwanted = (set(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags"))
     if not wanted and not unwanted:
         return
 

@@ -1,15 +1,20 @@
-"""One look at the cluster under load: who leads, and what is wrong with it."""
+"""One look at the cluster under load: who leads, who votes, what is wrong with it, and what its nodes use."""
 
 from __future__ import annotations
 
 import http.client
+import re
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 
+import psutil
+
 from dkv_harness.bench.load.targets import Access
-from dkv_harness.bench.load.timeline import Condition
+from dkv_harness.bench.load.timeline import Condition, Look, Usage
 from dkv_harness.cluster import observe, partitions
+from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.status import NO_LEADER
 from dkv_harness.cluster.survey import State
@@ -17,25 +22,29 @@ from dkv_harness.errors import HarnessError
 
 STATUS_S = 1.0
 """A node that takes longer is shown as silent; the others would soon elect without it."""
+_USED = re.compile(rb"^process_(cpu_seconds_total|resident_memory_bytes) ([\d.]+(?:e[+-]\d+)?)$", re.MULTILINE)
 
 
-def of_testbed(run_dir: RunDir) -> list[Condition]:
+def of_testbed(run_dir: RunDir) -> Look:
     """The testbed knows the faults themselves: killed and paused processes, cut and slow links."""
     try:
         broken, survey = partitions.look(run_dir), observe.survey(run_dir)
     except HarnessError:
-        return [Condition("the testbed does not answer")]
+        return Look([Condition("the testbed does not answer")])
     faults = broken.sentences()
     for member in survey.members:
+        if member.name not in survey.voters and member.state in (State.RUNNING, State.STOPPED):
+            continue  # It is joining, or has left.
         if member.state is not State.RUNNING:
             faults.append(f"{member.name} {member.state}")
         elif member.status is None:
             faults.append(f"{member.name} does not answer")
     faults += [f"{name}: {trouble.code}" for name, trouble in survey.troubles if trouble.code != NO_LEADER]
-    return [_leading(survey.leader.name if survey.leader else None), *map(Condition, faults)]
+    leader = survey.leader.name if survey.leader else None
+    return Look([_leading(leader), *map(Condition, faults)], survey.voters if leader else None)
 
 
-def of_nodes(addresses: Sequence[str], access: Access) -> list[Condition]:
+def of_nodes(addresses: Sequence[str], access: Access) -> Look:
     """Of any other cluster only the effects are known, by what its nodes say."""
 
     def status(address: str) -> dict[str, Any]:
@@ -48,11 +57,39 @@ def of_nodes(addresses: Sequence[str], access: Access) -> list[Condition]:
         told = dict(zip(addresses, pool.map(status, addresses), strict=True))
     faults = [f"{address} does not answer" for address, body in told.items() if not body]
     if any(body.get("code") in ("UNAUTHORIZED", "FORBIDDEN") for body in told.values()):
-        return [Condition("the token may not read /status", is_fault=False), *map(Condition, faults)]
+        return Look([Condition("the token may not read /status", is_fault=False), *map(Condition, faults)])
     faults += [f"{address}: {each['code']}" for address, body in told.items() for each in body.get("troubles", ())]
     leaders = [(body["term"], address) for address, body in told.items() if body.get("role") == "leader"]
-    return [_leading(max(leaders)[1] if leaders else None), *map(Condition, faults)]
+    leader = max(leaders)[1] if leaders else None
+    return Look([_leading(leader), *map(Condition, faults)], told[leader].get("voters") if leader else None)
 
 
 def _leading(name: str | None) -> Condition:
     return Condition("no leader") if name is None else Condition(f"{name} leads", is_fault=False)
+
+
+def used_by_processes(run_dir: RunDir) -> dict[str, Usage]:
+    """As the system counts it, which costs the nodes nothing and is known of a paused one too."""
+    used = {}
+    with suppress(HarnessError):
+        for node in ask(run_dir, "state")["nodes"]:
+            if node["running"]:
+                with suppress(psutil.Error):
+                    process = psutil.Process(node["pid"])
+                    times = process.cpu_times()
+                    used[node["name"]] = Usage(times.user + times.system, process.memory_info().rss)
+    return used
+
+
+def used_by_metrics(addresses: Sequence[str], access: Access) -> dict[str, Usage]:
+    """As each node tells at ``/metrics``, if the token may read that."""
+
+    def usage(address: str) -> Usage | None:
+        try:
+            found = dict(_USED.findall(access.read(address, "/metrics", STATUS_S)))
+            return Usage(float(found[b"cpu_seconds_total"]), int(float(found[b"resident_memory_bytes"])))
+        except (OSError, http.client.HTTPException, KeyError, ValueError):
+            return None
+
+    with ThreadPoolExecutor(len(addresses)) as pool:
+        return {address: used for address, used in zip(addresses, pool.map(usage, addresses), strict=True) if used}

@@ -3,7 +3,6 @@
 Locust imports it under its bare name, with this folder on the path, so the name must be nobody else's.
 """
 
-import sys
 from typing import Any
 
 from dkv_harness.bench.load.run import install
@@ -17,11 +16,6 @@ def _tasks(*, get: int, set: int, delete: int = 0, scan: int = 0, txn: int = 0) 
     """So many of each: Locust draws from the list."""
     usual = [KvUser.get] * get + [KvUser.set] * set + [KvUser.delete] * delete
     return usual + [KvUser.scan] * scan + [KvUser.txn] * txn
-
-
-def _if_named(user: str, file: str) -> int:
-    """The weight of a user that runs only on request. A worker must know all, for its master chooses."""
-    return int(any(word in (user, "--worker") or file in word for word in sys.argv))
 
 
 class MixedUser(KvUser):
@@ -48,12 +42,12 @@ class WriteHeavyUser(KvUser):
 class WideUser(KvUser):
     """Pages of keys and transactions beside reads and writes. Only if it is named: the first release has neither."""
 
-    weight = _if_named("WideUser", "kv_wide.py")
+    only_by_name_or_file = "kv_wide.py"
     tasks = _tasks(get=4, set=2, scan=2, txn=2)
 
 
 class WatchUser(WatchingUser):
     """Writes a key and watches it: the delay of events, and missed ones as failures. Only if it is named."""
 
-    weight = _if_named("WatchUser", "kv_watch.py")
+    only_by_name_or_file = "kv_watch.py"
     tasks = [WatchingUser.watch]  # noqa: RUF012 - Locust's own attribute

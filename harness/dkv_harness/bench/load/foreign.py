@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from gevent import spawn
 
 from dkv_harness.bench.load.targets import NoCluster
-from dkv_harness.bench.load.timeline import Condition
+from dkv_harness.bench.load.timeline import Condition, Look
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.system import NotApplied, Unknown
@@ -63,11 +63,17 @@ class Foreign:
             raise NoCluster(f"no node of {self._name} answers at {', '.join(node.address for node in self.nodes)}")
         return ",".join(f"{node.address}:{node.peer_port}:{node.spare_port}" for node in self.nodes)
 
+    @property
+    def run_dir(self) -> RunDir | None:
+        """Of the nodes, if they were started here."""
+        return self._own.run_dir if self._own is not None and self.nodes == self._own.layout else None
+
     def stop(self, **_: Any) -> None:
         """End the nodes that were started here, and delete their data."""
         if self._own is not None:
             self.wait(self._own.stop())
             shutil.rmtree(self._own.run_dir.path, ignore_errors=True)
+            self._own = None
 
     def client(self, rng: random.Random, timeout_s: float) -> AdaptedClient:
         """For one user."""
@@ -88,14 +94,12 @@ class Foreign:
             return "UNKNOWN_OUTCOME"
         return None
 
-    def conditions(self) -> list[Condition]:
+    def conditions(self) -> Look:
         """Who leads and who is silent, for the chart."""
         told = self._statuses()
         leaders = [address for address, status in told.items() if status and status.role == Role.LEADER]
-        return [
-            *(Condition(f"{address} leads", is_fault=False) for address in leaders),
-            *(Condition(f"{address} does not answer") for address, status in told.items() if status is None),
-        ]
+        silent = [Condition(f"{address} does not answer") for address, status in told.items() if status is None]
+        return Look([*(Condition(f"{address} leads", is_fault=False) for address in leaders), *silent])
 
     def wait(self, work: Coroutine[Any, Any, T]) -> T:
         """Run it in the loop. It is cancelled if Locust ends the greenlet that waits."""

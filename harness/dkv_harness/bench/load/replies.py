@@ -1,4 +1,4 @@
-"""How a request ended, as one word: dkv's own ``code`` where a node answered, the client's where none did.
+"""A node's reply, and how its request ended as one word: dkv's own ``code``, or the client's if nobody answered.
 
 Pure. Messages name keys and nodes, and would make a thousand kinds of failure out of one; codes group them.
 """
@@ -6,13 +6,89 @@ Pure. Messages name keys and nodes, and would make a thousand kinds of failure o
 from __future__ import annotations
 
 import json
+import re
+from collections.abc import Mapping
 from typing import Any
+
+from dkv import slots
+from dkv.client.http1 import ReplyReader
 
 UNREACHABLE = "UNREACHABLE"
 TIMEOUT = "TIMEOUT"
 UNKNOWN_OUTCOME = "UNKNOWN_OUTCOME"
+UNANSWERED = "UNANSWERED"
 REFUSED = ("ConnectionRefusedError", "refused", "unreachable")
 LATE = ("timed out", "timeout")
+
+_USUAL = re.compile(rb"HTTP/1\.1 ([2-5]\d\d) [^\r]*\r\nContent-Type: [^\r]*\r\nContent-Length: (\d{1,9})\r\n")
+_SHARDS = f"\r\n{slots.HEADER}: ".encode()
+
+
+class Response:
+    """A reply, with the names that listeners of Locust's ``request`` event know. ``status_code`` 0: none came."""
+
+    __slots__ = ("_headers", "content", "error", "shards", "status_code")
+
+    def __init__(
+        self,
+        status_code: int,
+        content: bytes,
+        headers: Mapping[str, str] | bytes,
+        shards: str = "",
+        error: BaseException | None = None,
+    ) -> None:
+        """``headers``: by their names in lower case, or the whole reply, which is parsed if somebody asks."""
+        self.status_code, self.content, self._headers = status_code, content, headers
+        self.shards, self.error = shards, error
+
+    @classmethod
+    def of(cls, status_code: int, content: bytes, headers: Mapping[str, str]) -> Response:
+        """Of a reply that was parsed."""
+        return cls(status_code, content, headers, headers.get(slots.HEADER.lower(), ""))
+
+    @property
+    def headers(self) -> Mapping[str, str]:
+        if not isinstance(self._headers, bytes):
+            return _Headers(self._headers)
+        reply = ReplyReader().feed(self._headers)
+        return _Headers(reply.headers if reply else {})
+
+    @property
+    def ok(self) -> bool:
+        return 0 < self.status_code < 400
+
+    @property
+    def text(self) -> str:
+        return self.content.decode(errors="replace")
+
+    def json(self) -> Any:
+        return json.loads(self.content)
+
+
+class _Headers(dict[str, str]):
+    """Names match in any case."""
+
+    def __getitem__(self, name: str) -> str:
+        return super().__getitem__(name.lower())
+
+    def __contains__(self, name: object) -> bool:
+        return super().__contains__(str(name).lower())
+
+    def get(self, name: str, default: Any = None) -> Any:
+        return super().get(name.lower(), default)
+
+
+def usual_reply(data: bytes) -> Response | None:
+    """The reply, if ``data`` is exactly one as a node writes it and the connection stays open. Else None, and it is
+    for the parser, whose call for each header would be a fifth of all that a request costs."""
+    begun, end = _USUAL.match(data), data.find(b"\r\n\r\n")
+    if begun is None or end < 0 or len(data) != end + 4 + int(begun[2]):
+        return None
+    head = data[: end + 2]
+    if b"close" in head:
+        return None
+    shards = head.partition(_SHARDS)[2].partition(b"\r")[0].decode("latin-1") if _SHARDS in head else ""
+    return Response(int(begun[1]), data[end + 4 :], data, shards)
 
 
 def failure(status: int, body: bytes | None, error: BaseException | None, *, mutates: bool) -> str | None:

@@ -1,141 +1,334 @@
-"""One Locust process's view of the run: the flags, the nodes, the measurements; and the table at the end."""
+"""One Locust process's view of the run: it follows Locust's events, and holds what all its users share."""
 
 from __future__ import annotations
 
 import logging
-import os
-import random
+import math
 import sys
 import time
-from collections.abc import Callable
-from contextlib import suppress
-from functools import cache, partial
-from http.client import HTTPException
+import uuid
+from collections.abc import Mapping
+from functools import cache
 from pathlib import Path
 from typing import Any
 
-import psutil
+import locust
 from gevent import GreenletExit, get_hub, sleep, spawn
-from locust import events as locust_events
-from locust.runners import WorkerRunner
+from gevent.pool import Group
+from locust.runners import MasterRunner, WorkerRunner
 
-from dkv.client import routes
-from dkv_harness.bench.load import choices, conditions
+from dkv.client.nodes import Nodes
+from dkv_harness.bench import wording, ycsb
+from dkv_harness.bench.load import choices, flags, limit, results
 from dkv_harness.bench.load.chart import with_timeline
 from dkv_harness.bench.load.foreign import Foreign
 from dkv_harness.bench.load.latency import Latencies
-from dkv_harness.bench.load.targets import ASK_S, OPEN, NoCluster, find_access, find_nodes
-from dkv_harness.bench.load.timeline import Condition, Timeline
+from dkv_harness.bench.load.limit import Step
+from dkv_harness.bench.load.pacer import Pacer
+from dkv_harness.bench.load.rates import Rates
+from dkv_harness.bench.load.records import Records
+from dkv_harness.bench.load.targets import Access, NoCluster
+from dkv_harness.bench.load.timeline import Timeline
+from dkv_harness.bench.load.under_load import UnderLoad
+from dkv_harness.bench.load.verdict import Verdict
+from dkv_harness.bench.load.window import Window
+from dkv_harness.bench.load.workers import Master, Workers
 from dkv_harness.bench.load.zipf import Zipf
-from dkv_harness.cluster.rundir import find
+from dkv_harness.cluster import builds
+from dkv_harness.errors import HarnessError
 
-events: Any = locust_events
+events: Any = locust.events
 """Its hooks have no types."""
-GENERATOR_SHARE_MAX = 0.8
-"""Of a core: above it a request waits for the generator, and the generator's own queue is in the figures."""
 LOOK_S = 0.25
-"""Between two looks at the cluster for the HTML report: elections take longer."""
+"""Between two looks at the cluster for the chart: elections take longer."""
 SEED = 1
-LIMITS: dict[str, tuple[float, float]] = {
-    "dkv_nodes": (1, 15),
-    "dkv_keys": (1, 100_000_000),
-    "dkv_zipf": (0, 100),
-    "dkv_value_size": (0, 64 * 1024 * 1024),
-    "dkv_think_time": (0, 86_400),
-    "dkv_timeout": (0.001, 86_400),
-}
-"""Above, a process would have no memory left for its keys, or a user would wait for longer than a day."""
 
 
 class Run:
     """Shared by all users of this process. Raises NoCluster, ValueError."""
 
     def __init__(self, environment: Any, *, waits: bool = False) -> None:
-        """``waits``: it need not find a cluster now, since a master will name one when the test starts."""
-        self.environment, self.options = environment, environment.parsed_options
-        self._host = ""
-        self.access = OPEN
-        self.foreign: Foreign | None = None
-        self._look: Callable[[], list[Condition]] = list
-        self._looking: Any = None
+        """``waits``: it need not find a cluster now, since a master or the page will name one when a test starts."""
+        self.environment, self.options = environment, flags.completed(environment.parsed_options)
+        self.cluster = UnderLoad(environment, self.options)
+        self.renew_routes = self.cluster.renew_routes
+        self.plan = flags.plan_of(self.options)
+        self.pacer: Pacer | None = None
+        self.records: Records | None = None
+        self._is_worker = isinstance(environment.runner, WorkerRunner)
+        self._master = Master(environment.runner, self.send, self._offer_here) if self._is_worker else None
+        self._workers = (
+            Workers(environment.runner, self.receive) if isinstance(environment.runner, MasterRunner) else None
+        )
+        self._out = Path(self.options.dkv_out).absolute() if self.options.dkv_out and not self._is_worker else None
+        self._tasks = Group()
+        self._filled: object = None
+        self._manifest: dict[str, Any] = {}
+        self._nodes_at_start = 0
+        self._is_running = self._is_untold = self._is_observed = False
+        self._clear()
+        if self._out:
+            results.reserve(self._out)
         try:
-            self._aim()
-        except NoCluster:
+            if not self._is_worker:
+                self._prepare(may_start=not waits)
+        except NoCluster as error:
             if not waits:
                 raise
-        self._clear()
+            self._say(f"dkv: no cluster yet; the page's Host field can name one ({error})")
 
-    def begin(self, **_: Any) -> None:
-        """A test starts; the web interface may have changed host and flags since the last one."""
-        self._clear()
-        try:
-            self._aim()
-        except (NoCluster, ValueError) as error:
-            self._refuse(error)
+    # What users read.
 
     @property
     def has_nodes(self) -> bool:
-        """False at a worker that cannot reach the cluster which its master named."""
-        return bool(self._host) and self._host == self.environment.host
+        """False at a worker that cannot use the cluster which its master named."""
+        return self.cluster.has_nodes
 
-    def _aim(self) -> None:
-        for name, (least, most) in LIMITS.items():
-            if not least <= (value := getattr(self.options, name)) <= most:
-                raise ValueError(f"--{name.replace('_', '-')} {value}: expected a number from {least:g} to {most:.15g}")
-        zipf = Zipf(self.options.dkv_keys, self.options.dkv_zipf)
-        if not self.has_nodes and self.options.dkv_system != "dkv":
-            self._aim_at_foreign()
-        elif not self.has_nodes:
-            host, run_dir = self.environment.host, self.options.dkv_run_dir
-            access = find_access(host, run_dir, os.environ)
-            self.nodes, self.access = find_nodes(host, run_dir, random.Random(), access), access
-            self.environment.host = self._host = f"{access.scheme}://{self.nodes.known[0]}"
-            if host:
-                self._look = partial(conditions.of_nodes, self.nodes.known, access)
-            else:
-                self._look = partial(conditions.of_testbed, find(run_dir or None))
-        self.zipf, self.value = zipf, "v" * self.options.dkv_value_size
+    @property
+    def nodes(self) -> Nodes:
+        return self.cluster.nodes
 
-    def _aim_at_foreign(self) -> None:
-        if isinstance(self.environment.runner, WorkerRunner) and not self.environment.host:
-            raise NoCluster("the master has named no nodes")
-        if self.foreign is None:
-            foreign = Foreign(self.options.dkv_system)
-            choices.fit_users(self.environment, foreign.adapter.operations)
-            self.foreign, self._look = foreign, foreign.conditions
-            events.quit.add_listener(foreign.stop)
-        self.environment.host = self._host = self.foreign.aim(self.environment.host, self.options.dkv_nodes)
+    @property
+    def access(self) -> Access:
+        return self.cluster.access
 
-    def renew_routes(self) -> None:
-        """Fetch the table of slots if replies have shown that it is old. This is no request of the test."""
-        if source := self.nodes.routes.take_source(time.monotonic()):
-            with suppress(OSError, HTTPException):  # Redirects do its work until the next attempt.
-                self.nodes.routes.adopt(self.access.read(source, routes.PATH, ASK_S), self.nodes.known)
+    @property
+    def foreign(self) -> Foreign | None:
+        return self.cluster.foreign
+
+    @property
+    def latencies(self) -> Latencies:
+        return self.window.latencies
+
+    # A test's start.
+
+    def _prepare(self, *, may_start: bool = True) -> None:
+        options = self.options
+        self.plan = plan = flags.plan_of(options)
+        if options.dkv_system != "dkv" and plan.workload and ycsb.Operation.SCAN in plan.workload.per_cent:
+            raise ValueError(f"--dkv-workload {options.dkv_workload} needs scans, which an adapter does not have")
+        self.zipf, self.value = Zipf(options.dkv_keys, options.dkv_zipf), "v" * options.dkv_value_size
+        if sentence := self.cluster.aim(may_start=may_start):
+            self._say(sentence)
+        wanted = (self.environment.host, options.dkv_keys, options.dkv_value_size)
+        if plan.workload and not self._is_worker and self._filled != wanted:
+            self._say(f"{options.dkv_workload} ({plan.workload.title}): writing {options.dkv_keys:,} records first")
+            self.cluster.fill(self.value)
+            self._filled = wanted
+
+    def begin(self, **_: Any) -> None:
+        """A test starts; the web interface may have changed host and flags since the last one."""
+        self.pacer = self.records = None
+        try:
+            self._prepare()
+        except (NoCluster, ValueError) as error:
+            self._refuse(error)
+            return
+        plan, options = self.plan, self.options
+        if is_kept := not self._is_worker and bool(self._out or plan.finds_limit):
+            versions = {"locust": f"Locust {locust.__version__}"}
+            self._manifest = {"kind": "locust", **builds.part(["locust"]), "versions": versions}
+        self._clear()
+        self._is_running = self._is_untold = True
+        if plan.workload:
+            self.records = Records(plan.workload, options.dkv_keys, uuid.uuid4().hex[:8])
+        if plan.rate_per_s and not self._workers:
+            self.pacer = Pacer(self.environment, lambda: self.window)
+        self._tasks.spawn(self.cluster.follow_members)
+        self._is_observed = self._is_worker or is_kept or bool(getattr(options, "html_file", None))
+        if self._is_worker:
+            return
+        self._nodes_at_start = len(self.cluster.addresses)
+        if is_kept:
+            self._tasks.spawn(self._note_version)
+        if self._is_observed:
+            self._tasks.spawn(self._look_on)
+            self._tasks.spawn(self._watch_usage)
+        if plan.rate_per_s:
+            self._tasks.spawn(self._drive, plan.rate_per_s)
 
     def _refuse(self, error: Exception) -> None:
         """Told where people look, among the failures; and nothing is loaded instead of what they meant: the test ends
         with the greenlet that starts it. A worker's would take its whole process along; its master has looked."""
+        logging.getLogger(__name__).error("dkv: %s", error)
         self.environment.events.request.fire(
-            request_type="POST", name="dkv", response_time=0, response_length=0, exception=error, context={}
+            request_type="START", name="dkv", response_time=0, response_length=0, exception=error, context={}
         )
-        if not isinstance(self.environment.runner, WorkerRunner):
+        if not self._is_worker:
             raise GreenletExit
 
     def _clear(self) -> None:
-        self.latencies = Latencies()
-        self.timeline = Timeline()
-        self._began, self._cpu_s = time.monotonic(), _cpu_s()
-        self._seconds, self._share, self._worker_share = 0.0, 0.0, 0.0
+        self.window, self.timeline = Window(time.time()), Timeline()
+        self.steps: list[Step] = []
+        self._cpu_s = time.process_time()
+        self._users_max = self._added_before = 0
 
-    def observe(self, **_: Any) -> None:
-        """Look at the cluster again and again until the test ends."""
+    # While it runs.
 
-        def look_on() -> None:
-            while True:
-                self.timeline.looked(time.time(), self._look(), self.environment.runner.user_count)
-                sleep(LOOK_S)
+    def record(self, name: str, response_time: float | None, exception: BaseException | None = None, **_: Any) -> None:
+        """Locust's ``request`` event; ``response_time`` in milliseconds, None for what has none."""
+        if exception is not None:
+            self.window.latencies.failed(name, str(exception))
+        elif response_time is None:
+            return
+        else:
+            self.window.latencies.succeeded(name, response_time / 1e3)
+        if self._is_observed:
+            self.timeline.request(time.time(), response_time or 0, failed=exception is not None)
 
-        self._looking = self._looking or spawn(look_on)
+    def send(self, data: dict[str, Any], **_: Any) -> None:
+        """A worker's figures since the last time, to the master."""
+        self._count_cpu()
+        window, self.window = self.window, Window(time.time())
+        data["dkv"] = {**window.encode(), "seconds": self.timeline.take(), "nodes": self.timeline.shares.take()}
+
+    def receive(self, data: dict[str, Any], **_: Any) -> None:
+        """At the master. A worker reports as soon as it is connected, which may be before it has this class."""
+        if measured := data.get("dkv"):
+            self.window.add(measured)
+            self.timeline.shares.add(measured["nodes"])
+            if self._is_observed:
+                self.timeline.add(measured["seconds"])
+
+    def _count_cpu(self) -> None:
+        before_s, self._cpu_s = self._cpu_s, time.process_time()
+        if not self._workers:
+            self.window.cpu_s[getattr(self.environment.runner, "client_id", "")] += self._cpu_s - before_s
+
+    def _close_window(self) -> None:
+        ended_s = time.time()
+        if self._workers:
+            self._workers.collect()
+        self._count_cpu()
+        self.window.ended_s = ended_s
+
+    def _cut(self) -> Window:
+        """End the window and begin the next."""
+        self._close_window()
+        window, self.window = self.window, Window(self.window.ended_s)
+        self._added_before += window.counts["added"]
+        return window
+
+    def reset(self, **_: Any) -> None:
+        """Locust forgets its figures, and so does the table. The chart keeps them. A search has its own windows."""
+        if self._is_running and not self._is_worker and not self.plan.finds_limit:
+            self._cut()
+            self.timeline.shares.take()
+
+    def spawned(self, user_count: int, **_: Any) -> None:
+        """All users are there, which ends the warm-up of ``--reset-stats``."""
+        self._users_max = max(self._users_max, user_count)
+        if self.environment.reset_stats:
+            self.reset()
+
+    def _look_on(self) -> None:
+        while True:
+            look = self.cluster.look()
+            users = self.environment.runner.user_count + self._added_before + self.window.counts["added"]
+            self.timeline.looked(time.time(), look.conditions, users, look.voters)
+            sleep(LOOK_S)
+
+    def _watch_usage(self) -> None:
+        while True:
+            self.timeline.used(time.time(), self.cluster.usage())
+            sleep(1.001 - time.time() % 1)
+
+    def _note_version(self) -> None:
+        if version := self.cluster.version():
+            self._manifest["versions"]["dkv"] = version
+
+    # The open loop.
+
+    def _offer_here(self, rate_per_s: float, weights: Mapping[str, float]) -> bool:
+        if self.pacer:
+            self.pacer.set_rate(rate_per_s, weights)
+        return True
+
+    def _drive(self, rate_per_s: float) -> None:
+        rates = Rates(self.environment.user_classes, self._workers.share if self._workers else self._offer_here)
+        if not self.plan.finds_limit:
+            rates.hold(rate_per_s, 0)
+            self.window.began_s = time.time()  # Nobody had anything to send before.
+            rates.hold(rate_per_s, math.inf)
+        self._say(limit.HEAD)
+        times_s = self.options.dkv_step_time, self.options.dkv_timeout
+        for step in rates.search(int(rate_per_s), self.plan.terms, self._cut, *times_s):
+            self.steps.append(step)
+            self._say(limit.row(step))
+        runner = self.environment.runner
+        spawn(runner.quit if self.environment.web_ui is None else runner.stop)
+
+    # Its end.
+
+    def stopping(self, **_: Any) -> None:
+        """The measured time ends, before Locust stops its users."""
+        if not self._is_running:
+            return
+        self._is_running, self._filled = False, None
+        self._tasks.kill(block=False)
+        if self.pacer:
+            self.pacer.stop()
+        if self._workers and self.plan.rate_per_s:
+            self._workers.share(0, {})
+        self._close_window()
+        if self._workers and not self.plan.rate_per_s:
+            self.window.ended_s = time.time()  # Their users have gone on while they were asked.
+
+    def end(self, **_: Any) -> None:
+        """A test has stopped; in the web interface this is the end of it."""
+        self.stopping()
+        if self._master:
+            self._master.report()
+        elif self.environment.web_ui is not None:
+            self.decide()
+            self.report()
+
+    def quitting(self, **_: Any) -> None:
+        """Locust is about to choose its exit code. After a signal the test still runs."""
+        if self._is_worker:
+            return
+        if self._is_running:
+            runner = self.environment.runner
+            (runner.quit if self._workers else runner.stop)()
+        self.decide()
+
+    def decide(self) -> None:
+        """Set the exit code by the requirement. A failure that a locustfile has set stays."""
+        environment = self.environment
+        if self._is_untold and not environment.process_exit_code:
+            is_broken = bool(environment.runner.exceptions or locust.log.unhandled_greenlet_exception)
+            if (code := Verdict(self.plan, self.window, self.steps).exit_code(is_broken=is_broken)) is not None:
+                environment.process_exit_code = code
+
+    def report(self, **_: Any) -> None:
+        """The table after Locust's own, and the files; once for each test."""
+        if self._is_worker or not self._is_untold:
+            return
+        self._is_untold = False
+        verdict = Verdict(self.plan, self.window, self.steps)
+        cluster = f"{self.options.dkv_system}: {wording.count(len(self.cluster.addresses), 'node')}"
+        lines = verdict.lines(cluster, self.timeline.shares.lines(() if self.foreign else self.nodes.known))
+        self._say("", *lines)
+        if self._out or self.plan.finds_limit:
+            self._keep(verdict, lines)
+
+    def _keep(self, verdict: Verdict, lines: list[str]) -> None:
+        options, environment = self.options, self.environment
+        names = [user.__name__ for user in environment.user_classes]
+        users = self._users_max or environment.runner.target_user_count
+        cell = results.cell_of(options, self.plan, names, users, self._nodes_at_start)
+        manifest = {**self._manifest, "load": results.load_of(options), "held": verdict.held}
+        outcome = results.Outcome(
+            options.dkv_system, cell, manifest, self.window, self.timeline, lines, self.steps, self.plan.terms
+        )
+        path = results.free_place(self._out or Path("runs", time.strftime("%Y-%m-%d-%H%M%S-limit")))
+        try:
+            results.write(path, outcome)
+        except (HarnessError, OSError) as error:
+            self._say(f"dkv: the run could not be kept: {error}")
+            environment.process_exit_code = 1
+        else:
+            self._say(f"plots: {path / results.PAGE}")
 
     def draw(self, **_: Any) -> None:
         """Add the timeline to the report that Locust has just written. After SIGTERM it has written none."""
@@ -143,122 +336,60 @@ class Run:
         if path.is_file() and path.stat().st_mtime >= min(self.timeline.users, default=0):
             path.write_text(with_timeline(path.read_text("utf-8"), self.timeline), "utf-8")
 
-    def end(self, **_: Any) -> None:
-        """A test stops; in the web interface this is the end of it."""
-        if self._looking:
-            self._looking.kill(block=False)
-        self._measure()
-        if self.environment.web_ui is not None:
-            self.report()
-
-    def _measure(self) -> None:
-        self._seconds = max(time.monotonic() - self._began, 1e-9)
-        self._share = (_cpu_s() - self._cpu_s) / self._seconds
-
-    def record(self, name: str, response_time: float, exception: BaseException | None, **_: Any) -> None:
-        """Locust's ``request`` event; ``response_time`` in milliseconds."""
-        self.timeline.request(time.time(), response_time, failed=exception is not None)
-        if exception is None:
-            self.latencies.succeeded(name, response_time / 1e3)
-        else:
-            self.latencies.failed(name, str(exception))
-
-    def send(self, data: dict[str, Any], **_: Any) -> None:
-        """A worker's figures since the last time, to the master."""
-        self._measure()
-        data["dkv"] = {**self.latencies.encode(), "share": self._share, "seconds": self.timeline.take()}
-        data["dkv"]["nodes"] = self.timeline.shares.take()
-        self.latencies = Latencies()
-
-    def receive(self, data: dict[str, Any], **_: Any) -> None:
-        """At the master. A worker reports as soon as it is connected, which may be before it has this class."""
-        if measured := data.get("dkv"):
-            self.latencies.add(measured)
-            self.timeline.add(measured.get("seconds", ()))
-            self.timeline.shares.add(measured.get("nodes", ()))
-            self._worker_share = max(self._worker_share, measured["share"])
-
-    def report(self, **_: Any) -> None:
-        """The table, after Locust's own."""
-        if isinstance(self.environment.runner, WorkerRunner):
-            return
-        share = max(self._share, self._worker_share)
-        nodes = len(self.foreign.nodes if self.foreign else self.nodes.known)
-        lines = [
-            f"\n{self.options.dkv_system}: {nodes} node{'s' * (nodes != 1)}, {self._seconds:.1f} s, closed loop",
-            *self.latencies.lines(self._seconds),
-            *self.timeline.shares.lines(() if self.foreign else self.nodes.known),
-            f"load generator: {share:.0%} of a core",
-        ]
-        if share > GENERATOR_SHARE_MAX:
-            lines += [
-                "WARNING: the load generator was too busy: these latencies contain its own queue. Use fewer users,",
-                "a longer --dkv-think-time, or --processes.",
-            ]
-        # With --json standard output belongs to a program: the table goes where Locust's own does.
-        say = logging.getLogger("locust.stats_logger").info if self.options.json else print
-        for line in lines:
-            say(line)
+    def _say(self, *lines: str) -> None:
+        """With ``--json`` standard output belongs to a program."""
+        if not self._is_worker:
+            print(*lines, sep="\n", file=sys.stderr if getattr(self.options, "json", False) else None, flush=True)
 
 
-def _cpu_s() -> float:
-    times = psutil.Process().cpu_times()
-    return float(times.user + times.system)
+def attach(environment: Any, *, waits: bool = False) -> Run:
+    """Make ``environment.dkv`` follow the events, once there is a runner. Raises NoCluster, ValueError."""
+    run = environment.dkv = Run(environment, waits=waits)
+    hooks = environment.events
+    hooks.test_start.add_listener(run.begin)
+    hooks.request.add_listener(run.record)
+    hooks.report_to_master.add_listener(run.send)
+    hooks.worker_report.add_listener(run.receive)
+    hooks.spawning_complete.add_listener(run.spawned)
+    hooks.reset_stats.add_listener(run.reset)
+    hooks.test_stopping.add_listener(run.stopping)
+    hooks.test_stop.add_listener(run.end)
+    hooks.quitting.add_listener(run.quitting)
+    if getattr(run.options, "html_file", None) and not isinstance(environment.runner, WorkerRunner):
+        hooks.quit.add_listener(run.draw)
+    hooks.quit.add_listener(run.report)
+    hooks.quit.add_listener(run.cluster.stop)
+    return run
 
 
-def _add_flags(parser: Any) -> None:
-    group = parser.add_argument_group("dkv")
-    group.add_argument("--dkv-run-dir", default="", help="of dkv-harness (default: $DKV_RUN_DIR, else .dkv)")
-    group.add_argument("--dkv-system", default="dkv", help="another store: etcd, redis, …, or package.module:Class")
-    group.add_argument("--dkv-nodes", type=int, default=3, help="of another store, started if no --host is given (3)")
-    group.add_argument(
-        "--dkv-ramp",
-        default="",
-        metavar="TIME:USERS,…",
-        help="in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none",
-    )
-
-    def add(flag: str, default: Any, told: str, choices: tuple[str, ...] | None = None) -> None:
-        action = group.add_argument(flag, type=type(default), default=default, help=told, choices=choices)
-        action.include_in_web_ui = True  # Locust's own ``add_argument`` says so for the parser, but not for a group
-
-    add("--dkv-keys", 10_000, "how many keys there are (10000)")
-    add("--dkv-zipf", 0.99, "how skewed: 0 = every key alike (0.99, as YCSB)")
-    add("--dkv-value-size", 100, "bytes of each value (100)")
-    add("--dkv-level", "linearizable", "of reads", ("linearizable", "weak", "none", "strong"))
-    add("--dkv-think-time", 0.02, "seconds between a user's requests (0.02)")
-    add("--dkv-timeout", 5.0, "seconds that a user waits for a reply (5)")
+def run_of(environment: Any) -> Run:
+    """The environment's run. A script that drives Locust has fired no ``init``, so its first user makes one."""
+    if not hasattr(environment, "dkv"):
+        attach(environment).begin()
+    run: Run = environment.dkv
+    return run
 
 
 def _init(environment: Any, **_: Any) -> None:
-    # gevent's clock stood still while everything was imported: Locust's --run-time would be over by so much too early.
-    get_hub().loop.update_now()
+    options = flags.completed(environment.parsed_options)
     is_worker = isinstance(environment.runner, WorkerRunner)
-    if is_worker:
-        environment.parsed_options.json = False  # of --processes each would print its own beside the master's
-        environment.parsed_options.json_file = None
+    has_page = getattr(environment, "web_ui", None) is not None
     try:
-        if not is_worker:
-            choices.follow_ramp(environment)
-            choices.drop_idle_users(environment)
-        run = Run(environment, waits=is_worker and not environment.host)
+        if is_worker:
+            options.json, options.json_file = False, None  # of --processes each would print its own beside the master's
+        else:
+            choices.follow_ramp(environment, options)
+            choices.drop_unnamed_users(environment, options)
+            choices.drop_idle_users(environment, options)
+        attach(environment, waits=has_page and not getattr(options, "autostart", False))
     except (NoCluster, ValueError) as error:
         sys.exit(f"dkv: {error}")
-    environment.dkv = run
-    events.test_start.add_listener(run.begin)
-    events.test_stop.add_listener(run.end)
-    events.request.add_listener(run.record)
-    events.report_to_master.add_listener(run.send)
-    events.worker_report.add_listener(run.receive)
-    if environment.parsed_options.html_file and not is_worker:
-        events.test_start.add_listener(run.observe)
-        events.quit.add_listener(run.draw)
-    if environment.web_ui is None:
-        events.quit.add_listener(run.report)
+    # gevent's clock stood still while everything was imported: Locust's --run-time would be over by so much too early.
+    get_hub().loop.update_now()
 
 
 @cache
 def install() -> None:
     """Register flags and listeners with Locust; from every file of users, so that each works alone; once."""
-    events.init_command_line_parser.add_listener(_add_flags)
+    events.init_command_line_parser.add_listener(flags.add_flags)
     events.init.add_listener(_init)

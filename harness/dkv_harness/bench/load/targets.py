@@ -1,4 +1,4 @@
-"""Which nodes to load: those that ``--host`` names, else the cluster that ``dkv-harness up`` started."""
+"""Which nodes to load: those that a flag names, else the run directory's cluster, else those of ``DKV_NODES``."""
 
 from __future__ import annotations
 
@@ -6,23 +6,29 @@ import http.client
 import random
 import ssl
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from dkv.client.arguments import credentials
 from dkv.client.dialling import tls_for
-from dkv.client.nodes import Nodes, parse_address
+from dkv.client.nodes import Nodes, parse_address, parse_addresses
 from dkv.protocol.auth import first_token_in
 from dkv_harness.bench.load.replies import document
-from dkv_harness.cluster.rundir import find
+from dkv_harness.cluster.rundir import RunDir, find
 from dkv_harness.errors import HarnessError
 
 ASK_S = 3.0
+VARIABLE = "DKV_NODES"
 
 
 class NoCluster(Exception):
     """Nothing to load; says what to do."""
+
+
+class NoneNamed(NoCluster):
+    """Nobody has named a cluster and none runs, so one may be started."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,12 +49,13 @@ class Access:
 
     def read(self, address: str, path: str, timeout_s: float) -> bytes:
         """The body of the reply. Raises as ``get`` does."""
+        authority, slash, prefix = address.partition("/")  # A proxy may serve the nodes under a path.
         if self.tls is None:
-            connection = http.client.HTTPConnection(address, timeout=timeout_s)
+            connection = http.client.HTTPConnection(authority, timeout=timeout_s)
         else:
-            connection = http.client.HTTPSConnection(address, timeout=timeout_s, context=self.tls)
+            connection = http.client.HTTPSConnection(authority, timeout=timeout_s, context=self.tls)
         try:
-            connection.request("GET", path, headers=credentials(self.token))
+            connection.request("GET", slash + prefix + path, headers=credentials(self.token))
             return connection.getresponse().read()
         finally:
             connection.close()
@@ -57,12 +64,66 @@ class Access:
 OPEN = Access()
 
 
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A cluster to load. ``source`` says where it is from. ``run_dir``: of the testbed that runs it, if one does.
+    ``follows``: its members are asked for during the test; a list of addresses is taken as it is."""
+
+    addresses: tuple[str, ...]
+    access: Access
+    source: str
+    run_dir: RunDir | None = None
+    follows: bool = False
+
+    def for_workers(self, *, is_temporary: bool) -> dict[str, Any]:
+        """What ``of_master`` reads. It has no secret: Locust's port has no authentication."""
+        kind = "temporary" if is_temporary else "testbed" if self.run_dir else "named"
+        return {"addresses": self.addresses, "kind": kind, "scheme": self.access.scheme, "follows": self.follows}
+
+
+def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Target:
+    """Raises NoCluster, and NoneNamed if it is for want of any."""
+    if host:
+        return _named(host, "--host", environ)
+    try:
+        addresses = _started(run_dir)
+    except NoneNamed as error:
+        if run_dir:
+            raise NoCluster(str(error)) from None
+        if environ.get(VARIABLE, "").strip():
+            return _named(environ[VARIABLE], VARIABLE, environ)
+        raise
+    directory, access = _directory(run_dir), find_access(None, run_dir, environ)
+    return Target(tuple(addresses), access, f"the run directory {directory.path}", directory, follows=True)
+
+
+def _named(text: str, source: str, environ: Mapping[str, str]) -> Target:
+    access, addresses = find_access(text, None, environ), _given(text, source)
+    if len(addresses) > 1:
+        return Target(tuple(addresses), access, source)
+    members, is_direct = _members(addresses[0], access)
+    return Target(tuple(members), access, source, follows=is_direct)
+
+
+def of_master(told: Mapping[str, Any], run_dir: str | None, environ: Mapping[str, str]) -> Target:
+    """At a worker. A testbed's own token is shown only to nodes that are in its run directory. Raises NoCluster."""
+    addresses = tuple(told["addresses"])
+    if told["kind"] == "temporary":
+        access = OPEN
+    else:
+        is_here = False
+        with suppress(NoCluster):
+            is_here = told["kind"] == "testbed" and set(addresses) <= set(_started(run_dir))
+        access = find_access(None if is_here else f"{told['scheme']}://{addresses[0]}", run_dir, environ)
+    return Target(addresses, access, "the master", follows=told["follows"])
+
+
 def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Access:
     """By the variables that dkv's commands read. They are no flags, since a master sends those to its workers and shows
     them in its web interface. Without ``host`` the testbed's own files are the default. Raises NoCluster."""
     token_file, ca = environ.get("DKV_TOKEN_FILE") or None, environ.get("DKV_TLS_CA") or None
     if not host:
-        directory = find(run_dir or None)
+        directory = _directory(run_dir)
         token_file, ca = token_file or _if_there(directory.root_token), ca or _if_there(directory.authority)
     try:
         token = None if token_file is None else first_token_in(Path(token_file).read_bytes())
@@ -81,41 +142,68 @@ def _if_there(path: Path) -> str | None:
 
 def find_nodes(host: str | None, run_dir: str | None, rng: random.Random, access: Access = OPEN) -> Nodes:
     """``host``: one address, whose node is asked for the others, or several with commas. Raises NoCluster."""
-    addresses = _given(host) if host else _started(run_dir)
+    addresses = _given(host, "--host") if host else _started(run_dir)
     if len(addresses) == 1:
-        addresses = _members(addresses[0], access)
+        addresses, _ = _members(addresses[0], access)
     return Nodes(addresses, rng)
 
 
-def _given(host: str) -> list[str]:
+def _given(text: str, source: str) -> list[str]:
     try:
-        return [parse_address(part.strip()) for part in host.split(",") if part.strip()]
+        return parse_addresses(text)
     except ValueError as error:
-        raise NoCluster(f"--host: {error}") from error
+        raise NoCluster(f"{source}: {error}") from error
+
+
+def _directory(run_dir: str | None) -> RunDir:
+    try:
+        return find(run_dir or None)  # Locust gives what was not asked for as an empty text
+    except HarnessError as error:
+        raise NoCluster(str(error)) from error
 
 
 def _started(run_dir: str | None) -> list[str]:
-    directory = find(run_dir or None)  # Locust gives what was not asked for as an empty text
+    directory = _directory(run_dir)
     try:
         roster = directory.load()
     except HarnessError as error:
         raise NoCluster(str(error)) from error
     if roster is None or directory.supervisor_pid() is None:
-        raise NoCluster(
-            f"no cluster is running in {directory.path}: start one with `dkv-harness up`, or name nodes by --host"
+        other = "" if run_dir else f" or {VARIABLE}, or have temporary ones started by --dkv-nodes 3"
+        raise NoneNamed(
+            f"no cluster is running in {directory.path}: start one with `dkv-harness up`, name nodes by --host{other}"
         )
     return [node.rest for node in roster.nodes]
 
 
-def _members(address: str, access: Access) -> list[str]:
+def _members(address: str, access: Access) -> tuple[list[str], bool]:
+    """The node at ``address`` first, and each under one name; and whether that node can be reached by its own."""
     try:
         reply = access.get(address, "/nodes", ASK_S)
         if reply.get("code") == "UNAUTHORIZED":
             raise NoCluster(f"the node at {address} wants a token that it knows: name its file in DKV_TOKEN_FILE")
-        return list(dict.fromkeys([address, *(member["rest"] for member in reply["members"] if member["rest"])]))
+        members = advertised(reply)
     except ssl.SSLError as error:
         raise NoCluster(f"no TLS with the node at {address}: {error}; DKV_TLS_CA names its authority") from error
-    except (OSError, http.client.HTTPException) as error:
+    except (OSError, UnicodeError, http.client.HTTPException) as error:
         raise NoCluster(f"the node at {address} does not answer: {error}") from error
+    own = members.pop(str(reply.get("node")), address)
+    # Redirects and the table of slots name it as it advertises itself, so that is its name if it works from here.
+    is_direct = own == address or _is_same(reply, own, access)
+    return list(dict.fromkeys([own if is_direct else address, *members.values()])), is_direct
+
+
+def advertised(reply: Mapping[str, Any]) -> dict[str, str]:
+    """Name → address, by a reply to ``GET /nodes``. Empty if it answers, but not in a way that names nodes."""
+    try:
+        return {str(member["id"]): parse_address(member["rest"]) for member in reply["members"] if member["rest"]}
     except (ValueError, KeyError, TypeError):
-        return [address]  # it answers, but not in a way that names others: load this one
+        return {}
+
+
+def _is_same(reply: Mapping[str, Any], address: str, access: Access) -> bool:
+    try:
+        other = access.get(address, "/nodes", ASK_S)
+    except (OSError, UnicodeError, http.client.HTTPException):
+        return False
+    return all(other.get(field) == reply.get(field) for field in ("node", "cluster"))

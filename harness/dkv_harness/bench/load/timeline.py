@@ -5,20 +5,37 @@ Times are of the wall clock, which is all that workers on several machines share
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from array import array
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from itertools import chain
+from typing import Any, NamedTuple
 
+from dkv_harness.bench.load.latency import LATENCY_MICROS_MAX, rounded
 from dkv_harness.bench.load.shares import Shares
+
+BITS = 7
+"""Kept of a latency: right to within 1 %, in some hundred kinds a second."""
 
 
 class Second(NamedTuple):
-    """The requests that ended within one second. Latencies are of those that succeeded."""
+    """The requests that ended within one second. ``micros`` counts the latencies of those that succeeded."""
 
-    succeeded: float = 0
-    failed: float = 0
-    total_ms: float = 0.0
-    longest_ms: float = 0.0
+    failed: int
+    micros: Counter[int]
+
+    @property
+    def succeeded(self) -> int:
+        return self.micros.total()
+
+    def percentile_ms(self, per_cent: float) -> float | None:
+        """By nearest rank; None if nothing succeeded."""
+        wanted = self.succeeded * per_cent / 100
+        for micros in sorted(self.micros):
+            if (wanted := wanted - self.micros[micros]) <= 0:
+                return micros / 1_000
+        return None
 
 
 class Condition(NamedTuple):
@@ -26,6 +43,20 @@ class Condition(NamedTuple):
 
     label: str
     is_fault: bool = True
+
+
+class Look(NamedTuple):
+    """What holds at one moment. ``voters`` is None if no leader has named them."""
+
+    conditions: Sequence[Condition]
+    voters: Collection[str] | None = None
+
+
+class Usage(NamedTuple):
+    """A node's processor time since it started, and its resident memory."""
+
+    cpu_s: float
+    memory_bytes: int
 
 
 @dataclass(slots=True)
@@ -36,36 +67,74 @@ class Span:
     from_s: float
     to_s: float
 
+    def when(self, zero_s: float) -> str:
+        """In seconds since ``zero_s``."""
+        end = f" to {self.to_s - zero_s:.1f}" if self.to_s > self.from_s else ""
+        return f"{self.from_s - zero_s:.1f}{end} s"
+
 
 class Timeline:
-    """It grows by some 600 bytes a second, as Locust's own history does."""
+    """It grows by up to 5 KB a second for each process that makes load, so it is fed only if it is to be shown."""
 
     def __init__(self) -> None:
-        self.seconds: dict[int, Second] = {}
         self.shares = Shares()
         self.users: dict[int, int] = {}
         self.spans: list[Span] = []
+        self.cores: defaultdict[str, dict[int, float]] = defaultdict(dict)
+        self.memory_bytes: defaultdict[str, dict[int, int]] = defaultdict(dict)
+        self._failed: Counter[int] = Counter()
+        self._packed: defaultdict[int, array[int]] = defaultdict(lambda: array("I"))
+        """For each second that is over, latencies and their counts in turn."""
+        self._at_s = 0
+        self._micros: defaultdict[int, int] = defaultdict(int)
         self._open: dict[Condition, Span] = {}
+        self._voters: Collection[str] | None = None
+        self._used: tuple[float, Mapping[str, Usage]] = (0.0, {})
 
     def request(self, now_s: float, took_ms: float, *, failed: bool) -> None:
         """One request has ended."""
-        self.add([(int(now_s), 0, 1, 0.0, 0.0) if failed else (int(now_s), 1, 0, took_ms, took_ms)])
+        if int(now_s) != self._at_s:
+            self._pack()
+            self._at_s = int(now_s)
+        if failed:
+            self._failed[self._at_s] += 1
+        else:
+            self._micros[rounded(int(took_ms * 1_000), BITS)] += 1
 
-    def take(self) -> list[Sequence[float]]:
+    def _pack(self) -> None:
+        for micros, count in self._micros.items():
+            self._packed[self._at_s].extend((min(max(micros, 0), LATENCY_MICROS_MAX), count))
+        self._micros.clear()
+
+    def during(self, seconds: Iterable[int]) -> Second:
+        """These seconds as one."""
+        self._pack()
+        failed, micros = 0, Counter[int]()
+        for at_s in seconds:
+            failed += self._failed[at_s]
+            packed = self._packed.get(at_s, ())
+            for latency, count in zip(packed[::2], packed[1::2], strict=True):
+                micros[latency] += count
+        return Second(failed, micros)
+
+    def take(self) -> list[Sequence[Any]]:
         """Remove the requests, and return them as plain values for the master's ``add``."""
-        seconds, self.seconds = self.seconds, {}
-        return [(at_s, *second) for at_s, second in seconds.items()]
+        self._pack()
+        times = set(chain(self._failed, self._packed))
+        return [(at_s, self._failed.pop(at_s, 0), list(self._packed.pop(at_s, ()))) for at_s in times]
 
-    def add(self, rows: Iterable[Sequence[float]]) -> None:
-        """Count requests in: each row is a time and the fields of a ``Second``."""
-        for at_s, succeeded, failed, total_ms, longest_ms in rows:
-            old = self.seconds.get(int(at_s)) or Second()
-            self.seconds[int(at_s)] = Second(
-                old.succeeded + succeeded, old.failed + failed, old.total_ms + total_ms, max(old.longest_ms, longest_ms)
-            )
+    def add(self, rows: Iterable[Sequence[Any]]) -> None:
+        """Count a worker's requests in."""
+        for at_s, failed, packed in rows:
+            self._failed[at_s] += failed
+            self._packed[at_s].extend(packed)
 
-    def looked(self, now_s: float, conditions: Collection[Condition], users: int) -> None:
-        """These conditions hold now, and no others."""
+    def looked(
+        self, now_s: float, conditions: Collection[Condition], users: int, voters: Collection[str] | None = None
+    ) -> None:
+        """These conditions hold now, and no others. A change of the voters is a span without length."""
+        for at_s in range(next(reversed(self.users), int(now_s) - 1) + 1, int(now_s)):
+            self.users[at_s] = users  # A look can take longer than a second.
         self.users[int(now_s)] = users
         for span in self._open.values():
             span.to_s = now_s
@@ -74,3 +143,18 @@ class Timeline:
             if condition not in self._open:
                 self._open[condition] = Span(condition, now_s, now_s)
                 self.spans.append(self._open[condition])
+        if voters is not None:
+            before = voters if self._voters is None else self._voters
+            changes = [f"{name} joins" for name in voters if name not in before]
+            changes += [f"{name} leaves" for name in before if name not in voters]
+            self.spans += [Span(Condition(change, is_fault=False), now_s, now_s) for change in changes]
+            self._voters = voters
+
+    def used(self, now_s: float, usage: Mapping[str, Usage]) -> None:
+        """What the nodes have used by now. The difference from the call before counts for the seconds in between."""
+        (before_s, before), self._used = self._used, (now_s, usage)
+        for node, now in usage.items():
+            if node in before and now.cpu_s >= before[node].cpu_s:  # Else it is a new process.
+                for at_s in range(int(before_s), int(now_s)):
+                    self.cores[node][at_s] = (now.cpu_s - before[node].cpu_s) / (now_s - before_s)
+                    self.memory_bytes[node][at_s] = now.memory_bytes

@@ -5,49 +5,79 @@ A node's death is a failure with a code and a node that is left alone for a seco
 
 from __future__ import annotations
 
-import json
 import random
 import time
 from itertools import count
 from typing import Any
 
+import msgspec
+from gevent import GreenletExit
 from locust import FastHttpUser, tag
 from locust.exception import CatchResponseError, StopUser
 
-from dkv import slots
 from dkv.client.arguments import credentials
 from dkv.client.core import HOPS_MAX
 from dkv.client.nodes import Nodes
 from dkv.errors import LeaderHint
-from dkv_harness.bench.load.replies import document, failure
-from dkv_harness.bench.load.run import SEED
+from dkv_harness.bench import ycsb
+from dkv_harness.bench.load import records
+from dkv_harness.bench.load.connection import Connection
+from dkv_harness.bench.load.pacer import PacedEvent
+from dkv_harness.bench.load.replies import UNANSWERED, Response, document, failure
+from dkv_harness.bench.load.run import SEED, run_of
 
 PAGE = 100
 """Keys of a page."""
+UNANSWERED_S = 1.0
+"""An open loop's request that is older when its user is stopped has failed. Else a stall at the end would not show."""
 
 _numbers = count()
+_encode = msgspec.json.Encoder().encode
 
 
 class KvUser(FastHttpUser):
-    """Operations on keys; subclasses are mixes of them."""
+    """Operations on keys; subclasses are mixes of them.
+
+    The operations have connections of their own, for speed. ``self.client`` is Locust's, for a subclass's requests.
+    """
 
     abstract = True
     max_redirects = 0  # followed here, so that the leader is remembered and a dead one forgotten
+    takes_workload = True
+    """Whether ``--dkv-workload`` takes the place of its tasks."""
 
     def __init__(self, environment: Any) -> None:
-        self.run_of = environment.dkv
-        self.network_timeout = self.connection_timeout = self.run_of.options.dkv_timeout
+        self.run_of = run = run_of(environment)
+        self.network_timeout = self.connection_timeout = run.options.dkv_timeout
         worker = getattr(environment.runner, "worker_index", 0)
         self.rng = random.Random(f"{SEED} {worker} {next(_numbers)}")  # each process counts its users from 0
-        access = self.run_of.access
+        access = run.access
         self._headers = {"Content-Type": "application/json", **credentials(access.token)}
+        self._connections: dict[str, Connection] = {}
+        self._intended_s: float | None = None
         if access.tls is not None:
             self.insecure = False  # Locust would believe any certificate.
             self.ssl_context_factory = lambda **_: access.tls
-        if self.run_of.foreign:
-            self._store = self.run_of.foreign.client(self.rng, self.network_timeout)
-            self.host = f"http://{self.run_of.foreign.nodes[0].address}"  # Locust insists on a URL.
+        self.host = environment.host
+        if run.foreign:
+            self._store = run.foreign.client(self.rng, self.network_timeout)
+            self.host = f"http://{run.foreign.nodes[0].address}"  # Locust insists on a URL.
+        if run.records and self.takes_workload:
+            self.tasks = [KvUser.ycsb]
         super().__init__(environment)
+        self._unpaced_request = self.client.request
+        if run.pacer:
+            PacedEvent(self.client, run.pacer)
+
+    def start(self, group: Any) -> Any:
+        """Locust's own. The connections end with the user, whatever a subclass has made of ``on_stop``."""
+        greenlet = super().start(group)
+        greenlet.link(self._hang_up)
+        return greenlet
+
+    def _hang_up(self, _: object) -> None:
+        while self._connections:
+            self._connections.popitem()[1].close()
 
     def on_start(self) -> None:
         """Without nodes there is nothing to do; the run has reported why."""
@@ -60,19 +90,23 @@ class KvUser(FastHttpUser):
             self.run_of.foreign.wait(self._store.close())
 
     def wait_time(self) -> float:
-        """Seconds between two requests."""
-        return float(self.run_of.options.dkv_think_time)
+        """Seconds between two requests. At a given rate the schedule decides."""
+        return 0.0 if self.run_of.pacer else float(self.run_of.options.dkv_think_time)
+
+    def take_turn(self) -> None:
+        """At a given rate, wait now for the time of the next operation. Without this the operation waits itself."""
+        if self.run_of.pacer and self._intended_s is None:
+            self._intended_s = self.run_of.pacer.turn()
 
     @tag("get", "read")
     def get(self) -> None:
         """Read a key, at any node unless the level needs the leader."""
-        level = self.run_of.options.dkv_level
-        self._do({"cmd": "get", "key": self._key(), "level": level}, at_leader=level in ("weak", "strong"))
+        self._get(self._key())
 
     @tag("set", "write")
     def set(self) -> None:
         """Write a key."""
-        self._do({"cmd": "set", "key": self._key(), "val": self.run_of.value}, at_leader=True)
+        self._set(self._key())
 
     @tag("delete", "write")
     def delete(self) -> None:
@@ -82,9 +116,7 @@ class KvUser(FastHttpUser):
     @tag("scan", "read")
     def scan(self) -> None:
         """Read a page of keys, at any node unless the level needs the leader."""
-        level = self.run_of.options.dkv_level
-        path = f"/v1/kv?prefix=load:&after={self._key()}&limit={PAGE}&level={level}"
-        self._ask("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False)
+        self._scan(self._key(), PAGE)
 
     @tag("txn", "write")
     def txn(self) -> None:
@@ -95,8 +127,46 @@ class KvUser(FastHttpUser):
         document = {"compare": [{"key": first, "exists": True}], "then": sets, "else": sets[:1]}
         self._ask("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True, key=first)
 
+    def ycsb(self) -> None:
+        """One operation of ``--dkv-workload``."""
+        known = self.run_of.records
+        assert known is not None, "it is a task only where there is a workload"
+        rank = self.run_of.zipf.draw(self.rng)
+        match known.workload.operation(self.rng):
+            case ycsb.Operation.READ:
+                self._get(known.chosen(rank))
+            case ycsb.Operation.UPDATE:
+                self._set(known.chosen(rank))
+            case ycsb.Operation.INSERT:
+                if self._set(key := known.new()):
+                    known.inserted(key)
+            case ycsb.Operation.SCAN:
+                self._scan(known.before(rank), ycsb.scan_keys(self.rng))
+            case ycsb.Operation.READ_MODIFY_WRITE:
+                if self._get(key := known.chosen(rank)):
+                    self._set(key)
+
     def _key(self) -> str:
-        return f"load:{self.run_of.zipf.draw(self.rng):08d}"
+        return records.key(self.run_of.zipf.draw(self.rng))
+
+    def _get(self, key: str) -> bool:
+        level = self.run_of.options.dkv_level
+        return self._do({"cmd": "get", "key": key, "level": level}, at_leader=level in ("weak", "strong"))
+
+    def _set(self, key: str) -> bool:
+        return self._do({"cmd": "set", "key": key, "val": self.run_of.value}, at_leader=True)
+
+    def _scan(self, after: str, keys: int) -> bool:
+        level = self.run_of.options.dkv_level
+        path = f"/v1/kv?prefix={records.PREFIX}&after={after}&limit={keys}&level={level}"
+        return self._ask("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False)
+
+    def _begin(self) -> float:
+        """When the next operation counts as begun, by ``perf_counter``. At a given rate it waits for that time."""
+        if self.run_of.pacer is None:
+            return time.perf_counter()
+        intended_s, self._intended_s = self._intended_s, None
+        return self.run_of.pacer.turn() if intended_s is None else intended_s
 
     def _do(self, command: dict[str, Any], *, at_leader: bool) -> bool:
         if self.run_of.foreign:
@@ -105,16 +175,14 @@ class KvUser(FastHttpUser):
         return self._ask(name, "POST", "/", command, at_leader=at_leader, mutates=name != "get", key=command["key"])
 
     def _do_by_adapter(self, command: dict[str, Any]) -> bool:
-        began_s = time.perf_counter()
-        code = self.run_of.foreign.do(self._store, command)
-        self.environment.events.request.fire(
-            request_type="KV",
-            name=f"kv:{command['cmd']}",
-            response_time=(time.perf_counter() - began_s) * 1e3,
-            response_length=0,
-            exception=None if code is None else CatchResponseError(code),
-            context={},
-        )
+        assert self.run_of.foreign is not None, "it is a foreign system that has an adapter"
+        began_s = self._begin()
+        try:
+            code = self.run_of.foreign.do(self._store, command)
+        except GreenletExit:
+            self._abandoned("KV", command["cmd"], began_s)
+            raise
+        self._tell("KV", command["cmd"], began_s, code)
         return code is None
 
     def _ask(
@@ -129,45 +197,48 @@ class KvUser(FastHttpUser):
         key: str | None = None,
     ) -> bool:
         """Whether it succeeded. ``name``: as Locust counts it, behind ``kv:``. ``key`` decides where it goes."""
-        nodes = self.run_of.nodes
-        self.run_of.renew_routes()
-        node = nodes.choose(time.monotonic(), at_leader=at_leader, slot=nodes.slot(key))
-        response = self._send(node, name, method, path, document)
-        for _ in range(HOPS_MAX):
-            if response.status_code != 307 or not (leader := self._redirected(node, response, key)):
-                break
-            first_ms = response.request_meta["response_time"]
-            node, response = leader, self._send(leader, name, method, path, document)
-            response.request_meta["response_time"] += first_ms
-        with response:
-            error = response.request_meta["exception"]
-            code = failure(response.status_code, response.content, error, mutates=mutates)
-            self._learn(node, response.status_code, code, at_leader, nodes.slot(key))
-            if code is None:
-                response.success()
-            else:
-                response.failure(code)
+        run = self.run_of
+        body = b"" if document is None else _encode(document)
+        run.renew_routes()
+        began_s = self._begin()
+        nodes = run.nodes
+        slot = nodes.slot(key)
+        node = nodes.choose(time.monotonic(), at_leader=at_leader, slot=slot)
+        try:
+            response = self._send(node, method, path, body)
+            hops = 0
+            while response.status_code == 307 and hops < HOPS_MAX and (leader := _redirect(nodes, node, response, key)):
+                node, response, hops = leader, self._send(leader, method, path, body), hops + 1
+        except GreenletExit:
+            self._abandoned(method, name, began_s)
+            raise
+        code = failure(response.status_code, response.content, response.error, mutates=mutates)
+        self._learn(node, response.status_code, code, at_leader, nodes.slot(key) if slot is None else slot)
+        self._tell(method, name, began_s, code, response, f"{run.access.scheme}://{node}{path}")
         return code is None
 
-    def _send(self, node: str, name: str, method: str, path: str, document: Any) -> Any:
-        """Reported to Locust only when it is entered as a context."""
-        response = self.client.request(
-            method,
-            f"{self.run_of.access.scheme}://{node}{path}",
-            name=f"kv:{name}",
-            data=None if document is None else json.dumps(document),
-            headers=self._headers,
-            catch_response=True,
-        )
-        if response.headers is not None:
-            self.run_of.nodes.routes.heard(node, response.headers.get(slots.HEADER, ""))
+    def _send(self, node: str, method: str, path: str, body: bytes) -> Response:
+        if self.proxy_host:
+            response = self._send_by_client(node, method, path, body)
+        else:
+            response = (self._connections.get(node) or self._connect(node)).exchange(method, path, body)
+        if response.shards:
+            self.run_of.nodes.routes.heard(node, response.shards)
         return response
 
-    def _redirected(self, node: str, response: Any, key: str | None) -> str | None:
-        nodes: Nodes = self.run_of.nodes
-        nodes.disowned(node, nodes.slot(key))
-        leader = document(response.content).get("leader") or {}
-        return nodes.learn(LeaderHint(str(leader.get("id", "")), str(leader.get("rest", ""))), nodes.slot(key))
+    def _connect(self, node: str) -> Connection:
+        headers = {**(self.default_headers or {}), **self._headers}
+        self._connections[node] = Connection(node, self.run_of.access.tls, headers, self.network_timeout)
+        return self._connections[node]
+
+    def _send_by_client(self, node: str, method: str, path: str, body: bytes) -> Response:
+        """Locust's client knows proxies. It reports nothing of a caught response that is not entered as a context."""
+        url = f"{self.run_of.access.scheme}://{node}{path}"
+        got = self._unpaced_request(method, url, data=body.decode() or None, headers=self._headers, catch_response=True)
+        if not got.status_code:
+            return Response(0, b"", {}, error=got.request_meta["exception"])
+        headers = {name.lower(): value for name, value in (got.headers or {}).items()}
+        return Response.of(got.status_code, bytes(got.content or b""), headers)
 
     def _learn(self, node: str, status: int, code: str | None, at_leader: bool, slot: int | None) -> None:
         nodes = self.run_of.nodes
@@ -178,3 +249,31 @@ class KvUser(FastHttpUser):
         nodes.disowned(node, slot)
         if status == 0:
             nodes.shun(node, time.monotonic())
+
+    def _abandoned(self, kind: str, name: str, began_s: float) -> None:
+        if self.run_of.pacer and time.perf_counter() - began_s > UNANSWERED_S:
+            self._tell(kind, name, began_s, UNANSWERED)
+
+    def _tell(
+        self, kind: str, name: str, began_s: float, code: str | None, response: Response | None = None, url: str = ""
+    ) -> None:
+        """Fire Locust's ``request`` event, with all that its own clients put into it."""
+        took_s = time.perf_counter() - began_s
+        self.environment.events.request.fire(
+            request_type=kind,
+            name=f"kv:{name}",
+            response_time=took_s * 1e3,
+            response_length=len(response.content) if response else 0,
+            exception=None if code is None else CatchResponseError(code),
+            context=self.context(),
+            response=response,
+            start_time=time.time() - took_s,
+            url=url,
+        )
+
+
+def _redirect(nodes: Nodes, node: str, response: Response, key: str | None) -> str | None:
+    """Where ``node`` has sent the request on to."""
+    nodes.disowned(node, nodes.slot(key))
+    leader = document(response.content).get("leader") or {}
+    return nodes.learn(LeaderHint(str(leader.get("id", "")), str(leader.get("rest", ""))), nodes.slot(key))

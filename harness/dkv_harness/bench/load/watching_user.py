@@ -23,6 +23,7 @@ class WatchingUser(KvUser):
     """The watch is that of ``dkv.client``: it begins at any node, and goes on at another one if that is lost."""
 
     abstract = True
+    takes_workload = False
 
     def __init__(self, environment: Any) -> None:
         super().__init__(environment)
@@ -36,6 +37,7 @@ class WatchingUser(KvUser):
         """Write the key once more, after opening the watch if none is open."""
         if not self._listener and not self._open():
             return
+        self.take_turn()  # An event's delay counts from its write, not from the wait for that.
         self._report("event", *self._deliveries.overdue(time.monotonic(), self.network_timeout))
         number = next(self._numbers)
         value = str(number).zfill(len(self.run_of.value))
@@ -47,6 +49,7 @@ class WatchingUser(KvUser):
         """Close the watch. Events that are still on their way are not counted."""
         if self._listener:
             self._listener.kill()
+        super().on_stop()
 
     def _open(self) -> bool:
         began_s, access = time.monotonic(), self.run_of.access

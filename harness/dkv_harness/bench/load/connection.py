@@ -1,0 +1,101 @@
+"""One user's connection to one node. A general HTTP client costs five times what Locust itself does for a request."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Mapping
+from time import perf_counter
+from typing import Any
+
+from gevent import get_hub, getcurrent
+from gevent.monkey import get_original
+
+from dkv.client.dialling import dial
+from dkv.client.http1 import ReplyReader, Target
+from dkv_harness.bench.load.replies import Response, usual_reply
+
+READ_BYTES = 64 * 1024
+IDLE_S = 0.1
+"""After so long the node may have hung up or restarted, which is no failure of the next request: look before it."""
+_READABLE = 1
+_poll = get_original("select", "poll")
+
+
+class Connection:
+    """It opens when it is needed, and closes after whatever leaves it in doubt. One request at a time."""
+
+    def __init__(self, node: str, tls: ssl.SSLContext | None, headers: Mapping[str, str], timeout_s: float) -> None:
+        self._node, self._tls, self._timeout_s = node, tls, timeout_s
+        target = Target(node)
+        lines = "".join(f"{name}: {value}\r\n" for name, value in {"Host": target.header, **headers}.items())
+        self._prefix, self._rest = target.prefix, f" HTTP/1.1\r\n{lines}Content-Length: ".encode("latin-1")
+        self._socket: socket.socket | None = None
+        self._readable: Any = None
+        self._used_s = 0.0
+        self._hub = get_hub()
+
+    def exchange(self, method: str, path: str, body: bytes) -> Response:
+        """Send and wait. Trouble with the connection is a response with the status 0."""
+        request = b"%b%b%d\r\n\r\n%b" % (f"{method} {self._prefix}{path}".encode(), self._rest, len(body), body)
+        try:
+            if self._socket is not None and perf_counter() - self._used_s > IDLE_S and _has_news(self._socket):
+                self.close()
+            stream = self._socket or self._open()
+            if (sent := stream.send(request)) < len(request):
+                stream.sendall(request[sent:])
+            self._wait_readable()
+            data = stream.recv(READ_BYTES)
+            response = usual_reply(data) or self._parsed(stream, data)
+        except (OSError, UnicodeError) as error:
+            self.close()
+            return Response(0, b"", {}, error=error)
+        except BaseException:
+            self.close()  # The user is stopped, and the late reply must not answer what it sends as it stops.
+            raise
+        self._used_s = perf_counter()
+        return response
+
+    def close(self) -> None:
+        if self._socket is not None:
+            self._readable.close()
+            self._socket.close()
+            self._socket = None
+
+    def _open(self) -> socket.socket:
+        try:
+            self._socket = dial(self._node, self._timeout_s, self._tls)
+        except TimeoutError:
+            raise
+        except (OSError, UnicodeError) as error:
+            raise ConnectionRefusedError(f"nothing was sent: {error}") from error
+        self._readable = self._hub.loop.io(self._socket.fileno(), _READABLE)
+        return self._socket
+
+    def _wait_readable(self) -> None:
+        """gevent's own ``recv`` would first try in vain, and has a timeout that costs several times as much."""
+        timer = self._hub.loop.timer(self._timeout_s)  # One that is started again would go on with what it had left.
+        timer.start(_time_out, getcurrent(), update=True)
+        try:
+            self._hub.wait(self._readable)
+        finally:
+            timer.close()
+
+    def _parsed(self, stream: socket.socket, data: bytes) -> Response:
+        reader = ReplyReader()
+        while (reply := reader.feed(data)) is None:  # The reader limits the size, and the socket each wait.
+            data = stream.recv(READ_BYTES)
+        if not reader.keeps_alive:
+            self.close()
+        return Response.of(reply.status, reply.body, reply.headers)
+
+
+def _time_out(waiting: Any) -> None:
+    waiting.throw(TimeoutError("timed out"))
+
+
+def _has_news(stream: socket.socket) -> bool:
+    """Between two requests that can only be the connection's end."""
+    poll = _poll()
+    poll.register(stream, _READABLE)
+    return bool(poll.poll(0))

@@ -1,0 +1,123 @@
+"""The flags ``--dkv-…``: their place in Locust's parser, their limits, and what they ask of a test."""
+
+from __future__ import annotations
+
+import argparse
+import math
+from dataclasses import dataclass
+from typing import Any
+
+from dkv_harness.bench import ycsb
+from dkv_harness.bench.load import limit
+from dkv_harness.bench.load.requirement import RATE, Term, parse_requirement
+from dkv_harness.bench.load.schedule import RATE_PER_S_MAX, RATE_PER_S_MIN
+
+NODES = 3
+"""Of a cluster that is started here, unless ``--dkv-nodes`` says otherwise."""
+NO_WORKLOAD = "none"
+LIMITS: dict[str, tuple[float, float]] = {
+    "dkv_nodes": (1, 15),
+    "dkv_keys": (1, 100_000_000),
+    "dkv_zipf": (0, 100),
+    "dkv_value_size": (0, 64 * 1024 * 1024),
+    "dkv_think_time": (0, 86_400),
+    "dkv_timeout": (0.001, 86_400),
+    "dkv_step_time": (0.1, 86_400),
+}
+"""Above, a process would have no memory left for its keys, or a user would wait for longer than a day."""
+
+
+def add_flags(parser: Any) -> None:
+    """Locust's page shows a flag by its name and its help, so the help is short and does not repeat the name."""
+    group = parser.add_argument_group("dkv")
+
+    def add(flag: str, told: str, *, on_page: bool = True, **how: Any) -> None:
+        action = group.add_argument(flag, help=told, **how)
+        action.include_in_web_ui = on_page  # Locust's own ``add_argument`` says so for the parser, not for a group
+
+    add("--dkv-run-dir", "of dkv-harness (default: $DKV_RUN_DIR, else .dkv)", on_page=False, default="")
+    add("--dkv-system", "another store: etcd, redis, …, or package.module:Class", on_page=False, default="dkv")
+    add("--dkv-nodes", "start so many temporary nodes if there is no cluster", on_page=False, type=int)
+    add("--dkv-out", "keep the run and its plots in this directory", on_page=False, default="", metavar="DIR")
+    ramp = "in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none"
+    add("--dkv-ramp", ramp, on_page=False, default="", metavar="TIME:USERS,…")
+    workloads = (NO_WORKLOAD, *ycsb.WORKLOADS)
+    add("--dkv-workload", "in place of the users' own mix", type=_workload, default=NO_WORKLOAD, choices=workloads)
+    add("--dkv-keys", "how many there are", type=int, default=10_000)
+    add("--dkv-zipf", "skew of the keys; 0 draws all alike", type=float, default=ycsb.THETA)
+    add("--dkv-value-size", "bytes", type=int, default=100)
+    add("--dkv-level", "of reads", default="linearizable", choices=("linearizable", "weak", "none", "strong"))
+    add("--dkv-think-time", "seconds between a user's requests", type=float, default=0.02)
+    add("--dkv-timeout", "seconds that a user waits for a reply", type=float, default=5.0)
+    add("--dkv-rate", "requests a second, whatever the answers do", default="", metavar="N")
+    add("--dkv-require", "such as p99<20ms,failures=0,rate>2000", default="", metavar="TERMS")
+    add("--dkv-find-limit", "raise the rate until the requirement fails", action="store_true")
+    add("--dkv-step-time", "seconds at each rate, to find the limit", type=float, default=5.0)
+
+
+def _workload(text: str) -> str:
+    """``A`` is ``ycsb-a``."""
+    return f"ycsb-{text.lower()}" if len(text) == 1 else text.lower()
+
+
+def completed(options: Any) -> Any:
+    """``options`` with the default of each flag that they lack. A script that drives Locust may have none at all."""
+    parser = argparse.ArgumentParser()
+    add_flags(parser)
+    defaults = parser.parse_args([])
+    if options is None:
+        return defaults
+    for name, value in vars(defaults).items():
+        vars(options).setdefault(name, value)
+    return options
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What a test is to do beyond running its users. ``rate_per_s``: of an open loop, or of a search's first step."""
+
+    rate_per_s: float | None = None
+    terms: tuple[Term, ...] = ()
+    finds_limit: bool = False
+    workload: ycsb.Workload | None = None
+
+
+def plan_of(options: Any) -> Plan:
+    """Raises ValueError for flags that make no sense, alone or together."""
+    for name, (least, most) in LIMITS.items():
+        if (value := getattr(options, name)) is not None and not least <= value <= most:
+            raise ValueError(f"--{name.replace('_', '-')} {value}: expected a number from {least:g} to {most:.15g}")
+    rate_per_s, required = _rate(str(options.dkv_rate).strip()), options.dkv_require.strip()
+    terms = parse_requirement(required) if required else ()
+    if options.dkv_find_limit:
+        rate_per_s = math.ceil(rate_per_s or limit.FIRST_PER_S)
+        if all(term.measure == RATE for term in terms):
+            terms += parse_requirement(limit.USUAL_REQUIREMENT)
+    if rate_per_s and options.dkv_ramp:
+        raise ValueError(
+            "--dkv-ramp changes the users, which changes nothing at a given rate: leave out one of the two"
+        )
+    return Plan(rate_per_s, terms, options.dkv_find_limit, _chosen_workload(options))
+
+
+def _rate(text: str) -> float | None:
+    """It is a text, since an empty field of Locust's page is no number."""
+    if not text:
+        return None
+    try:
+        rate_per_s = float(text)
+    except ValueError:
+        rate_per_s = math.nan
+    if not RATE_PER_S_MIN <= rate_per_s <= RATE_PER_S_MAX:
+        raise ValueError(f"--dkv-rate {text}: expected requests a second from {RATE_PER_S_MIN} to {RATE_PER_S_MAX}")
+    return rate_per_s
+
+
+def _chosen_workload(options: Any) -> ycsb.Workload | None:
+    if options.dkv_workload == NO_WORKLOAD:
+        return None
+    if options.dkv_workload not in ycsb.WORKLOADS:
+        raise ValueError(f"--dkv-workload {options.dkv_workload}: expected one of {', '.join(ycsb.WORKLOADS)}")
+    if getattr(options, "tags", None) or getattr(options, "exclude_tags", None):
+        raise ValueError("--dkv-workload has a mix of its own, in which tags choose nothing: leave out one of the two")
+    return ycsb.WORKLOADS[options.dkv_workload]

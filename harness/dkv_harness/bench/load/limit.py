@@ -1,0 +1,104 @@
+"""The search of ``--dkv-find-limit``: which rate is next, whether a step held, and what was found. Pure.
+
+The rate doubles until a step fails. Then the gap between the highest that held and the lowest that failed is halved.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from dkv_harness.bench import wording
+from dkv_harness.bench.load.requirement import RATE, Finding, Term, judge
+from dkv_harness.bench.load.schedule import RATE_PER_S_MAX
+from dkv_harness.bench.load.window import GENERATOR_SHARE_MAX, Window
+
+FIRST_PER_S = 500
+USUAL_REQUIREMENT = "p99<100ms,failures<0.1%"
+GAP = 1.15
+"""The search ends when the rate that failed is at most so many times the one that held: runs differ by as much."""
+FAILED_MAX = 5
+"""Steps. Each overloads the cluster, and five take the first rate down to a sixteenth."""
+ENDED_SHARE_MIN = 0.95
+"""Of the offered rate. Latencies are of answered requests, and would not show a cluster that answers only some."""
+
+
+class Step(NamedTuple):
+    """One rate for a while. ``missed`` is empty if it held."""
+
+    rate_per_s: int
+    window: Window
+    missed: tuple[str, ...]
+
+    @property
+    def is_generators_limit(self) -> bool:
+        """Whether the generator was too busy, or so late that this alone is half of the slowest latencies."""
+        window = self.window
+        p99_ms = float(window.latencies.histogram().get_value_at_percentile(99)) / 1_000
+        return window.generator_share > GENERATOR_SHARE_MAX or window.late_p99_ms > p99_ms / 2 > 0
+
+
+def judged(rate_per_s: int, window: Window, terms: Sequence[Term]) -> Step:
+    """A term on the rate is for the limit that is found, and not for each step on the way."""
+    findings = judge((term for term in terms if term.measure != RATE), window.latencies, window.seconds)
+    missed = [str(finding) for finding in findings if not finding.held]
+    ended = window.latencies.successes() + window.latencies.failure_count()
+    if ended + 1 < ENDED_SHARE_MIN * rate_per_s * window.seconds:  # One may be on its way.
+        missed.append(f"only {wording.number(ended / window.seconds)} a second were answered")
+    return Step(rate_per_s, window, tuple(missed))
+
+
+def best(steps: Sequence[Step]) -> Step | None:
+    """The highest that held."""
+    return max((step for step in steps if not step.missed), key=lambda step: step.rate_per_s, default=None)
+
+
+def next_rate(steps: Sequence[Step]) -> int | None:
+    """After at least one step. None when the search is over."""
+    held = max((step.rate_per_s for step in steps if not step.missed), default=0)
+    failed = [step.rate_per_s for step in steps if step.missed]
+    if not failed:
+        return min(2 * held, RATE_PER_S_MAX) if held < RATE_PER_S_MAX else None
+    between = (held + min(failed)) // 2
+    return between if between > held and min(failed) > GAP * held and len(failed) < FAILED_MAX else None
+
+
+def findings(steps: Sequence[Step], terms: Sequence[Term]) -> list[Finding]:
+    """The whole requirement at the highest rate that held, or else at the lowest that was tried."""
+    step = best(steps) or min(steps, key=lambda step: step.rate_per_s, default=None)
+    if step is None:
+        return [Finding(term, None) for term in terms]
+    return judge(terms, step.window.latencies, step.window.seconds)
+
+
+HEAD = f"{'offered':>9}{'per s':>10}{'p50 ms':>9}{'p99 ms':>9}{'failed':>8}{'generator':>11}"
+
+
+def row(step: Step) -> str:
+    """Under HEAD."""
+    latencies, histogram = step.window.latencies, step.window.latencies.histogram()
+    times = "".join(f"{wording.number(histogram.get_value_at_percentile(at) / 1_000):>9}" for at in (50, 99))
+    return (
+        f"{step.rate_per_s:>9}{latencies.successes() / step.window.seconds:>10.1f}{times}"
+        f"{latencies.failure_count():>8}{step.window.generator_share:>11.0%}  "
+        + (f"missed {', '.join(step.missed)}" if step.missed else "held")
+    )
+
+
+def conclusion(steps: Sequence[Step]) -> Iterator[str]:
+    """What was found, and what weakens it."""
+    if not steps:
+        yield "limit: the test ended before the first step did"
+        return
+    held = best(steps)
+    failed = min((step for step in steps if step.missed), key=lambda step: step.rate_per_s, default=None)
+    told = [f"{held.rate_per_s:,} requests a second held" if held else "no rate held"]
+    told += [f"{failed.rate_per_s:,} did not" if held else f"not even {failed.rate_per_s:,} a second"] if failed else []
+    yield f"limit: {', '.join(told)}"
+    if next_rate(steps) is not None:
+        yield "WARNING: the test ended before the search did, so the limit may be higher."
+    if failed and failed.is_generators_limit:
+        yield (
+            f"WARNING: at {failed.rate_per_s:,} the load generator was busy or late itself, so the cluster may take "
+            "more. Use --processes, on cores that the nodes do not need."
+        )

@@ -1,0 +1,111 @@
+"""What ``--dkv-require`` asks of a run, such as ``p99<20ms,failures<0.1%,rate>2000``, and whether it held. Pure."""
+
+from __future__ import annotations
+
+import operator
+import re
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from dkv_harness.bench import wording
+from dkv_harness.bench.load.latency import Latencies
+
+EXAMPLE = "p99<20ms,failures<0.1%,rate>2000"
+REQUESTS = ("get", "set", "delete", "scan", "txn", "watch", "event")
+RATE, FAILURES = "rate", "failures"
+
+_TERM = re.compile(r"(?:([a-z]+)\.)?([a-z]+[\d.]*)\s*(<=|>=|<|>|=)\s*(\d{1,12}(?:\.\d+)?|\.\d+)\s*(\S*)")
+_PERCENTILE = re.compile(r"p[1-9]\d?(\.\d+)?")
+_SIGNS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge, "=": operator.eq}
+_MICROS = {"us": 1, "µs": 1, "ms": 1_000, "s": 1_000_000}
+
+
+class Term(NamedTuple):
+    """One comparison. ``name``: of the requests that it is about, None for all. ``limit`` is in ``unit``."""
+
+    text: str
+    name: str | None
+    measure: str
+    sign: str
+    limit: float
+    unit: str
+
+    @property
+    def limit_ms(self) -> float | None:
+        """None unless it is about latency."""
+        return self.limit * _MICROS[self.unit] / 1_000 if self.unit in _MICROS else None
+
+
+class Finding(NamedTuple):
+    """``value`` is in the term's unit; None if there was nothing to measure, which misses any requirement."""
+
+    term: Term
+    value: float | None
+
+    @property
+    def held(self) -> bool:
+        return self.value is not None and bool(_SIGNS[self.term.sign](self.value, self.term.limit))
+
+    def __str__(self) -> str:
+        if self.value is None:
+            return f"{self.term.text} (nothing to measure)"
+        is_count = self.term.measure == FAILURES and not self.term.unit
+        shown = f"{self.value:.0f}" if is_count else wording.number(self.value)
+        return f"{self.term.text} (was {shown}{self.term.unit})"
+
+
+def parse_requirement(text: str) -> tuple[Term, ...]:
+    """Raises ValueError."""
+    return tuple(_term(part.strip()) for part in text.split(","))
+
+
+def _term(text: str) -> Term:
+    match = _TERM.fullmatch(text)
+    if match is None:
+        raise ValueError(f"--dkv-require: {text!r} is no comparison; a requirement looks like '{EXAMPLE}'")
+    name, measure, sign, limit, unit = match.groups()
+    term = Term(text, name and f"kv:{name}", measure, sign, float(limit), unit)
+    if name and name not in REQUESTS:
+        raise ValueError(f"--dkv-require: {text!r} names no kind of request: there are {', '.join(REQUESTS)}")
+    if flaw := _flaw(term):
+        raise ValueError(f"--dkv-require: {text!r} {flaw}")
+    return term
+
+
+def _flaw(term: Term) -> str:
+    if term.measure == RATE:
+        is_right = term.sign in (">", ">=") and term.unit in ("", "/s")
+        return "" if is_right else "must give the least number of requests a second, as in rate>2000"
+    if term.measure == FAILURES:
+        is_right = term.unit in ("", "%") and term.sign in (("<", "<=") if term.limit else ("<=", "="))
+        return "" if is_right else "must give the most that may fail, as in failures<0.1%, failures<10 or failures=0"
+    if term.measure in ("mean", "max") or _PERCENTILE.fullmatch(term.measure):
+        is_right = term.sign in ("<", "<=") and term.unit in _MICROS and term.limit > 0
+        return "" if is_right else f"must give the longest time in us, ms or s, as in {term.measure}<20ms"
+    return "measures nothing that is known: there are percentiles such as p50 and p99.9, mean, max, failures and rate"
+
+
+def judge(terms: Iterable[Term], latencies: Latencies, seconds: float) -> list[Finding]:
+    """Latencies and the rate are of the requests that succeeded."""
+    return [Finding(term, _value(term, latencies, seconds)) for term in terms]
+
+
+def _value(term: Term, latencies: Latencies, seconds: float) -> float | None:
+    succeeded, failed = latencies.successes(term.name), latencies.failure_count(term.name)
+    if term.measure == RATE:
+        return succeeded / seconds
+    if term.measure == FAILURES:
+        return None if not succeeded + failed else 100 * failed / (succeeded + failed) if term.unit else failed
+    if not succeeded:
+        return None
+    histogram = latencies.histogram(term.name)
+    if term.measure == "mean":
+        return float(histogram.get_mean_value() / _MICROS[term.unit])
+    per_cent = 100 if term.measure == "max" else float(term.measure[1:])
+    return float(histogram.get_value_at_percentile(per_cent) / _MICROS[term.unit])
+
+
+def verdict_lines(findings: Sequence[Finding]) -> list[str]:
+    """What held, and last what was missed."""
+    told = {held: ", ".join(str(each) for each in findings if each.held is held) for held in (True, False)}
+    return [f"requirement {'held' if held else 'MISSED'}: {what}" for held, what in told.items() if what]

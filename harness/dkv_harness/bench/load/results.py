@@ -1,0 +1,290 @@
+"""A load test as a directory: ``bench``'s manifest, samples and figures, for ``compare``, and one page of plots.
+
+A test has no rounds, so its whole seconds are cut into stretches of one length, and each is a sample.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from base64 import b64encode
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from html import escape
+from itertools import count
+from pathlib import Path
+from statistics import fmean
+from typing import Any
+
+import msgspec
+
+from dkv_harness.bench import plots, statistics, wording, ycsb
+from dkv_harness.bench.load import chart, limit
+from dkv_harness.bench.load.flags import Plan
+from dkv_harness.bench.load.limit import Step
+from dkv_harness.bench.load.requirement import Term
+from dkv_harness.bench.load.timeline import Timeline
+from dkv_harness.bench.load.window import Window
+from dkv_harness.bench.measurements import Cell, Figure, Loop, Sample
+from dkv_harness.bench.plots import Curves, Line, Point
+from dkv_harness.bench.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
+from dkv_harness.errors import how_to_install
+
+PAGE, SUMMARY, SECONDS, PLOTS = "report.html", "summary.md", "seconds.jsonl", "plots"
+ROUNDS_MAX = 10
+"""Enough for an interval, and few enough for each to have a p99."""
+STYLE = (
+    "body{max-width:1150px;margin:2em auto;padding:0 1em;font:16px/1.5 system-ui,sans-serif;background:#fff;"
+    "color:#18181b}h1{font-size:1.7em}h1,h2{font-weight:500}pre{overflow-x:auto;background:#f4f4f5;padding:1em;font-size:13px}"
+    "img{max-width:100%}code{overflow-wrap:anywhere}"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """All that is kept of one test. ``lines``: what it has printed. ``steps`` is empty unless it searched a limit."""
+
+    system: str
+    cell: Cell
+    manifest: dict[str, Any]
+    window: Window
+    timeline: Timeline
+    lines: Sequence[str]
+    steps: Sequence[Step] = ()
+    terms: Sequence[Term] = ()
+
+
+def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
+    """``compare`` sets tests side by side that have the same. Users are its connections."""
+    return Cell(
+        operation=options.dkv_workload if plan.workload else "+".join(sorted(user_names)), target="by Locust",
+        level=options.dkv_level, connections=users, value_bytes=options.dkv_value_size, nodes=nodes,
+        keys=options.dkv_keys, loop=Loop.OPEN if plan.rate_per_s else Loop.CLOSED,
+        offered_per_s=math.ceil(plan.rate_per_s or 0),
+    )  # fmt: skip
+
+
+def load_of(options: Any) -> dict[str, Any]:
+    """The flags that shape the load and have no place in a cell. ``compare`` says if they differ."""
+    load = {name: getattr(options, f"dkv_{name}") for name in ("zipf", "think_time", "timeout", "ramp", "require")}
+    return load | {name: sorted(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags")}
+
+
+def holds_a_run(path: Path) -> bool:
+    return any((path / name).exists() for name in (MANIFEST, SAMPLES, FIGURES, PAGE, SUMMARY))
+
+
+def reserve(path: Path) -> None:
+    """Before any load. Raises ValueError if no run can be kept there."""
+    try:
+        if holds_a_run(path):
+            raise ValueError(f"--dkv-out: {path} holds a run already: name another directory")
+        path.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise ValueError(f"--dkv-out: {path}: {error.strerror}: name another directory") from error
+    if not os.access(path, os.W_OK):
+        raise ValueError(f"--dkv-out: {path} cannot be written: name another directory")
+
+
+def free_place(path: Path) -> Path:
+    """``path``, or for later tests of one Locust page ``path-2`` and so on."""
+    places = (path if number == 1 else Path(f"{path}-{number}") for number in count(1))
+    return next(place for place in places if not holds_a_run(place))
+
+
+def write(path: Path, outcome: Outcome) -> None:
+    """Raises Refused and OSError."""
+    files, kept = RunFiles(path, outcome.manifest), list(samples(outcome))
+    for sample in kept:
+        files.sample(sample)
+    if held := limit.best(outcome.steps):
+        found = Figure(system=outcome.system, name="highest-rate", round=1, value=held.rate_per_s, unit="/s")
+        files.figure(msgspec.structs.replace(found, nodes=outcome.cell.nodes, keys=outcome.cell.keys))
+    write_atomically(path / SECONDS, b"".join(msgspec.json.encode(row) + b"\n" for row in _seconds(outcome.timeline)))
+    images = {"timeline": chart.svg(outcome.timeline)} if outcome.timeline.users else {}
+    lacking = ""
+    try:
+        images = {each.stem: plots.svg(each) for each in _over_rate(outcome)} | images
+        images |= {each.stem: plots.svg(each) for each in _percentiles(outcome, kept)}
+    except ImportError:
+        lacking = f"Some plots need matplotlib: {how_to_install('load')}."
+    (path / PLOTS).mkdir(exist_ok=True)
+    for stem, image in images.items():
+        write_atomically(path / PLOTS / f"{stem}.svg", image.encode())
+    write_atomically(path / PAGE, page(outcome, images, lacking).encode())
+    write_atomically(path / SUMMARY, _summary(outcome, list(images)).encode())
+
+
+def samples(outcome: Outcome) -> Iterator[Sample]:
+    """Each step of a search is a cell of its own."""
+    windows = {outcome.cell: outcome.window}
+    if outcome.steps:
+        windows = {
+            msgspec.structs.replace(outcome.cell, offered_per_s=step.rate_per_s): step.window for step in outcome.steps
+        }
+    for cell, window in windows.items():
+        for number, seconds in enumerate(stretches(window.began_s, window.ended_s), 1):
+            yield _sample(outcome, cell, window, number, seconds)
+
+
+def stretches(began_s: float, ended_s: float) -> list[range]:
+    """All whole seconds between two times, in stretches whose lengths differ by one at most."""
+    whole = range(math.ceil(began_s), math.floor(ended_s))
+    rounds = min(ROUNDS_MAX, len(whole))
+    return [whole[len(whole) * number // rounds : len(whole) * (number + 1) // rounds] for number in range(rounds)]
+
+
+def _sample(outcome: Outcome, cell: Cell, window: Window, number: int, seconds: range) -> Sample:
+    timeline = outcome.timeline
+    requests = timeline.during(seconds)
+    p50, p90, p99, p999, longest = (requests.percentile_ms(at) or 0.0 for at in (50, 90, 99, 99.9, 100))
+    cores = [fmean(node.get(at_s, 0.0) for at_s in seconds) for node in timeline.cores.values()]
+    return Sample(
+        system=outcome.system, cell=cell, round=number, started_s=seconds.start - min(timeline.users, default=0),
+        duration_s=len(seconds), generator="locust", completed=requests.succeeded, failed=requests.failed,
+        p50_ms=p50, p90_ms=p90, p99_ms=p99, p999_ms=p999, max_ms=longest,
+        generator_cores=round(sum(window.cpu_s.values()) / window.seconds, 3), server_cores=round(sum(cores), 3),
+        busiest_cores=round(max(cores, default=0.0), 3), load_average=os.getloadavg()[0],
+        histogram=statistics.histogram(requests.micros).encode().decode(),
+    )  # fmt: skip
+
+
+def _seconds(timeline: Timeline) -> Iterator[dict[str, Any]]:
+    """What the chart shows, for programs."""
+    times = range(min(timeline.users, default=0), max(timeline.users, default=0))
+    for at_s in times[1:]:
+        requests = timeline.during([at_s])
+        yield {
+            "at_s": at_s - times.start,
+            "succeeded": requests.succeeded,
+            "failed": requests.failed,
+            **{name: requests.percentile_ms(at) for name, at in (("p50_ms", 50), ("p99_ms", 99), ("max_ms", 100))},
+            "cores": {node: round(cores[at_s], 2) for node, cores in timeline.cores.items() if at_s in cores},
+            "memory_bytes": {node: used[at_s] for node, used in timeline.memory_bytes.items() if at_s in used},
+            "conditions": [
+                span.condition.label for span in timeline.spans if span.from_s < at_s + 1 and span.to_s >= at_s
+            ],
+        }
+
+
+def _over_rate(outcome: Outcome) -> Iterator[Curves]:
+    """Latency over the offered rate: the median, the tail that the requirement is about, and its bound."""
+    steps = sorted((step for step in outcome.steps if step.window.latencies.successes()), key=lambda step: step[0])
+    if not steps:
+        return
+    bounded = next((term for term in outcome.terms if term.measure.startswith("p") and not term.name), None)
+    tail = bounded.measure if bounded and bounded.measure != "p50" else "p99"
+    median = "median" if wording.style("p50").light == wording.style(tail).light else "p50"
+
+    def line(name: str, values_ms: Sequence[float]) -> Line:
+        points = zip(steps, values_ms, strict=True)
+        return Line(name, tuple(Point(step.rate_per_s, statistics.spread([value])) for step, value in points))
+
+    histograms = [step.window.latencies.histogram() for step in steps]
+    lines = [
+        line(name, [histogram.get_value_at_percentile(at) / 1_000 for histogram in histograms])
+        for name, at in ((median, 50), (tail, float(tail[1:])))
+    ]
+    lines += [line("allowed", [bounded.limit_ms] * len(steps))] if bounded and bounded.limit_ms else []
+    ticks: list[int] = []
+    room = (steps[-1].rate_per_s / steps[0].rate_per_s) ** 0.08  # What a label takes of a logarithmic axis.
+    for step in steps:
+        ticks += [step.rate_per_s] if not ticks or step.rate_per_s > ticks[-1] * room else []
+    yield Curves(
+        "latency-over-rate",
+        "Latency by the rate that is offered",
+        next(limit.conclusion(outcome.steps)).removeprefix("limit: ").capitalize(),
+        "requests a second   (open loop; latency from the intended start)",
+        "ms",
+        tuple((rate, f"{rate:,}") for rate in ticks),
+        tuple(lines),
+        log_y=True,
+    )
+
+
+def _percentiles(outcome: Outcome, kept: Sequence[Sample]) -> Iterator[Curves]:
+    """The distribution of all latencies, as ``bench`` draws it."""
+    answered = [sample for sample in kept if sample.completed]
+    if outcome.steps or not answered:
+        return
+    told = zip(*map(statistics.told, answered), strict=True)
+    points = tuple(Point(places[0][0], statistics.spread(ms for _, ms in places)) for places in told)
+    yield Curves(
+        "percentiles",
+        "How long a request takes",
+        f"Line: the whole test. Marks: the median of its {len(answered)} stretches, from the least to the greatest",
+        "percentile",
+        "ms",
+        tuple((statistics.nines(per_cent), name) for per_cent, name in statistics.TOLD),
+        (Line(outcome.system, points, statistics.curve(answered)),),
+        log_x=False,
+        log_y=True,
+    )
+
+
+def _title(outcome: Outcome) -> str:
+    operation = outcome.cell.operation
+    what = wording.operation(outcome.cell) if operation in ycsb.WORKLOADS else operation.replace("+", ", ")
+    return f"{outcome.system} under Locust: {what}"
+
+
+def abstract(outcome: Outcome) -> str:
+    """The test in a few sentences; the index of all results shows it."""
+    if outcome.steps:
+        return f"Search for the {next(limit.conclusion(outcome.steps))}."
+    window, cell = outcome.window, outcome.cell
+    latencies = window.latencies
+    load = (
+        f"{cell.offered_per_s:,} requests a second offered"
+        if cell.offered_per_s
+        else wording.count(cell.connections, "user")
+    )
+    p50, p99 = (wording.number(latencies.histogram().get_value_at_percentile(at) / 1_000) for at in (50, 99))
+    return (
+        f"Locust on {wording.count(cell.nodes, 'node')} for {window.seconds:.0f} s, {load}: "
+        f"{wording.number(latencies.successes() / window.seconds)}/s succeeded, p50 {p50} ms, p99 {p99} ms, "
+        f"{latencies.failure_count():,} of {latencies.successes() + latencies.failure_count():,} failed."
+    )
+
+
+def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
+    manifest, timeline = outcome.manifest, outcome.timeline
+    events = (f"{span.condition.label} ({span.when(min(timeline.users))})" for span in timeline.spans)
+    host = manifest["host"]
+    told = {
+        "events": "; ".join(events),
+        "command": manifest["command"],
+        "versions": ", ".join(manifest["versions"].values()),
+        "load generator's host": f"{host['system']}, {host['processors']} processors, "
+        f"load average before {wording.number(host['load_average_before'])}",
+        "begun": manifest["began"],
+    }
+    yield from ((name, value) for name, value in told.items() if value)
+
+
+def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
+    """One file that needs no other. Only the timeline is in it as markup, and that escapes what it shows."""
+    title = escape(_title(outcome))
+    parts = [f"<h1>{title}</h1><p>{escape(abstract(outcome))} {escape(lacking)}</p>"]
+    for stem, image in images.items():
+        if stem == "timeline":
+            parts.append(f"<h2>Over time</h2><p>{chart.caption(outcome.timeline)}</p>{image}")
+        else:
+            parts.append(f'<p><img alt="{stem}" src="data:image/svg+xml;base64,{b64encode(image.encode()).decode()}">')
+    table = escape("\n".join(outcome.lines))
+    facts = "".join(f"<li>{name}: {escape(value)}</li>" for name, value in _facts(outcome))
+    return (
+        f'<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">'
+        f"<title>{title}</title><style>{STYLE}</style><body>{''.join(parts)}"
+        f"<h2>Figures</h2><pre>{table}</pre><h2>Set-up</h2><ul>{facts}</ul></body></html>\n"
+    )
+
+
+def _summary(outcome: Outcome, stems: Sequence[str]) -> str:
+    """The page again, for where a repository is read. What users and nodes have named stands in blocks of code."""
+    blocks = [f"# {escape(_title(outcome))}", f"> {abstract(outcome)}"]
+    blocks += [f"![{stem.replace('-', ' ')}]({PLOTS}/{stem}.svg)" for stem in stems]
+    for lines in (outcome.lines, [f"{name}: {value}" for name, value in _facts(outcome)]):
+        blocks.append("\n".join(f"    {line}".rstrip() for line in "\n".join(lines).splitlines()))
+        blocks.append("## Set-up")
+    return "\n\n".join(blocks[:-1]) + "\n"

@@ -1,0 +1,46 @@
+"""A cluster for one load test, where there is none. It ends with this process, however that ends."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+from dkv_harness.bench.load.targets import OPEN, NoCluster, Target
+from dkv_harness.cluster import startup
+from dkv_harness.cluster.cluster import GRACE_S, Cluster
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.errors import HarnessError
+
+PORT_OFFSET = 4_000
+"""The first that is tried. The usual ports stay free for ``dkv-harness up``."""
+
+
+class Temporary:
+    """Its nodes have fault ports, so the testbed's verbs can break it. Raises NoCluster if it does not start."""
+
+    def __init__(self, count: int) -> None:
+        self._run_dir = run_dir = RunDir(Path(tempfile.mkdtemp(prefix="dkv-")))
+        self._supervisor: subprocess.Popen[bytes] | None = None
+        try:
+            startup.check_room(count)
+            plan = startup.prepare(run_dir, count, None, PORT_OFFSET, fault_ports=True)
+            self._supervisor = startup.launch(run_dir, plan.held, attached=True)
+            startup.wait_serving(Cluster(run_dir, random.Random(), lambda _: None), self._supervisor, time.time())
+        except BaseException as error:
+            self.stop()
+            if isinstance(error, HarnessError):
+                raise NoCluster(f"the temporary cluster did not start: {error}") from error
+            raise
+        addresses = tuple(node.rest for node in plan.roster.nodes)
+        self.target = Target(addresses, OPEN, f"a temporary cluster in {run_dir.path}", run_dir, follows=True)
+
+    def stop(self) -> None:
+        """End the nodes and delete their data."""
+        supervisor, self._supervisor = self._supervisor, None
+        if supervisor is not None:
+            startup.give_up(supervisor, GRACE_S)
+        shutil.rmtree(self._run_dir.path, ignore_errors=True)

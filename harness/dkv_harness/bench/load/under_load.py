@@ -1,0 +1,192 @@
+"""The cluster under load as one Locust process knows it: found or started, followed, filled and looked at."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import random
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from http.client import HTTPException
+from itertools import chain, count
+from typing import Any
+
+import gevent
+from locust.runners import WorkerRunner
+
+from dkv.client import Client, DkvError, routes
+from dkv.client.nodes import Nodes
+from dkv_harness.bench import wording
+from dkv_harness.bench.load import choices, conditions, flags, records, targets
+from dkv_harness.bench.load.foreign import Foreign
+from dkv_harness.bench.load.targets import ASK_S, OPEN, NoCluster, NoneNamed, Target
+from dkv_harness.bench.load.temporary import Temporary
+from dkv_harness.bench.load.timeline import Look, Usage
+from dkv_harness.cluster.rundir import RunDir
+
+FOLLOW_S = 1.0
+"""Between two questions for the members. As long as a node that failed is left alone."""
+FILL_S = 30.0
+"""For a batch of records, with its repetitions: an election, and a slow disk."""
+FOREIGN_WRITERS = 16
+
+
+class UnderLoad:
+    """``nodes`` is there after the first ``aim`` at dkv; ``foreign`` instead of it for another system."""
+
+    def __init__(self, environment: Any, options: Any) -> None:
+        self._environment, self._options = environment, options
+        self.access = OPEN
+        self.foreign: Foreign | None = None
+        self.nodes: Nodes
+        self._host = ""
+        self._target: Target | None = None
+        self._temporary: Temporary | None = None
+
+    @property
+    def has_nodes(self) -> bool:
+        """False until the cluster that Locust's host names is found."""
+        return bool(self._host) and self._host == self._environment.host
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """Of the nodes, as they are known now."""
+        return tuple(node.address for node in self.foreign.nodes) if self.foreign else self.nodes.known
+
+    def aim(self, *, may_start: bool = True) -> str | None:
+        """Find the cluster. Returns a sentence on which it is, or None if it is the same. Raises NoCluster."""
+        environment, options = self._environment, self._options
+        if isinstance(environment.runner, WorkerRunner) and (told := getattr(options, "dkv_target", None)):
+            self._adopt(targets.of_master(told, options.dkv_run_dir, os.environ))
+            return None
+        if self.has_nodes:
+            return None
+        if options.dkv_system != "dkv":
+            return self._aim_at_foreign()
+        try:
+            target = targets.find_target(environment.host, options.dkv_run_dir, os.environ)
+        except NoneNamed:
+            if not (options.dkv_nodes or (may_start and _is_at_terminal())):
+                raise
+            if self._temporary is None:
+                self._temporary = Temporary(options.dkv_nodes or flags.NODES)
+                atexit.register(self.stop)
+            target = self._temporary.target
+        self._adopt(target)
+        is_temporary = self._temporary is not None and target is self._temporary.target
+        options.dkv_target = target.for_workers(is_temporary=is_temporary)  # Locust sends its options to workers.
+        unused = "; --dkv-nodes starts none beside it" if options.dkv_nodes and not is_temporary else ""
+        return self._sentence(target.source) + unused
+
+    def _adopt(self, target: Target) -> None:
+        self._target, self.access = target, target.access
+        self.nodes = Nodes(target.addresses, random.Random())
+        self._environment.host = self._host = f"{target.access.scheme}://{target.addresses[0]}"
+
+    def _aim_at_foreign(self) -> str:
+        host = self._environment.host
+        if isinstance(self._environment.runner, WorkerRunner) and not host:
+            raise NoCluster("the master has named no nodes")
+        if self.foreign is None:
+            foreign = Foreign(self._options.dkv_system)
+            choices.fit_users(self._environment, foreign.adapter.operations)
+            self.foreign = foreign
+        self._environment.host = self._host = self.foreign.aim(host, self._options.dkv_nodes or flags.NODES)
+        started = self.foreign.run_dir
+        return self._sentence(f"a temporary cluster in {started.path}" if started else "--host")
+
+    def _sentence(self, source: str) -> str:
+        nodes = wording.count(len(self.addresses), "node")
+        return f"{self._options.dkv_system}: loading {nodes} of {source}: {', '.join(self.addresses)}"
+
+    def stop(self, **_: Any) -> None:
+        """End what was started here."""
+        if self.foreign is not None:
+            self.foreign.stop()
+        if self._temporary is not None:
+            self._temporary.stop()
+
+    def renew_routes(self) -> None:
+        """Fetch the table of slots if replies have shown that it is old. This is no request of the test."""
+        if source := self.nodes.routes.take_source(time.monotonic()):
+            with suppress(OSError, HTTPException):  # Redirects do its work until the next attempt.
+                self.nodes.routes.adopt(self.access.read(source, routes.PATH, ASK_S), self.nodes.known)
+
+    def follow_members(self) -> None:
+        """Until it is killed: a node that joins gets its share of the reads, and one that has left gets none."""
+        if self._target is None or not self._target.follows:
+            return
+        for turn in count():
+            gevent.sleep(FOLLOW_S)
+            old = self.nodes
+            asked = old.leader or old.known[turn % len(old)]
+            try:
+                members = list(targets.advertised(self.access.get(asked, "/nodes", ASK_S)).values())
+            except (OSError, HTTPException):
+                continue
+            if asked in members and set(members) != set(old.known):
+                self.nodes = Nodes(members, random.Random())
+                self.nodes.leader = old.leader if old.leader in members else None
+
+    def fill(self, value: str) -> None:
+        """Write each record once, as YCSB does before it measures. Raises NoCluster."""
+        batches = records.batches(self._options.dkv_keys, value)
+        if self.foreign is not None:
+            commands = chain.from_iterable(batches)
+            writers = [gevent.spawn(_fill_foreign, self.foreign, commands) for _ in range(FOREIGN_WRITERS)]
+            trouble = next(filter(None, (writer.get() for writer in gevent.joinall(writers))), None)
+        else:
+            trouble = self._fill(batches)
+        if trouble:
+            raise NoCluster(f"--dkv-workload: the records could not be written: {trouble}")
+
+    def _fill(self, batches: Iterator[list[dict[str, Any]]]) -> str | None:
+        try:
+            with Client(
+                self.nodes.known, FILL_S, idempotent=False, token=self.access.token, ca=self.access.tls
+            ) as client:
+                answers = chain.from_iterable(map(client.batch, batches))
+                return next((str(answer) for answer in answers if isinstance(answer, DkvError)), None)
+        except DkvError as error:
+            return str(error)
+
+    def look(self) -> Look:
+        """Who leads, and what is wrong."""
+        if self.foreign is not None:
+            return self.foreign.conditions()
+        return (
+            conditions.of_testbed(own) if (own := self._run_dir) else conditions.of_nodes(self.addresses, self.access)
+        )
+
+    def usage(self) -> dict[str, Usage]:
+        """Of each node of which it can be known."""
+        if own := self._run_dir:
+            return conditions.used_by_processes(own)
+        return {} if self.foreign else conditions.used_by_metrics(self.addresses, self.access)
+
+    def version(self) -> str:
+        """Of the first node that tells, else ""."""
+        for address in () if self.foreign else self.addresses:
+            with suppress(OSError, HTTPException, KeyError):
+                status = self.access.get(address, "/status", conditions.STATUS_S)
+                return f"dkv {status['version']} ({status.get('form', 'plain')})"
+        return ""
+
+    @property
+    def _run_dir(self) -> RunDir | None:
+        return self.foreign.run_dir if self.foreign else self._target.run_dir if self._target else None
+
+
+def _fill_foreign(foreign: Foreign, commands: Iterator[dict[str, Any]]) -> str | None:
+    client = foreign.client(random.Random(), FILL_S)
+    try:
+        return next(filter(None, (foreign.do(client, command) for command in commands)), None)
+    finally:
+        foreign.wait(client.close())
+
+
+def _is_at_terminal() -> bool:
+    """Whether a person has started this. Some CI services give their jobs a terminal, and all of them set ``CI``."""
+    return sys.stdin is not None and sys.stdin.isatty() and not os.environ.get("CI")

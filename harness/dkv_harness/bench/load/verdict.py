@@ -1,0 +1,54 @@
+"""What is said when a test is over: the table, what became of the requirement, and the exit code. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from dkv_harness.bench.load import limit
+from dkv_harness.bench.load.flags import Plan
+from dkv_harness.bench.load.limit import Step
+from dkv_harness.bench.load.requirement import FAILURES, Finding, judge, verdict_lines
+from dkv_harness.bench.load.window import Window
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """Of a test's last window, or of the steps if it searched a limit."""
+
+    plan: Plan
+    window: Window
+    steps: Sequence[Step] = ()
+
+    @property
+    def findings(self) -> list[Finding]:
+        if self.plan.finds_limit:
+            return limit.findings(self.steps, self.plan.terms)
+        return judge(self.plan.terms, self.window.latencies, self.window.seconds)
+
+    @property
+    def held(self) -> bool:
+        has_limit = not self.plan.finds_limit or limit.best(self.steps) is not None
+        return has_limit and all(finding.held for finding in self.findings)
+
+    def exit_code(self, *, is_broken: bool) -> int | None:
+        """None leaves it to Locust, whose code is 1 after any failure. A requirement that allows some overrules that,
+        unless a task or a listener raised an exception (``is_broken``)."""
+        if not self.held:
+            return 1
+        allows = self.plan.finds_limit or any(term.measure == FAILURES and not term.name for term in self.plan.terms)
+        return 0 if allows and not is_broken else None
+
+    def lines(self, cluster: str, shares: Sequence[str]) -> list[str]:
+        """``shares``: the table of who answered. After a search the first table is of the highest step that held."""
+        window, rate_per_s = self.window, self.plan.rate_per_s
+        if self.steps:
+            shown = limit.best(self.steps) or self.steps[-1]
+            window, rate_per_s, shares = shown.window, shown.rate_per_s, ()
+        loop = f"open loop, {rate_per_s:,.10g} a second offered" if rate_per_s else "closed loop"
+        lines = [f"{cluster}, {window.seconds:.1f} s, {loop}", *window.latencies.lines(window.seconds)]
+        lines += [*shares, *window.generator_lines()]
+        if self.plan.finds_limit:
+            by_rate = sorted(self.steps, key=lambda step: step.rate_per_s)
+            lines += ["", limit.HEAD, *map(limit.row, by_rate), *limit.conclusion(self.steps)]
+        return lines + verdict_lines(self.findings)

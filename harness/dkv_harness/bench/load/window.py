@@ -1,0 +1,81 @@
+"""A window is the stretch of a test that one table tells of: all of it, what follows a reset, or one step. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from typing import Any
+
+from dkv_harness.bench import statistics, wording
+from dkv_harness.bench.load.latency import Latencies, rounded
+
+GENERATOR_SHARE_MAX = 0.8
+"""Of a core: above it a request waits for the generator, and the generator's own queue is in the figures."""
+LATE_MS_MAX = 1.0
+"""99 of 100 requests of an open loop leave so soon after their time, as in ``bench``; else the generator was late."""
+
+
+class Window:
+    """Times are of the wall clock. A worker's window goes to the master by ``encode``, and it begins a new one."""
+
+    def __init__(self, began_s: float) -> None:
+        self.began_s = self.ended_s = began_s
+        self.latencies = Latencies()
+        self.cpu_s: defaultdict[str, float] = defaultdict(float)
+        """Of each process that makes load."""
+        self.late_micros: Counter[int] = Counter()
+        """How long after their time the requests of an open loop left, but for those that were queued."""
+        self.counts: Counter[str] = Counter()
+        """Of an open loop: requests ``queued`` for want of a user, requests ``unsent``, users ``added``."""
+
+    @property
+    def seconds(self) -> float:
+        return max(self.ended_s - self.began_s, 1e-9)
+
+    @property
+    def generator_share(self) -> float:
+        """Of a core, for the busiest process."""
+        return max(self.cpu_s.values(), default=0) / self.seconds
+
+    @property
+    def late_p99_ms(self) -> float:
+        return statistics.p99_ms(self.late_micros)
+
+    def sent(self, late_s: float) -> None:
+        """A request leaves so long after its time."""
+        self.late_micros[rounded(int(late_s * 1e6))] += 1
+
+    def encode(self) -> dict[str, Any]:
+        """As plain values."""
+        own = {"cpu_s": dict(self.cpu_s), "late": list(self.late_micros.items()), "loop": dict(self.counts)}
+        return self.latencies.encode() | own
+
+    def add(self, encoded: dict[str, Any]) -> None:
+        """Count in what a worker measured."""
+        self.latencies.add(encoded)
+        for process, cpu_s in encoded["cpu_s"].items():
+            self.cpu_s[process] += cpu_s
+        self.late_micros.update(dict(encoded["late"]))
+        self.counts.update(encoded["loop"])
+
+    def generator_lines(self) -> Iterator[str]:
+        """What the generator used, and how far the figures are its own."""
+        told = [f"{self.generator_share:.0%} of a core"]
+        if self.late_micros:
+            told.append(f"99% of the requests left within {wording.number(self.late_p99_ms)} ms of their time")
+        if added := self.counts["added"]:
+            told.append(f"{wording.count(added, 'user')} added to keep the rate")
+        yield f"load generator: {'; '.join(told)}"
+        if self.generator_share > GENERATOR_SHARE_MAX:
+            less = "a lower --dkv-rate" if self.late_micros else "fewer users, a longer --dkv-think-time"
+            yield "WARNING: the load generator was too busy: these latencies contain its own queue."
+            yield f"Use {less}, or --processes."
+        elif self.late_p99_ms > LATE_MS_MAX:
+            yield "WARNING: the load generator was late, and these latencies contain that. Give it a core of its own."
+        if queued := self.counts["queued"]:
+            yield (
+                f"WARNING: no more users could be added: {queued:,} requests waited for one, which their latencies "
+                f"contain, and {self.counts['unsent']:,} were never sent."
+            )
+        elif self.counts["unsent"] > self.latencies.successes() / 100:
+            yield f"WARNING: the load generator was behind: {self.counts['unsent']:,} requests were never sent."
