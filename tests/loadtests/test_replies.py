@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from dkv_harness.bench.load.replies import document, failure
+from dkv_harness.bench.load.replies import document, failure, usual_reply
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from dkv.client.http1 import ReplyReader
 
 
 @pytest.mark.parametrize(
@@ -45,3 +49,19 @@ def test_no_reply(error: BaseException | None, mutates: bool, code: str) -> None
 @pytest.mark.parametrize("body", [None, b"", b"\xff", b"3", b'"x"', b"{"])
 def test_what_is_no_document(body: bytes | None) -> None:
     assert document(body) == {}
+
+
+@given(
+    status=st.sampled_from([200, 307, 404, 503]),
+    body=st.binary(max_size=20) | st.just(b"\r\n\r\nX-DKV-Shards: 9\r\n"),
+    header=st.sampled_from([b"", b"X-DKV-Shards: 12\r\n", b"Connection: close\r\n"]),
+    more=st.integers(-30, 3),
+)
+@example(status=200, body=b"{}", header=b"X-DKV-Shards: 12\r\n", more=0)
+def test_the_usual_reply_is_what_the_parser_reads(status: int, body: bytes, header: bytes, more: int) -> None:
+    whole = b"HTTP/1.1 %d X\r\nContent-Type: a/b\r\nContent-Length: %d\r\n%b\r\n%b" % (status, len(body), header, body)
+    quick, parsed = usual_reply((whole + b"HTT")[: len(whole) + more]), ReplyReader().feed(whole)
+    assert (quick is not None) == (more == 0 and b"close" not in header)
+    if quick is not None:
+        assert (quick.status_code, quick.content, quick.headers) == (parsed.status, parsed.body, parsed.headers)
+        assert quick.shards == parsed.headers.get("x-dkv-shards", "") == quick.headers.get("X-DKV-Shards", "")

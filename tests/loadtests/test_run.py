@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from dkv_harness.bench.load.targets import OPEN, Target
 from gevent import GreenletExit
 
 Make = Callable[[], Any]
@@ -89,3 +92,44 @@ def test_a_worker_that_reports_before_it_measures_is_no_error(make: Make) -> Non
     worker.send(report)
     master.receive(report)
     assert master.latencies.lines(1)[1].split()[:2] == ["kv:get", "1"]
+
+
+@pytest.mark.parametrize(
+    ("is_terminal", "ci", "nodes", "started"),
+    [(True, "", None, [3]), (False, "true", 5, [5]), (False, "", None, []), (True, "true", None, [])],
+)
+def test_a_cluster_is_started_for_a_person_or_by_its_flag(
+    make: Make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_terminal: bool, ci: str, nodes: int, started: list
+) -> None:
+    run, counts = make(), []
+
+    def temporary(count: int) -> Any:
+        counts.append(count)
+        return SimpleNamespace(target=Target(("127.0.0.1:7",), OPEN, "a temporary cluster"))
+
+    monkeypatch.setattr("dkv_harness.bench.load.under_load.Temporary", temporary)
+    monkeypatch.setattr("atexit.register", lambda _: None)
+    monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: is_terminal))
+    for name, value in (("CI", ci), ("DKV_NODES", ""), ("DKV_RUN_DIR", str(tmp_path))):
+        monkeypatch.setenv(name, value)
+    run.environment.host, run.options.dkv_nodes = "", nodes
+    with suppress(GreenletExit):
+        run.begin()
+    assert (counts, run.has_nodes) == (started, bool(started))
+
+
+@pytest.mark.parametrize(
+    ("options", "names"),
+    [
+        ({}, ["Usual"]),
+        ({"user_classes": ["Usual", "Rare"]}, ["Usual", "Rare"]),
+        ({"locustfile": "a/usual.py,a/rare.py"}, ["Usual", "Rare"]),
+        ({"config_users": [[{"user_class_name": "Rare", "weight": 2}]]}, ["Usual", "Rare"]),
+    ],
+)
+def test_some_users_run_only_on_request(make: Make, options: dict[str, Any], names: list[str]) -> None:
+    from dkv_harness.bench.load.choices import drop_unnamed_users
+
+    users = [type("Usual", (), {}), type("Rare", (), {"only_by_name_or_file": "rare.py"})]
+    drop_unnamed_users(SimpleNamespace(user_classes=users), SimpleNamespace(**options))
+    assert [user.__name__ for user in users] == names

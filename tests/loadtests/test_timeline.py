@@ -3,8 +3,9 @@
 from collections import Counter
 from xml.etree import ElementTree
 
+import pytest
 from dkv_harness.bench.load.chart import LEFT, RIGHT, with_timeline
-from dkv_harness.bench.load.timeline import Condition, Second, Span, Timeline
+from dkv_harness.bench.load.timeline import Condition, Second, Span, Timeline, Usage
 
 KILLED = Condition("<n1> killed")
 REPORT = "<body><script>'</body>'</script></body>"
@@ -47,3 +48,40 @@ def test_the_chart_is_added_once_at_the_end_and_only_after_a_run() -> None:
     assert page.startswith(REPORT.removesuffix("</body>") + "<section")
     assert with_timeline(page, with_faults_at()) == page
     assert with_timeline(REPORT, Timeline()) == REPORT
+
+
+def test_a_change_of_the_voters_is_an_event_and_an_election_is_none() -> None:
+    timeline = Timeline()
+    for at_s, voters in enumerate([None, "ab", None, "ab", "abc", "bc"]):
+        timeline.looked(at_s, [], 1, voters)
+    assert [(span.condition.label, span.when(0)) for span in timeline.spans] == [
+        ("c joins", "4.0 s"),
+        ("a leaves", "5.0 s"),
+    ]
+
+
+def test_processor_time_has_a_gap_where_a_node_restarted() -> None:
+    timeline = Timeline()
+    for at_s, cpu_s in ((0, 5.0), (1, 5.5), (2, 0.25), (4, 0.75)):
+        timeline.used(at_s, {"n1": Usage(cpu_s, 7)})
+    assert timeline.cores == {"n1": {0: 0.5, 2: 0.25, 3: 0.25}}
+
+
+def test_percentiles_of_a_second_are_right_to_a_per_cent() -> None:
+    timeline = Timeline()
+    for took_ms in range(1, 1_001):
+        timeline.request(7.5, took_ms, failed=False)
+    assert [timeline.during([7]).percentile_ms(at) for at in (50, 99, 100)] == pytest.approx(
+        [500, 990, 1_000], rel=0.01
+    )
+    assert timeline.during([8]).percentile_ms(50) is None
+
+
+def test_the_chart_of_a_long_run_is_no_larger_than_that_of_ten_minutes() -> None:
+    sizes = []
+    for seconds in (600, 6_000):
+        timeline = Timeline()
+        timeline.looked(0, [], 1)
+        timeline.looked(seconds - 1, [], 1)
+        sizes.append(len(with_timeline(REPORT, timeline)))
+    assert sizes[1] < 1.1 * sizes[0]

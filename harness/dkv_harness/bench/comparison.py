@@ -163,7 +163,7 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
     for name, run in (("A", a), ("B", b)):
         if failed := sum(sample.failed for sample in run.samples):
             share = failed / (failed + sum(sample.completed for sample in run.samples))
-            yield f"In {name} {failed:,} requests failed ({share:.2%}); rates and latencies are of the others."
+            yield f"In {name} {wording.count(failed, 'request')} failed ({share:.2%}); the figures are of the others."
     speeds = machine.relative_speed(a), machine.relative_speed(b)
     if speeds[0] and speeds[1]:
         yield f"The machine itself: a bare HTTP server did {wording.number(speeds[1] / speeds[0])} × in B of A's rate."

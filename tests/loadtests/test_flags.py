@@ -1,0 +1,54 @@
+"""What the flags ask of a test, and what is refused before any load."""
+
+from __future__ import annotations
+
+import argparse
+
+import pytest
+from dkv_harness.bench.load.flags import Plan, add_flags, completed, plan_of
+from dkv_harness.bench.ycsb import WORKLOADS
+
+
+def plan(flags: str) -> Plan:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--tags")
+    add_flags(parser)
+    return plan_of(parser.parse_args(flags.split()))
+
+
+def test_without_options_there_is_a_closed_loop() -> None:
+    assert plan("") == plan_of(completed(None)) == plan_of(completed(argparse.Namespace())) == Plan()
+
+
+@pytest.mark.parametrize("name", ["e", "E", "ycsb-e"])
+def test_a_workload_by_its_letter_or_its_name(name: str) -> None:
+    assert plan(f"--dkv-workload {name}").workload is WORKLOADS["ycsb-e"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "rate", "terms"),
+    [
+        ("", 500, ["p99<100ms", "failures<0.1%"]),
+        ("--dkv-rate 80 --dkv-require p50<1ms", 80, ["p50<1ms"]),
+        ("--dkv-require rate>9", 500, ["rate>9", "p99<100ms", "failures<0.1%"]),
+    ],
+)
+def test_a_search_has_a_first_rate_and_something_that_can_fail(flags: str, rate: int, terms: list[str]) -> None:
+    found = plan(f"--dkv-find-limit {flags}")
+    assert (found.rate_per_s, [term.text for term in found.terms]) == (rate, terms)
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [
+        *(f"--dkv-rate={rate}" for rate in ("0", "-1", "nan", "inf", "fast")),
+        "--dkv-nodes=0",
+        "--dkv-step-time=0",
+        "--dkv-require=quick",
+        "--dkv-ramp=1s:1 --dkv-rate=5",
+        "--dkv-workload=a --tags=get",
+    ],
+)
+def test_nonsense_is_refused_by_its_flag(flags: str) -> None:
+    with pytest.raises(ValueError, match=f"^{flags.partition('=')[0]}"):
+        plan(flags)

@@ -1,0 +1,231 @@
+"""Locust as its users drive it, against one real node: by a script, by its page, by files and variables, at a rate."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import urlencode
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+from dkv_harness.bench import recording
+from dkv_harness.cli.bench import LOADTESTS
+
+from dkv.client import Client
+from tests.free_ports import free_pair
+from tests.system.testbed import PATIENCE_S, Testbed
+
+pytestmark = pytest.mark.slow
+
+LOCUST = (sys.executable, "-m", "locust")
+AFTER = """
+import gevent
+from locust import events
+
+@events.spawning_complete.add_listener
+def begin(**_):
+    def wait():
+        while not (%s):
+            gevent.sleep(0.05)
+        env.runner.quit()
+
+    if not env.parsed_options.worker:
+        gevent.spawn(wait)
+
+@events.init.add_listener
+def init(environment, **_):
+    global env
+    env = environment
+"""
+"""A second locustfile, which ends the run when all users are there and something has become true."""
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    testbed = Testbed(tmp_path_factory.mktemp("locust") / "run")
+    try:
+        testbed.up(1)
+        yield testbed.addresses[0]
+    finally:
+        testbed.down()
+
+
+def clean(**more: str) -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if not name.startswith(("DKV_", "LOCUST_"))} | more
+
+
+def run(folder: Path, *command: str, **environ: str) -> tuple[int, str]:
+    done = subprocess.run(
+        command, cwd=folder, env=clean(**environ), input="", capture_output=True, text=True, timeout=2 * PATIENCE_S
+    )
+    assert "Traceback" not in done.stderr, done.stderr
+    return done.returncode, done.stdout + done.stderr
+
+
+def until(folder: Path, condition: str) -> str:
+    (folder / "until.py").write_text(AFTER % condition)
+    return f"{LOADTESTS},until.py"
+
+
+SCRIPT = """
+import sys
+import gevent
+from locust import task
+from locust.env import Environment
+from dkv_harness.bench.load.dkv_users import KvUser, MixedUser
+
+class Own(KvUser):
+    def context(self):
+        return {"who": "own"}
+
+    @task
+    def both(self):
+        self.set()
+        assert self.client.get("/status").json()["role"] == "leader"
+
+def hear(name, response, context, url, start_time, exception, **_):
+    seen.add((name, context.get("who"), exception, response.headers["X-DKV-Node"], "role" in response.json()))
+
+seen = set()
+environment = Environment(user_classes=[MixedUser, Own], host=sys.argv[1])
+environment.events.request.add_listener(hear)
+environment.create_local_runner().start(5, spawn_rate=5)
+while len({each[:2] for each in seen}) < 5:
+    gevent.sleep(0.05)
+environment.runner.quit()
+print(*sorted(map(str, seen)), sep="\\n")
+assert environment.dkv.latencies.successes() == environment.stats.total.num_requests
+"""
+
+
+def test_a_script_drives_our_users_and_its_own(node: str, tmp_path: Path) -> None:
+    code, out = run(tmp_path, sys.executable, "-c", SCRIPT, f"http://{node}")
+    assert code == 0, out
+    assert "('kv:get', None, None, 'n1', False)" in out
+    assert "('kv:set', 'own', None, 'n1', False)" in out
+    assert "('/status', 'own', None, 'n1', True)" in out
+
+
+def test_files_and_variables_name_users_and_nodes_and_a_warm_up_is_left_out(node: str, tmp_path: Path) -> None:
+    files = until(tmp_path, "env.stats.get('kv:txn', 'POST').num_requests")
+    settings = "headless = true\nonly-summary = true\nreset-stats = true\nusers = 2\nspawn-rate = 1\ndkv-timeout = 60"
+    (tmp_path / "locust.conf").write_text(f"locustfile = {files}\n{settings}\n")
+    code, out = run(tmp_path, *LOCUST, DKV_NODES=node, LOCUST_USER_CLASSES="WideUser")
+    assert code == 0, out
+    assert out.startswith(f"dkv: loading 1 node of DKV_NODES: {node}\n")
+    assert "Resetting stats" in out
+    ours = sum(map(int, re.findall(r"^kv:\w+ +(\d+)", out, re.MULTILINE)))
+    assert ours == int(re.search(r"Aggregated +(\d+)", out)[1]) > 0
+
+
+def test_the_page_waits_for_a_host_and_its_picker_starts_watches(node: str, tmp_path: Path) -> None:
+    port, _ = free_pair()
+
+    def ask(path: str, **form: object) -> str:
+        data = urlencode(form).encode() if form else None
+        with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}{path}", data, PATIENCE_S) as reply:
+            return reply.read().decode()
+
+    def wait(is_so: Callable[[str], object]) -> None:
+        deadline_s = time.monotonic() + PATIENCE_S
+        while page.poll() is None and time.monotonic() < deadline_s:
+            with suppress(OSError):
+                if is_so(ask("/stats/requests")):
+                    return
+            time.sleep(0.1)
+        pytest.fail("the page did not come to it")
+
+    command = [*LOCUST, "-f", str(LOADTESTS), "--class-picker", "--web-host", "127.0.0.1", "--web-port", str(port)]
+    pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with subprocess.Popen(command, cwd=tmp_path, env=clean(), text=True, **pipes) as page:
+        try:
+            wait(bool)
+            host = f"http://localhost:{node.rpartition(':')[2]}"
+            ask("/swarm", user_count=2, spawn_rate=2, host=host, user_classes="WatchUser", dkv_rate=50, dkv_require="")
+            wait(lambda told: "kv:event" in told)
+            ask("/stop", now=1)
+        finally:
+            page.terminate()
+        out, _ = page.communicate(timeout=PATIENCE_S)
+    assert "Traceback" not in out, out
+    assert len(re.findall(r"^dkv: 1 node, .* open loop, 50 a second", out, re.MULTILINE)) == 1, out
+
+
+SILENT = """
+import sys
+from argparse import Namespace
+import gevent, gevent.event, gevent.pywsgi
+from locust import task
+from locust.env import Environment
+from dkv_harness.bench.load import pacer
+from dkv_harness.bench.load.dkv_users import KvUser
+
+pacer.USERS_MAX, held, opened, told = 20, [], gevent.event.Event(), []
+
+def node(environ, respond):
+    if environ["REQUEST_METHOD"] == "POST":
+        held.append(environ)
+        opened.wait()
+    respond("200 OK", [])
+    return [b"{}"]
+
+class Own(KvUser):
+    tasks = [KvUser.set if sys.argv[1] == "ours" else lambda user: user.client.post("/")]
+
+server = gevent.pywsgi.WSGIServer(("127.0.0.1", 0), node, log=None)
+server.start()
+options = Namespace(dkv_rate=100, dkv_timeout=60, headless=True)
+environment = Environment(user_classes=[Own], host=f"127.0.0.1:{server.server_port}", parsed_options=options)
+environment.events.request.add_listener(lambda response_time, **_: told.append(response_time))
+environment.create_local_runner().start(1, spawn_rate=1)
+while len(held) < 20:
+    gevent.sleep(0.01)
+gevent.sleep(0.5)
+print("in flight", len(held))
+opened.set()
+while len(told) < 60:
+    gevent.sleep(0.01)
+environment.runner.quit()
+print("slow", sum(took_ms > 200 for took_ms in told) >= 45, "queued", environment.dkv.window.counts["queued"] > 0)
+"""
+"""A node answers nothing until 20 users wait and half a second more has passed, in which 50 requests become due."""
+
+
+@pytest.mark.parametrize("client", ["ours", "self.client"])
+def test_a_rate_is_kept_without_answers_and_latency_counts_from_the_intended_start(client: str, tmp_path: Path) -> None:
+    code, out = run(tmp_path, sys.executable, "-c", SILENT, client)
+    assert (code, out.splitlines()[1:]) == (0, ["in flight 20", "slow True queued True"]), out
+
+
+def test_workers_share_a_rate_on_a_temporary_cluster_and_a_miss_fails_the_build(tmp_path: Path) -> None:
+    files = until(tmp_path, "len(env.dkv.timeline.users) > 3 and env.dkv.latencies.successes('kv:scan')")
+    flags = "--headless --only-summary --processes 2 --dkv-nodes 1 --dkv-rate 100 --dkv-workload e --dkv-keys 50"
+    more = "--dkv-timeout 60 --dkv-require failures=0,scan.p50<1us --dkv-out out"
+    code, out = run(tmp_path, *LOCUST, "-f", files, *flags.split(), *more.split())
+    assert code == 1, out
+    assert "requirement held: failures=0 (was 0)\nrequirement MISSED: scan.p50<1us (was " in out
+    assert not Path(re.match(r"dkv: loading 1 node of a temporary cluster in (\S+):", out)[1]).exists()
+    seconds = float(re.search(r"1 node, ([\d.]+) s", out)[1])
+    assert sum(map(int, re.findall(r"^kv:\w+ +(\d+)", out, re.MULTILINE))) < 1.5 * 100 * seconds, "each sent it all"
+    kept = recording.read(tmp_path / "out")
+    assert {(sample.cell.operation, sample.cell.offered_per_s) for sample in kept.samples} == {("ycsb-e", 100)}
+    assert all(words in (tmp_path / "out" / "report.html").read_text() for words in ("n1 leads", "Memory, MiB"))
+
+
+def test_a_search_writes_its_records_ends_by_itself_and_draws(node: str, tmp_path: Path) -> None:
+    flags = "--headless --only-summary --dkv-find-limit --dkv-rate 1 --dkv-step-time 2 --dkv-require max<1us"
+    more = "--dkv-workload c --dkv-keys 600 --dkv-value-size 7"
+    code, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "-H", node, *flags.split(), *more.split())
+    assert (code, "limit: no rate held, not even 1 a second" in out) == (1, True), out
+    (kept,) = (tmp_path / "runs").iterdir()
+    assert "Latency by the rate" in (kept / "plots" / "latency-over-rate.svg").read_text()
+    assert json.loads((kept / "manifest.json").read_text())["held"] is False
+    with Client([node], PATIENCE_S) as client:
+        assert client.get("load:00000599") == "vvvvvvv"
