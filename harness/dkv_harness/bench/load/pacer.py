@@ -46,6 +46,7 @@ class Pacer:
         self._starting: set[Any] = set()
         self._full_s = -math.inf
         """When a request was last due while no user was free and none could be added."""
+        self._ticked_s = 0.0
         self._is_stopped = False
 
     def turn(self) -> float:
@@ -69,18 +70,32 @@ class Pacer:
             return
         self._timer.close()
         if self._schedule:
-            self._window().counts["unsent"] += self._schedule.overdue(perf_counter())
+            self._window().counts["unsent"] += self._schedule.overdue(self._ticked_s)
         self._schedule, self._weights = None, weights
         if rate_per_s and not self._is_stopped:
-            self._schedule = Schedule(rate_per_s, perf_counter())
+            self._ticked_s = perf_counter()
+            self._schedule = Schedule(rate_per_s, self._ticked_s)
             self._start_timer(max(1 / rate_per_s, TICK_S_MIN))
 
-    def stop(self) -> None:
-        """End the added users, and those of Locust that wait for a turn, which ``--stop-timeout`` would wait for."""
+    def stop(self) -> float:
+        """Stop the added users, and those of Locust that wait for a turn, which ``--stop-timeout`` would wait for.
+
+        Returns for how long no request could leave before this: Locust takes up to 0.1 s to note who stops it.
+        """
+        blocked_s = perf_counter() - self._ticked_s - 1 / self._schedule.rate_per_s if self._schedule else 0
         self._is_stopped = True
         self.set_rate(0, {})
-        self._added.kill(block=False)
-        gevent.get_hub().loop.run_callback(self._dismiss)
+        for greenlet in self._added:
+            if greenlet.args:
+                gevent.spawn(greenlet.args[0].stop, force=not self._environment.stop_timeout)
+        if self._environment.stop_timeout:  # Else they are killed, which must not meet them in their ``on_stop``.
+            gevent.get_hub().loop.run_callback(self._dismiss)
+        return max(0, blocked_s)
+
+    def join(self) -> None:
+        """After ``stop``. The added users have as long to finish as Locust's own."""
+        self._added.join(self._environment.stop_timeout or 0)
+        self._added.kill()
 
     def _dismiss(self) -> None:
         while self._idle:
@@ -120,6 +135,7 @@ class Pacer:
         schedule, now_s = self._schedule, perf_counter()
         if schedule is None:
             return
+        self._ticked_s = now_s
         while self._idle and (intended_s := schedule.take(now_s)) is not None:
             self._idle.pop().switch(intended_s)
         wanted = schedule.overdue(now_s) - len(self._starting)
@@ -133,6 +149,8 @@ class Pacer:
             self._await_first_turn(self._added.spawn(self._add))
 
     def _add(self) -> None:
+        if self._is_stopped:
+            return
         (name,) = random.choices(list(self._weights), list(self._weights.values()))
         self._window().counts["added"] += 1
         self._await_first_turn(self._environment.user_classes_by_name[name](self._environment).start(self._added))

@@ -266,17 +266,19 @@ class Run:
             return
         self._is_running, self._filled = False, None
         self._tasks.kill(block=False)
-        if self.pacer:
-            self.pacer.stop()
+        blocked_s = self.pacer.stop() if self.pacer else 0
         if self._workers and self.plan.rate_per_s:
             self._workers.share(0, {})
         self._close_window()
+        self.window.ended_s -= blocked_s
         if self._workers and not self.plan.rate_per_s:
             self.window.ended_s = time.time()  # Their users have gone on while they were asked.
 
     def end(self, **_: Any) -> None:
         """A test has stopped; in the web interface this is the end of it."""
         self.stopping()
+        if self.pacer:
+            self.pacer.join()
         if self._master:
             self._master.report()
         elif self.environment.web_ui is not None:
