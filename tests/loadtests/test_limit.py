@@ -62,6 +62,11 @@ def test_quick_answers_to_a_part_of_the_requests_do_not_hold() -> None:
     assert limit.judged(500, second(300, 1_000), TERMS).missed == ("only 300 a second were answered",)
 
 
+@pytest.mark.parametrize(("answered", "pause_s"), [(500, 0.002), (300, 5)])
+def test_the_next_step_waits_for_what_may_be_on_its_way(answered: int, pause_s: float) -> None:
+    assert limit.pause_s(limit.judged(500, second(answered, 2_000), TERMS), 5) == pause_s
+
+
 @pytest.mark.parametrize(("cpu_s", "late_s", "is_ours"), [(0.3, 0.001, False), (0.9, 0.001, True), (0.3, 0.04, True)])
 def test_it_says_if_the_generator_was_the_limit(cpu_s: float, late_s: float, is_ours: bool) -> None:
     steps = searched(2_600)

@@ -42,10 +42,24 @@ def judged(rate_per_s: int, window: Window, terms: Sequence[Term]) -> Step:
     """A term on the rate is for the limit that is found, and not for each step on the way."""
     findings = judge((term for term in terms if term.measure != RATE), window.latencies, window.seconds)
     missed = [str(finding) for finding in findings if not finding.held]
-    ended = window.latencies.successes() + window.latencies.failure_count()
-    if ended + 1 < ENDED_SHARE_MIN * rate_per_s * window.seconds:  # One may be on its way.
-        missed.append(f"only {wording.number(ended / window.seconds)} a second were answered")
+    if _is_behind(rate_per_s, window):
+        missed.append(f"only {wording.number(_ended(window) / window.seconds)} a second were answered")
     return Step(rate_per_s, window, tuple(missed))
+
+
+def _ended(window: Window) -> int:
+    return window.latencies.successes() + window.latencies.failure_count()
+
+
+def _is_behind(rate_per_s: int, window: Window) -> bool:
+    return _ended(window) + 1 < ENDED_SHARE_MIN * rate_per_s * window.seconds  # One may be on its way.
+
+
+def pause_s(step: Step, timeout_s: float) -> float:
+    """After a step, so that what is still on its way does not count for the next."""
+    if _is_behind(step.rate_per_s, step.window) or step.window.latencies.failures:
+        return timeout_s
+    return min(float(step.window.latencies.histogram().get_max_value()) / 1e6, timeout_s)
 
 
 def best(steps: Sequence[Step]) -> Step | None:

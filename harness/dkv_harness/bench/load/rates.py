@@ -52,6 +52,5 @@ class Rates:
             self.hold(0, 0)
             steps.append(step := limit.judged(rate_per_s, window, terms))
             yield step
-            rate_per_s = limit.next_rate(steps)
-            if step.missed and rate_per_s is not None:  # What is still on its way must not count for the next step.
-                sleep(min(SETTLE_S + window.latencies.histogram().get_max_value() / 1e6, timeout_s))
+            if (rate_per_s := limit.next_rate(steps)) is not None:
+                sleep(limit.pause_s(step, timeout_s))

@@ -66,7 +66,8 @@ def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nod
 
 def load_of(options: Any) -> dict[str, Any]:
     """The flags that shape the load and have no place in a cell. ``compare`` says if they differ."""
-    load = {name: getattr(options, f"dkv_{name}") for name in ("zipf", "think_time", "timeout", "ramp", "require")}
+    load = {name: getattr(options, f"dkv_{name}") for name in ("zipf", "think_time", "timeout", "ramp")}
+    load |= {"require": options.dkv_require} if options.dkv_find_limit else {}
     return load | {name: sorted(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags")}
 
 
