@@ -8,7 +8,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from dkv_harness.bench.load.targets import Access, NoCluster, NoneNamed, find_access, find_nodes, find_target, of_master
+from dkv_harness.bench.load.targets import (
+    Access,
+    NoCluster,
+    NoneNamed,
+    advertised,
+    find_access,
+    find_nodes,
+    find_target,
+    of_master,
+)
 from dkv_harness.cluster import roster
 from dkv_harness.cluster.rundir import RunDir
 
@@ -118,3 +127,8 @@ def test_a_node_has_one_name_and_its_own_if_that_reaches_it(
 
     monkeypatch.setattr(Access, "get", get)
     assert find_target("localhost:1", "", {}).addresses == (first, "10.0.0.2:1")
+
+
+def test_a_node_that_joins_is_loaded_once_it_votes() -> None:
+    reply = {"members": [{"id": name, "rest": f"{name}:1", "voter": name == "b"} for name in "abc"]}
+    assert list(advertised(reply, ["a:1"])) == ["a", "b"]

@@ -39,7 +39,8 @@ def of_testbed(run_dir: RunDir) -> Look:
             faults.append(f"{member.name} {member.state}")
         elif member.status is None:
             faults.append(f"{member.name} does not answer")
-    faults += [f"{name}: {trouble.code}" for name, trouble in survey.troubles if trouble.code != NO_LEADER]
+    troubles = [(name, trouble.code) for name, trouble in survey.troubles if name in survey.voters]
+    faults += [f"{name}: {code}" for name, code in troubles if code != NO_LEADER]
     leader = survey.leader.name if survey.leader else None
     return Look([_leading(leader), *map(Condition, faults)], survey.voters if leader else None)
 

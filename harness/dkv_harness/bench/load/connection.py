@@ -5,6 +5,8 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Mapping
+from contextlib import ExitStack
+from ipaddress import ip_address
 from time import perf_counter
 from typing import Any
 
@@ -64,7 +66,7 @@ class Connection:
 
     def _open(self) -> socket.socket:
         try:
-            self._socket = dial(self._node, self._timeout_s, self._tls)
+            self._socket = _dial(self._node, self._timeout_s, self._tls)
         except TimeoutError:
             raise
         except (OSError, UnicodeError) as error:
@@ -88,6 +90,24 @@ class Connection:
         if not reader.keeps_alive:
             self.close()
         return Response.of(reply.status, reply.body, reply.headers)
+
+
+def _dial(node: str, timeout_s: float, tls: ssl.SSLContext | None) -> socket.socket:
+    """gevent resolves even a number in a thread, for which a thousand new users would queue for seconds."""
+    target = Target(node)
+    try:
+        family = socket.AF_INET6 if ip_address(target.host).version == 6 else socket.AF_INET
+    except ValueError:
+        return dial(node, timeout_s, tls)
+    with ExitStack() as undo:
+        stream = undo.enter_context(socket.socket(family))
+        stream.settimeout(timeout_s)
+        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        stream.connect((target.host, target.port))
+        if tls is not None:
+            return tls.wrap_socket(stream, server_hostname=target.host)  # It takes the descriptor over.
+        undo.pop_all()
+    return stream
 
 
 def _time_out(waiting: Any) -> None:

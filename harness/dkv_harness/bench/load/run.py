@@ -222,6 +222,7 @@ class Run:
             self.reset()
 
     def _look_on(self) -> None:
+        self.timeline.looked(time.time(), (), 0)  # The chart begins now, however long the first look takes.
         while True:
             look = self.cluster.look()
             users = self.environment.runner.user_count + self._added_before + self.window.counts["added"]

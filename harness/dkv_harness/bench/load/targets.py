@@ -5,7 +5,7 @@ from __future__ import annotations
 import http.client
 import random
 import ssl
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -193,12 +193,18 @@ def _members(address: str, access: Access) -> tuple[list[str], bool]:
     return list(dict.fromkeys([own if is_direct else address, *members.values()])), is_direct
 
 
-def advertised(reply: Mapping[str, Any]) -> dict[str, str]:
+def advertised(reply: Mapping[str, Any], known: Collection[str] | None = None) -> dict[str, str]:
     """Name → address, by a reply to ``GET /nodes``. Empty if it answers, but not in a way that names nodes."""
     try:
-        return {str(member["id"]): parse_address(member["rest"]) for member in reply["members"] if member["rest"]}
+        members = [member for member in reply["members"] if member["rest"] and _serves(member, known)]
+        return {str(member["id"]): parse_address(member["rest"]) for member in members}
     except (ValueError, KeyError, TypeError):
         return {}
+
+
+def _serves(member: Mapping[str, Any], known: Collection[str] | None) -> bool:
+    """A node that comes after those that are ``known`` is still catching up until it votes."""
+    return known is None or member["rest"] in known or member.get("voter") is not False
 
 
 def _is_same(reply: Mapping[str, Any], address: str, access: Access) -> bool:

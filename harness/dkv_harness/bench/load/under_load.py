@@ -123,7 +123,7 @@ class UnderLoad:
             old = self.nodes
             asked = old.leader or old.known[turn % len(old)]
             try:
-                members = list(targets.advertised(self.access.get(asked, "/nodes", ASK_S)).values())
+                members = list(targets.advertised(self.access.get(asked, "/nodes", ASK_S), old.known).values())
             except (OSError, HTTPException):
                 continue
             if asked in members and set(members) != set(old.known):

@@ -72,10 +72,11 @@ class Window:
             yield f"Use {less}, or --processes."
         elif self.late_p99_ms > LATE_MS_MAX:
             yield "WARNING: the load generator was late, and these latencies contain that. Give it a core of its own."
+        unsent = self.counts["unsent"]
         if queued := self.counts["queued"]:
             yield (
                 f"WARNING: no more users could be added: {queued:,} requests waited for one, which their latencies "
-                f"contain, and {self.counts['unsent']:,} were never sent."
+                "contain." + (f" {unsent:,} were never sent." if unsent else "")
             )
-        elif self.counts["unsent"] > self.latencies.successes() / 100:
-            yield f"WARNING: the load generator was behind: {self.counts['unsent']:,} requests were never sent."
+        elif unsent > self.latencies.successes() / 100:
+            yield f"WARNING: the load generator was behind: {unsent:,} requests were never sent."
