@@ -26,7 +26,10 @@ from dkv_harness.bench.load.window import Window
 USERS_MAX = 1_000
 """Of one process. Each has a connection to each node, and Locust provides for 10,000 open files."""
 ADDS_PER_TICK = 16
-"""Enough for any rate of one process. After its own stall the users that are there catch up sooner than new ones."""
+"""Enough for any rate of one process."""
+BEHIND_S = 0.005
+"""A tick that is so late adds one user at most: this process is behind, and busy users may have their answers waiting.
+They catch up sooner than new ones, whose connections would put it further behind."""
 TICK_S_MIN = 0.0002
 """More wake-ups tell nothing more, and cost: what is due is taken together."""
 COARSE_TICK_S = 0.001
@@ -135,7 +138,7 @@ class Pacer:
         schedule, now_s = self._schedule, perf_counter()
         if schedule is None:
             return
-        self._ticked_s = now_s
+        is_behind, self._ticked_s = now_s - self._ticked_s > 1 / schedule.rate_per_s + BEHIND_S, now_s
         while self._idle and (intended_s := schedule.take(now_s)) is not None:
             self._idle.pop().switch(intended_s)
         wanted = schedule.overdue(now_s) - len(self._starting)
@@ -145,7 +148,7 @@ class Pacer:
         if room <= 0 or not self._weights:
             self._full_s = now_s
             return
-        for _ in range(min(wanted, room, ADDS_PER_TICK)):
+        for _ in range(min(wanted, room, 1 if is_behind else ADDS_PER_TICK)):
             self._await_first_turn(self._added.spawn(self._add))
 
     def _add(self) -> None:
@@ -153,7 +156,9 @@ class Pacer:
             return
         (name,) = random.choices(list(self._weights), list(self._weights.values()))
         self._window().counts["added"] += 1
-        self._await_first_turn(self._environment.user_classes_by_name[name](self._environment).start(self._added))
+        user = self._environment.user_classes_by_name[name](self._environment)
+        self._await_first_turn(user.start(self._added))
+        self._added.discard(gevent.getcurrent())  # It has held the user's place.
 
     def _await_first_turn(self, greenlet: Any) -> None:
         self._starting.add(greenlet)
