@@ -49,7 +49,7 @@ class Pacer:
         self._starting: set[Any] = set()
         self._full_s = -math.inf
         """When a request was last due while no user was free and none could be added."""
-        self._ticked_s = 0.0
+        self._ticked_s = self._sent_s = 0.0
         self._is_stopped = False
 
     def turn(self) -> float:
@@ -61,10 +61,11 @@ class Pacer:
         intended_s = self._schedule.take(perf_counter()) if self._schedule else None
         if intended_s is None:
             intended_s = self._wait()
+        self._sent_s = perf_counter()
         if intended_s <= self._full_s:
             self._window().counts["queued"] += 1
         else:
-            self._window().sent(perf_counter() - intended_s)
+            self._window().sent(self._sent_s - intended_s)
         return intended_s
 
     def set_rate(self, rate_per_s: float, weights: Mapping[str, float]) -> None:
@@ -73,7 +74,7 @@ class Pacer:
             return
         self._timer.close()
         if self._schedule:
-            self._window().counts["unsent"] += self._schedule.overdue(self._ticked_s)
+            self._window().counts["unsent"] += self._schedule.overdue(max(self._ticked_s, self._sent_s))
         self._schedule, self._weights = None, weights
         if rate_per_s and not self._is_stopped:
             self._ticked_s = perf_counter()
@@ -85,7 +86,8 @@ class Pacer:
 
         Returns for how long no request could leave before this: Locust takes up to 0.1 s to note who stops it.
         """
-        blocked_s = perf_counter() - self._ticked_s - 1 / self._schedule.rate_per_s if self._schedule else 0
+        idle_s = perf_counter() - max(self._ticked_s, self._sent_s)
+        blocked_s = idle_s - 1 / self._schedule.rate_per_s if self._schedule else 0
         self._is_stopped = True
         self.set_rate(0, {})
         for greenlet in self._added:
