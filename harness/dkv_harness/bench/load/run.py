@@ -309,7 +309,7 @@ class Run:
             return
         self._is_untold = False
         verdict = Verdict(self.plan, self.window, self.steps)
-        cluster = f"{self.options.dkv_system}: {wording.count(len(self.cluster.addresses), 'node')}"
+        cluster = f"{self.options.dkv_system}: {wording.count(self._nodes_at_start, 'node')}"
         lines = verdict.lines(cluster, self.timeline.shares.lines(() if self.foreign else self.nodes.known))
         self._say("", *lines)
         if self._out or self.plan.finds_limit:
