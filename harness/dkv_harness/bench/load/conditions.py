@@ -78,7 +78,8 @@ def used_by_processes(run_dir: RunDir) -> dict[str, Usage]:
                 with suppress(psutil.Error):
                     process = psutil.Process(node["pid"])
                     times = process.cpu_times()
-                    used[node["name"]] = Usage(times.user + times.system, process.memory_info().rss)
+                    if resident_bytes := process.memory_info().rss:  # One that is just dying has none.
+                        used[node["name"]] = Usage(times.user + times.system, resident_bytes)
     return used
 
 
