@@ -1,9 +1,11 @@
 """Load and faults second by second, and their chart."""
 
+from collections import Counter
 from xml.etree import ElementTree
 
+import pytest
 from dkv_harness.bench.load.chart import LEFT, RIGHT, with_timeline
-from dkv_harness.bench.load.timeline import Condition, Second, Span, Timeline
+from dkv_harness.bench.load.timeline import Condition, Second, Span, Timeline, Usage
 
 KILLED = Condition("<n1> killed")
 REPORT = "<body><script>'</body>'</script></body>"
@@ -25,15 +27,18 @@ def test_the_seconds_of_workers_are_added_once() -> None:
     master, one, other = Timeline(), with_faults_at(), with_faults_at(101)
     for worker in (one, other, one):
         master.add(worker.take())
-    assert (master.seconds[100], master.seconds[101]) == (Second(2, 0, 4, 2), Second(1, 1, 2, 2))
+    assert (master.during([100]), master.during([101])) == (
+        Second(0, Counter({2008: 2})),
+        Second(1, Counter({2008: 1})),
+    )
 
 
 def test_a_fault_is_drawn_where_its_failures_are() -> None:
     page = with_timeline(REPORT, with_faults_at(105))
     svg = ElementTree.fromstring(page[page.index("<svg") : page.index("</section>")])
-    (bar,) = svg.findall("rect")
-    assert (float(bar.get("x")), bar.findtext("title")) == ((LEFT + RIGHT) / 2, "<n1> killed: 5.0 to 6.0 s")
-    steps = svg.find(f"path[@stroke='{bar.get('fill')}']").get("d")[1:].split("L")
+    (bar,) = svg.findall("{*}rect")
+    assert (float(bar.get("x")), bar.findtext("{*}title")) == ((LEFT + RIGHT) / 2, "<n1> killed: 5.0 to 6.0 s")
+    steps = svg.find(f"{{*}}path[@stroke='{bar.get('fill')}']").get("d")[1:].split("L")
     points = [tuple(map(float, step.partition("H")[0].split())) for step in steps]
     assert min(points, key=lambda point: point[1])[0] == float(bar.get("x"))
 
@@ -43,3 +48,40 @@ def test_the_chart_is_added_once_at_the_end_and_only_after_a_run() -> None:
     assert page.startswith(REPORT.removesuffix("</body>") + "<section")
     assert with_timeline(page, with_faults_at()) == page
     assert with_timeline(REPORT, Timeline()) == REPORT
+
+
+def test_a_change_of_the_voters_is_an_event_and_an_election_is_none() -> None:
+    timeline = Timeline()
+    for at_s, voters in enumerate([None, "ab", None, "ab", "abc", "bc"]):
+        timeline.looked(at_s, [], 1, voters)
+    assert [(span.condition.label, span.when(0)) for span in timeline.spans] == [
+        ("c joins", "4.0 s"),
+        ("a leaves", "5.0 s"),
+    ]
+
+
+def test_processor_time_has_a_gap_where_a_node_restarted() -> None:
+    timeline = Timeline()
+    for at_s, cpu_s in ((0, 5.0), (1, 5.5), (2, 0.25), (4, 0.75)):
+        timeline.used(at_s, {"n1": Usage(cpu_s, 7)})
+    assert timeline.cores == {"n1": {0: 0.5, 2: 0.25, 3: 0.25}}
+
+
+def test_percentiles_of_a_second_are_right_to_a_per_cent() -> None:
+    timeline = Timeline()
+    for took_ms in range(1, 1_001):
+        timeline.request(7.5, took_ms, failed=False)
+    assert [timeline.during([7]).percentile_ms(at) for at in (50, 99, 100)] == pytest.approx(
+        [500, 990, 1_000], rel=0.01
+    )
+    assert timeline.during([8]).percentile_ms(50) is None
+
+
+def test_the_chart_of_a_long_run_is_no_larger_than_that_of_ten_minutes() -> None:
+    sizes = []
+    for seconds in (600, 6_000):
+        timeline = Timeline()
+        timeline.looked(0, [], 1)
+        timeline.looked(seconds - 1, [], 1)
+        sizes.append(len(with_timeline(REPORT, timeline)))
+    assert sizes[1] < 1.1 * sizes[0]
