@@ -7,13 +7,16 @@ of a key wins, and whatever ends an import, it can go on from one line and comes
 from __future__ import annotations
 
 import secrets
+import sys
 import threading
 from base64 import b64decode
 from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import Future, wait
 from dataclasses import dataclass, field
-from typing import BinaryIO, Final
+from functools import partial
+from itertools import islice
+from typing import Annotated, BinaryIO, Final
 
 import msgspec
 
@@ -47,7 +50,15 @@ class Line(msgspec.Struct, forbid_unknown_fields=True):
     type: str | None = None
 
 
+class PlainLine(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """A line with nothing optional, and within a node's limits whatever its characters take in UTF-8."""
+
+    key: Annotated[str, msgspec.Meta(min_length=1, max_length=KEY_BYTES_MAX // 4)]
+    val: Annotated[str, msgspec.Meta(max_length=VALUE_BYTES_MAX // 4)]
+
+
 _decode = msgspec.json.Decoder(Line).decode
+_decode_plain = msgspec.json.Decoder(PlainLine).decode
 
 
 Answers = list[Answer | DkvError]
@@ -60,7 +71,6 @@ class _Batch:
     numbers: list[int] = field(default_factory=list)
     commands: list[Command] = field(default_factory=list)
     keys: set[str] = field(default_factory=set)
-    size_bytes: int = 0
     is_odd: bool = False
     answers: Future[Answers] = field(default_factory=Future)
 
@@ -80,29 +90,47 @@ class Importer:
 
     def run(self, file: BinaryIO) -> Iterator[None]:
         """Yields after each batch. Raises ``DkvError`` with the line from which to go on."""
-        batch, first = _Batch(is_odd=True), self.next_line  # The first one finds the leader, or what is wrong.
-        for number, raw in enumerate(iter(lambda: file.readline(LINE_BYTES_MAX + 1), b""), 1):
-            if number < first or raw.isspace():
+        for place, (number, raws) in enumerate(_portions(file, self.next_line)):
+            batch = self._plain_batch(number, raws) or self._batch(number, raws)
+            batch.is_odd |= not place  # The first one finds the leader, or what is wrong.
+            self._send(batch)
+            yield
+        self._finish()
+
+    def _plain_batch(self, first: int, raws: list[bytes]) -> _Batch | None:
+        """Of the usual lines, which the decoder checks by itself. None if there is any other."""
+        try:
+            lines = list(map(_decode_plain, raws))
+        except ValueError:
+            return None
+        keys = {line.key for line in lines}
+        if min(keys).startswith(SYSTEM_PREFIX):
+            return None
+        commands: list[Command] = [{"cmd": "set", "key": line.key, "val": line.val} for line in lines]
+        if self._keep:
+            commands = [{**command, "cas": 0} for command in commands]
+        return _Batch(list(range(first, first + len(raws))), commands, keys)
+
+    def _batch(self, first: int, raws: list[bytes]) -> _Batch:
+        """Raises ``BadRequest`` for a line that is none, when those before it are stored."""
+        batch = _Batch()
+        for number, raw in enumerate(raws, first):
+            if raw.isspace():
                 continue
             try:
                 command = self._command(raw)
             except ValueError as error:
-                self._finish(batch)
-                raise BadRequest(f"Line {number} is no key of an export: {error}. {self.where_it_stands()}") from None
-            if len(batch.numbers) == BATCH_LINES_MAX or (
-                batch.numbers and batch.size_bytes + len(raw) > BATCH_BYTES_MAX
-            ):
                 self._send(batch)
-                yield
-                batch = _Batch()
+                self._finish()
+                raise BadRequest(f"Line {number} is no key of an export: {error}. {self.where_it_stands()}") from None
             key = command["key"]
             batch.numbers.append(number)
             batch.commands.append(command)
             batch.keys.add(key)
-            batch.size_bytes += len(raw)
-            if not 0 < len(key) <= KEY_BYTES_MAX // 4 or key[0] == SYSTEM_PREFIX or len(raw) > VALUE_BYTES_MAX:
-                batch.is_odd = True
-        self._finish(batch)
+            batch.is_odd |= (
+                not 0 < len(key) <= KEY_BYTES_MAX // 4 or key[0] == SYSTEM_PREFIX or len(raw) > VALUE_BYTES_MAX
+            )
+        return batch
 
     def _command(self, raw: bytes) -> Command:
         """Raises ``ValueError``."""
@@ -125,6 +153,8 @@ class Importer:
         return command
 
     def _send(self, batch: _Batch) -> None:
+        if not batch.numbers:
+            return
         flying = self._in_flight
         while flying and (
             batch.is_odd
@@ -137,9 +167,7 @@ class Importer:
         flying.append(batch)
         threading.Thread(target=self._fly, args=(batch,), daemon=True).start()  # Ctrl-C waits for no daemon.
 
-    def _finish(self, last: _Batch) -> None:
-        if last.numbers:
-            self._send(last)
+    def _finish(self) -> None:
         while self._in_flight:
             self._confirm_oldest()
 
@@ -153,10 +181,10 @@ class Importer:
         """An import needs no two-phase commit, but a node before 0.7 refuses to go without."""
         if self._may_split and self._client._session.nodes.routes.is_sharded:
             try:
-                return self._client._run(calls.sets(commands, secrets.token_hex(12), atomic=False))
+                return self._client._run(calls.sets(commands, secrets.token_urlsafe(12), atomic=False))
             except BadRequest:
                 self._may_split = False
-        return self._client._run(calls.sets(commands, secrets.token_hex(12), atomic=True))
+        return self._client._run(calls.sets(commands, secrets.token_urlsafe(12), atomic=True))
 
     def _confirm_oldest(self) -> None:
         batch = self._in_flight.popleft()
@@ -196,6 +224,20 @@ class Importer:
         """For whoever wants to go on."""
         doubt = ", and perhaps some behind them" if outcome is Outcome.UNKNOWN or self._is_ahead else ""
         return f"The lines before {self.next_line} are stored{doubt}; go on with --from-line {self.next_line}."
+
+
+def _portions(file: BinaryIO, first: int) -> Iterator[tuple[int, list[bytes]]]:
+    """The lines from ``first`` on, as many at a time as make a batch, with the number of the first of them."""
+    raws: list[bytes] = []
+    size_bytes = 0
+    for raw in islice(iter(partial(file.readline, LINE_BYTES_MAX + 1), b""), min(first - 1, sys.maxsize), None):
+        size_bytes += len(raw)
+        if raws and (size_bytes > BATCH_BYTES_MAX or len(raws) == BATCH_LINES_MAX):
+            yield first, raws
+            first, raws, size_bytes = first + len(raws), [], len(raw)
+        raws.append(raw)
+    if raws:
+        yield first, raws
 
 
 def _add_encoding(command: Command, line: Line) -> None:

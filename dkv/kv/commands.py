@@ -7,7 +7,6 @@ time-to-live its only notion of time (so that expiry is the same on every node a
 from __future__ import annotations
 
 from enum import IntEnum
-from hashlib import blake2b
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import msgspec
@@ -184,12 +183,6 @@ def decode_batch(payload: bytes) -> Batch:
         return _decoder.decode(payload)
     except UNREADABLE as error:
         raise BadBatch(str(error)) from None
-
-
-def fingerprint(command: Command) -> bytes:
-    """Eight bytes of what the command does, whatever its id: a repetition has the same ones."""
-    what = (command.op, command.key, command.value, command.cas, command.ttl_ms)
-    return blake2b(_encoder.encode(what), digest_size=FINGERPRINT_BYTES).digest()
 
 
 def utf8_bytes(text: Value) -> int:

@@ -17,13 +17,15 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterator
+from hashlib import blake2b
 from itertools import islice
+from typing import Final
 
 import msgspec
 
-from dkv.kv.commands import FINGERPRINT_BYTES, Id
+from dkv.kv.commands import FINGERPRINT_BYTES, Command, Id
 from dkv.kv.digest import hash_part
-from dkv.kv.structs import Answer, Group
+from dkv.kv.structs import Answer, Group, GroupIds
 
 IDS_MAX = 200_000
 """Ten seconds at the highest rate of writes; some 60 MB."""
@@ -40,8 +42,23 @@ AGED_GROUPS_MAX = 256
 SEGMENT_GROUPS = 512
 
 
-_encode = msgspec.msgpack.Encoder().encode
+_encode: Final = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Group).decode
+_decode_ids: Final = msgspec.msgpack.Decoder(GroupIds).decode
+_new_hash: Final = blake2b(digest_size=FINGERPRINT_BYTES).copy
+"""A copy costs less than a new one."""
+
+
+def fingerprint(command: Command) -> bytes:
+    """Eight bytes of what the command does, whatever its id: a repetition has the same ones."""
+    return fingerprint_of(command.op, command.key, command.value, command.cas, command.ttl_ms)
+
+
+def fingerprint_of(op: object, key: object, value: object, cas: object, ttl_ms: object) -> bytes:
+    """The same, for who has the command's fields at hand."""
+    hashed = _new_hash()
+    hashed.update(_encode((op, key, value, cas, ttl_ms)))
+    return hashed.digest()
 
 
 class IdempotencyTable:
@@ -55,7 +72,7 @@ class IdempotencyTable:
         self._segments: deque[list[bytes]] = deque()
         self._first = 0
         """Where the oldest group stands in the first segment."""
-        self._oldest: Group | None = None
+        self._oldest: GroupIds | None = None
         """The oldest group, decoded once; None where it is not decoded yet or there is none."""
         self._fresh: dict[Id, Answer] = {}
         """Of the entry that is being applied."""
@@ -93,9 +110,10 @@ class IdempotencyTable:
         return self._cached[1][id]
 
     def record(self, answer: Answer) -> None:
-        assert answer.id not in self._groups, f"id {answer.id!r} is recorded twice"
-        self._fresh[answer.id] = answer
-        self._count(answer.id, 1)
+        id = answer.id
+        assert id not in self._groups, f"id {id!r} is recorded twice"
+        self._fresh[id] = answer
+        self._count(id, 1)
 
     def _count(self, id: Id, change: int) -> None:
         if not isinstance(id, str) and (count := self._scopes.pop(id[0], 0) + change):
@@ -104,36 +122,41 @@ class IdempotencyTable:
     def close(self, index: int, clock_ms: int) -> None:
         """The entry at ``index`` has been applied: keep its ids, forget the oldest ones."""
         if self._fresh:
-            answers = iter(self._fresh.values())
-            while chunk := list(islice(answers, GROUP_IDS_MAX)):
-                self._append(_encode(Group(index, clock_ms, chunk)), chunk)
+            ids, answers = list(self._fresh), list(self._fresh.values())
+            for start in range(0, len(ids), GROUP_IDS_MAX):
+                end = start + GROUP_IDS_MAX
+                self._append(_encode(Group(index, clock_ms, answers[start:end])), ids[start:end])
             self._fresh = {}
         self._forget(clock_ms)
 
-    def _append(self, data: bytes, answers: list[Answer]) -> None:
+    def _append(self, data: bytes, ids: list[Id]) -> None:
         if not self._segments or len(self._segments[-1]) == SEGMENT_GROUPS:
             self._segments.append([])
         self._segments[-1].append(data)
-        self._groups.update(dict.fromkeys([answer.id for answer in answers], data))
+        groups = self._groups
+        for id in ids:
+            groups[id] = data
         self.digest += hash_part(data)
 
     def _forget(self, clock_ms: int) -> None:
         aged = 0
         while self._segments:
             if self._oldest is None:
-                self._oldest = _decode(self._segments[0][self._first])
+                self._oldest = _decode_ids(self._segments[0][self._first])
             if len(self._groups) <= IDS_MAX:
                 aged += 1
                 if aged > AGED_GROUPS_MAX or self._oldest.time_ms + ID_AGE_MS_MAX > clock_ms:
                     return
             self._forget_oldest(self._oldest)
 
-    def _forget_oldest(self, oldest: Group) -> None:
+    def _forget_oldest(self, oldest: GroupIds) -> None:
         segment = self._segments[0]
         self.digest -= hash_part(segment[self._first])
+        groups = self._groups
         for answer in oldest.answers:
-            del self._groups[answer.id]
-            self._count(answer.id, -1)
+            id = answer.id
+            del groups[id]
+            self._count(id, -1)
         self._oldest = None
         self._first += 1
         if self._first == len(segment):
@@ -157,10 +180,10 @@ class IdempotencyTable:
     def restore(self, groups: list[bytes]) -> None:
         """Add groups behind those already there. Raises ``commands.UNREADABLE`` for bytes that are none."""
         for data in groups:
-            answers = _decode(data).answers
-            self._append(data, answers)
-            for answer in answers:
-                self._count(answer.id, 1)
+            ids = [answer.id for answer in _decode(data).answers]
+            self._append(data, ids)
+            for id in ids:
+                self._count(id, 1)
 
     def retire(self, step: int) -> Iterator[None]:
         """Drop everything, ``step`` ids at a time."""
@@ -174,7 +197,7 @@ class IdempotencyTable:
 
 
 def _index_of(data: bytes) -> int:
-    return _decode(data).index
+    return _decode_ids(data).index
 
 
 def _walk(segments: list[list[bytes]], first: int, last_length: int) -> Iterator[bytes]:

@@ -31,26 +31,27 @@ from dkv.kv.commands import (
     Batch,
     Code,
     Command,
+    Id,
     Op,
     Result,
     Row,
     Value,
     decode_batch,
-    fingerprint,
 )
 from dkv.kv.deletions import CLEARED_ROWS_MAX, DELETIONS_MAX, Deletion
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, hash_part, number
 from dkv.kv.history import History
-from dkv.kv.idempotency import IdempotencyTable
+from dkv.kv.idempotency import IdempotencyTable, fingerprint, fingerprint_of
 from dkv.kv.key_order import KeyOrder
 from dkv.kv.locks import Locks
 from dkv.kv.pages import read_page
 from dkv.kv.read_views import ReadView
 from dkv.kv.rows import MERGE_STEP, Rows, hash_row, rehashed
 from dkv.kv.sharded.entries import ShardBlock
+from dkv.kv.sharded.key_sets import anchor_slot
 from dkv.kv.sharded.state import REFUSED, Shard
-from dkv.kv.sharded.votes import slotted_fingerprint
 from dkv.kv.structs import Answer, Page, Query
+from dkv.slots import SLOTS, slot_of
 
 SWEEP_ROWS_MAX = 1000
 """Two to three milliseconds."""
@@ -66,8 +67,9 @@ MARKS_KEPT: Final = 16
 """Busy replicas are never at the same entry, so they compare their digests at these. They have one in common as long
 as they are some seconds apart at most."""
 
-_fields: Final[Callable[[Command], tuple[object, str, Value, int, int, object]]] = astuple
+_fields: Final[Callable[[Command], tuple[object, str, Value, int, int, Id]]] = astuple
 """Compiled code asks for each field of a Struct by its name, which costs as much as this does for all."""
+_SLOT_BYTES: Final = [bytes((slot,)) for slot in range(SLOTS)]
 _SET: Final = Op.SET
 _GET: Final = Op.GET
 _CLOCK: Final = Op.CLOCK
@@ -174,8 +176,10 @@ class KeyValue:
         results = []
         for command in commands:
             op, key, value, cas, ttl_ms, command_id = _fields(command)
-            if op is not _SET or command_id:
+            if op is not _SET:
                 results.append(self.execute(command))
+            elif command_id:
+                results.append(self._execute_once(command))
             elif cas != ANY_REVISION or ttl_ms or rows.deletions:
                 results.append(self._set(command))
             else:  # Most commands come here, and the call of ``_set`` would be a tenth of their cost.
@@ -211,12 +215,21 @@ class KeyValue:
         return self._execute_once(command) if command.id else self._change(command)
 
     def _execute_once(self, command: Command) -> Result:
-        what = fingerprint(command) if self.shard is None else slotted_fingerprint(command)
-        answer = self._answered.recall(command.id, what)
+        op, key, value, cas, ttl_ms, command_id = _fields(command)
+        what = fingerprint_of(op, key, value, cas, ttl_ms)
+        if self.shard is not None:  # As ``votes.slotted_fingerprint`` has it.
+            what += _SLOT_BYTES[slot_of(key) if op is _SET else anchor_slot(command)]
+        answer = self._answered.recall(command_id, what)
+        if answer is None and op is _SET and cas == ANY_REVISION and not ttl_ms and not self._rows.deletions:
+            # Every plain set of dkv's clients comes here, and the long way would double what its id costs.
+            created, replaced = self._set_results
+            result = replaced if self._rows.put(key, value, self.revision, 0, self.clock_ms) else created
+            self._answered.record(Answer(command_id, what, result))
+            return result
         if answer is None:
             result = self._change(command)
             if result.code is not _BUSY:
-                self._answered.record(Answer(command.id, what, transactions.remembered(result)))
+                self._answered.record(Answer(command_id, what, transactions.remembered(result)))
             return result
         if answer.fingerprint[:FINGERPRINT_BYTES] != what[:FINGERPRINT_BYTES]:
             return Result(_ID_REUSED, 0, False)

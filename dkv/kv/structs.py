@@ -33,7 +33,7 @@ class Page(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a command with this id did (``commands.fingerprint``) and how it ended."""
+    """What a command with this id did (``idempotency.fingerprint``) and how it ended."""
 
     id: Id
     fingerprint: bytes
@@ -46,6 +46,18 @@ class Group(msgspec.Struct, frozen=True, array_like=True, gc=False):
     index: int
     time_ms: int
     answers: list[Answer]
+
+
+class AnswerId(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    id: Id
+
+
+class GroupIds(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A ``Group``, read without its fingerprints and results."""
+
+    index: int
+    time_ms: int
+    answers: list[AnswerId]
 
 
 class Excerpt(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -13,7 +13,8 @@ from operator import itemgetter
 
 from msgspec.structs import replace
 
-from dkv.kv.commands import Code, Command, Op, Result, fingerprint
+from dkv.kv.commands import Code, Command, Op, Result
+from dkv.kv.idempotency import fingerprint
 from dkv.kv.sharded.entries import Anchor, Branch, Part, Placed, Verdict, Vote, VoteKind
 from dkv.kv.sharded.key_sets import anchor_slot
 from dkv.kv.transactions import Transaction, transaction_of

@@ -25,9 +25,9 @@ from dkv.kv.commands import (
     Op,
     decode_batch,
     encode_batch,
-    fingerprint,
     validate,
 )
+from dkv.kv.idempotency import fingerprint
 
 TEXT = st.text(alphabet=st.characters(exclude_categories=["Cs"]), max_size=12)
 COMMANDS = st.builds(
