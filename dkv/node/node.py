@@ -334,7 +334,8 @@ class Node:
         components.membership.refresh()
         components.membership.follow()
         components.membership.hear()
-        components.host.after_turn += [components.membership.follow, components.pilot.follow, self._follow_role]
+        components.host.after_turn.append(components.membership.follow)
+        components.host.now_and_then += [components.pilot.follow, self._follow_role]
         components.host.add(components.replica, components.store)
 
     def _open(self, components: Components, label: str) -> None:

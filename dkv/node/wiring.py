@@ -189,7 +189,8 @@ class Wiring:
             return sum([local.replica.machine.size_bytes for local in groups])
 
         watch = MemoryWatch(quota, used_bytes, directory, self.gossip, self.clock, self.config.state_bytes_max)
-        host.after_turn += [watch.follow, LargePages(size_bytes, host.background, move_heap).follow]
+        host.after_turn.append(watch.follow)
+        host.now_and_then.append(LargePages(size_bytes, host.background, move_heap).follow)
         return sharding
 
     @property

@@ -187,6 +187,8 @@ class Host:
         self.after_turn: list[Callable[[], None]] = []
         """Called at the end of a turn that applied entries, changed who leads, or was asked for by ``wake()``, and
         else every ``FOLLOW_S`` that has turns. They must be cheap."""
+        self.now_and_then: list[Callable[[], None]] = []
+        """The same for those that need not hear of each entry: applying alone does not call them."""
         self._follow_due = -NEVER
 
     # ---- what comes in, at any time
@@ -475,17 +477,24 @@ class Host:
                 self._slow_commit_s, self._slow_until = commit_s, self._clock.now() + SLOW_FOR_S
         self._send_all(early=False)
         self._hit("answer.before")
-        short_of_room = self.space.room() is not Room.ALL
+        short_of_room, has_applied = self.space.room() is not Room.ALL, False
         for seat in self._active:
             replica = seat.replica
             replica.settle(short_of_room=short_of_room)
             seat.lacking_bytes = replica.lacking_bytes
-            if seat.applied_index != replica.applied_index or seat.leads != replica.is_leader:
-                seat.applied_index, seat.leads, self._follow_due = replica.applied_index, replica.is_leader, -NEVER
+            if seat.applied_index != replica.applied_index:
+                seat.applied_index, has_applied = replica.applied_index, True
+            if seat.leads != replica.is_leader:
+                seat.leads, self._follow_due = replica.is_leader, -NEVER
         self.space.checkpoint_bytes = sum([seat.lacking_bytes for seat in self._seats.values()])
-        if (now := self._clock.now()) >= self._follow_due:
+        now = self._clock.now()
+        if is_due := now >= self._follow_due:
             self._follow_due = now + FOLLOW_S
+        if is_due or has_applied:
             for follow in self.after_turn:
+                follow()
+        if is_due:
+            for follow in self.now_and_then:
                 follow()
         for seat in self._active:
             if seat.has_work or seat.replica.more_to_do():

@@ -18,11 +18,12 @@ WINDOW_S: Final = 0.2
 WAITING_SHARE_MIN = 0.5
 """Of the time, that the node must be ready to run and have no processor."""
 
-PERIOD_S, PERIOD_S_MAX = 0.005, 0.04
-"""For a node that waits as long as it runs; and for one that has a ninth of a core or less."""
+PERIOD_S, PERIOD_S_MAX = 0.01, 0.06
+"""For a node that waits as long as it runs; and for one that has a seventh of a core or less."""
 
-WRITES_MIN = 8
-"""Under way in a group at once, in the last window. Fewer clients only come back later when they are paced."""
+WRITES_MIN, WRITE_S = 8, 0.0007
+"""Of the writes that were under way in a group at once, in the last window: so many at least, and no longer than this
+for each of them. Few clients only come back later when they are paced, and the node would then sit idle."""
 
 
 class Pacing:
@@ -43,7 +44,7 @@ class Pacing:
         """So long the node has had a processor, and waited for one, since it started."""
         ran, waited = ran_s - self._ran_s, waited_s - self._waited_s
         is_short = waited > WAITING_SHARE_MIN * (now - self._since) and ran > 0 and self._writes_max >= WRITES_MIN
-        self.period_s = min(PERIOD_S * waited / ran, PERIOD_S_MAX) if is_short else 0.0
+        self.period_s = min(PERIOD_S * waited / ran, WRITE_S * self._writes_max, PERIOD_S_MAX) if is_short else 0.0
         self._since, self._due, self._ran_s, self._waited_s, self._writes_max = now, now + WINDOW_S, ran_s, waited_s, 0
 
     def holds(self, now: float, turn: int) -> bool:

@@ -555,3 +555,11 @@ async def test_a_probe_needs_no_turn_but_a_stalled_node_is_silent(scene: Scene) 
     scene.diary.clear()
     scene.host.deliver("n2.bb", GROUP, encode(ReadProbe(1, 2)))
     assert scene.diary == []
+
+
+@pytest.mark.asyncio
+async def test_who_need_not_hear_of_each_entry_hears_of_a_turn_that_was_asked_for(scene: Scene) -> None:
+    scene.host.now_and_then.append(lambda: scene.diary.append("now and then"))
+    scene.host.wake()
+    await scene.wait(lambda: "now and then" in scene.diary)
+    assert scene.diary == [*TURN, "settle", "now and then"]
