@@ -6,6 +6,7 @@ import http.client
 import json
 import logging
 import shlex
+import socket
 import subprocess
 import sys
 import tomllib
@@ -38,6 +39,8 @@ REQUESTS = (
     ("GET", "/v1/backup", None),
     ("DELETE", "/v1/kv/k", None),
 )
+
+PIPELINE = b'PUT /v1/kv/p HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n""GET /v1/kv/p HTTP/1.1\r\nHost: x\r\n\r\n'
 
 WORLDS = (("tcp", 0), *(("members", seed) for seed in range(6)))
 """Each world draws its own misfortunes: not every one changes its members."""
@@ -123,6 +126,10 @@ def _short_life(directory: Path, *which: str) -> str:
                 reply = connection.getresponse()
                 assert reply.status == 200, reply.read()
                 connection.close()
+            host, _, port = ready["rest"].rpartition(":")
+            with socket.create_connection((host, int(port)), PATIENCE_S) as pipelining:
+                pipelining.sendall(PIPELINE)
+                assert pipelining.recv(12) == b"HTTP/1.1 200"
             while b"data:" not in events.readline():
                 pass
             events.close()
@@ -192,3 +199,15 @@ def test_a_torn_backup_is_found_by_restoring_it(tmp_path: Path) -> None:
     assert code == 1, told
     assert "is not one state" in told["sentence"]
     assert "is not one state" in (tmp_path / "run" / "report.txt").read_text()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    ("which", "wrong"), [(("--mutant", "late-get"), "which was set behind it"), (("--watch",), "")]
+)
+def test_pipelines_are_out_of_order_only_with_a_mutant(which: tuple[str, ...], wrong: str, tmp_path: Path) -> None:
+    options = ("--nodes", "1", "--time", "4", "--seed", "1", "--faults", "none", "--backups", "0")
+    node = shlex.join([*NODE, *which, "serve"])
+    code, told = chaos(tmp_path / "run", *options, "--workload", "pipeline", "--node-command", node)
+    assert (code, wrong in told["sentence"]) == (1 if wrong else 0, True), told
