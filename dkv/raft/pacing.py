@@ -15,8 +15,9 @@ from dkv.runtime.clock import NEVER
 WINDOW_S: Final = 0.2
 """Over which the lack is judged: several periods of a control group's quota."""
 
-WAITING_SHARE_MIN = 0.5
-"""Of the time, that the node must be ready to run and have no processor."""
+WAITING_SHARE_MIN = 0.3
+"""Of the time, that the node must be ready to run and have no processor. Five busy nodes on two cores wait for a half
+of it, and less once they are paced, which must not end the pacing."""
 
 PERIOD_S, PERIOD_S_MAX = 0.01, 0.06
 """For a node that waits as long as it runs; and for one that has a seventh of a core or less."""

@@ -18,14 +18,24 @@ def paced(ran_s, waited_s, writes):
     ("ran_s", "waited_s", "writes", "period_s"),
     [
         (1.0, 0.0, 500, 0.0),
-        (0.3, 0.3, 500, 0.0),
+        (0.3, 0.2, 500, 0.0),
+        (0.4, 0.4, 500, PERIOD_S),
         (0.2, 0.8, WRITES_MIN - 1, 0.0),
         (0.2, 0.8, WRITES_MIN, WRITES_MIN * WRITE_S),
         (0.2, 0.8, 500, 4 * PERIOD_S),
         (0.01, 0.99, 500, PERIOD_S_MAX),
         (0.0, 0.0, 500, 0.0),
     ],
-    ids=["a core of its own", "time to spare", "few clients", "some", "short", "starved", "no word from the system"],
+    ids=[
+        "a core of its own",
+        "time to spare",
+        "half a core",
+        "few clients",
+        "some",
+        "short",
+        "starved",
+        "no word from the system",
+    ],
 )
 def test_only_a_node_that_waits_for_a_processor_is_paced(ran_s, waited_s, writes, period_s):
     assert paced(ran_s, waited_s, writes).period_s == pytest.approx(period_s)
