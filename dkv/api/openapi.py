@@ -79,6 +79,10 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
         {"type": "boolean", "default": True},
         "false: in a sharded cluster each group's commands of a batch may take effect by themselves.",
     ),
+    "replies": (
+        {"type": "boolean", "default": True},
+        "false: the list of replies is empty, and the transaction may have as many commands as a batch.",
+    ),
     "encoding": (
         {"type": "string", "enum": ["base64"]},
         "The value is, or comes as, base64: for bytes that are no text.",

@@ -2,7 +2,8 @@
 
 ``{"compare": [{"key": "a", "revision": 7}], "then": [COMMAND, …], "else": [COMMAND, …]}``, with the commands of
 ``POST /``. 200 says which branch ran (``succeeded``) and has a reply for each of its commands. Without an ``else``, a
-comparison that does not hold is 409 ``TXN_FAILED``, and nothing was changed.
+comparison that does not hold is 409 ``TXN_FAILED``, and nothing was changed. With ``?replies=false`` the replies are
+left out, and a list may be as long as a batch: that is the cheapest way to write many keys exactly once.
 """
 
 from __future__ import annotations
@@ -22,13 +23,13 @@ from dkv.api.replies import MARKED, check_reply_size, encode, id_reused, present
 from dkv.api.response import Response
 from dkv.api.routes import Need, Resource
 from dkv.errors import BadRequest, DkvError, TxnFailed
-from dkv.kv.batches import validate_request
+from dkv.kv.batches import BATCH_COMMANDS_MAX, validate_request
 from dkv.kv.commands import REVISION_MAX, Code, Command, Op, Result
-from dkv.kv.transactions import Compare, Relation, Target, Transaction, command_of
+from dkv.kv.transactions import TXN_OPERATIONS_MAX, Compare, Relation, Target, Transaction, command_of
 from dkv.store.store import Store
 
 PATH: Final = "/v1/txn"
-PARAMETERS: Final = frozenset({"forward"})
+PARAMETERS: Final = frozenset({"forward", "replies"})
 EXAMPLE: Final = (
     '{"compare": [{"key": "a", "revision": 0}], "then": [{"cmd": "set", "key": "a", "val": "1"}], '
     '"else": [{"cmd": "get", "key": "a"}]}'
@@ -75,7 +76,7 @@ class TxnReply(msgspec.Struct, gc=False):
 _body: Final = msgspec.json.Decoder(TxnBody)
 
 
-def parse_txn(body: bytes, key_in_header: str = "") -> tuple[Transaction, Command]:
+def parse_txn(body: bytes, key_in_header: str = "", has_replies: bool = True) -> tuple[Transaction, Command]:
     """A body → what is to be done, and how it goes through the log. Raises ``BadRequest`` or ``TooLarge``."""
     try:
         asked = _body.decode(body)
@@ -88,7 +89,8 @@ def parse_txn(body: bytes, key_in_header: str = "") -> tuple[Transaction, Comman
         [to_command(each) for each in asked.then],
         None if asked.otherwise is None else [to_command(each) for each in asked.otherwise],
     )
-    command = command_of(transaction, one_id(asked.id, key_in_header))
+    commands_max = TXN_OPERATIONS_MAX if has_replies else BATCH_COMMANDS_MAX
+    command = command_of(transaction, one_id(asked.id, key_in_header), commands_max)
     validate_request((command,))
     return transaction, command
 
@@ -117,12 +119,14 @@ def _compare(body: CompareBody) -> Compare:
     return Compare(body.key, target, relation, number)
 
 
-def txn_reply(transaction: Transaction, command: Command, result: Result) -> TxnReply:
+def txn_reply(transaction: Transaction, command: Command, result: Result, has_replies: bool = True) -> TxnReply:
     """Raises ``TxnFailed`` or ``IdReused``."""
     if result.code is Code.ID_REUSED:
         raise id_reused(command)
     if result.code is Code.TXN_FAILED:
         raise _failed(transaction.compares, result)
+    if not has_replies:
+        return TxnReply(result.found, [])
     branch = transaction.then if result.found else transaction.otherwise or []
     replies = [reply_of(each, done, MARKED) for each, done in zip(branch, result.value, strict=True)]
     check_reply_size(replies, applied=any(each.op is not Op.GET for each in branch))
@@ -152,11 +156,12 @@ class TxnRoutes:
 
     async def _transact(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(PARAMETERS)
+        has_replies = "replies" not in exchange.parameters or exchange.flag("replies")
         deadline = exchange.deadline(self._timeout_s)
         body = await exchange.body(self._store.keys.check_leader)
-        transaction, command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "")
+        transaction, command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "", has_replies)
         exchange.grant.check_read(each.key for each in transaction.compares)
         check_commands(exchange.grant, [*transaction.then, *(transaction.otherwise or ())])
         exchange.mutates = True
         (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
-        return self._envelope.reply(exchange, encode(txn_reply(transaction, command, result)))
+        return self._envelope.reply(exchange, encode(txn_reply(transaction, command, result, has_replies)))

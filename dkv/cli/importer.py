@@ -24,7 +24,7 @@ from dkv.client import arguments, calls
 from dkv.client.calls import Command
 from dkv.client.protocol import Answer
 from dkv.client.sync import Client
-from dkv.errors import BadRequest, CasMismatch, DkvError, Outcome, TooLarge
+from dkv.errors import BadRequest, CasMismatch, DkvError, Outcome, RouteNotFound, TooLarge, UpgradePending
 from dkv.kv.commands import KEY_BYTES_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX
 
 BATCH_LINES_MAX: Final = 1000
@@ -82,7 +82,7 @@ class Importer:
         self._client = client
         self._keep = keep
         self._in_flight: deque[_Batch] = deque()
-        self._may_split = True
+        self._is_new_enough = True
         self._is_ahead = False
         """Lines behind ``next_line`` may have been stored."""
         self.next_line = first
@@ -90,10 +90,8 @@ class Importer:
 
     def run(self, file: BinaryIO) -> Iterator[None]:
         """Yields after each batch. Raises ``DkvError`` with the line from which to go on."""
-        for place, (number, raws) in enumerate(_portions(file, self.next_line)):
-            batch = self._plain_batch(number, raws) or self._batch(number, raws)
-            batch.is_odd |= not place  # The first one finds the leader, or what is wrong.
-            self._send(batch)
+        for number, raws in _portions(file, self.next_line):
+            self._send(self._plain_batch(number, raws) or self._batch(number, raws))
             yield
         self._finish()
 
@@ -156,6 +154,7 @@ class Importer:
         if not batch.numbers:
             return
         flying = self._in_flight
+        batch.is_odd |= not (flying or self.stored or self.kept)  # The first one finds the leader, or what is wrong.
         while flying and (
             batch.is_odd
             or flying[0].is_odd
@@ -173,18 +172,27 @@ class Importer:
 
     def _fly(self, batch: _Batch) -> None:
         try:
-            batch.answers.set_result(self._ask(batch.commands))
+            batch.answers.set_result(self._ask_cheaply(batch))
         except Exception as error:
             batch.answers.set_exception(error)
 
     def _ask(self, commands: list[Command]) -> Answers:
-        """An import needs no two-phase commit, but a node before 0.7 refuses to go without."""
-        if self._may_split and self._client._session.nodes.routes.is_sharded:
+        return self._client._run(calls.sets(commands, _new_id(), atomic=True))
+
+    def _ask_cheaply(self, batch: _Batch) -> Answers:
+        """Over groups without two-phase commit. In one group as a transaction, which has one idempotency id where a
+        batch has one for each set, at the cost of a set. A node before 0.7 refuses both."""
+        call = None
+        if self._client._session.nodes.routes.is_sharded:
+            call = calls.sets(batch.commands, _new_id(), atomic=False)
+        elif not self._keep and not batch.is_odd and len(batch.keys) == len(batch.commands):
+            call = calls.sets_in_txn(batch.commands, _new_id())
+        if call is not None and self._is_new_enough:
             try:
-                return self._client._run(calls.sets(commands, secrets.token_urlsafe(12), atomic=False))
-            except BadRequest:
-                self._may_split = False
-        return self._client._run(calls.sets(commands, secrets.token_urlsafe(12), atomic=True))
+                return self._client._run(call)
+            except (BadRequest, RouteNotFound, UpgradePending):  # After an attempt in doubt it is UnknownOutcome.
+                self._is_new_enough = False
+        return self._ask(batch.commands)
 
     def _confirm_oldest(self) -> None:
         batch = self._in_flight.popleft()
@@ -224,6 +232,10 @@ class Importer:
         """For whoever wants to go on."""
         doubt = ", and perhaps some behind them" if outcome is Outcome.UNKNOWN or self._is_ahead else ""
         return f"The lines before {self.next_line} are stored{doubt}; go on with --from-line {self.next_line}."
+
+
+def _new_id() -> str:
+    return secrets.token_urlsafe(12)
 
 
 def _portions(file: BinaryIO, first: int) -> Iterator[tuple[int, list[bytes]]]:

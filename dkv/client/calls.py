@@ -25,6 +25,7 @@ from dkv.client.protocol import (
     parse_document,
     parse_failed_answers,
     parse_stored,
+    parse_stored_in_txn,
     parse_txn,
 )
 from dkv.errors import BadArgument, DkvError
@@ -159,6 +160,20 @@ def sets(commands: list[Command], id: str, *, atomic: bool) -> Call[list[Answer 
         routed_by=_first_key(commands),
         is_split=not atomic,
         value=commands,
+    )
+
+
+def sets_in_txn(commands: list[Command], id: str) -> Call[list[Answer | DkvError]]:
+    """As ``sets``, but in a transaction without replies. No key may stand in it twice."""
+    sent = {"then": commands}
+    return Call(
+        _post("/v1/txn?replies=false", {**sent, "id": id}),
+        lambda reply: parse_stored_in_txn(reply, len(commands)),
+        mutation=True,
+        at_leader=True,
+        routed_by=_first_key(commands),
+        f="txn",
+        value=sent,
     )
 
 

@@ -190,6 +190,13 @@ def parse_stored(reply: Reply, size: int) -> list[Answer | DkvError]:
         raise Garbage(str(error)) from error
 
 
+def parse_stored_in_txn(reply: Reply, size: int) -> list[Answer | DkvError]:
+    """The same from a transaction without comparisons or replies."""
+    if not parse_txn(reply, 0, 0)[0]:
+        raise Garbage("a transaction without comparisons did not succeed")
+    return [STORED] * size
+
+
 def _of_size(rows: list[Any], size: int) -> list[Any]:
     if len(rows) != size:
         raise Garbage(f"{len(rows)} replies to {size} commands")

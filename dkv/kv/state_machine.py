@@ -275,6 +275,7 @@ class KeyValue:
         if branch is None:
             assert failed is not None, "the branch of a transaction that holds is never missing"
             return transactions.failure(failed, self.get(transaction.compares[failed].key))
+        self._rows.merge(len(branch))  # The entry's own merging has counted these as one.
         return Result(_OK, self.revision, failed is None, [self.execute(each) for each in branch])
 
     def _set(self, command: Command) -> Result:

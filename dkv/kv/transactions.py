@@ -71,9 +71,9 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Transaction).decode
 
 
-def command_of(transaction: Transaction, command_id: str = "") -> Command:
-    """As it goes through the log. Raises ``BadRequest`` or ``TooLarge``."""
-    _validate(transaction)
+def command_of(transaction: Transaction, command_id: str = "", commands_max: int = TXN_OPERATIONS_MAX) -> Command:
+    """As it goes through the log. ``commands_max``: of each branch. Raises ``BadRequest`` or ``TooLarge``."""
+    _validate(transaction, commands_max)
     validate_id(command_id)
     return Command(Op.TXN, "", _encode(transaction), ANY_REVISION, 0, command_id)
 
@@ -136,7 +136,8 @@ def remembered(result: Result) -> Result:
     if not isinstance(result.value, list):
         return result
     return msgspec.structs.replace(
-        result, value=[Result(each.code, each.revision, each.found) for each in result.value]
+        result,
+        value=[each if each.value == "" else Result(each.code, each.revision, each.found) for each in result.value],
     )
 
 
@@ -163,12 +164,12 @@ def _with_values(
         yield msgspec.structs.replace(result, value=row.value if row is not None and same else None)
 
 
-def _validate(transaction: Transaction) -> None:
+def _validate(transaction: Transaction, commands_max: int) -> None:
     branches = {"then": transaction.then, "else": transaction.otherwise or []}
     lengths = {"compare": len(transaction.compares)} | {name: len(branch) for name, branch in branches.items()}
     for name, length in lengths.items():
-        if length > TXN_OPERATIONS_MAX:
-            raise TooLarge(f"{name} has {length} operations; the limit is {TXN_OPERATIONS_MAX}.")
+        if length > (limit := commands_max if name in branches else TXN_OPERATIONS_MAX):
+            raise TooLarge(f"{name} has {length} operations; the limit is {limit}.")
     for compare in transaction.compares:
         validate_key(compare.key)
     for name, branch in branches.items():

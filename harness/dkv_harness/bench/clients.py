@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 
 from dkv_harness.bench import generator_process, traffic
-from dkv_harness.bench.contenders import Leader
+from dkv_harness.bench.contenders import Leader, counted_at
 from dkv_harness.bench.dialects import LINEARIZABLE
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.matrix import BUSY, KEYS
@@ -38,6 +38,9 @@ CLIENT_LOAD = Path(__file__).with_name("client_load.py")
 
 Rate = Callable[[Runner, DkvNodes, int], Awaitable[float]]
 """Measures one round, by its number. The nodes stand still before and after."""
+
+COMMANDS_METRIC, KEYS_METRIC = "dkv_server_proposals_applied_total", "dkv_kv_keys"
+"""A transaction is one command, so an import is confirmed by its keys, which are all new."""
 
 
 def _plain(operation: str, in_flight: int, connections: int) -> Rate:
@@ -102,7 +105,7 @@ async def _import(runner: Runner, nodes: DkvNodes, number: int) -> float:
     names = (f"import-{number}/{traffic.key(index)}" for index in range(IMPORTED_KEYS))
 
     async def once() -> float:
-        async with _checked(nodes, "dkv import") as (leader, check):
+        async with _checked(nodes, "dkv import", KEYS_METRIC) as (leader, check):
             command = [*nodes.build.python, "-m", "dkv", "import", "--nodes", nodes.address(leader.name), file.name]
             began_s = time.monotonic()
             await generator_process.output_of("dkv import", command, b"", IMPORT_S)
@@ -117,12 +120,14 @@ async def _import(runner: Runner, nodes: DkvNodes, number: int) -> float:
 
 
 @asynccontextmanager
-async def _checked(nodes: DkvNodes, client: str) -> AsyncIterator[tuple[Leader, Callable[[int], None]]]:
-    """Lets the nodes go on meanwhile. The sets that are claimed by the call must have been applied at the leader."""
+async def _checked(
+    nodes: DkvNodes, client: str, metric: str = COMMANDS_METRIC
+) -> AsyncIterator[tuple[Leader, Callable[[int], None]]]:
+    """Lets the nodes go on meanwhile. The leader's ``metric`` must grow by the sets that are claimed by the call."""
     leader, claimed = await nodes.resume_all(), list[int]()
-    before = await nodes.applied(leader.name)
+    before = await counted_at([nodes.address(leader.name)], metric, ())
     yield leader, claimed.append
-    applied = await nodes.applied(leader.name)
+    applied = await counted_at([nodes.address(leader.name)], metric, ())
     await nodes.pause_all()
     if before is not None and applied is not None and applied - before < sum(claimed):
         raise HarnessError(f"{client} told of {sum(claimed):,} sets, but {nodes.name} applied {applied - before:,}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from dkv.kv.batches import BATCH_COMMANDS_MAX
 from dkv.kv.transactions import TXN_OPERATIONS_MAX
 
 pytestmark = pytest.mark.asyncio
@@ -115,3 +116,19 @@ async def test_bad_input_is_refused_with_a_sentence(start_edge, body, status, sa
         assert (answer.status, answer.body["outcome"]) == (status, "not_applied")
         assert says in answer.body["error"]
         assert not edge.store.writes
+
+
+async def test_without_replies_it_may_be_as_long_as_a_batch_and_takes_effect_once(start_edge):
+    path, sets = "/v1/txn?replies=false", [put(f"k{n}") for n in range(BATCH_COMMANDS_MAX + 1)]
+    compares = [{"key": "a", "revision": 0}] * (TXN_OPERATIONS_MAX + 1)
+    async with start_edge() as edge:
+        first = await edge.ask("POST", path, {"then": sets[1:], "id": "x"})
+        await edge.ask("PUT", "/v1/kv/k1", "later")
+        again = await edge.ask("POST", path, {"then": sets[1:], "id": "x"})
+        assert first.body == again.body == {"succeeded": True, "replies": []}
+        assert [(await edge.ask("GET", f"/v1/kv/{key}")).body["val"] for key in ("k1", "k1024")] == ["later", "x"]
+        assert (await edge.ask("POST", path, {"then": sets})).status == 413
+        assert (await edge.ask("POST", path, {"then": sets[:1], "compare": compares})).status == 413
+        assert (
+            await edge.ask("POST", path, {"then": sets[:1], "compare": [{"key": "k1", "revision": 0}]})
+        ).status == 409

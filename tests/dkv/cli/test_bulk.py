@@ -87,12 +87,13 @@ def line(key: str, **more: Any) -> str:
 
 def test_lines_go_in_batches_and_one_can_go_on_from_any(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(importer, "BATCH_LINES_MAX", 2)
-    node.script = [stored(node, 2), stored(node, 1)]
+    node.script = [stored(node, 2), type(node.script[0])(200, {"succeeded": True, "replies": []})]
     imported = run(
         "import", "-", "--from-line", "3", "-n", node.address, input="".join(map(line, "abcd")) + "\n" + line("e")
     )
     assert (imported.exit_code, imported.stdout) == (0, "ok, 3 keys\n")
-    assert [[command["key"] for command in seen.command] for seen in node.seen] == [["c", "d"], ["e"]]
+    batch, transaction = (seen.command for seen in node.seen)
+    assert [[command["key"] for command in sent] for sent in (batch, transaction["then"])] == [["c", "d"], ["e"]]
 
 
 def test_the_type_of_a_line_counts(node: Any) -> None:

@@ -14,25 +14,32 @@ import pytest
 from dkv.cli import importer
 from dkv.cli.importer import Importer
 from dkv.client.protocol import STORED
-from dkv.errors import BadRequest, CasMismatch, DkvError, NoLeader
+from dkv.errors import BadRequest, CasMismatch, DkvError, NoLeader, RouteNotFound, UnknownOutcome, UpgradePending
+
+
+def commands_of(call):
+    return call.value["then"] if call.f == "txn" else call.value
 
 
 class Cluster:
     """In the place of a client. Batches overtake each other; the one with the value ``refused`` is refused once."""
 
-    def __init__(self, seed, refused=None, *, is_sharded=False, splits=True):
+    def __init__(self, seed, refused=None, *, is_sharded=False, refusal=None):
         self._session = SimpleNamespace(nodes=SimpleNamespace(routes=SimpleNamespace(is_sharded=is_sharded)))
-        self.rng, self.refused, self.splits, self.state, self.paths = random.Random(seed), refused, splits, {}, []
+        self.rng, self.refused, self.refusal, self.state, self.paths = random.Random(seed), refused, refusal, {}, []
 
     def _run(self, call):
         time.sleep(self.rng.choice((0, 0.001, 0.003)))
         self.paths.append(call.request.path)
-        if (call.is_split and not self.splits) or not all(command["key"] for command in call.value):
+        commands = commands_of(call)
+        if self.refusal and call.request.path != "/":
+            raise self.refusal
+        if not all(command["key"] for command in commands):
             raise BadRequest("No.")
-        if any(command["val"] == self.refused for command in call.value):
+        if any(command["val"] == self.refused for command in commands):
             self.refused = None
             raise NoLeader("None.")
-        return [self._set(command) for command in call.value]
+        return [self._set(command) for command in commands]
 
     def _set(self, command):
         if "cas" in command and command["key"] in self.state:
@@ -73,7 +80,7 @@ def test_the_right_line_of_a_key_wins_also_after_going_on(seed, keep):
 def test_batches_without_a_key_in_common_are_in_flight_together():
     cluster, together = Cluster(0), threading.Barrier(importer.IN_FLIGHT_MAX, timeout=60)
     apply = cluster._run
-    cluster._run = lambda call: (call.value[0]["key"] == "a" or together.wait(), apply(call))[1]
+    cluster._run = lambda call: (commands_of(call)[0]["key"] == "a" or together.wait(), apply(call))[1]
     assert run(cluster, "abcdefghij").stored == 10
 
 
@@ -84,7 +91,30 @@ def test_nothing_is_stored_behind_a_line_that_is_refused():
     assert sorted(cluster.state) == [*"abcde"]
 
 
-@pytest.mark.parametrize(("splits", "paths"), [(True, ["/?atomic=false"] * 2), (False, ["/?atomic=false", "/", "/"])])
-def test_a_sharded_cluster_is_spared_two_phases_if_it_knows_how(splits, paths):
-    assert run(cluster := Cluster(0, is_sharded=True, splits=splits), "abcd").stored == 4
+SPLIT, TXN = "/?atomic=false", "/v1/txn?replies=false"
+
+
+@pytest.mark.parametrize(
+    ("keys", "is_sharded", "keep", "refusal", "paths"),
+    [
+        ("abcd", True, False, None, [SPLIT, SPLIT]),
+        ("abcd", True, False, BadRequest("No."), [SPLIT, "/", "/"]),
+        ("abcd", False, False, None, ["/", TXN]),
+        ("abcc", False, False, None, ["/", "/"]),
+        ("abcd", False, True, None, ["/", "/"]),
+        ("abcdcd", False, False, BadRequest("No."), ["/", TXN, "/", "/"]),
+        ("abcd", False, False, RouteNotFound("No."), ["/", TXN, "/"]),
+        ("abcd", False, False, UpgradePending("No."), ["/", TXN, "/"]),
+    ],
+)
+def test_it_takes_the_cheapest_way_that_the_cluster_knows(keys, is_sharded, keep, refusal, paths):
+    assert run(cluster := Cluster(0, is_sharded=is_sharded, refusal=refusal), keys, keep=keep).stored == len(keys)
     assert cluster.paths == paths
+
+
+def test_what_may_still_take_effect_is_not_sent_again_under_another_id():
+    cluster = Cluster(0, refusal=UnknownOutcome("Who knows."))
+    with pytest.raises(UnknownOutcome) as raised:
+        run(cluster, "abcd")
+    assert "The lines before 3 are stored, and perhaps some behind" in raised.value.message
+    assert cluster.paths == ["/", TXN]

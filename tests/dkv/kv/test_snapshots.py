@@ -20,7 +20,7 @@ from dkv.kv.commands import ANY_REVISION, Batch, Command, Op, Result, encode_bat
 from dkv.kv.digest import digest_hex, hash_bytes, number
 from dkv.kv.key_order import CHUNK_KEYS
 from dkv.kv.state_machine import KeyValue
-from dkv.kv.transactions import Compare, Relation, Target, Transaction
+from dkv.kv.transactions import Compare, Relation, Target, Transaction, command_of
 
 from .twin import Twin
 
@@ -226,6 +226,17 @@ def test_one_snapshot_at_a_time_and_dropping_it_is_enough() -> None:
     del frozen
     assert not machine._rows._shared
     assert KeyValue.load(machine.freeze()).count == 10
+
+
+def test_long_transactions_do_not_keep_the_tables_from_catching_up() -> None:
+    machine, changes = filled(10), []
+    frozen = machine.freeze()
+    for index in range(2, 8):
+        sets = [Command(Op.SET, f"{index}/{n}", "v") for n in range(1000)]
+        machine.apply(index, encode_batch(Batch(5, [command_of(Transaction([], sets), commands_max=1000)])))
+        changes.append(len(machine._rows._changes))
+        list(frozen)
+    assert (changes[0], changes[-1]) == (1000, 0)
 
 
 def test_tables_stand_still_under_a_snapshot_and_are_brought_up_to_date_after_it() -> None:

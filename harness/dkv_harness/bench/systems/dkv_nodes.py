@@ -34,10 +34,6 @@ class DkvNodes(HttpContender):
     async def served(self, addresses: Sequence[str]) -> int | None:
         return await counted_at(addresses, "dkv_http_requests_total", ['code="200"'], OBSERVED)
 
-    async def applied(self, name: str) -> int | None:
-        """The commands that this node has applied; None for a build that does not count them."""
-        return await counted_at([self.address(name)], "dkv_server_proposals_applied_total", ())
-
     async def start(self) -> None:
         """The stopwatch is that of ``dkv-harness up``, which starts the founder ahead of the others."""
         await self.system.start()
