@@ -231,7 +231,7 @@ class Experiment:
 
     def figures(self) -> dict[str, Any]:
         """Counts and latencies of the operations, the faults, and the leaders that were seen."""
-        recorder, terms = self.recorder, [*self.observer.invariants.leaders]
+        recorder, terms = self.recorder, [term for term, _ in self.observer.invariants.leaders]
         return checks.figures(recorder.counts, recorder.latencies_s, self.elapsed_s, self.faults, terms)
 
     def violations(self) -> list[Check]:

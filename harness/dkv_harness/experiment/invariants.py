@@ -43,7 +43,10 @@ class Invariants:
     exact_terms: bool = True
     log_indexes: bool = True
     violations: dict[str, Check] = field(default_factory=dict)
-    leaders: dict[int, tuple[str, float]] = field(default_factory=dict)
+    leaders: dict[tuple[int, int], tuple[str, float]] = field(default_factory=dict)
+    """Each leader and when it was first seen, by its term and a number that tells apart those without a term."""
+    leading: set[tuple[str, int]] = field(default_factory=set)
+    """The nodes, with their lives, that last said that they lead."""
     elected: dict[int, NodeSample] = field(default_factory=dict)
     by_term: dict[int, NodeSample] = field(default_factory=dict)
     commits: dict[tuple[str, int], NodeSample] = field(default_factory=dict)
@@ -63,7 +66,7 @@ class Invariants:
         self.samples += 1
         for invariants, replica in self._by_group(sample):
             invariants.feed(replica, life)
-        self._see_leader(sample)
+        self._see_leader(sample, life)
         if not self.log_indexes:
             return
         self._see_completeness(sample)
@@ -107,10 +110,15 @@ class Invariants:
                 said = {name: getattr(its, name) for name in ("role", "term", "commit", "applied", "last", "digest")}
                 yield self.groups[its.group], msgspec.structs.replace(sample, **said, settled=False, replicas=())
 
-    def _see_leader(self, sample: NodeSample) -> None:
+    def _see_leader(self, sample: NodeSample, life: int) -> None:
         if sample.role != "leader":
+            self.leading.discard((sample.node, life))
             return
-        node, time_s = self.leaders.setdefault(sample.term, (sample.node, sample.time_s))
+        if not sample.term and (sample.node, life) in self.leading:
+            return
+        self.leading.add((sample.node, life))
+        key = (sample.term, 0 if sample.term else len(self.leaders))
+        node, time_s = self.leaders.setdefault(key, (sample.node, sample.time_s))
         if node != sample.node and self.exact_terms:
             self._violated(
                 ELECTION,

@@ -61,6 +61,13 @@ def test_each_violation_is_found_and_nothing_else(name: str) -> None:
     assert checks[name].time_s is not None
 
 
+def test_leaders_without_terms_are_counted_by_their_changes() -> None:
+    roles = ["n1 leader", "n1 leader", "n2 leader", "n1 leader", "n1 follower", "n2 follower", "n1 leader"]
+    samples = [(sample(time_s, *told.split(), term=0), 0) for time_s, told in enumerate(roles)]
+    invariants = judged(samples, Invariants(exact_terms=False))
+    assert [*invariants.leaders.values()] == [("n1", 0), ("n2", 2), ("n1", 6)]
+
+
 def test_where_terms_are_not_exact_no_election_is_judged() -> None:
     invariants = judged([*HEALTHY, *VIOLATIONS[ELECTION]], Invariants(exact_terms=False))
     checks = invariants.checks()
