@@ -123,8 +123,8 @@ _OUTSIDE = "DKV_HARNESS_OUTSIDE"
 """In the environment inside: the number of the namespace that we came from."""
 _TOOLS = {"unshare": "util-linux", "nsenter": "util-linux", "ip": "iproute2", "nft": "nftables"}
 """Program → the Debian package that has it."""
-_PATH = os.defpath + ":/usr/sbin:/sbin"
-"""Where they are, also for users whose PATH has no administrator's commands."""
+_SYSTEM_PATH = os.defpath + ":/usr/sbin:/sbin"
+"""Where they are for users whose PATH has no administrator's commands."""
 _TRIAL = f"""
 set -e
 ip link set lo up
@@ -144,7 +144,7 @@ def available() -> str | None:
     if not linux.has_networks():
         return "the kernel's network needs Linux"
     for tool, package in _TOOLS.items():
-        if shutil.which(tool, path=_PATH) is None:
+        if shutil.which(tool, path=_path()) is None:
             return f"{tool} is not installed (Debian: {package})"
     reasons = [_try(flags) for flags in _ways_in()]
     if None in reasons:
@@ -171,7 +171,7 @@ def is_inside() -> bool:
 
 def tool(name: str) -> str:
     """Where the program is. Raises Refused."""
-    path = shutil.which(name, path=_PATH)
+    path = shutil.which(name, path=_path())
     if path is None:
         raise Refused(f"{name} is not installed (Debian: {_TOOLS[name]})")
     return path
@@ -186,6 +186,10 @@ def run(*command: str, script: str) -> None:
         raise Refused(f"{' '.join(command)} failed: {done.stderr.strip()}")
 
 
+def _path() -> str:
+    return os.pathsep.join([*os.get_exec_path(), _SYSTEM_PATH])
+
+
 def _ways_in() -> list[list[str]]:
     """Root's own way first: inside a user namespace files of other users are nobody's."""
     return [["-n"], ["-rn"]] if os.geteuid() == 0 else [["-rn"]]
@@ -193,7 +197,7 @@ def _ways_in() -> list[list[str]]:
 
 def _try(flags: Sequence[str]) -> str | None:
     command = [tool("unshare"), *flags, "sh", "-c", _TRIAL]
-    environ = {**os.environ, "PATH": _PATH}
+    environ = {**os.environ, "PATH": _path()}
     try:
         done = subprocess.run(command, capture_output=True, text=True, timeout=TOOL_S, env=environ, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:

@@ -74,6 +74,12 @@ def test_outside_of_a_namespace_nothing_is_touched() -> None:
         KernelNetwork()
 
 
+def test_a_program_on_the_users_path_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "nft").touch(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert network_kernel.tool("nft") == str(tmp_path / "nft")
+
+
 # The packet filter's scripts, as text.
 
 
