@@ -15,6 +15,7 @@ from enum import StrEnum
 from typing import Any
 
 from dkv_harness.cluster.awake_clock import AwakeClock
+from dkv_harness.disk import mounts
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.catalog import KINDS
@@ -228,6 +229,12 @@ class Doctor:
 
 def _serves(view: View) -> bool:
     return bool(view.leader) and all(sample.role in ("leader", "follower") for sample in view.samples.values())
+
+
+def examine_fuse() -> Finding:
+    """Whether programs without hooks can lose power here. dkv does not need that, so the exit code ignores it."""
+    reason = mounts.available()
+    return Finding("power-loss", Family.POWER, State.NOT_AVAILABLE if reason else State.WORKS, "FUSE", reason or "")
 
 
 def counted(findings: Iterable[Finding]) -> dict[State, int]:

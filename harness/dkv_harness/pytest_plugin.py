@@ -7,8 +7,8 @@
                 client.set("colour", "green")
         cluster.history.assert_linearizable()
 
-A test makes faults of its own by ``with cluster.kill("leader"):``, or ``cut``, ``slow``, ``pause``, ``fill_disk``
-and ``corrupt``.
+A test makes faults of its own by ``with cluster.kill("leader"):``, or ``cut``, ``slow``, ``pause``, ``fill_disk``,
+``power_off`` and ``corrupt``.
 
 The test may be a coroutine as well (``cluster.async_client()``). ``dkv_cluster_factory`` is the same for fixtures that
 outlive a test, as ``tmp_path_factory`` is for directories; its clusters are stopped when the session ends.
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 class MakeCluster(Protocol):
     """``n`` nodes that serve. ``faults``: families and kinds as of ``dkv-harness chaos``, from the start on and for
-    ``time_s`` at most; "none": only what the test does itself. ``more``: groups, replicas, zones, tls, tokens,
+    ``time_s`` at most; "none": only what the test does itself. ``more``: groups, replicas, zones, tls, tokens, fuse,
     node_command, port_offset, force (more nodes than this machine can be expected to hold). ``system``: another store,
     by its name or its adapter."""
 

@@ -7,6 +7,7 @@ import subprocess
 import sys
 
 import pytest
+from dkv_harness.disk import mounts
 from dkv_harness.faults.catalog import KINDS
 
 pytestmark = pytest.mark.slow
@@ -21,4 +22,5 @@ def test_every_kind_can_be_had_here() -> None:
     told = json.loads(done.stdout)
     assert [finding["kind"] for finding in told["kinds"]] == list(KINDS)
     assert [finding for finding in told["kinds"] if finding["state"] == "not available"] == []
+    assert told["outside"][0]["state"] == ("not available" if mounts.available() else "works")
     assert (done.returncode, told["ok"]) == (0, True)

@@ -16,6 +16,7 @@ from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.systems import lineup
 from dkv_harness.bench.traffic import Values, key
 from dkv_harness.cli.bench import LOADTESTS
+from dkv_harness.disk import mounts
 from dkv_harness.errors import UsageError
 from dkv_harness.pytest_plugin import MakeCluster
 
@@ -47,9 +48,22 @@ def python(directory: Path, *words: str) -> subprocess.CompletedProcess[str]:
 
 def test_the_planted_bug_is_found(planted: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")  # The other plugins take seconds to import.
-    done = python(planted, "pytest", "-pdkv_harness.pytest_plugin", "--basetemp=runs", "test_tiny.py")
+    done = python(planted, "pytest", "-pdkv_harness.pytest_plugin", "--basetemp=runs", "test_tiny.py", "-k", "one_node")
     assert done.returncode == 1
     assert "returned nothing for key colour although green" in done.stdout, done.stdout
+
+
+def test_a_power_loss_finds_the_forgotten_fsync(mended: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if reason := mounts.available():
+        pytest.skip(f"no disk faults from outside here: {reason}")
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    test = ("pytest", "-pdkv_harness.pytest_plugin", "--basetemp=runs", "test_tiny.py", "-k", "power_loss")
+    done = python(mended, *test)
+    assert "returned nothing for key shape although round" in done.stdout, done.stdout
+    store = mended / "tinystore.py"
+    store.write_text(store.read_text().replace("synchronous = NORMAL", "synchronous = FULL"))
+    done = python(mended, *test)
+    assert done.returncode == 0, done.stdout
 
 
 def test_the_mended_store_passes_and_seeds_are_not_run_twice(mended: Path) -> None:

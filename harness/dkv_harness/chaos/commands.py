@@ -23,6 +23,7 @@ from dkv_harness.chaos.run import Controller, Progress, Run
 from dkv_harness.chaos.shrink import Outcome, Shrinker
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.process import module_command
+from dkv_harness.disk import mounts
 from dkv_harness.errors import NodeDied, Refused, Undecided, UsageError
 from dkv_harness.exits import VERDICTS
 from dkv_harness.experiment.command import STYLE, present, run_to_end
@@ -36,13 +37,14 @@ from dkv_harness.experiment.files import (
     new_manifest,
 )
 from dkv_harness.experiment.online_checker import SubprocessChecker
-from dkv_harness.experiment.target import Target, abilities, adapter_for, build
-from dkv_harness.faults.catalog import KINDS, asked
+from dkv_harness.experiment.target import Target, abilities, adapter_for, build, on_request
+from dkv_harness.faults.catalog import KINDS, asked, needs_disks
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
 from dkv_harness.plan.operations import clients_for
 from dkv_harness.plan.plan import Pair, Plan, to_json
 from dkv_harness.report import files as reports
+from dkv_harness.system import Ability
 from dkv_harness.systems import registry
 from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_namespace, is_inside
 from dkv_harness.terminal import clean, counted
@@ -134,7 +136,7 @@ def _lines(progress: Progress) -> Any:
 
 
 SEEDS = 2**31
-REPEATED = ("network", "node_command", "tls", "tokens", "backups", "groups", "replicas")
+REPEATED = ("network", "node_command", "tls", "tokens", "backups", "groups", "replicas", "fuse")
 """What must be equal beside the plan for two runs to be the same."""
 MEASURED = 3
 """Runs of the smallest plan at the end of a shrinking."""
@@ -156,6 +158,7 @@ class Setting:
     backups: int = 0
     groups: int | str = 1
     replicas: int | None = None
+    fuse: bool = False
 
     @property
     def layout(self) -> Layout:
@@ -216,28 +219,41 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
         backups=usual_backups if options["backups"] is None else options["backups"],
         groups=former.groups if former else options["groups"] or 1,
         replicas=former.replicas if former else options["replicas"],
+        fuse=bool(options.get("fuse") or (former and former.fuse)),
     )
 
 
 def _known(run: Path, setting: Setting) -> Pair:
     """The plan of an earlier run. UsageError if it cannot be done here."""
     pair = load_plan(run)
-    able = abilities(pair[0].system, has_kernel=setting.kernel is not None)
+    able = abilities(pair[0].system, has_kernel=setting.kernel is not None) | on_request(pair[0].system)
     for kind in dict.fromkeys(fault.kind for fault in pair[0].faults):
         if kind not in KINDS or not KINDS[kind].needs <= able:
-            raise UsageError(f"{run} has {kind} among its faults, which cannot be injected into {pair[0].system} here")
+            reasons = _reasons(pair[0].system, setting)
+            why = "".join(f": {reasons[lack]}" for lack in reasons if kind in KINDS and lack in KINDS[kind].needs)
+            raise UsageError(
+                f"{run} has {kind} among its faults, which cannot be injected into {pair[0].system} here{why}"
+            )
     return pair
+
+
+def _reasons(system: str, setting: Setting) -> dict[Ability, str]:
+    """Why the system lacks an ability that it would have on another machine, or with other options."""
+    if setting.kernel is not None or abilities(system, has_kernel=True) == abilities(system, has_kernel=False):
+        return {}
+    return {Ability.CUT: f"a partition needs the kernel's network, but {available() or '`--network hook` was given'}"}
 
 
 def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
     """A new plan. A seed that nobody gave is drawn."""
     system, nodes = options["system"], options["nodes"]
     adapter = None if system == "dkv" else registry.find(system)
+    able, reasons = abilities(system, has_kernel=setting.kernel is not None), _reasons(system, setting)
     return draw(
         seed=options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(SEEDS),
         duration_s=options["duration_s"],
         nodes=nodes,
-        kinds=asked(options["faults"], abilities(system, has_kernel=setting.kernel is not None), nodes, setting.layout),
+        kinds=asked(options["faults"], able, nodes, setting.layout, on_request=on_request(system), reasons=reasons),
         workload=options["workload"],
         clients=options["clients"] or clients_for(options["rate"]),
         rate=options["rate"],
@@ -265,6 +281,9 @@ def execute(
     versions = {}
     if plan.system != "dkv":
         versions["system"] = adapter_for(plan.system, plan.workload, setting.node_command).version()
+    fuse = setting.fuse or (plan.system != "dkv" and needs_disks(fault.kind for fault in plan.faults))
+    if fuse:
+        mounts.require()  # before the run's directory is made
     manifest = new_manifest(
         plan,
         versions,
@@ -275,6 +294,7 @@ def execute(
         backups=setting.backups,
         groups=setting.groups,
         replicas=setting.replicas,
+        fuse=setting.fuse,
     )
     files = RunFiles(out, manifest, plan, operations)
     target = build(
@@ -289,6 +309,7 @@ def execute(
         settings=plan.settings,
         workload=plan.workload,
         layout=setting.layout,
+        fuse=fuse,
     )
     if not setting.as_json:
         print(opening(plan, out), file=sys.stderr, flush=True)

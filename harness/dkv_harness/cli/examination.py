@@ -15,7 +15,7 @@ from dkv.errors import DoctorExit
 from dkv_harness import signals
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.view import WIDE, View, print_fitting, table_of
-from dkv_harness.doctor import NODES, Doctor, Finding, State, counted
+from dkv_harness.doctor import NODES, Doctor, Finding, State, counted, examine_fuse
 from dkv_harness.experiment.target import build
 from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_namespace, is_inside
 from dkv_harness.terminal import clean
@@ -41,11 +41,15 @@ def examine(*, as_json: bool, port_offset: int) -> int:
     finally:
         if kernel is not None:
             kernel.close()
-    counts = counted(findings)
+    counts, outside = counted(findings), [examine_fuse()]
     if as_json:
-        print(json.dumps({"ok": not counts[State.NOT_AVAILABLE], "kinds": msgspec.to_builtins(findings)}))
+        told = {"ok": not counts[State.NOT_AVAILABLE], "kinds": findings, "outside": outside}
+        print(json.dumps(msgspec.to_builtins(told)))
     else:
         show(findings, counts, reason)
+        for finding in outside:
+            why = f": {clean(finding.why)}" if finding.why else ""
+            print(f"{finding.kind} for other systems, by {finding.by}: {finding.state}{why}")
     return DoctorExit.UNABLE if counts[State.NOT_AVAILABLE] else DoctorExit.ABLE
 
 

@@ -207,14 +207,14 @@ class Supervisor:
         return {}
 
     async def _signal(self, request: Request) -> Request:
-        """Send ``signal`` to ``names``; for SIGKILL wait until they are gone."""
+        """Send ``signal`` to ``names``; for SIGKILL wait until they are gone, unless ``wait`` is false."""
         number, children = int(request["signal"]), [self._known(name) for name in request["names"]]
         for child in children:
             if number not in _HARMLESS:
                 child.asked = "kill"
             child.is_ending |= child.running and number == signal.SIGKILL
             child.signal(number)
-        if number == signal.SIGKILL:
+        if number == signal.SIGKILL and request.get("wait", True):
             waits = (asyncio.wait_for(child.ended.wait(), KILL_WAIT_S) for child in children)
             await asyncio.gather(*waits, return_exceptions=True)
         return {}

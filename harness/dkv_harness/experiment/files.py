@@ -53,6 +53,8 @@ class Manifest:
     backups: int = 0
     groups: int | str = 1
     replicas: int | None = None
+    fuse: bool = False
+    """Whether the testbed's own disks were asked for. Another system also has them if its plan has disk faults."""
 
 
 def new_manifest(plan: Plan, versions: Mapping[str, str] | None = None, **fields: Any) -> Manifest:

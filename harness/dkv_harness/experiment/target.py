@@ -11,13 +11,14 @@ from pathlib import Path
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
+from dkv_harness.disk import mounts
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.links import Links
-from dkv_harness.faults.world import DataFiles, FaultHooks, World
+from dkv_harness.faults.world import DataFiles, Disks, FaultHooks, World
 from dkv_harness.system import Ability, Backups, Certificates, Client, Gossip, Members, Network, System
 from dkv_harness.systems import registry
-from dkv_harness.systems.adapted import AdaptedSystem, abilities_of
+from dkv_harness.systems.adapted import AdaptedSystem, abilities_of, on_request_of
 from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.systems.dkv_backups import DkvBackups
@@ -54,6 +55,7 @@ class Target:
     certificates: Certificates | None = None
     shards: DkvSystem | None = None
     files: DataFiles | None = None
+    disks: Disks | None = None
     log_indexes: bool = True
     ordered_tokens: bool = True
     digests: Callable[[], Awaitable[Mapping[str, str | None]]] | None = None
@@ -70,6 +72,7 @@ class Target:
             shards=self.shards,
             files=self.files,
             damaged=Damaged(self.files is None or self.files.checks_files),
+            disks=self.disks,
         )
 
 
@@ -86,11 +89,15 @@ def build(
     tls: bool = False,
     tokens: bool = False,
     layout: Layout = ONE_GROUP,
+    fuse: bool = False,
 ) -> Target:
     """A real one under ``path``, not started. ``kernel``: the network to live in, if any. Raises HarnessError.
 
     ``settings``: of dkv's nodes (``[raft_options]``), with names as theirs. ``workload``: what its clients are for.
+    ``fuse``: the nodes' data lie on the testbed's own disks.
     """
+    if fuse:
+        mounts.require()
     run_dir = RunDir(path)
     if system == "dkv":
         command = _configured(path, shlex.join(NODE_COMMAND) if node_command is None else node_command, settings or {})
@@ -103,6 +110,7 @@ def build(
             tls=tls,
             tokens=tokens,
             layout=layout,
+            fuse=fuse,
         )
         dkv.make_client = _maker(workload)
         return dkv_target(dkv)
@@ -117,6 +125,7 @@ def build(
         nodes,
         kernel=kernel,
         port_offset=port_offset,
+        fuse=fuse,
     )
     return adapted_target(adapted, kernel)
 
@@ -138,6 +147,11 @@ def adapter_for(
 def abilities(system: str | type[Adapter], *, has_kernel: bool) -> frozenset[Ability]:
     """What can be done to it, with or without the kernel's network. Raises UsageError for an unknown system."""
     return frozenset(Ability) if system == "dkv" else abilities_of(registry.find(system), has_kernel=has_kernel)
+
+
+def on_request(system: str | type[Adapter]) -> frozenset[Ability]:
+    """What else can be done to it, if that is named: ``build`` then needs ``fuse``."""
+    return frozenset() if system == "dkv" else on_request_of(registry.find(system))
 
 
 def _maker(workload: str) -> MakeClient:
@@ -176,6 +190,7 @@ def dkv_target(system: DkvSystem) -> Target:
         certificates=system if system.tls else None,
         shards=system,
         files=system,
+        disks=system if system.fuse else None,
     )
 
 
@@ -188,6 +203,7 @@ def adapted_target(system: AdaptedSystem, network: Network | None) -> Target:
         network,
         exact_terms=False,
         files=system,
+        disks=system if system.fuse else None,
         log_indexes=adapter.log_indexes,
         ordered_tokens=adapter.ordered_tokens,
         digests=None if type(adapter).digest is Adapter.digest else system.digests,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 
 from dkv_harness.cluster.layout import ONE_GROUP, REPLICAS, Layout
 from dkv_harness.errors import UsageError
@@ -94,43 +94,66 @@ _KINDS: tuple[type[Kind], ...] = (
     shards.KillInMove,
 )
 KINDS: dict[str, Kind] = {kind.name: kind() for kind in _KINDS}
-ALL, NONE = "all", "none"
+ALL, EVERYTHING, NONE = "all", "everything", "none"
+"""``all`` has what a system is usually given. ``everything`` also has what it gets only on request."""
 BY_NAME_ONLY = frozenset({process.KillFollower.name, process.KillLeader.name, shards.AddGroup.name})
 """Special cases of another kind, which a family has already, and one that can never be taken back."""
 
 
-def asked(text: str, abilities: Collection[Ability], nodes: int, layout: Layout = ONE_GROUP) -> tuple[str, ...]:
+def asked(
+    text: str,
+    abilities: Collection[Ability],
+    nodes: int,
+    layout: Layout = ONE_GROUP,
+    *,
+    on_request: Collection[Ability] = (),
+    reasons: Mapping[Ability, str] | None = None,
+) -> tuple[str, ...]:
     """``--faults`` as it is typed → what a system of so many nodes can suffer of it. UsageError for a word of which it
-    can suffer nothing: whoever wrote it would believe that it was done."""
+    can suffer nothing: whoever wrote it would believe that it was done.
+
+    ``on_request``: further abilities, which ``all`` does not use. ``reasons``: why this machine lacks an ability.
+    """
+    able = {*abilities, *on_request}
     words = [word for part in text.split(",") if (word := part.strip()) not in ("", NONE)]
     if shards.AddGroup.name in words:  # Only who names it has a cluster with one group sharded.
         layout = Layout(max(2, layout.groups_min), layout.replicas)
+    if EVERYTHING in words and reasons:
+        raise UsageError(f"not {EVERYTHING} can be done here: {'; '.join(reasons.values())}; name the other families")
     for word in words:
         kinds = chosen([word])
         if all(lacks := [_lack(kind, nodes, layout) for kind in kinds]):
             raise UsageError(f"this cluster does not support the fault {word!r}: {lacks[0]}")
-        if not possible(kinds, abilities, nodes, layout):
-            missing = sorted(frozenset[Ability]().union(*(KINDS[kind].needs for kind in kinds)) - set(abilities))
-            least = min(KINDS[kind].nodes_min for kind in kinds)
-            why = (
-                f"this system or this machine has no means for it ({', '.join(missing)})"
-                if missing
-                else f"it takes {least} nodes"
+        if not possible(kinds, able, nodes, layout):
+            raise UsageError(
+                f"this cluster does not support the fault {word!r}: {_why_not(kinds, able, reasons or {})}"
             )
-            raise UsageError(f"this cluster does not support the fault {word!r}: {why}")
-    named = chosen(word for word in words if word != ALL)
-    unasked = () if Ability.DAMAGE in abilities else set(chosen([Family.CORRUPTION])).difference(named)
-    return possible((kind for kind in chosen(words) if kind not in unasked), abilities, nodes, layout)
+    usual = set(possible(chosen([ALL]), abilities, nodes, layout) if ALL in words else ())
+    if Ability.DAMAGE not in abilities:
+        usual.difference_update(chosen([Family.CORRUPTION]))
+    named = possible(chosen(word for word in words if word != ALL), able, nodes, layout)
+    return tuple(name for name in KINDS if name in usual or name in named)
+
+
+def _why_not(kinds: Collection[str], able: set[Ability], reasons: Mapping[Ability, str]) -> str:
+    """Of the kind that lacks least."""
+    missing = sorted(min((KINDS[kind].needs - able for kind in kinds), key=len))
+    if not missing:
+        return f"it takes {min(KINDS[kind].nodes_min for kind in kinds if KINDS[kind].needs <= able)} nodes"
+    if all(ability in reasons for ability in missing):
+        return "; ".join(reasons[ability] for ability in missing)
+    return f"this system or this machine has no means for it ({', '.join(missing)})"
 
 
 def chosen(words: Iterable[str]) -> tuple[str, ...]:
     """Families and kinds, as people write them → kinds, in the catalog's order. UsageError for another word."""
     kinds: set[str] = set()
     for word in words:
-        found = {name for name, kind in KINDS.items() if word in (ALL, name, kind.family)}
+        found = {name for name, kind in KINDS.items() if word in (ALL, EVERYTHING, name, kind.family)}
         if not found:
             raise UsageError(
-                f"no fault is called {word!r}: families are {', '.join(Family)}, kinds {', '.join(KINDS)}, or {ALL}"
+                f"no fault is called {word!r}: families are {', '.join(Family)}, kinds {', '.join(KINDS)}, "
+                f"or {ALL} or {EVERYTHING}"
             )
         kinds |= found - (BY_NAME_ONLY - {word})
     return tuple(name for name in KINDS if name in kinds)
@@ -142,6 +165,11 @@ def possible(
     """Those of ``kinds`` that a system of so many nodes can suffer."""
     able = (name for name in kinds if KINDS[name].needs <= set(abilities) and KINDS[name].nodes_min <= nodes)
     return tuple(name for name in able if not _lack(name, nodes, layout))
+
+
+def needs_disks(kinds: Iterable[str]) -> bool:
+    """Whether one of these kinds acts on a node's disk. A controller's own kinds do not."""
+    return any(Ability.DISK in KINDS[kind].needs for kind in kinds if kind in KINDS)
 
 
 def _lack(kind: str, nodes: int, layout: Layout) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from dkv_harness.disk.operations import Faults
 from dkv_harness.errors import HarnessError
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
@@ -33,10 +34,12 @@ class DiskKind(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         for name in nodes:
-            await world.require(name, lambda n: world.ports.disk(n, self.state(fault)))
+            await world.require_disk(name, self.state(fault))
         return Injection(nodes, at_s=world.clock())
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        if world.disks is not None:
+            return any([await world.disks.disk_effects(name) for name in injection.nodes])
         for name in injection.nodes:
             told = (await world.ports.state(name)).get("disk", {})
             if any(told.get(key) != value for key, value in self.state(fault).items()):
@@ -44,8 +47,20 @@ class DiskKind(Kind):
         return bool(injection.nodes)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
-        dead = [name for name in injection.nodes if not await world.tell(name, lambda n: world.ports.disk(n, {}))]
-        await world.launch(dead)
+        if world.disks is None:
+            dead = [name for name in injection.nodes if not await world.tell(name, lambda n: world.ports.disk(n, {}))]
+            await world.launch(dead)
+            return
+        felt = [name for name in injection.nodes if await world.disks.disk_effects(name)]
+        for name in injection.nodes:
+            await world.disks.set_disk(name, Faults())
+        if felt and self.needs_restart(world):
+            await world.system.kill(felt)
+        await world.launch(await world.dead(injection.nodes))
+
+    def needs_restart(self, world: World) -> bool:
+        """Whether a node that has met this fault may be about to end, or may refuse to work until it is restarted."""
+        return False
 
 
 class DiskFull(DiskKind):
@@ -55,6 +70,9 @@ class DiskFull(DiskKind):
 
     def parameters(self, rng: random.Random) -> Mapping[str, Any]:
         return {"full": True}
+
+    def needs_restart(self, world: World) -> bool:
+        return world.hooks is None  # dkv promises to go on by itself.
 
 
 class SlowFsync(DiskKind):
@@ -74,7 +92,12 @@ class IoError(DiskKind):
     def parameters(self, rng: random.Random) -> Mapping[str, Any]:
         return {"io_error": True}
 
+    def needs_restart(self, world: World) -> bool:
+        return True
+
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        if world.disks is not None:
+            return await super().probe(world, fault, injection)
         view = await world.seen_since(injection.at_s)
         if all(view.samples[name].process == "dead" for name in injection.nodes if name in view.samples):
             return True

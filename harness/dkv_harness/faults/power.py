@@ -1,17 +1,23 @@
-"""Power loss: what was not flushed is gone. The node's disk keeps writes in its process until they are synced, for a
-while; then the process is killed. Nothing that was acknowledged may be lost by that, and no vote be given twice."""
+"""Power loss: what was not flushed is gone. Nothing that was acknowledged may be lost by that, no vote be given twice.
+
+By dkv's hook, the node keeps writes in its process until they are synced, for a while; then the process is killed. On
+the testbed's own disks (``World.disks``) all that was never flushed is undone, however old it is.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, ClassVar
 
 from dkv_harness.cluster.links import both_ways
+from dkv_harness.disk.operations import Faults, Loss
 from dkv_harness.errors import HarnessError
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.process import OUTAGE_S, all_dead, slow_down, some, watch_closely
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability
+from dkv_harness.terminal import counted
 
 if TYPE_CHECKING:
     import random
@@ -33,6 +39,41 @@ SHORT_S, BLINK_S = (0.3, 1.2), (0.1, 0.4)
 ALL_SHARE = 0.5
 UNEVEN_SHARE = 0.5
 ELECTION_SHARE = 0.6
+STALL_S = 0.2
+"""Before the power fails no flush ends for so long. A node that answers while its flush is under way is then caught
+each time, and not only if the kill falls into that millisecond."""
+STALLED = Faults(fsync_delay_s=5.0)
+"""A busy testbed may be late with the kill. If it is later still, the flushes end and count."""
+
+
+async def cut_power(world: World, nodes: Sequence[str], tearing: random.Random | None = None) -> Injection:
+    """End these nodes, with all that they have not flushed. With ``tearing`` a part of that stays."""
+    if world.disks is None:
+        await world.system.kill(nodes)
+        return Injection(tuple(nodes), at_s=world.clock())
+    for name in nodes:
+        await world.disks.set_disk(name, STALLED)
+    await world.sleep(STALL_S)
+    losses = await world.disks.cut_power(nodes, tearing)
+    facts = {name: {"is_used": loss.is_used, "torn": loss.torn} for name, loss in losses.items()}
+    detail = "; ".join(f"{name} {_in_words(loss)}" for name, loss in losses.items())
+    return Injection(tuple(nodes), detail=detail, facts=facts, at_s=world.clock())
+
+
+def _in_words(loss: Loss) -> str:
+    if not loss.is_used:
+        return "has never written to its data directory"
+    torn = f" ({loss.torn} torn)" if loss.torn else ""
+    return f"lost {counted(loss.writes, 'write')}{torn} and {counted(loss.names, 'change')} of names"
+
+
+def _with_detail(injection: Injection, detail: str) -> Injection:
+    return replace(injection, detail="; ".join(filter(None, (detail, injection.detail))))
+
+
+def _were_used(injection: Injection) -> bool:
+    """A power loss is a plain kill for a program that keeps nothing on the testbed's disks."""
+    return not injection.facts or any(facts["is_used"] for facts in injection.facts.values())
 
 
 class PowerLoss(Kind):
@@ -53,14 +94,13 @@ class PowerLoss(Kind):
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         volatile = {"volatile": True, "torn": fault.parameters["torn"]}
         for name in nodes:
-            await world.require(name, lambda n: world.ports.disk(n, volatile))
+            await world.require_disk(name, volatile)
         await world.sleep(fault.parameters["volatile_s"])
         detail = ""
         if "voting_s" in fault.parameters and (leader := world.view.leader) in nodes:
             detail = f"{leader} first, which led"
             await self._vote(world, fault, leader, rng)
-        await world.system.kill(nodes)
-        return Injection(nodes, detail=detail, at_s=world.clock())
+        return _with_detail(await cut_power(world, nodes, rng if fault.parameters["torn"] else None), detail)
 
     async def _vote(self, world: World, fault: Fault, leader: str, rng: random.Random) -> None:
         """The others elect somebody, so slowly that votes are seen that no entry of the new term stands behind yet."""
@@ -70,7 +110,11 @@ class PowerLoss(Kind):
         await watch_closely(world, fault.parameters["voting_s"])
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return await all_dead(world, injection)
+        """None where no write could be torn: it was a power loss all the same."""
+        if not (await all_dead(world, injection) and _were_used(injection)):
+            return False
+        is_whole = bool(injection.facts) and not any(facts["torn"] for facts in injection.facts.values())
+        return None if self.torn and is_whole else True
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)
@@ -105,17 +149,16 @@ class SlowDiskPowerLoss(PowerLoss):
         slow = {"volatile": True, "fsync_delay_s": fault.parameters["fsync_delay_s"]}
         for name in nodes:
             if name not in (world.view.leader, *quick):
-                await world.require(name, lambda n: world.ports.disk(n, slow))
+                await world.require_disk(name, slow)
         await world.sleep(fault.parameters["volatile_s"])
         leader = world.view.leader if world.view.leader in nodes else nodes[-1]
         others = [name for name in nodes if name != leader]
-        await world.system.kill(nodes)
-        at_s = world.clock()
+        injection = await cut_power(world, nodes)
         await world.sleep(fault.parameters["down_s"])
         await self._bring_back([name for name in others if name not in quick], quick, world)
-        led = await self._led_by(others, world, at_s + fault.parameters["down_s"])
+        led = await self._led_by(others, world, injection.at_s + fault.parameters["down_s"])
         detail = f"{leader} comes back last" + ("" if led else f", though none of the others led within {LAST_S:g} s")
-        return Injection((*others, leader), detail=detail, at_s=at_s)
+        return _with_detail(replace(injection, nodes=(*others, leader)), detail)
 
     async def _bring_back(self, first: Sequence[str], then: Sequence[str], world: World) -> None:
         await world.launch(first)
@@ -131,13 +174,15 @@ class SlowDiskPowerLoss(PowerLoss):
     async def _led_by(self, others: Sequence[str], world: World, since_s: float) -> bool:
         give_up = world.clock() + LAST_S
         while world.clock() < give_up:
-            if world.view.at_s > since_s and world.view.leader in others:
+            view = world.view
+            has_no_leaders = any(sample.role == "member" for sample in view.samples.values())
+            if view.at_s > since_s and (view.leader in others or has_no_leaders):
                 return True
             await world.sleep(POLL_S)
         return False
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # what was killed is gone when ``kill`` returns, and the others are back already
+        return _were_used(injection)  # What was killed is gone when ``kill`` returns, and the others are back already.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.launch(await world.dead(injection.nodes))

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from dkv.slots import HOME
 from dkv_harness.cluster.damage import Aim
 from dkv_harness.cluster.shards import Table
+from dkv_harness.disk.operations import Faults, Loss
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.links import Links
@@ -111,6 +112,24 @@ class FaultHooks(Protocol):
     async def heal(self, name: str) -> None: ...
 
 
+class Disks(Protocol):
+    """The testbed's own file systems under the nodes. They outlive a node's process, and need no hook in it."""
+
+    async def set_disk(self, name: str, faults: Faults) -> None:
+        """Exactly these faults from now on."""
+        ...
+
+    async def disk_effects(self, name: str) -> int:
+        """How many operations the present faults have refused or delayed."""
+        ...
+
+    async def cut_power(self, names: Sequence[str], tearing: random.Random | None) -> Mapping[str, Loss]:
+        """Kill these nodes at once, and undo what they have not flushed. With ``tearing`` a part of it stays."""
+        ...
+
+    async def heal_disks(self) -> None: ...
+
+
 class Sharding(Protocol):
     """``at`` is the node that is asked. A change raises Refused if nothing was done, and else Undecided."""
 
@@ -185,6 +204,8 @@ class World:
     """The keys of the store that clients used last."""
     files: DataFiles | None = None
     damaged: Damaged = field(default_factory=Damaged)
+    disks: Disks | None = None
+    """Where there are such, faults of disks and power use them in place of the hooks."""
 
     async def seen_since(self, time_s: float) -> View:
         """A view that was begun after ``time_s``, or the newest there is after SEEN_S."""
@@ -282,6 +303,13 @@ class World:
                         self.lives[name] += 1
                         self.damaged.note(name, "replaced it", self.clock(), view.samples.values())
 
+    async def require_disk(self, name: str, state: Mapping[str, Any]) -> None:
+        """Give a node's disk these faults, in the words of the fault port. Raises Refused."""
+        if self.disks is None:
+            await self.require(name, lambda n: self.ports.disk(n, state))
+        else:  # Such a disk always knows what is unflushed, and is told of tearing when the power fails.
+            await self.disks.set_disk(name, Faults(**{key: state[key] for key in state.keys() - {"volatile", "torn"}}))
+
     async def require(self, name: str, told: Callable[[str], Awaitable[None]]) -> None:
         """As ``tell``, of a node that must be there: it may be just starting. Raises Refused if it has no process."""
         if not await self.tell(name, told):
@@ -318,6 +346,8 @@ class World:
         are resumed and all are started, which does nothing to those that need neither.
         """
         await self.links.heal()
+        if self.disks is not None:
+            await self.disks.heal_disks()
         samples = await self.system.observe()
         living = [sample.node for sample in samples if sample.process != "dead"]
         await self.system.resume(living)

@@ -50,7 +50,7 @@ def lay_out(
             nodes.append(Node(number, places(number).host, its.rest, its.raft, its.fault, str(home)))
         run_dir.save(bare)
         for node, member in zip(nodes, bare.nodes, strict=True):
-            Path(node.data_dir).mkdir(mode=0o700, parents=True)
+            Path(node.data_dir).mkdir(mode=0o700, parents=True, exist_ok=True)
             for file, text in adapter.files(node, nodes).items():
                 node.file(file).write_text(text, "utf-8")
             lines = (adapter.command(node, nodes), *adapter.sidecars(node, nodes))
@@ -64,6 +64,11 @@ def lay_out(
 def abilities_of(adapter: type[Adapter], *, has_kernel: bool) -> frozenset[Ability]:
     """Only the kernel's network can cut a foreign system's links."""
     return adapter.abilities if has_kernel else adapter.abilities - {Ability.CUT}
+
+
+def on_request_of(adapter: type[Adapter]) -> frozenset[Ability]:
+    """What it can suffer on the testbed's disks. Those faults end nodes, so it must be one that may be killed."""
+    return frozenset({Ability.DISK} if Ability.PROCESS in adapter.abilities else ())
 
 
 class AdaptedSystem(Supervised):
@@ -80,14 +85,17 @@ class AdaptedSystem(Supervised):
         *,
         kernel: KernelNetwork | None = None,
         port_offset: int = 0,
+        fuse: bool = False,
     ) -> None:
         adapter.require()
-        super().__init__(run_dir, adapter.crash, adapter.stop_exit_codes)
+        super().__init__(run_dir, adapter.crash, adapter.stop_exit_codes, fuse=fuse)
         self.name, self.adapter = name, adapter
         self.abilities = abilities_of(type(adapter), has_kernel=kernel is not None)
+        if fuse:
+            self.abilities |= on_request_of(type(adapter))
         self.layout: tuple[Node, ...] = ()
         self._count, self._port_offset = count, port_offset
-        self._places: Places = kernel.place if kernel else lambda _: HERE
+        self._places: Places = lambda number: self._on_disk(number, kernel.place(number) if kernel else HERE)
         self._rng = random.Random()
         self._copies: dict[str, Path] = {}
         """The data directories of damaged nodes as they were before, for as long as these have not answered again."""
@@ -160,6 +168,7 @@ class AdaptedSystem(Supervised):
             if (copy := self._copies.pop(name, None)) is None:
                 await self.write_off([name])
             else:
+                await self._flush_disk(name)
                 _copied(copy, self.run_dir.data(name))
                 await self._start([name])
             return True
@@ -200,9 +209,11 @@ class AdaptedSystem(Supervised):
 
 
 def _copied(source: Path, target: Path) -> Path:
+    """The target is emptied and not removed, because a disk may be mounted on it."""
     with in_words():
-        shutil.rmtree(target, ignore_errors=True)
-        return shutil.copytree(source, target, symlinks=True)
+        for path in target.iterdir() if target.exists() else ():
+            shutil.rmtree(path) if path.is_dir() and not path.is_symlink() else path.unlink()
+        return shutil.copytree(source, target, symlinks=True, dirs_exist_ok=True)
 
 
 def _sample(name: str, process: str, told: Mapping[str, Status]) -> NodeSample:

@@ -20,6 +20,8 @@ STOPPED = frozenset({0, -signal.SIGTERM, -signal.SIGKILL, 128 + signal.SIGTERM})
 """Exit codes of a node that was asked to stop: in order, before it knew that signal, after its grace, as Java."""
 ASSERTION = "AssertionError"
 DAMAGE, REPLACED = "damage", "replaced"
+DISK_ERRORS = "disk errors"
+"""Arms a node of which nobody knows how it ends when its disk fails or is full."""
 NO_ROOM = b"dkv: no room on the disk"
 
 Sign = Callable[[str], str | None]
@@ -39,8 +41,8 @@ class Life:
 
 @dataclass(frozen=True, slots=True)
 class Armed:
-    """From byte ``at`` of its log on, this node may end by itself. ``by``: points, disk, full or DAMAGE, which
-    REPLACED takes back."""
+    """From byte ``at`` of its log on, this node may end by itself. ``by``: points, disk, full, DISK_ERRORS or
+    DAMAGE, which REPLACED takes back."""
 
     node: str
     at: int
@@ -71,12 +73,12 @@ def sentences(
     """What went wrong in this life: how it ended, and the first bad line of its log."""
     by = {arm.by for arm in armed if arm.node == life.node and _covers(life, arm.at)}
     had_no_room = "full" in by and life.exit_code == NodeExit.REFUSED and NO_ROOM in log[life.start : life.end]
-    has_damage = is_damaged(life, armed)
-    if not had_no_room and not has_damage and (ending := _ending(life, by, stopped)) is not None:
+    may_end = DISK_ERRORS in by or is_damaged(life, armed)
+    if not had_no_room and not may_end and (ending := _ending(life, by, stopped)) is not None:
         yield f"{life.node} {ending}"
     for line in log[life.start : life.end].decode(errors="replace").splitlines():
         wrong = sign(line)
-        if wrong is not None and not (("disk" in by or has_damage) and ASSERTION not in wrong):
+        if wrong is not None and not (("disk" in by or may_end) and ASSERTION not in wrong):
             yield f"{life.node} logged: {wrong}"
             return
 

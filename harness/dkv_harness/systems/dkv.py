@@ -34,6 +34,7 @@ from dkv_harness.cluster.roster import HERE, Place, Roster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.status import Digest, NodeStatus, digest_of, status_of
 from dkv_harness.cluster.survey import statuses
+from dkv_harness.disk.operations import Faults
 from dkv_harness.errors import Undecided, in_words
 from dkv_harness.history.records import NodeSample, ReplicaSample
 from dkv_harness.system import Ability, Change, Link, Network, NotApplied, Shape, Unknown
@@ -149,8 +150,9 @@ class DkvSystem(Supervised):
         tokens: bool = False,
         layout: Layout = ONE_GROUP,
         fault_ports: bool = True,
+        fuse: bool = False,
     ) -> None:
-        super().__init__(run_dir, crashes.dkv_sign)
+        super().__init__(run_dir, crashes.dkv_sign, fuse=fuse)
         self._count, self._node_command, self.port_offset = count, node_command, port_offset
         self._kernel, self._has_fault_ports = kernel, fault_ports
         self.first_write_s = 0.0
@@ -325,13 +327,17 @@ class DkvSystem(Supervised):
             return damage.sentence
 
     async def replace_if_refusing(self, name: str) -> bool:
-        """As dkv's manual says: its data directory is moved away, and it joins anew."""
+        """As dkv's manual says: its files are moved away, and it joins anew. A disk may be mounted on their folder."""
         async with self._on_files:
             if not await self._has_refused(name):
                 return False
             data = self.run_dir.data(name)
+            aside = data.with_name(f"data.damaged-{len([*data.parent.glob('data.damaged-*')]) + 1}")
+            await self._flush_disk(name)
             with in_words():
-                data.rename(data.with_name(f"data.damaged-{len([*data.parent.glob('data.damaged-*')]) + 1}"))
+                aside.mkdir(mode=0o700)
+                for path in [*data.iterdir()]:
+                    path.rename(aside / path.name)
             self.arm(name, crashes.REPLACED)
             await self._start([name])
             return True
@@ -399,7 +405,11 @@ class DkvSystem(Supervised):
             await self._refresh()
 
     def _place(self, number: int) -> Place:
-        return HERE if self._kernel is None else self._kernel.place(number)
+        return self._on_disk(number, HERE if self._kernel is None else self._kernel.place(number))
+
+    def _expect_disk_errors(self, name: str, faults: Faults) -> None:
+        """A node may end only in the ways in which it may under its own hook."""
+        self.arm(name, "disk" if faults.io_error else "full")
 
     def _fault_address(self, name: str) -> str:
         return str(self._facts[name]["fault"]) if name in self._facts else ""

@@ -7,10 +7,11 @@ in the thread that outlives the system, because the kernel ends the supervisor, 
 from __future__ import annotations
 
 import asyncio
+import random
 import signal
 import subprocess
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing, suppress
 from typing import Any
 
 from dkv_harness.cluster import startup
@@ -18,8 +19,10 @@ from dkv_harness.cluster.awake_clock import Patience
 from dkv_harness.cluster.control import ANSWER_S, ask
 from dkv_harness.cluster.observe import is_paused
 from dkv_harness.cluster.ports import Held
-from dkv_harness.cluster.roster import Roster
+from dkv_harness.cluster.roster import Place, Roster
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.disk.mounts import LOG, Mount
+from dkv_harness.disk.operations import Faults, Loss
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.systems import crashes
 from dkv_harness.systems.crashes import Armed, Sign
@@ -35,10 +38,14 @@ LOG_BYTES_MAX = 256 << 20
 
 
 class Supervised:
-    """Nodes under ``run_dir``, which must be a new one. ``sign``: what a bad line looks like in their logs."""
+    """Nodes under ``run_dir``, which must be a new one. ``sign``: what a bad line looks like in their logs.
 
-    def __init__(self, run_dir: RunDir, sign: Sign, stop_exit_codes: Sequence[int] = ()) -> None:
-        self.run_dir = run_dir
+    ``fuse``: each node's data directory lies on a disk of the testbed's (``dkv_harness.disk``).
+    """
+
+    def __init__(self, run_dir: RunDir, sign: Sign, stop_exit_codes: Sequence[int] = (), *, fuse: bool = False) -> None:
+        self.run_dir, self.fuse = run_dir, fuse
+        self._mounts: dict[str, Mount] = {}
         self._sign, self._stopped = sign, crashes.STOPPED.union(stop_exit_codes)
         self._supervisor: subprocess.Popen[bytes] | None = None
         self._facts: dict[str, dict[str, Any]] = {}
@@ -59,7 +66,7 @@ class Supervised:
     async def stop(self) -> None:
         """End every process that was started; never raises for one that is gone already."""
         supervisor, self._supervisor = self._supervisor, None
-        if supervisor is not None:
+        if supervisor is not None or self._mounts:
             await asyncio.to_thread(self._end, supervisor)
 
     async def kill(self, names: Sequence[str]) -> None:
@@ -100,7 +107,16 @@ class Supervised:
         self._armed.append(Armed(name, log.stat().st_size if log.exists() else 0, by))
 
     def crashes(self) -> Sequence[str]:
-        """A sentence for every node that ended by itself or wrote an assertion, panic or traceback into its log."""
+        """A sentence for every node that ended by itself or wrote an assertion, panic or traceback into its log.
+
+        Raises Refused if a disk of the testbed's has failed, since its node would be blamed for that.
+        """
+        for name, mount in [*self._mounts.items()]:
+            if failure := mount.failure:
+                raise Refused(
+                    f"the testbed's file system under {name} has failed, which says nothing of the nodes: {failure} "
+                    f"(see {self.run_dir.data(name).with_name(LOG)})"
+                )
         log = self.run_dir.supervisor_log
         over = crashes.lives(log.read_text(errors="replace")) if log.exists() else []
         names = {*self.nodes, *self._written_off, *(life.node for life in over)}
@@ -111,13 +127,57 @@ class Supervised:
             for sentence in crashes.sentences(life, logs[life.node], self._armed, self._sign, self._stopped)
         ]
 
+    # ---- faults.world.Disks
+
+    async def set_disk(self, name: str, faults: Faults) -> None:
+        if faults.io_error or faults.full:
+            self._expect_disk_errors(name, faults)
+        await asyncio.to_thread(self._mounts[name].set_faults, faults)
+
+    async def disk_effects(self, name: str) -> int:
+        return await asyncio.to_thread(self._mounts[name].effects)
+
+    async def cut_power(self, names: Sequence[str], tearing: random.Random | None) -> Mapping[str, Loss]:
+        """A process that waits for a flush cannot die. So it is signalled first, then its disk fails the flush, which
+        it no longer sees, and only then it is waited for."""
+        cuts = [(self._mounts[name].cut_power, tearing.getrandbits(64) if tearing else None) for name in names]
+        async with self._on_files:
+            await self._ask("signal", names=list(names), signal=int(signal.SIGKILL), wait=False)
+            losses = await asyncio.gather(*(asyncio.to_thread(cut, seed) for cut, seed in cuts))
+            await self.kill(names)
+            for name in names:
+                await self.set_disk(name, Faults())
+        return dict(zip(names, losses, strict=True))
+
+    async def heal_disks(self) -> None:
+        for name in [*self._mounts]:
+            await self.set_disk(name, Faults())
+
+    def _expect_disk_errors(self, name: str, faults: Faults) -> None:
+        self.arm(name, crashes.DISK_ERRORS)
+
+    def _on_disk(self, number: int, place: Place) -> Place:
+        """The same place, in which this node sees its disk if it is to have one. Raises Refused."""
+        if not self.fuse:
+            return place
+        if (name := f"n{number}") not in self._mounts:
+            self._mounts[name] = Mount(self.run_dir.data(name))
+        return Place(place.host, (*place.entry, *self._mounts[name].entry))
+
     async def _start(self, names: Sequence[str]) -> None:
         await self._ask("start", GRACE_S + ANSWER_S, names=list(names))
 
     async def _require_stopped(self, name: str) -> None:
+        """Before its files are changed from outside. Raises Refused."""
         await self._refresh()
         if name not in self._facts or self._facts[name]["running"]:
             raise Refused("the node is running again, or is no longer a member")
+        await self._flush_disk(name)
+
+    async def _flush_disk(self, name: str) -> None:
+        """What the disk has noted would not fit the files once they are changed from outside."""
+        if name in self._mounts:
+            await asyncio.to_thread(self._mounts[name].flush_all)
 
     async def _has_refused(self, name: str) -> bool:
         """Whether the node has ended by itself over damaged files."""
@@ -173,12 +233,17 @@ class Supervised:
     async def _ask(self, verb: str, timeout_s: float = ANSWER_S, **arguments: Any) -> dict[str, Any]:
         return await asyncio.to_thread(ask, self.run_dir, verb, timeout_s, **arguments)
 
-    def _end(self, supervisor: subprocess.Popen[bytes]) -> None:
-        try:
-            ask(self.run_dir, "down", END_GRACE_S + ANSWER_S, grace_s=END_GRACE_S)
-        except HarnessError:
-            pass  # it is gone, or stuck: what follows ends it in either case
-        startup.give_up(supervisor, END_GRACE_S)
+    def _end(self, supervisor: subprocess.Popen[bytes] | None) -> None:
+        mounts, self._mounts = [*self._mounts.values()], {}
+        for mount in mounts:
+            with suppress(HarnessError):
+                mount.set_faults(Faults())
+        if supervisor is not None:
+            with suppress(HarnessError):  # It is gone, or stuck: what follows ends it in either case.
+                ask(self.run_dir, "down", END_GRACE_S + ANSWER_S, grace_s=END_GRACE_S)
+            startup.give_up(supervisor, END_GRACE_S)
+        for mount in mounts:
+            mount.close()
 
 
 def _process(node: dict[str, Any]) -> str:

@@ -1,4 +1,4 @@
-"""Fails until the planted bug is mended."""
+"""Each test fails until its planted bug is mended."""
 
 from contextlib import suppress
 
@@ -12,4 +12,13 @@ def test_what_one_node_acknowledges_survives_it(dkv_cluster):
         client.set("colour", "green")
     with cluster.kill("n1"), cluster.client(timeout_s=30) as client:
         client.get("colour")
+    cluster.history.assert_linearizable()
+
+
+def test_what_is_acknowledged_survives_a_power_loss(dkv_cluster):
+    cluster = dkv_cluster(n=3, system=Tiny, fuse=True)
+    with cluster.client(timeout_s=30) as client:
+        client.set("shape", "round")
+    with cluster.power_off("all"):
+        pass
     cluster.history.assert_linearizable()

@@ -1,4 +1,4 @@
-"""A replicated store without a leader, with one planted bug: python tinystore.py ADDRESS DIRECTORY ALL,ADDRESSES
+"""A replicated store without a leader, with two planted bugs: python tinystore.py ADDRESS DIRECTORY ALL,ADDRESSES
 
 Clients GET and PUT /kv/KEY at any node. That node collects the key's copies from a quorum, and stores the new value,
 or the newest that it found, on a quorum again (the algorithm of Attiya, Bar-Noy and Dolev).
@@ -26,7 +26,8 @@ ABSENT: Copy = [0, "", None]
 
 lock = threading.Lock()
 database = sqlite3.connect(f"{DIRECTORY}/data.db", check_same_thread=False)
-database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE IF NOT EXISTS copies (key PRIMARY KEY, copy)")
+database.executescript("PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL")
+database.execute("CREATE TABLE IF NOT EXISTS copies (key PRIMARY KEY, copy)")
 
 
 def merge(key: str, offered: Copy) -> Copy:

@@ -304,6 +304,22 @@ def test_what_was_asked_for_is_not_left_out_in_silence() -> None:
         asked("kill,partition", frozenset(Ability), 2)
 
 
+@pytest.mark.parametrize("word", ["partition", "everything"])
+def test_a_refusal_names_what_the_machine_lacks(word: str) -> None:
+    with pytest.raises(UsageError, match=": nft is not installed"):
+        asked(word, {Ability.PROCESS}, 3, reasons={Ability.CUT: "nft is not installed"})
+
+
+@pytest.mark.parametrize(
+    ("words", "more"),
+    [("all", ""), ("all,io-error", "io-error"), ("all,power", "power"), ("everything", "disk,power,corruption")],
+)
+def test_what_is_on_request_is_no_part_of_all(words: str, more: str) -> None:
+    able = {Ability.PROCESS, Ability.CUT}
+    expected = {*asked("all", able, 3), *chosen(filter(None, more.split(",")))}
+    assert set(asked(words, able, 3, on_request={Ability.DISK})) == expected
+
+
 def test_other_systems_are_damaged_only_if_that_is_named() -> None:
     able, damaging = frozenset({Ability.PROCESS}), set(chosen(["corruption"]))
     assert damaging <= set(asked("all", frozenset(Ability), 3))

@@ -51,6 +51,7 @@ def test_the_living_go_on_where_their_last_life_ended() -> None:
         (-9, "start", "points", []),
         (-9, "start", "disk", ["n1 ended by signal 9 by itself"]),
         (-11, "start", "points", ["n1 ended by signal 11 by itself"]),
+        (2, "start", crashes.DISK_ERRORS, []),
         (2, "start", "disk", ["n1 ended with exit code 2 by itself"]),
     ],
 )

@@ -1,0 +1,118 @@
+"""A ``Mount`` is the testbed's end of one node's disk: it starts the disk's process, and tells it of faults.
+
+``available`` says whether this machine can have such disks. Every call here blocks.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+import shutil
+import socket
+import subprocess
+import tempfile
+import threading
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from dkv.runtime import linux
+from dkv_harness.cluster.awake_clock import is_heard
+from dkv_harness.cluster.process import module_command
+from dkv_harness.disk.operations import Faults, Loss
+from dkv_harness.errors import Refused
+
+ANSWER_S = 30.0
+"""For the process to start, or to undo a full log, on a busy machine."""
+REPLY_BYTES_MAX = 1 << 16
+LOG = "disk.log"
+"""Beside the data directory. It stays empty unless the disk's process fails."""
+
+
+class Mount:
+    """Mounts a disk over ``data``, for the programs that ``entry`` starts. Every call raises Refused."""
+
+    def __init__(self, data: Path) -> None:
+        if not linux.has_networks():
+            raise Refused("they need Linux")
+        if (nsenter := shutil.which("nsenter")) is None:
+            raise Refused("nsenter is not installed (Debian: util-linux)")
+        data.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._log, self._lock = data.with_name(LOG), threading.Lock()
+        self._socket, theirs = socket.socketpair()
+        command = [*module_command("dkv_harness.disk.server"), str(data)]
+        with theirs, self._log.open("wb") as log:
+            self._process = subprocess.Popen(command, stdin=theirs, stdout=log, stderr=log, start_new_session=True)
+        self.entry = (nsenter, *self._exchange(b"")["entry_flags"], "--")
+        """The words before a command line that is to see the disk."""
+
+    @property
+    def failure(self) -> str:
+        """Why the disk's process has ended; "" while it serves."""
+        if self._process.poll() is None:
+            return ""
+        return (self._log.read_text(errors="replace").strip().splitlines() or ["its process has ended"])[-1]
+
+    def set_faults(self, faults: Faults) -> None:
+        """Exactly these from now on, and the power is on."""
+        self._ask("set_faults", faults=asdict(faults))
+
+    def effects(self) -> int:
+        """How many operations the present faults have refused or delayed."""
+        return int(self._ask("effects")["effects"])
+
+    def flush_all(self) -> None:
+        self._ask("flush_all")
+
+    def cut_power(self, seed: int | None = None) -> Loss:
+        """Kill what runs on the disk, and undo what was not flushed. With a ``seed`` writes are torn."""
+        return Loss(**self._ask("cut_power", seed=seed))
+
+    def close(self) -> None:
+        """End the disk's process and what still runs on the disk. The files stay as the node saw them last."""
+        self._socket.close()
+        try:
+            self._process.wait(ANSWER_S)
+        except subprocess.TimeoutExpired:
+            self._process.kill()
+            self._process.wait()
+
+    def _ask(self, verb: str, **arguments: Any) -> dict[str, Any]:
+        return self._exchange(json.dumps({"verb": verb, **arguments}).encode() + b"\n")
+
+    def _exchange(self, request: bytes) -> dict[str, Any]:
+        with self._lock:
+            try:
+                self._socket.sendall(request)
+                reply = self._socket.recv(REPLY_BYTES_MAX) if is_heard(self._socket, ANSWER_S) else b""
+            except OSError:
+                reply = b""
+            if not reply:
+                self.close()  # A late reply would be taken for the next one.
+                raise Refused(self.failure)
+            return dict(json.loads(reply))
+
+
+@functools.cache
+def available() -> str | None:
+    """None if a power loss works on this machine, else what is missing. Tried, not guessed: takes 0.3 s."""
+    with tempfile.TemporaryDirectory(prefix="dkv-disk-") as directory:
+        file = Path(directory, "data", "unflushed")
+        try:
+            mount = Mount(file.parent)
+            try:
+                command = [*mount.entry, "sh", "-c", 'echo x > "$0"', str(file)]
+                done = subprocess.run(command, capture_output=True, text=True, timeout=ANSWER_S, check=False)
+                if done.returncode != 0:
+                    return f"no program can write to a FUSE file system: {done.stderr.strip()}"
+                return None if mount.cut_power().writes and not file.exists() else "a power loss had no effect"
+            finally:
+                mount.close()
+        except (Refused, subprocess.TimeoutExpired) as error:
+            return str(error)
+
+
+def require() -> None:
+    """Raises Refused unless disks are ``available``."""
+    if (reason := available()) is not None:
+        raise Refused(f"disk faults from outside cannot be had here, so nothing was started: {reason}")

@@ -1,0 +1,74 @@
+"""``MountNamespace`` is a mount namespace of this process's own making, in which one node runs on its disk.
+
+Nobody outside sees what is mounted in it, and it ends with its last process, so no mount can be left behind.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import signal
+from contextlib import suppress
+from pathlib import Path
+
+_CLONE_NEWNS, _CLONE_NEWUSER = 0x00020000, 0x10000000
+_MS_REC, _MS_PRIVATE = 1 << 14, 1 << 18
+ROUNDS_MAX = 100
+"""Of looking for processes to kill: one may have forked between the look and its signal."""
+
+
+class MountNamespace:
+    """Moves this process, which must have one thread, into a fresh one. Raises OSError where that is not allowed.
+
+    Without the right to mount, a user namespace goes around it, in which the user is the same as outside.
+    """
+
+    def __init__(self) -> None:
+        self._has_own_users = False
+        try:
+            _call("unshare", _CLONE_NEWNS)
+        except PermissionError:
+            user, group = os.geteuid(), os.getegid()
+            _call("unshare", _CLONE_NEWNS | _CLONE_NEWUSER)
+            self._has_own_users = True
+            for name, text in (
+                ("setgroups", "deny"),
+                ("uid_map", f"{user} {user} 1"),
+                ("gid_map", f"{group} {group} 1"),
+            ):
+                _process("self", name).write_text(text)
+        _call("mount", b"none", b"/", None, ctypes.c_ulong(_MS_REC | _MS_PRIVATE), None)
+        self._name = os.readlink(_process("self", "ns/mnt"))
+
+    def entry_flags(self) -> list[str]:
+        """With which ``nsenter`` runs a program in here, in the present working directory."""
+        own = _process(os.getpid())
+        users = [f"--user={own}/ns/user", "--preserve-credentials"] if self._has_own_users else []
+        return [*users, f"--mount={own}/ns/mnt", f"--wd={own}/root{os.getcwd()}"]
+
+    def kill_others(self) -> None:
+        """SIGKILL to the node's processes, also to those that have left its process group."""
+        seen = {os.getpid()}
+        for _ in range(ROUNDS_MAX):
+            pids = {int(path.name) for path in _process().iterdir() if path.name.isdecimal()} - seen
+            if not (inside := set(filter(self._holds, pids))):
+                return
+            seen |= inside
+            for pid in inside:
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+
+    def _holds(self, pid: int) -> bool:
+        try:
+            return os.readlink(_process(pid, "ns/mnt")) == self._name
+        except OSError:  # It has ended, or is another user's.
+            return False
+
+
+def _process(*parts: object) -> Path:
+    return Path("/proc/", *map(str, parts))
+
+
+def _call(name: str, *arguments: object) -> None:
+    if getattr(ctypes.CDLL(None, use_errno=True), name)(*arguments) < 0:
+        raise OSError(ctypes.get_errno(), f"{name}: {os.strerror(ctypes.get_errno())}")

@@ -1,0 +1,173 @@
+"""``Unflushed`` is the undo log of a disk: it decides what a flush makes durable, and what a power loss takes back.
+
+Pure. The disk does each change at once and notes here how to undo it. The rules are those that Linux's usual file
+systems all keep:
+
+- A flush of a file makes its contents and its path durable.
+- A flush of a folder makes the names in it durable, and its path, but not the contents of its files.
+- A change of names is atomic, and takes along the earlier ones that it builds on, such as the making of its folder.
+- A sector is written whole or not at all.
+
+Invariant: the log is bounded. What is oldest beyond a bound counts as durable, as after the kernel's own writeback.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import random
+
+SECTOR_BYTES = 512
+LOG_BYTES_MAX = 64 << 20
+ENTRY_BYTES = 256
+"""What an entry counts beside its old bytes. A full log of appends is then undone within a few seconds."""
+FILES_MAX = 256
+"""The disk keeps a descriptor open for each file with unflushed writes."""
+NAMES_MAX = 1000
+"""Each flush looks through the unflushed changes of names."""
+
+Extent = tuple[int, bytes]
+"""An offset, and the bytes from there on."""
+
+
+@dataclass(frozen=True, slots=True)
+class Write:
+    """A write or a truncation. To undo it, give the file the size ``old_size_bytes`` and write ``old`` into it."""
+
+    inode: int
+    old_size_bytes: int
+    old: tuple[Extent, ...] = ()
+    """What was overwritten or cut off. Holes that were cut off may be left out."""
+    written: range = range(0)
+    """The offsets that it wrote; none for a truncation."""
+
+    @property
+    def tears(self) -> range:
+        """The boundaries of sectors within what it wrote."""
+        return range((self.written.start // SECTOR_BYTES + 1) * SECTOR_BYTES, self.written.stop, SECTOR_BYTES)
+
+    def rest(self, tear: int) -> Write:
+        """The part from the offset ``tear`` on, as if it had been a write of its own."""
+        assert tear in self.tears, "a sector is never torn"
+        old = tuple((max(at, tear), data[max(0, tear - at) :]) for at, data in self.old if at + len(data) > tear)
+        return Write(self.inode, max(self.old_size_bytes, tear), old, range(tear, self.written.stop))
+
+
+@dataclass(frozen=True, slots=True)
+class NameChange:
+    """A name is made (no ``old``), removed (no ``new``) or changed. Paths begin with a slash."""
+
+    old: str | None
+    new: str | None
+    flushed_by: frozenset[int]
+    """The inodes whose flush makes it durable: its folders, and what has the new name."""
+    kept: str | None = None
+    """Where the disk keeps what was removed or replaced, until this is durable."""
+
+    @property
+    def paths(self) -> list[str]:
+        return [path for path in (self.old, self.new) if path is not None]
+
+
+@dataclass(frozen=True, slots=True)
+class Durable:
+    """What can no longer be lost, so that the disk may let go of it."""
+
+    files: Sequence[int] = ()
+    names: Sequence[NameChange] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Lost:
+    """What a power loss takes, in the order in which to undo it."""
+
+    writes: Sequence[Write]
+    names: Sequence[NameChange]
+    torn: int
+    """Of how many of the writes a part stays."""
+
+
+@dataclass
+class Unflushed:
+    """The changes since the last flushes. The bounds are fields so that tests can reach them."""
+
+    bytes_max: int = LOG_BYTES_MAX
+    files_max: int = FILES_MAX
+    names_max: int = NAMES_MAX
+    _writes: dict[int, list[Write]] = field(default_factory=dict)
+    """By inode, the file that has waited longest first."""
+    _names: list[NameChange] = field(default_factory=list)
+    _size_bytes: int = 0
+
+    def wrote(self, write: Write) -> Durable:
+        self._writes.setdefault(write.inode, []).append(write)
+        self._size_bytes += _cost_bytes(write)
+        files: list[int] = []
+        while self._size_bytes > self.bytes_max or len(self._writes) > self.files_max:
+            files += self.write_back(next(iter(self._writes))).files
+        return Durable(files)
+
+    def named(self, change: NameChange) -> Durable:
+        self._names.append(change)
+        return Durable(names=[self._names.pop(0)] if len(self._names) > self.names_max else [])
+
+    def flush(self, inode: int, path: str = "") -> Durable:
+        """``fsync`` or ``fdatasync`` of a file or a folder, which has this ``path`` now."""
+        above = set(_folders_of(path))
+        names = self._take_names(lambda change: inode in change.flushed_by or change.new in above)
+        return Durable(self.write_back(inode).files, names)
+
+    def write_back(self, inode: int) -> Durable:
+        """The contents of this file become durable, but not its name."""
+        writes = self._writes.pop(inode, [])
+        self._size_bytes -= sum(map(_cost_bytes, writes))
+        return Durable([inode] if writes else [])
+
+    def flush_all(self) -> Durable:
+        durable = Durable([*self._writes], self._names)
+        self._writes, self._names, self._size_bytes = {}, [], 0
+        return durable
+
+    def lose(self, tearing: random.Random | None = None) -> Lost:
+        """The power fails. With ``tearing``, each file keeps its writes up to a drawn one, and the first sectors of
+        that. A file none of whose writes spans two sectors loses them all."""
+        writes: list[Write] = []
+        torn = 0
+        for its in self._writes.values():
+            spanning = [index for index, write in enumerate(its) if write.tears]
+            if tearing is not None and spanning:
+                index = tearing.choice(spanning)
+                its = [its[index].rest(tearing.choice(its[index].tears)), *its[index + 1 :]]
+                torn += 1
+            writes += reversed(its)
+        return Lost(writes, self.flush_all().names[::-1], torn)
+
+    def _take_names(self, is_flushed: Callable[[NameChange], bool]) -> list[NameChange]:
+        """Changes whose paths are unrelated commute, so those that stay can still be undone, newest first."""
+        if not any(map(is_flushed, self._names)):
+            return []
+        taken, left = list[NameChange](), list[NameChange]()
+        paths, folders = set[str](), set[str]()
+        for change in reversed(self._names):
+            above = {folder for path in change.paths for folder in _folders_of(path)}
+            is_needed = any(path in paths or path in folders for path in change.paths) or not paths.isdisjoint(above)
+            if is_needed or is_flushed(change):
+                taken.append(change)
+                paths.update(change.paths)
+                folders |= above
+            else:
+                left.append(change)
+        self._names = left[::-1]
+        return taken[::-1]
+
+
+def _folders_of(path: str) -> Iterator[str]:
+    while path := path.rpartition("/")[0]:
+        yield path
+
+
+def _cost_bytes(write: Write) -> int:
+    return ENTRY_BYTES + sum(len(data) for _, data in write.old)

@@ -1,0 +1,140 @@
+"""Whole clusters on the testbed's own disks: a store without hooks, and dkv."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+import psutil
+import pytest
+from dkv_harness.disk import mounts
+from dkv_harness.errors import Refused, UsageError
+from dkv_harness.experiment.nemesis import Nemesis
+from dkv_harness.experiment.observer import Observer
+from dkv_harness.experiment.target import build
+from dkv_harness.faults.fault import Fault
+from dkv_harness.history.records import FaultRecord, Phase
+from dkv_harness.pytest_plugin import MakeCluster
+from dkv_harness.systems import Adapter, Connection, Node, Version
+
+from tests.harness.command import PORT_OFFSET
+
+pytestmark = pytest.mark.slow
+
+PATIENCE_S = 60.0
+
+
+@pytest.fixture(autouse=True)
+def _with_disks() -> None:
+    if reason := mounts.available():
+        pytest.skip(f"no disk faults from outside here: {reason}")
+
+
+class Nowhere(Connection):
+    async def read(self, key: str) -> Version:
+        return Version(None)
+
+    async def write(self, key: str, value: str) -> Version:
+        return Version(value)
+
+    def close(self) -> None: ...
+
+
+class Idle(Adapter):
+    """It never touches its data directory."""
+
+    def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
+        return ["sleep", "200"]
+
+    async def connect(self, node: Node, nodes: Sequence[Node]) -> Connection:
+        return Nowhere()
+
+
+APPEND = """
+import os, sys
+log = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+while True:
+    os.write(log, b'x')
+    os.fsync(log)
+"""
+
+
+class Appending(Idle):
+    """It writes and flushes all the time, and ends at the first error."""
+
+    def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
+        return [sys.executable, "-c", APPEND, str(node.file("log"))]
+
+
+PARAMETERS = {
+    "disk-full": {"full": True},
+    "io-error": {"io_error": True},
+    "slow-fsync": {"fsync_delay_s": 0.01},
+    "power-loss": {"volatile_s": 0.0, "torn": False},
+}
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("adapter", [Appending, Idle])
+async def test_a_fault_has_fired_only_if_the_program_met_it(adapter: type[Adapter], tmp_path: Path) -> None:
+    target = build(adapter, tmp_path, 1, kernel=None, port_offset=int(PORT_OFFSET), fuse=True)
+    clock, records = asyncio.get_running_loop().time, list[FaultRecord]()
+    world = target.world(clock)
+    observer = Observer(world, clock, lambda _: None, lambda: None)
+
+    async def until_met(fault: Fault) -> None:
+        async with asyncio.timeout(PATIENCE_S):
+            while adapter is Appending and fault.kind != "power-loss" and not await world.disks.disk_effects("n1"):  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+        await observer.look(digests=False)
+
+    await target.system.start()
+    try:
+        for kind, parameters in PARAMETERS.items():
+            await observer.look(digests=False)
+            fault = Fault(number=1, kind=kind, start_s=0.0, duration_s=0.0, targets=("n1",), parameters=parameters)
+            await Nemesis(world, 0, clock, records.append, prolong=until_met).run([fault])
+        fired = {record.kind: record.fired for record in records if record.phase is Phase.PROBE}
+        assert fired == dict.fromkeys(PARAMETERS, adapter is Appending)
+        assert await world.dead(["n1"]) == ()
+        assert target.system.crashes() == []
+    finally:
+        await target.system.stop()
+
+
+@pytest.mark.asyncio
+async def test_a_disk_that_breaks_is_not_blamed_on_its_node(tmp_path: Path) -> None:
+    target = build(Idle, tmp_path, 1, kernel=None, port_offset=int(PORT_OFFSET), fuse=True)
+    await target.system.start()
+    try:
+        (server,) = (child for child in psutil.Process().children() if "dkv_harness.disk.server" in child.cmdline())
+        server.kill()
+        with pytest.raises(Refused):
+            await target.disks.disk_effects("n1")
+        with pytest.raises(Refused, match="file system under n1 has failed, which says nothing of the nodes"):
+            target.system.crashes()
+    finally:
+        await target.system.stop()
+
+
+def test_all_mounts_nothing(dkv_cluster: MakeCluster, tmp_path: Path) -> None:
+    cluster = dkv_cluster(n=1, system=Idle, faults="all", port_offset=int(PORT_OFFSET))
+    assert not [*tmp_path.rglob(mounts.LOG)]
+    with pytest.raises(UsageError, match="fuse=True"):
+        cluster.power_off("all")
+
+
+def test_dkv_keeps_a_write_through_a_power_loss_a_full_disk_and_damage(dkv_cluster: MakeCluster) -> None:
+    cluster = dkv_cluster(n=3, fuse=True, port_offset=int(PORT_OFFSET))
+    with cluster.client(timeout_s=PATIENCE_S) as client:
+        client.set("colour", "green")
+        with cluster.power_off("all"):
+            pass
+        assert client.get("colour") == "green"
+        with cluster.fill_disk("follower"):
+            client.set("colour", "red")
+        with cluster.corrupt("follower", "cut-file"):
+            pass
+    cluster.history.assert_linearizable()
