@@ -42,7 +42,9 @@ class Mount:
         self._socket, theirs = socket.socketpair()
         command = [*module_command("dkv_harness.disk.server"), str(data)]
         with theirs, self._log.open("wb") as log:
-            self._process = subprocess.Popen(command, stdin=theirs, stdout=log, stderr=log, start_new_session=True)
+            self._process = subprocess.Popen(
+                command, stdin=theirs.fileno(), stdout=log, stderr=log, start_new_session=True
+            )
         self.entry = (nsenter, *self._exchange(b"")["entry_flags"], "--")
         """The words before a command line that is to see the disk."""
 
