@@ -22,6 +22,8 @@ from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import ClusterShape, Family, Fault
 from dkv_harness.faults.shaping import Shaping
 from dkv_harness.faults.world import View, World
+from dkv_harness.system import Shape
+from dkv_harness.systems.network_kernel import KernelNetwork
 
 NODES = 3
 LOOK_S = 0.1
@@ -34,6 +36,7 @@ LASTS_S = 0.1
 """Of a fault that blinks."""
 MESSAGES_S = 0.25
 """For messages to be shaped: two heartbeats."""
+RELAY_DELAY_S = 0.001
 
 CUTS = tuple(name for name, kind in KINDS.items() if kind.family is Family.PARTITION)
 GENTLE = tuple(
@@ -235,6 +238,19 @@ def examine_fuse() -> Finding:
     """Whether programs without hooks can lose power here. dkv does not need that, so the exit code ignores it."""
     reason = mounts.available()
     return Finding("power-loss", Family.POWER, State.NOT_AVAILABLE if reason else State.WORKS, "FUSE", reason or "")
+
+
+async def examine_relay(kernel: KernelNetwork | None, kernel_reason: str) -> Finding:
+    """Whether the packets of programs without hooks can be delayed here. The exit code ignores that too."""
+    link, reason = ("n1", "n2"), kernel_reason
+    if kernel is not None:
+        try:
+            await kernel.heal()
+            await kernel.shape({link: Shape(delay_s=RELAY_DELAY_S)})
+            reason = "" if (await kernel.passes([link]))[link] and kernel.effects(link) else "it had no effect"
+        except HarnessError as error:
+            reason = str(error)
+    return Finding("delay", Family.LINKS, State.NOT_AVAILABLE if reason else State.WORKS, "a tun device", reason)
 
 
 def counted(findings: Iterable[Finding]) -> dict[State, int]:

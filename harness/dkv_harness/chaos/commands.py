@@ -45,7 +45,7 @@ from dkv_harness.plan.operations import clients_for
 from dkv_harness.plan.plan import Pair, Plan, to_json
 from dkv_harness.report import files as reports
 from dkv_harness.system import Ability
-from dkv_harness.systems import registry
+from dkv_harness.systems import registry, relay
 from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_namespace, is_inside
 from dkv_harness.terminal import clean, counted
 
@@ -226,22 +226,29 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
 def _known(run: Path, setting: Setting) -> Pair:
     """The plan of an earlier run. UsageError if it cannot be done here."""
     pair = load_plan(run)
-    able = abilities(pair[0].system, has_kernel=setting.kernel is not None) | on_request(pair[0].system)
+    able = abilities(pair[0].system, has_kernel=setting.kernel is not None) | _on_request(pair[0].system, setting)
     for kind in dict.fromkeys(fault.kind for fault in pair[0].faults):
         if kind not in KINDS or not KINDS[kind].needs <= able:
             reasons = _reasons(pair[0].system, setting)
-            why = "".join(f": {reasons[lack]}" for lack in reasons if kind in KINDS and lack in KINDS[kind].needs)
+            why = next((f": {reasons[lack]}" for lack in reasons if kind in KINDS and lack in KINDS[kind].needs), "")
             raise UsageError(
                 f"{run} has {kind} among its faults, which cannot be injected into {pair[0].system} here{why}"
             )
     return pair
 
 
+def _on_request(system: str, setting: Setting) -> frozenset[Ability]:
+    return on_request(system, has_relay=setting.kernel is not None and relay.available() is None)
+
+
 def _reasons(system: str, setting: Setting) -> dict[Ability, str]:
     """Why the system lacks an ability that it would have on another machine, or with other options."""
-    if setting.kernel is not None or abilities(system, has_kernel=True) == abilities(system, has_kernel=False):
+    if abilities(system, has_kernel=True) == abilities(system, has_kernel=False):
         return {}
-    return {Ability.CUT: f"a partition needs the kernel's network, but {available() or '`--network hook` was given'}"}
+    if setting.kernel is not None:
+        return {Ability.SHAPE: reason} if (reason := relay.available()) else {}
+    reason = f"faults of links need the kernel's network, but {available() or '`--network hook` was given'}"
+    return dict.fromkeys((Ability.CUT, Ability.SHAPE), reason)
 
 
 def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
@@ -253,7 +260,9 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
         seed=options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(SEEDS),
         duration_s=options["duration_s"],
         nodes=nodes,
-        kinds=asked(options["faults"], able, nodes, setting.layout, on_request=on_request(system), reasons=reasons),
+        kinds=asked(
+            options["faults"], able, nodes, setting.layout, on_request=_on_request(system, setting), reasons=reasons
+        ),
         workload=options["workload"],
         clients=options["clients"] or clients_for(options["rate"]),
         rate=options["rate"],

@@ -15,7 +15,7 @@ from dkv.errors import DoctorExit
 from dkv_harness import signals
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.view import WIDE, View, print_fitting, table_of
-from dkv_harness.doctor import NODES, Doctor, Finding, State, counted, examine_fuse
+from dkv_harness.doctor import NODES, Doctor, Finding, State, counted, examine_fuse, examine_relay
 from dkv_harness.experiment.target import build
 from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_namespace, is_inside
 from dkv_harness.terminal import clean
@@ -38,10 +38,11 @@ def examine(*, as_json: bool, port_offset: int) -> int:
         with tempfile.TemporaryDirectory(prefix="dkv-doctor-") as directory, view.progress() as say:
             target = build("dkv", Path(directory), NODES, kernel=kernel, port_offset=port_offset)
             findings = signals.run(Doctor(target, reason, say).examine(), uvloop.new_event_loop)
+            outside = [examine_fuse(), signals.run(examine_relay(kernel, reason))]
     finally:
         if kernel is not None:
             kernel.close()
-    counts, outside = counted(findings), [examine_fuse()]
+    counts = counted(findings)
     if as_json:
         told = {"ok": not counts[State.NOT_AVAILABLE], "kinds": findings, "outside": outside}
         print(json.dumps(msgspec.to_builtins(told)))

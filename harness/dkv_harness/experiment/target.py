@@ -16,7 +16,7 @@ from dkv_harness.errors import UsageError
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.links import Links
 from dkv_harness.faults.world import DataFiles, Disks, FaultHooks, World
-from dkv_harness.system import Ability, Backups, Certificates, Client, Gossip, Members, Network, System
+from dkv_harness.system import Ability, Backups, Certificates, Client, Gossip, Link, Members, Network, System
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem, abilities_of, on_request_of
 from dkv_harness.systems.adapter import Adapter
@@ -56,6 +56,7 @@ class Target:
     shards: DkvSystem | None = None
     files: DataFiles | None = None
     disks: Disks | None = None
+    packet_effects: Callable[[Link], int] | None = None
     log_indexes: bool = True
     ordered_tokens: bool = True
     digests: Callable[[], Awaitable[Mapping[str, str | None]]] | None = None
@@ -73,6 +74,7 @@ class Target:
             files=self.files,
             damaged=Damaged(self.files is None or self.files.checks_files),
             disks=self.disks,
+            packet_effects=self.packet_effects,
         )
 
 
@@ -149,9 +151,9 @@ def abilities(system: str | type[Adapter], *, has_kernel: bool) -> frozenset[Abi
     return frozenset(Ability) if system == "dkv" else abilities_of(registry.find(system), has_kernel=has_kernel)
 
 
-def on_request(system: str | type[Adapter]) -> frozenset[Ability]:
-    """What else can be done to it, if that is named: ``build`` then needs ``fuse``."""
-    return frozenset() if system == "dkv" else on_request_of(registry.find(system))
+def on_request(system: str | type[Adapter], *, has_relay: bool = False) -> frozenset[Ability]:
+    """What else can be done to it, if that is named. For disks ``build`` then needs ``fuse``."""
+    return frozenset() if system == "dkv" else on_request_of(registry.find(system), has_relay=has_relay)
 
 
 def _maker(workload: str) -> MakeClient:
@@ -194,7 +196,7 @@ def dkv_target(system: DkvSystem) -> Target:
     )
 
 
-def adapted_target(system: AdaptedSystem, network: Network | None) -> Target:
+def adapted_target(system: AdaptedSystem, network: KernelNetwork | None) -> Target:
     """The target of a foreign system. Only what its adapter promises is judged."""
     adapter = system.adapter
     return Target(
@@ -204,6 +206,7 @@ def adapted_target(system: AdaptedSystem, network: Network | None) -> Target:
         exact_terms=False,
         files=system,
         disks=system if system.fuse else None,
+        packet_effects=network.effects if network else None,
         log_indexes=adapter.log_indexes,
         ordered_tokens=adapter.ordered_tokens,
         digests=None if type(adapter).digest is Adapter.digest else system.digests,

@@ -96,6 +96,8 @@ _KINDS: tuple[type[Kind], ...] = (
 KINDS: dict[str, Kind] = {kind.name: kind() for kind in _KINDS}
 ALL, EVERYTHING, NONE = "all", "everything", "none"
 """``all`` has what a system is usually given. ``everything`` also has what it gets only on request."""
+ON_REQUEST = frozenset({Family.LINKS, Family.DISK, Family.POWER})
+"""Only these families use the abilities that a system has on request, so the others mean the same with and without."""
 BY_NAME_ONLY = frozenset({process.KillFollower.name, process.KillLeader.name, shards.AddGroup.name})
 """Special cases of another kind, which a family has already, and one that can never be taken back."""
 
@@ -114,34 +116,37 @@ def asked(
 
     ``on_request``: further abilities, which ``all`` does not use. ``reasons``: why this machine lacks an ability.
     """
-    able = {*abilities, *on_request}
+    able = {name: {*abilities, *(on_request if kind.family in ON_REQUEST else ())} for name, kind in KINDS.items()}
     words = [word for part in text.split(",") if (word := part.strip()) not in ("", NONE)]
     if shards.AddGroup.name in words:  # Only who names it has a cluster with one group sharded.
         layout = Layout(max(2, layout.groups_min), layout.replicas)
     if EVERYTHING in words and reasons:
-        raise UsageError(f"not {EVERYTHING} can be done here: {'; '.join(reasons.values())}; name the other families")
+        why = "; ".join(dict.fromkeys(reasons.values()))
+        raise UsageError(f"{EVERYTHING!r} has faults that cannot be injected here: {why}. Name the other families")
     for word in words:
         kinds = chosen([word])
         if all(lacks := [_lack(kind, nodes, layout) for kind in kinds]):
             raise UsageError(f"this cluster does not support the fault {word!r}: {lacks[0]}")
-        if not possible(kinds, able, nodes, layout):
+        if not any(possible([kind], able[kind], nodes, layout) for kind in kinds):
             raise UsageError(
                 f"this cluster does not support the fault {word!r}: {_why_not(kinds, able, reasons or {})}"
             )
     usual = set(possible(chosen([ALL]), abilities, nodes, layout) if ALL in words else ())
     if Ability.DAMAGE not in abilities:
         usual.difference_update(chosen([Family.CORRUPTION]))
-    named = possible(chosen(word for word in words if word != ALL), able, nodes, layout)
-    return tuple(name for name in KINDS if name in usual or name in named)
+    named = chosen(word for word in words if word != ALL)
+    return tuple(
+        name for name in KINDS if name in usual or (name in named and possible([name], able[name], nodes, layout))
+    )
 
 
-def _why_not(kinds: Collection[str], able: set[Ability], reasons: Mapping[Ability, str]) -> str:
+def _why_not(kinds: Collection[str], able: Mapping[str, set[Ability]], reasons: Mapping[Ability, str]) -> str:
     """Of the kind that lacks least."""
-    missing = sorted(min((KINDS[kind].needs - able for kind in kinds), key=len))
+    missing = min((sorted(KINDS[kind].needs - able[kind]) for kind in kinds), key=len)
     if not missing:
-        return f"it takes {min(KINDS[kind].nodes_min for kind in kinds if KINDS[kind].needs <= able)} nodes"
+        return f"it takes {min(KINDS[kind].nodes_min for kind in kinds if KINDS[kind].needs <= able[kind])} nodes"
     if all(ability in reasons for ability in missing):
-        return "; ".join(reasons[ability] for ability in missing)
+        return "; ".join(dict.fromkeys(reasons[ability] for ability in missing))
     return f"this system or this machine has no means for it ({', '.join(missing)})"
 
 

@@ -206,6 +206,8 @@ class World:
     damaged: Damaged = field(default_factory=Damaged)
     disks: Disks | None = None
     """Where there are such, faults of disks and power use them in place of the hooks."""
+    packet_effects: Callable[[Link], int] | None = None
+    """Where links are shaped from outside: how many packets of a link were late, lost or doubled so far."""
 
     async def seen_since(self, time_s: float) -> View:
         """A view that was begun after ``time_s``, or the newest there is after SEEN_S."""
@@ -232,6 +234,8 @@ class World:
 
     async def shaped(self, links: Iterable[Link]) -> bool | None:
         """Whether the senders say that they are to do something to what they send; None: none of them answers."""
+        if self.packet_effects is not None:
+            return False  # There is only the count of effects to go by.
         pairs = list(links)
         states = await self._states({source for source, _ in pairs})
         words = [
@@ -243,6 +247,8 @@ class World:
 
     async def effects(self, links: Iterable[Link]) -> dict[str, dict[str, float]]:
         """Sender → ``count`` of messages that its links did something to, since it started."""
+        if self.packet_effects is not None:
+            return {f"{a}>{b}": {"count": self.packet_effects((a, b))} for a, b in links}
         states = await self._states({source for source, _ in links})
         return {name: {"count": _total(state.get("effects", {}))} for name, state in states.items()}
 

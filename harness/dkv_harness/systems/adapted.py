@@ -66,9 +66,10 @@ def abilities_of(adapter: type[Adapter], *, has_kernel: bool) -> frozenset[Abili
     return adapter.abilities if has_kernel else adapter.abilities - {Ability.CUT}
 
 
-def on_request_of(adapter: type[Adapter]) -> frozenset[Ability]:
-    """What it can suffer on the testbed's disks. Those faults end nodes, so it must be one that may be killed."""
-    return frozenset({Ability.DISK} if Ability.PROCESS in adapter.abilities else ())
+def on_request_of(adapter: type[Adapter], *, has_relay: bool = False) -> frozenset[Ability]:
+    """What the testbed can do to it from outside. Disk faults end nodes, so it must be one that may be killed."""
+    disks = {Ability.DISK} if Ability.PROCESS in adapter.abilities else set()
+    return frozenset(disks | ({Ability.SHAPE} if has_relay and Ability.CUT in adapter.abilities else set()))
 
 
 class AdaptedSystem(Supervised):

@@ -13,6 +13,8 @@ A cut drops packets: established connections fall silent, new ones are not made,
 packets, as in a real network: when a → b is cut, b's data still reaches a, but a's acknowledgements are lost, so b
 sends again and again and stalls when its congestion window is full (about 14 KB); no new connection is made either
 way. Clients and the harness speak from the hub, which is never cut.
+
+The packets of a link that is shaped are routed through ``relay``.
 """
 
 from __future__ import annotations
@@ -32,28 +34,22 @@ from dkv.runtime import linux
 from dkv_harness.cluster.roster import Place
 from dkv_harness.errors import Refused
 from dkv_harness.system import Link, Shape
+from dkv_harness.systems.relay import INTERFACE, Pair, Relay
 
 # What the kernel's packet filter is told: scripts for ``nft``, as text.
 #
-# Pure. One table between the nodes: a set of (source, target) pairs that are silent, and a chain of pairs that lose
-# some packets at random. A script is one transaction: every packet meets the old state or the new one.
+# Pure. One table between the nodes, with a set of (source, target) pairs that are silent. A script is one transaction:
+# every packet meets the old state or the new one.
 
 
 TABLE = "ip dkv_harness"
-PARTS = 10_000
-"""Loss is set in parts of this: a hundredth of a per cent."""
-
-Pair = tuple[str, str]
-"""(source address, target address)."""
 
 SETUP = f"""\
 table {TABLE} {{
   set cut {{ type ipv4_addr . ipv4_addr; }}
-  chain loss {{ }}
   chain between {{
     type filter hook forward priority 0; policy accept;
     ip saddr . ip daddr @cut drop
-    jump loss
   }}
 }}
 """
@@ -64,15 +60,6 @@ def cut_script(pairs: Iterable[Pair]) -> str:
     lines = [f"flush set {TABLE} cut"]
     if elements := ", ".join(f"{source} . {target}" for source, target in sorted(set(pairs))):
         lines.append(f"add element {TABLE} cut {{ {elements} }}")
-    return "\n".join(lines) + "\n"
-
-
-def loss_script(losses: Mapping[Pair, float]) -> str:
-    """Exactly these pairs lose packets, each with its probability."""
-    lines = [f"flush chain {TABLE} loss"]
-    for (source, target), loss in sorted(losses.items()):
-        chance = f"numgen random mod {PARTS} < {round(loss * PARTS)} " if loss < 1.0 else ""
-        lines.append(f"add rule {TABLE} loss ip saddr {source} ip daddr {target} {chance}drop")
     return "\n".join(lines) + "\n"
 
 
@@ -132,7 +119,6 @@ ip link add trial0 type veth peer name trial1
 echo 1 > {linux.IP_FORWARD}
 nft -f - <<END
 {SETUP}
-{loss_script({("10.0.0.1", "10.0.0.2"): 0.5})}
 END
 unshare -n true
 """
@@ -211,6 +197,8 @@ HUB = "10.0.0.254"
 LOOKS, LOOK_S = 30, 0.01
 """For a datagram over two veths: it takes microseconds; a busy machine may need the rest."""
 TOKEN_BYTES = 8
+RELAY_TABLE = 100
+"""The routing table that leads everything to the relay."""
 
 
 class KernelNetwork:
@@ -223,6 +211,8 @@ class KernelNetwork:
         if not is_inside():
             raise Refused("the kernel's network is changed inside a namespace only (enter_namespace)")
         self._networks: dict[str, int] = {}
+        self._relay: Relay | None = None
+        self._relayed: set[Link] = set()
         self._teller = ThreadPoolExecutor(1, "nft")  # one: a later word must not overtake an earlier one
         run("ip", "-batch", "-", script=f"link set lo up\naddr add {HUB}/32 dev lo\n")
         Path(linux.IP_FORWARD).write_text("1")
@@ -270,16 +260,36 @@ class KernelNetwork:
         await self._tell(cut_script(map(self._pair, links)))
 
     async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        """Loss only: of packets, so TCP sends again, and messages come late rather than never."""
-        if any(shape != Shape(loss=shape.loss) for shape in shapes.values()):
-            raise NotImplementedError(
-                "the kernel's network can only cut links and lose packets; the nodes' own hook does the rest"
-            )
-        await self._tell(loss_script({self._pair(link): shape.loss for link, shape in shapes.items()}))
+        """Of packets, not of messages: TCP sends again what is lost, and puts the rest in order. Raises Refused."""
+        if any(shape.messages for shape in shapes.values()):
+            raise NotImplementedError("the kernel's network knows no kinds of messages; the nodes' own hook does")
+        await asyncio.get_running_loop().run_in_executor(self._teller, self._route, dict(shapes))
+
+    def _route(self, shapes: Mapping[Link, Shape]) -> None:
+        if not shapes and not self._relayed:
+            return
+        if self._relay is None:
+            self._relay = Relay()
+            for interface in ("all", INTERFACE):  # Its packets have the addresses of nodes that lie elsewhere.
+                Path(linux.IP_FORWARD).with_name("conf").joinpath(interface, "rp_filter").write_text("0")
+            lines = [f"link set {INTERFACE} up", f"route add default dev {INTERFACE} table {RELAY_TABLE}"]
+            run("ip", "-batch", "-", script="\n".join(lines) + "\n")
+        self._relay.shape({self._pair(link): shape for link, shape in shapes.items()})
+        rules = [
+            f"rule {'add' if (a, b) in shapes else 'del'} iif hub-{a} to {self.addresses[b]} table {RELAY_TABLE}\n"
+            for a, b in sorted(self._relayed ^ shapes.keys())
+        ]
+        run("ip", "-batch", "-", script="".join(rules))
+        self._relayed = set(shapes)
+
+    def effects(self, link: Link) -> int:
+        """How many packets of this link were late, lost or doubled so far."""
+        return self._relay.effects[self._pair(link)] if self._relay else 0
 
     async def heal(self) -> None:
         """See ``system.Network``."""
-        await self._tell(cut_script(()) + loss_script({}))
+        await self.cut(())
+        await self.shape({})
 
     async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
         """Tried: whether a datagram gets over each link. Paused and dead nodes' too: their namespaces live."""
@@ -305,6 +315,9 @@ class KernelNetwork:
     def close(self) -> None:
         """Let the namespaces go."""
         self._teller.shutdown()
+        if self._relay is not None:
+            self._relay.close()
+            self._relay = None
         for network in self._networks.values():
             os.close(network)
         self._networks.clear()

@@ -312,12 +312,17 @@ def test_a_refusal_names_what_the_machine_lacks(word: str) -> None:
 
 @pytest.mark.parametrize(
     ("words", "more"),
-    [("all", ""), ("all,io-error", "io-error"), ("all,power", "power"), ("everything", "disk,power,corruption")],
+    [
+        ("all,kill", ""),
+        ("all,io-error", "io-error"),
+        ("all,links", "links"),
+        ("everything", "links,disk,power,corruption"),
+    ],
 )
 def test_what_is_on_request_is_no_part_of_all(words: str, more: str) -> None:
     able = {Ability.PROCESS, Ability.CUT}
     expected = {*asked("all", able, 3), *chosen(filter(None, more.split(",")))}
-    assert set(asked(words, able, 3, on_request={Ability.DISK})) == expected
+    assert set(asked(words, able, 3, on_request={Ability.DISK, Ability.SHAPE})) == expected
 
 
 def test_other_systems_are_damaged_only_if_that_is_named() -> None:

@@ -6,14 +6,16 @@ import asyncio
 import json
 import socket
 import sys
+import time
 from typing import Any
 
 from dkv_harness.system import Shape
-from dkv_harness.systems import network_kernel
+from dkv_harness.systems import network_kernel, relay
 from dkv_harness.systems.network_kernel import KernelNetwork, enter_namespace, is_inside
 
 SILENCE_S = 0.5
 """After which what has not come will not; over two veths it takes microseconds."""
+DELAY_S = 0.1
 HEALED_S = 30.0
 """For TCP to send again what was lost: its timer doubles, from 0.2 s."""
 
@@ -61,12 +63,15 @@ async def trial() -> dict[str, Any]:
     await network.cut([("n1", "n3"), ("n3", "n1")])
     seen["other pair"] = silent(await network.passes(links))
     seen["n2 hears at last"] = await hears(n2, HEALED_S)
-    await network.shape({("n2", "n3"): Shape(loss=1.0)})
-    seen["lossy"] = silent(await network.passes(links))
-    try:
-        await network.shape({("n2", "n3"): Shape(delay_s=0.1)})
-    except NotImplementedError:
-        seen["delay"] = "refused"
+    if relay.available() is None:
+        await network.shape({("n2", "n3"): Shape(loss=1.0)})
+        seen["lossy"] = silent(await network.passes(links))
+        await network.shape({("n1", "n2"): Shape(delay_s=DELAY_S)})
+        sent_s = time.monotonic()
+        n1.send(b"late")
+        seen["delayed"] = [await hears(n2, HEALED_S), time.monotonic() - sent_s >= DELAY_S]
+        seen["effects"] = [f"{a}>{b}" for a, b in links if network.effects((a, b))]
+        await network.shape({("n2", "n3"): Shape(loss=1.0)})
     await network.heal()
     seen["healed"] = silent(await network.passes(links))
     n1.close()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.errors import Refused
-from dkv_harness.systems import network_kernel
+from dkv_harness.systems import network_kernel, relay
 from dkv_harness.systems.dkv import HookNetwork
 from dkv_harness.systems.fault_port import FaultPorts
 from dkv_harness.systems.network_kernel import KernelNetwork
@@ -44,10 +44,10 @@ EXPECTED = {
     "n1 hears": "heard",
     "other pair": ["n1>n3", "n3>n1"],
     "n2 hears at last": "lost",
-    "lossy": ["n1>n3", "n2>n3", "n3>n1"],
-    "delay": "refused",
     "healed": [],
 }
+if relay.available() is None:
+    EXPECTED |= {"lossy": ["n1>n3", "n2>n3", "n3>n1"], "delayed": ["late", True], "effects": ["n1>n2", "n2>n3"]}
 
 
 @pytest.mark.slow
@@ -96,22 +96,3 @@ def test_a_program_on_the_users_path_is_found(tmp_path: Path, monkeypatch: pytes
 )
 def test_cut(pairs: list[network_kernel.Pair], expected: str) -> None:
     assert network_kernel.cut_script(pairs) == expected
-
-
-@pytest.mark.parametrize(
-    ("losses", "expected"),
-    [
-        ({}, "flush chain ip dkv_harness loss\n"),
-        (
-            {("10.0.0.1", "10.0.0.2"): 0.25},
-            "flush chain ip dkv_harness loss\n"
-            "add rule ip dkv_harness loss ip saddr 10.0.0.1 ip daddr 10.0.0.2 numgen random mod 10000 < 2500 drop\n",
-        ),
-        (
-            {("10.0.0.1", "10.0.0.2"): 1.0},
-            "flush chain ip dkv_harness loss\nadd rule ip dkv_harness loss ip saddr 10.0.0.1 ip daddr 10.0.0.2 drop\n",
-        ),
-    ],
-)
-def test_loss(losses: dict[network_kernel.Pair, float], expected: str) -> None:
-    assert network_kernel.loss_script(losses) == expected

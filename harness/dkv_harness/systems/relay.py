@@ -1,0 +1,129 @@
+"""The ``Relay`` delays, drops and repeats packets between nodes, for kernels without netem.
+
+The kernel's network routes the packets of shaped links into a tun device, and a thread writes each back when its time
+has come. Other links do not pass through it. ``Line`` is pure, and decides what happens to each packet.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import heapq
+import itertools
+import os
+import random
+import select
+import socket
+import struct
+import threading
+import time
+from collections import Counter
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+
+from dkv_harness.errors import Refused
+from dkv_harness.system import Shape
+
+Pair = tuple[str, str]
+"""(source address, target address)."""
+
+QUEUE_S_MAX = 1.0
+"""A narrow line drops what would have to wait for longer, as a router does whose buffer is full."""
+
+
+@dataclass
+class Line:
+    """One directed link. Packets keep their order, except for those that ``Shape.reorder`` holds back."""
+
+    shape: Shape
+    _free_s: float = 0.0
+    """When a narrow line has sent all that it has taken."""
+    _last_s: float = 0.0
+
+    def arrivals(self, now_s: float, size_bytes: int, rng: random.Random) -> list[float]:
+        """When a packet that is sent now arrives: never, once or twice."""
+        shape, sent_s = self.shape, now_s
+        if rng.random() < shape.loss or self._free_s > now_s + QUEUE_S_MAX:
+            return []
+        if shape.rate_bytes_s is not None:
+            sent_s = self._free_s = max(now_s, self._free_s) + size_bytes / shape.rate_bytes_s
+        at_s, jitter_s = sent_s + shape.delay_s, rng.uniform(0.0, shape.jitter_s)
+        if rng.random() < shape.reorder:
+            at_s = max(at_s, self._last_s) + jitter_s
+        else:
+            at_s = self._last_s = max(at_s + (0.0 if shape.reorder else jitter_s), self._last_s)
+        return [at_s] * (2 if rng.random() < shape.duplicate else 1)
+
+
+DEVICE, INTERFACE = "/dev/net/tun", "relay"
+_TUNSETIFF, _IFF_TUN, _IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
+PACKET_BYTES_MAX = 1 << 16
+PACKETS_MAX = 50_000
+"""Under way at once, 75 MB at most. Further ones are dropped."""
+IDLE_S = 0.1
+"""Between two looks whether the relay is closed."""
+
+
+def available() -> str | None:
+    """None if a process in a network namespace of its own can have a relay, else what is missing."""
+    try:
+        os.close(os.open(DEVICE, os.O_RDWR))
+    except OSError as error:
+        return (
+            f"{DEVICE} cannot be opened: {error.strerror} (`sudo modprobe tun` makes it, and this user must be allowed "
+            f"to read and write it; a container needs `--device {DEVICE}`)"
+        )
+    return None
+
+
+class Relay:
+    """Makes the device INTERFACE in this thread's network namespace, until ``close``. Raises Refused."""
+
+    def __init__(self) -> None:
+        if reason := available():
+            raise Refused(reason)
+        self._device = os.open(DEVICE, os.O_RDWR | os.O_NONBLOCK)
+        try:
+            fcntl.ioctl(self._device, _TUNSETIFF, struct.pack("16sH22x", INTERFACE.encode(), _IFF_TUN | _IFF_NO_PI))
+        except OSError as error:
+            os.close(self._device)
+            raise Refused(f"no tun device can be made: {error.strerror}") from error
+        self.effects: Counter[Pair] = Counter()
+        """How many packets of each link were late, lost or doubled."""
+        self._lines: Mapping[Pair, Line] = {}
+        self._waiting: list[tuple[float, int, bytes]] = []
+        """A heap of packets by their arrival, and then in the order in which they came."""
+        self._numbers, self._rng, self._is_closed = itertools.count(), random.Random(), False
+        self._thread = threading.Thread(target=self._run, name="relay", daemon=True)
+        self._thread.start()
+
+    def shape(self, shapes: Mapping[Pair, Shape]) -> None:
+        """Exactly these from now on. Packets that are under way keep their times."""
+        kept = {pair: line for pair, line in self._lines.items() if line.shape == shapes.get(pair)}
+        self._lines = {pair: kept.get(pair) or Line(shape) for pair, shape in shapes.items()}
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._thread.join()
+        os.close(self._device)
+
+    def _run(self) -> None:
+        poll = select.poll()
+        poll.register(self._device, select.POLLIN)
+        while not self._is_closed:
+            wait_s = min(IDLE_S, self._waiting[0][0] - time.monotonic()) if self._waiting else IDLE_S
+            if poll.poll(max(0.0, wait_s) * 1000):
+                self._take(os.read(self._device, PACKET_BYTES_MAX))
+            while self._waiting and self._waiting[0][0] <= time.monotonic():
+                with suppress(OSError):  # A packet that the kernel does not take is lost, as on any network.
+                    os.write(self._device, heapq.heappop(self._waiting)[2])
+
+    def _take(self, packet: bytes) -> None:
+        if packet[0] >> 4 != 4:  # The kernel's own neighbour discovery, in IPv6.
+            return
+        pair, now_s = (socket.inet_ntoa(packet[12:16]), socket.inet_ntoa(packet[16:20])), time.monotonic()
+        line = self._lines.get(pair)
+        arrivals = [now_s] if line is None else line.arrivals(now_s, len(packet), self._rng)
+        self.effects[pair] += arrivals != [now_s]
+        for at_s in arrivals[: max(0, PACKETS_MAX - len(self._waiting))]:
+            heapq.heappush(self._waiting, (at_s, next(self._numbers), packet))
