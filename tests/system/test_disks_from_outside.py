@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import random
+import shlex
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 
 import psutil
 import pytest
+from dkv_harness.cluster.damage import Aim, DamageKind
+from dkv_harness.cluster.startup import NODE_COMMAND
 from dkv_harness.disk import mounts
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.experiment.nemesis import Nemesis
@@ -119,6 +123,39 @@ async def test_a_disk_that_breaks_is_not_blamed_on_its_node(tmp_path: Path) -> N
         await target.system.stop()
 
 
+class Choosy(Idle):
+    """It refuses to start with an empty data directory, once it has had a file there."""
+
+    def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
+        script = 'cd "$0"; [ -e ../lives -a ! -e file ] && exit 1; echo >> file; echo >> ../lives; exec sleep 200'
+        return ["sh", "-c", script, node.data_dir]
+
+
+@pytest.mark.asyncio
+async def test_a_node_that_gets_its_files_back_keeps_its_disk(tmp_path: Path) -> None:
+    target = build(Choosy, tmp_path, 1, kernel=None, port_offset=int(PORT_OFFSET), fuse=True)
+    system, lives = target.system, tmp_path / "nodes/n1/lives"
+
+    async def until_life(number: int) -> None:
+        while not lives.exists() or len(lives.read_text()) < number:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+    await system.start()
+    try:
+        async with asyncio.timeout(PATIENCE_S):
+            await until_life(1)
+            await system.kill(["n1"])
+            await system.corrupt("n1", Aim(DamageKind.LOSE_FILE), random.Random(1))
+            await system.launch(["n1"])
+            while not await system.replace_if_refusing("n1"):  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            await until_life(2)
+        assert (await system.cut_power(["n1"], None))["n1"].writes == 1
+        assert system.layout[0].file("file").read_text() == "\n"
+    finally:
+        await system.stop()
+
+
 def test_all_mounts_nothing(dkv_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = dkv_cluster(n=1, system=Idle, faults="all", port_offset=int(PORT_OFFSET))
     assert not [*tmp_path.rglob(mounts.LOG)]
@@ -126,8 +163,11 @@ def test_all_mounts_nothing(dkv_cluster: MakeCluster, tmp_path: Path) -> None:
         cluster.power_off("all")
 
 
-def test_dkv_keeps_a_write_through_a_power_loss_a_full_disk_and_damage(dkv_cluster: MakeCluster) -> None:
-    cluster = dkv_cluster(n=3, fuse=True, port_offset=int(PORT_OFFSET))
+def test_dkv_keeps_a_write_through_a_power_loss_a_full_disk_and_damage(
+    dkv_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    command = shlex.join([*NODE_COMMAND, "--on-damage", "stop"])
+    cluster = dkv_cluster(n=3, fuse=True, node_command=command, port_offset=int(PORT_OFFSET))
     with cluster.client(timeout_s=PATIENCE_S) as client:
         client.set("colour", "green")
         with cluster.power_off("all"):
@@ -135,6 +175,7 @@ def test_dkv_keeps_a_write_through_a_power_loss_a_full_disk_and_damage(dkv_clust
         assert client.get("colour") == "green"
         with cluster.fill_disk("follower"):
             client.set("colour", "red")
-        with cluster.corrupt("follower", "cut-file"):
+        with cluster.corrupt("follower", "lose-file", file="journal"):
             pass
+    assert [*tmp_path.rglob("data.damaged-1")], "it was replaced, under its mount"
     cluster.history.assert_linearizable()
