@@ -147,6 +147,9 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "Default: one for every 20 seconds, and at most 10.",
 )
 @click.option("--network", type=click.Choice(["auto", "kernel", "hook"]), default="auto", show_default=True)
+@click.option(
+    "--fuse", is_flag=True, help="dkv's disk faults come from the testbed's file system, as other systems' always do."
+)
 @click.option("--node-command", help="What starts a node, before its flags.")
 @click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
 @click.option("--out", type=click.Path(path_type=Path), help="Directory for the run (default: runs/TIME-seed).")
