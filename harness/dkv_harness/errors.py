@@ -31,6 +31,14 @@ class UsageError(HarnessError):
     exit_code = VerbExit.USAGE
 
 
+class AdapterCode:
+    """The base of the classes that an adapter's author derives from. ``exits`` knows their methods in a traceback by it."""
+
+
+class AdapterBug(Exception):
+    """An adapter broke its contract. It is no HarnessError, which the loops that poll nodes take for a passing one."""
+
+
 _MEANINGS = {
     errno.EACCES: "no permission: it belongs to another user, or must not be written to",
     errno.EPERM: "no permission: it belongs to another user, or must not be written to",

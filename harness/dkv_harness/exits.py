@@ -18,7 +18,7 @@ from typing import NoReturn
 import click
 
 from dkv.errors import VerdictExit
-from dkv_harness.errors import HarnessError, UsageError, explained
+from dkv_harness.errors import AdapterBug, AdapterCode, HarnessError, UsageError, explained
 from dkv_harness.history.records import Validity
 
 VERDICTS = {
@@ -67,14 +67,33 @@ def ended(work: Callable[[bool], int], as_json: bool) -> NoReturn:
         found, sentence = error.exit_code if isinstance(error, UsageError) else VerdictExit.TROUBLE, str(error)
     except KeyboardInterrupt:
         found, sentence = VerdictExit.INTERRUPTED, "interrupted: every process was ended, and nothing was judged"
-    except OSError as error:
-        found, sentence = VerdictExit.TROUBLE, f"something could not be written or read: {explained(error)}"
     except Exception as error:
-        traceback.print_exc()
-        found, sentence = VerdictExit.TROUBLE, f"the testbed itself broke, which says nothing of the nodes: {error!r}"
+        found, sentence = VerdictExit.TROUBLE, _unexpected(error)
     with suppress(OSError):  # if that is what cannot be written, the exit code has to do
         if as_json:
             print(json.dumps({"ok": False, "error": sentence, "exit_code": found}), flush=True)
         else:
             print(f"dkv-harness: {sentence}", file=sys.stderr)
     sys.exit(found)
+
+
+def _unexpected(error: Exception) -> str:
+    """The sentence for an exception that nobody meant to raise. For a bug the traceback is printed."""
+    in_adapter = str(error) if isinstance(error, AdapterBug) else _raised_in_adapter(error)
+    if not in_adapter and isinstance(error, OSError):
+        return f"something could not be written or read: {explained(error)}"
+    traceback.print_exception(error)
+    if in_adapter:
+        return f"the adapter broke, which says nothing of the nodes: {in_adapter}"
+    return f"the testbed itself broke, which says nothing of the nodes: {error!r}"
+
+
+def _raised_in_adapter(error: Exception) -> str:
+    """Which method of an adapter the testbed had called, and what it raised; "" if the error passed through none."""
+    for frame, line in traceback.walk_tb(error.__traceback__):
+        if isinstance(owner := frame.f_locals.get("self"), AdapterCode):
+            return (
+                f"{type(owner).__name__}.{frame.f_code.co_name} ({frame.f_code.co_filename}, line {line}) raised "
+                f"{error!r}. Mend that, or raise Unknown there if the system's answer was the cause"
+            )
+    return ""

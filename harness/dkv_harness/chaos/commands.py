@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import random
+import re
 import shlex
 import shutil
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -44,6 +45,7 @@ from dkv_harness.plan.operations import clients_for
 from dkv_harness.plan.plan import Pair, Plan, to_json
 from dkv_harness.report import files as reports
 from dkv_harness.systems import registry
+from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_namespace, is_inside
 from dkv_harness.terminal import clean, counted
 
@@ -168,6 +170,7 @@ def chaos(*, as_json: bool, **options: Any) -> int:
     setting = _setting(options, load_manifest(given) if given else None, as_json)
     out = options["out"] or Path("runs") / datetime.now(UTC).strftime("%Y%m%d-%H%M%S")
     try:
+        _warn_of_unchecked(options["system"], options["settings"])
         if options["shrink"]:
             return _shrink(options, out, setting)
         if options["seeds"]:
@@ -178,12 +181,27 @@ def chaos(*, as_json: bool, **options: Any) -> int:
         flags = ("--replay", "--shrink") if verdict.validity is Validity.INVALID else ("--replay",)
         return present(out, verdict, [shlex.join(["dkv-harness", "chaos", flag, str(out)]) for flag in flags], as_json)
     except NodeDied as death:  # only the nodes know their settings
-        if options["settings"] and options["system"] == "dkv" and death.exit_code_of_node == NodeExit.REFUSED:
-            raise UsageError(f"--setting names something that the nodes refuse: {death.log_lines[-1]}") from death
+        if refusal := _refusal(death, options["system"], _settings(options["settings"], options["system"])):
+            raise UsageError(f"--setting names something that the nodes refuse: {refusal}") from death
         raise
     finally:
         if setting.kernel is not None:
             setting.kernel.close()
+
+
+def _warn_of_unchecked(system: str, settings: Sequence[str]) -> None:
+    """The nodes of built-in systems without ``setting_names`` refuse a wrong name themselves. Of others nobody knows."""
+    is_own = system != "dkv" and system not in registry.BUILT_IN
+    if settings and is_own and registry.find(system).setting_names is Adapter.setting_names:
+        print(f"WARNING: {system} has no setting_names(), so a misspelt --setting may go unnoticed", file=sys.stderr)
+
+
+def _refusal(death: NodeDied, system: str, settings: Collection[str]) -> str:
+    """The line with which a node refused one of the settings that were typed, or ""."""
+    if system == "dkv":
+        return death.log_lines[-1] if settings and death.exit_code_of_node == NodeExit.REFUSED else ""
+    spellings = {spelling for name in settings for spelling in (name, name.replace("_", "-"))}
+    return next((line for line in death.log_lines if spellings.intersection(re.findall(r"\w[\w-]*", line))), "")
 
 
 def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) -> Setting:
@@ -242,19 +260,23 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
         clients=options["clients"] or clients_for(options["rate"]),
         rate=options["rate"],
         system=system,
-        settings={**(adapter.fault_settings if adapter else {}), **_numbers(options["settings"])},
+        settings={**(adapter.fault_settings if adapter else {}), **_settings(options["settings"], system)},
         every_s=options["every_s"],
         without=set(registry.OPERATIONS) - set(adapter.operations) if adapter else (),
     )
 
 
-def _numbers(settings: Sequence[str]) -> dict[str, int]:
-    """``NAME=NUMBER`` each; a node that knows no such name says so when it starts."""
-    pairs = [setting.partition("=") for setting in settings]
-    for name, _, number in pairs:
-        if not name.isidentifier() or not number.isdecimal():
-            raise UsageError(f"--setting takes NAME=NUMBER, as keep_entries=1000, not {name + '=' + number!r}")
-    return {name: int(number) for name, _, number in pairs}
+def _settings(typed: Sequence[str], system: str) -> dict[str, int | str]:
+    """Each is ``NAME=VALUE``, and dkv's values are whole numbers. Raises UsageError."""
+    form = "NAME=NUMBER, as keep_entries=1000" if system == "dkv" else "NAME=VALUE, as sync_interval=always"
+    settings: dict[str, int | str] = {}
+    for setting in typed:
+        name, _, value = setting.partition("=")
+        is_text = system != "dkv" and value != "" and value.isprintable()
+        if not name.isidentifier() or not (value.isdecimal() or is_text):
+            raise UsageError(f"--setting takes {form}, not {setting!r}")
+        settings[name] = int(value) if value.isdecimal() else value
+    return settings
 
 
 def execute(
@@ -264,7 +286,8 @@ def execute(
     plan, operations = pair
     versions = {}
     if plan.system != "dkv":
-        versions["system"] = adapter_for(plan.system, plan.workload, setting.node_command).version()
+        adapter = adapter_for(plan.system, plan.workload, setting.node_command, plan.settings)
+        versions["system"] = adapter.version()
     manifest = new_manifest(
         plan,
         versions,

@@ -133,8 +133,9 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "--setting",
     "settings",
     multiple=True,
-    metavar="NAME=NUMBER",
-    help="Of dkv's [raft_options], in place of what the seed draws; of another system, handed to its adapter.",
+    metavar="NAME=VALUE",
+    help="A number of dkv's [raft_options], in place of what the seed draws; for another system a number or a text, "
+    "handed to its adapter.",
 )
 @click.option(
     "--tls", is_flag=True, help="HTTPS only and mutual TLS between nodes; certificates are renewed meanwhile."

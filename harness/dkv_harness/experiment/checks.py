@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
+from msgspec.structs import replace
+
 from dkv_harness.faults.fault import Fault
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import (
@@ -65,15 +67,19 @@ def not_applicable(name: str, why: str) -> Check:
     return Check(name=name, validity=Validity.VALID, detail={NOT_APPLICABLE: why})
 
 
-def progress(first_write_s: float | None, unread: Mapping[str, Sequence[str]], bound_s: float) -> Check:
+def progress(
+    first_write_s: float | None, unread: Mapping[str, Sequence[str]], bound_s: float, advice: str = ""
+) -> Check:
     """``first_write_s``: from healing to the first acknowledged write, None if there was none. ``unread``: node → keys
-    that it could not read until the bound."""
+    that it could not read until the bound. ``advice`` is given if one node alone could read them all."""
     wrong = []
     if first_write_s is None:
         wrong.append(f"no write was acknowledged within {bound_s:g} s after everything was healed")
     for node, keys in unread.items():
         if keys:
             wrong.append(f"{node} could not read {_some(keys)} within {bound_s:g} s after everything was healed")
+    if advice and any(unread.values()) and sum(not keys for keys in unread.values()) == 1:
+        wrong.append(advice)
     return Check(
         name=PROGRESS,
         validity=Validity.INVALID if wrong else Validity.VALID,
@@ -157,12 +163,14 @@ def acknowledged(succeeded: int, asked: int = 0, least: int = 1) -> Check:
     return Check(name=WORK, validity=Validity.UNKNOWN, sentence=sentence)
 
 
-def worked(events: Iterable[Event], succeeded: int, asked: int) -> Check:
+def worked(events: Sequence[Event], succeeded: int, asked: int) -> Check:
     """The same check for the testbed's own clients, which ask for much. ``events`` end where those clients stopped."""
     check = acknowledged(succeeded, asked, least=max(1, min(SUCCESSES_MIN, asked // 4)))
     changed = any(event.type is EventType.OK and event.f not in ("read", "scan") for event in events)
     if check.validity is Validity.VALID and not changed:
         return Check(name=WORK, validity=Validity.UNKNOWN, sentence="only reads succeeded, so nothing could be lost")
+    if check.validity is Validity.UNKNOWN and (errors := Counter(event.error for event in events if event.error)):
+        return replace(check, sentence=f"{check.sentence}; the commonest error was {errors.most_common(1)[0][0]}")
     return check
 
 

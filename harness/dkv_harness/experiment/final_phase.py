@@ -3,7 +3,8 @@
 1. Heal all faults, and start every node that is down.
 2. Write until a write is acknowledged.
 3. Wait until damaged nodes vote again, and all nodes follow one leader.
-4. Read every key at every node. These reads are part of the history, so the checker sees what was lost.
+4. Read every key at every node, or once where only the primary serves reads. These reads are part of the history, so
+   the checker sees what was lost.
 5. In a sharded cluster, wait until nothing moves, and check the placement.
 6. Wait until all nodes have applied the same index, and compare their digests.
 7. Wait until gossip converges.
@@ -16,6 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import checks, gossip_checks, shard_checks
@@ -27,6 +29,7 @@ from dkv_harness.faults.membership import agreed_voters
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Check, NodeSample, Validity
 from dkv_harness.plan.plan import Operation, Plan
+from dkv_harness.systems import registry
 from dkv_harness.workloads.clients import NodeReads
 from dkv_harness.workloads.operations import perform
 
@@ -49,6 +52,9 @@ POLL_S = 0.1
 COMPARE_S = 0.5
 """Between two comparisons, each of which reads all data of all nodes."""
 HEALED_KEY = "healed"
+ANY_NODE = "the cluster"
+"""Stands for the node in reads that go wherever they are served."""
+PRIMARY_ONLY = "if only the primary is meant to serve reads, give the adapter `reads_at_followers = False`"
 MUTATIONS = {
     "register": "write",
     "store": "write",
@@ -66,6 +72,8 @@ class FinalPhase:
         self, target: Target, plan: Plan, reads: NodeReads, observer: Observer, announce: Callable[[str], None]
     ) -> None:
         self._target, self._plan, self._reads, self._observer, self._announce = target, plan, reads, observer, announce
+        if not target.reads_at_followers:
+            self._reads = replace(reads, client_at=lambda _: target.system.client(plan.timeout_s))
         self._world, self._clock = observer.world, observer.clock
         self._bound_s = target.recovery_s or BOUND_S
         self._healing_s = 0.0
@@ -81,12 +89,14 @@ class FinalPhase:
         # Before the reads: a former primary of another system may serve, until it is demoted, what is about to be lost.
         await self._wait_healthy()
         self._announce("reading everything at every node")
-        from_s, nodes, wanted = self._clock(), self._target.system.nodes, [*keys]
+        nodes = self._target.system.nodes if self._target.reads_at_followers else (ANY_NODE,)
+        from_s, wanted = self._clock(), [*keys]
         unread = dict(zip(nodes, await asyncio.gather(*(self._read_at(node, wanted) for node in nodes)), strict=True))
         self.has_read_all = not any(unread.values())
         finals = [each for each in events if each.type is EventType.OK and each.f == "read" and each.time_s >= from_s]
         presence = checks.presence(events, finals, self._plan.model, self._observer.invariants.leaders.values())
-        return [*mended, checks.progress(first_write_s, unread, self._bound_s), presence]
+        advice = "" if self._plan.system == registry.DKV else PRIMARY_ONLY
+        return [*mended, checks.progress(first_write_s, unread, self._bound_s, advice), presence]
 
     async def compare(self) -> list[Check]:
         """Steps 5 and 6."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 import shlex
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
@@ -32,11 +33,12 @@ BY_CAS = ("append", "set", "counter")
 DKV_ONLY = ("txn", "store", "bank", "lock", "watch", "pipeline")
 """Workloads that need more than a register of the system."""
 CONFIGURATION = "dkv.toml"
+ADVICE_CHARS_MAX = 400
 
 
 @dataclass(frozen=True)
 class Target:
-    """A part that the system lacks is None. The last four fields are as an ``Adapter`` has them."""
+    """A part that the system lacks is None. The fields from ``log_indexes`` on are as an ``Adapter`` has them."""
 
     system: System
     client_at: Callable[[str, float], Client]
@@ -58,6 +60,7 @@ class Target:
     ordered_tokens: bool = True
     digests: Callable[[], Awaitable[Mapping[str, str | None]]] | None = None
     recovery_s: float | None = None
+    reads_at_followers: bool = True
 
     def world(self, clock: Callable[[], float]) -> World:
         """What faults act upon."""
@@ -81,7 +84,7 @@ def build(
     kernel: KernelNetwork | None,
     port_offset: int = 0,
     node_command: str | None = None,
-    settings: Mapping[str, int] | None = None,
+    settings: Mapping[str, int | str] | None = None,
     workload: str = "register",
     tls: bool = False,
     tokens: bool = False,
@@ -122,9 +125,12 @@ def build(
 
 
 def adapter_for(
-    system: str | type[Adapter], workload: str, node_command: str | None, settings: Mapping[str, int] | None = None
+    system: str | type[Adapter],
+    workload: str,
+    node_command: str | None,
+    settings: Mapping[str, int | str] | None = None,
 ) -> Adapter:
-    """Raises UsageError if it cannot do the workload, and Refused if the system is not installed."""
+    """Raises UsageError if it cannot do the workload or lacks a setting, and Refused if the system is not installed."""
     kind, name = registry.find(system), registry.name_of(system)
     if workload in DKV_ONLY:
         raise UsageError(f"the workload {workload} is for dkv; {name} has the others")
@@ -132,7 +138,16 @@ def adapter_for(
         raise UsageError(f"the workload {workload} needs a cas, which {name} lacks; it has register and write")
     adapter = kind(() if node_command is None else words_of(node_command), {**kind.fault_settings, **(settings or {})})
     adapter.require()
+    if (typed := set(settings or ()) - set(kind.fault_settings)) and (names := adapter.setting_names()) is not None:
+        _refuse_misspelt(name, typed, {*names, *kind.fault_settings})
     return adapter
+
+
+def _refuse_misspelt(system: str, typed: set[str], names: set[str]) -> None:
+    if strange := min(typed - names, default=""):
+        close = difflib.get_close_matches(strange, names)
+        advice = f"did you mean {' or '.join(close)}?" if close else f"it has {', '.join(sorted(names)) or 'none'}"
+        raise UsageError(f"{system} has no setting {strange}: {advice:.{ADVICE_CHARS_MAX}}")
 
 
 def abilities(system: str | type[Adapter], *, has_kernel: bool) -> frozenset[Ability]:
@@ -146,7 +161,7 @@ def _maker(workload: str) -> MakeClient:
     return TxnClient if workload in ("txn", "store", "bank") else DkvClient
 
 
-def _configured(path: Path, command: str, settings: Mapping[str, int]) -> str:
+def _configured(path: Path, command: str, settings: Mapping[str, int | str]) -> str:
     """The command, with a configuration file of these settings if there are any."""
     if not settings:
         return command
@@ -192,6 +207,7 @@ def adapted_target(system: AdaptedSystem, network: Network | None) -> Target:
         ordered_tokens=adapter.ordered_tokens,
         digests=None if type(adapter).digest is Adapter.digest else system.digests,
         recovery_s=adapter.recovery_s,
+        reads_at_followers=adapter.reads_at_followers,
     )
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
+from dkv_harness.errors import AdapterBug
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Adapter, Connection, Node, Status
 
@@ -20,6 +22,9 @@ ATTEMPT_S = 1.0
 STAY_OPERATIONS = 32
 """A client moves on after so many. If it moved after each, all clients would soon wait at the one node that hangs."""
 STATUS_S = 1.0
+UNREACHABLE = "UNREACHABLE"
+NODE_IS_AWAY = (errno.ECONNREFUSED, errno.ECONNRESET, errno.EHOSTUNREACH, errno.ENETUNREACH)
+"""What faults make of an attempt to connect, beside a time-out."""
 
 
 class AdaptedClient:
@@ -36,13 +41,13 @@ class AdaptedClient:
         self._turn = self._operations = 0
 
     async def read(self, key: str) -> Version:
-        return await self._do(lambda connection: connection.read(key), mutates=False)
+        return _checked(await self._do(lambda connection: connection.read(key), mutates=False), Version, "read")
 
     async def write(self, key: str, value: str) -> Version:
-        return await self._do(lambda connection: connection.write(key, value))
+        return _checked(await self._do(lambda connection: connection.write(key, value)), Version, "write")
 
     async def cas(self, key: str, expected: Version, value: str) -> Version:
-        return await self._do(lambda connection: connection.cas(key, expected, value))
+        return _checked(await self._do(lambda connection: connection.cas(key, expected, value)), Version, "cas")
 
     async def delete(self, key: str) -> bool | None:
         return await self._do(lambda connection: connection.delete(key))
@@ -97,10 +102,19 @@ class AdaptedClient:
             self._connections.pop(target.number).close()
         try:
             async with asyncio.timeout_at(deadline_s):
-                made = self._connections[target.number] = await self._adapter.connect(target, self._nodes)
+                made = await self._adapter.connect(target, self._nodes)
         except (Unknown, OSError, EOFError) as error:
-            raise NotApplied("UNREACHABLE") from error
+            is_away = isinstance(error, TimeoutError) or getattr(error, "errno", None) in NODE_IS_AWAY
+            raise NotApplied(UNREACHABLE if is_away else f"{UNREACHABLE}: connect raised {error!r}") from error
+        self._connections[target.number] = _checked(made, Connection, "connect")
         return made
+
+
+def _checked(result: T, kind: type[object], method: str) -> T:
+    """Raises AdapterBug now, since the error that a wrong result causes later would look like the testbed's."""
+    if not isinstance(result, kind):
+        raise AdapterBug(f"its {method} returned {result!r:.60}, and must return a {kind.__name__}")
+    return result
 
 
 async def answer_of(question: Awaitable[T], timeout_s: float) -> T | None:
@@ -114,4 +128,14 @@ async def answer_of(question: Awaitable[T], timeout_s: float) -> T | None:
 
 async def status_of(adapter: Adapter, node: Node, nodes: Sequence[Node]) -> Status | None:
     """None if the node does not answer."""
-    return await answer_of(adapter.status(node, nodes), STATUS_S)
+    status = await answer_of(adapter.status(node, nodes), STATUS_S)
+    return None if status is None else _checked(status, Status, "status")
+
+
+async def why_silent(adapter: Adapter, node: Node, nodes: Sequence[Node]) -> str:
+    """Ask a node once more for its status, and say how that ends."""
+    try:
+        async with asyncio.timeout(STATUS_S):
+            return f"the adapter's status returned {await adapter.status(node, nodes)!r}"
+    except FAILURES as error:
+        return f"the adapter's status or connect raised {error!r}"

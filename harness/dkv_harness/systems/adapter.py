@@ -10,14 +10,14 @@ import os
 import shutil
 import subprocess
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import ClassVar
+from typing import Any, ClassVar
 
-from dkv_harness.errors import Refused
+from dkv_harness.errors import AdapterCode, Refused
 from dkv_harness.system import Ability, Version
 
 VERSION_S = 30.0
@@ -74,7 +74,7 @@ class Status:
     applied: int = 0
 
 
-class Connection(ABC):
+class Connection(ABC, AdapterCode):
     """Talks to one node, one operation at a time, without timeouts and without sending a write twice.
 
     Raise NotApplied only if the operation certainly had no effect: it is then sent again. Unknown, OSError and EOFError
@@ -110,7 +110,7 @@ class Connection(ABC):
         """Hang up at once, also in the middle of an operation."""
 
 
-class Adapter(ABC):
+class Adapter(ABC, AdapterCode):
     """Subclass this, with ``command`` and ``connect`` at least."""
 
     program: Sequence[str] = ()
@@ -121,11 +121,13 @@ class Adapter(ABC):
     """Add "cas" and "delete" if the connections have them."""
     abilities: ClassVar[frozenset[Ability]] = frozenset({Ability.PROCESS, Ability.CUT})
     """What may be done to it. These two need no help from the system."""
+    reads_at_followers: ClassVar[bool] = True
+    """False if only the primary serves reads. Then no node is blamed for refusing one."""
     ordered_tokens: ClassVar[bool] = False
     """Whether a later write of any key always gets a higher token. That is then checked."""
     log_indexes: ClassVar[bool] = False
     """Whether ``status`` tells commit indexes that must never fall or be lost. That is then checked."""
-    fault_settings: ClassVar[Mapping[str, int]] = {}
+    fault_settings: ClassVar[Mapping[str, int | str]] = {}
     """Default settings under faults, such as timeouts short enough for a failover within a fault of two seconds."""
     recovery_s: ClassVar[float] = 20.0
     """How long it may take, after the last fault, until all nodes serve."""
@@ -136,9 +138,10 @@ class Adapter(ABC):
     linearizable_reads: ClassVar[bool] = True
     """Whether the system claims them. Benchmarks compare its reads only with those of the same level."""
 
-    def __init__(self, program: Sequence[str] = (), settings: Mapping[str, int] | None = None) -> None:
+    def __init__(self, program: Sequence[str] = (), settings: Mapping[str, int | str] | None = None) -> None:
         self.program = tuple(program or self.program)
-        self.settings = dict(settings or {})
+        self.settings: dict[str, Any] = dict(settings or {})
+        """A value that was typed as a whole number is an int, and any other one a str."""
 
     @abstractmethod
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[str]:
@@ -175,6 +178,10 @@ class Adapter(ABC):
 
     def crash(self, line: str) -> str | None:
         """What to report if this line of a node's output shows a crash. A node that exits is reported anyway."""
+        return None
+
+    def setting_names(self) -> Collection[str] | None:
+        """The names that ``--setting`` may have. None leaves it to the nodes to refuse a wrong one."""
         return None
 
     def version(self) -> str:

@@ -34,7 +34,7 @@ class TcpConnection(Connection):
         return not (self.reader.at_eof() or self.writer.is_closing())
 
     def send(self, data: bytes) -> None:
-        """Raises OSError on a closed connection, where uvloop would raise RuntimeError."""
+        """Queue the bytes; it is not awaited. A closed connection raises OSError, and not uvloop's RuntimeError."""
         if self.writer.is_closing():
             raise ConnectionResetError("the connection is closed")
         self.writer.write(data)

@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from importlib.metadata import version
 from typing import Any
 
+from pysyncobj import SyncObjConf
+
 from dkv_harness.cluster.process import module_command
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Adapter, Node, Role, Status
@@ -41,7 +43,7 @@ class PySyncObjConnection(HttpConnection):
 
 
 class PySyncObj(Adapter):
-    """Settings are arguments of ``SyncObjConf``."""
+    """Settings are arguments of ``SyncObjConf``, with values as JSON writes them: 10, 0.5, false."""
 
     program = module_command("dkv_harness.systems.pysyncobj_node")
     operations = ("read", "write", "cas", "delete")
@@ -67,6 +69,9 @@ class PySyncObj(Adapter):
     async def digest(self, node: Node) -> str:
         told = await self._get(node, "/digest")
         return f"index {told['applied']} with hash {told['hash']}"
+
+    def setting_names(self) -> list[str]:
+        return list(vars(SyncObjConf()))
 
     def version(self) -> str:
         return f"PySyncObj {version('pysyncobj')}"

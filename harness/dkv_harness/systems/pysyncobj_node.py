@@ -48,7 +48,7 @@ class Values(ReplDict):  # type: ignore[misc]
 class Store:
     """The library's objects, waited for."""
 
-    def __init__(self, own: str, others: list[str], data_dir: Path, settings: dict[str, int]) -> None:
+    def __init__(self, own: str, others: list[str], data_dir: Path, settings: dict[str, Any]) -> None:
         conf = SyncObjConf(journalFile=str(data_dir / "journal"), fullDumpFile=str(data_dir / "dump"), **settings)
         self._values = values = Values()
         self._raft = SyncObj(own, others, conf, consumers=[values])
@@ -150,7 +150,7 @@ def main() -> None:
     for flag in ("--peer", "--setting"):
         parser.add_argument(flag, action="append", default=[])
     told = parser.parse_args()
-    settings = {name: int(value) for name, value in (setting.split("=") for setting in told.setting)}
+    settings = {name: json.loads(value) for name, value in (setting.split("=", 1) for setting in told.setting)}
     store = Store(told.raft, told.peer, Path(told.data_dir), settings)
     host, _, port = told.rest.rpartition(":")
     Server((host, int(port)), store).serve_forever()

@@ -8,7 +8,7 @@ import pkgutil
 import sys
 from importlib.metadata import entry_points
 
-from dkv_harness.errors import UsageError
+from dkv_harness.errors import AdapterBug, UsageError
 from dkv_harness.systems.adapter import Adapter
 
 DKV = "dkv"
@@ -54,6 +54,8 @@ def _imported(name: str) -> object:
             f"the system {name} cannot be loaded ({error}): write package.module:Class, of a module that is "
             "installed or lies in the current directory"
         ) from error
+    except Exception as error:
+        raise AdapterBug(f"the module of {name} raised {error!r} while it was imported") from error
 
 
 def _installed(name: str) -> str:

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
+import zipfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import ClassVar
@@ -136,6 +138,18 @@ class ZooKeeper(Adapter):
 
     def crash(self, line: str) -> str | None:
         return line.strip() if any(mark in line for mark in CRASHES) else None
+
+    def setting_names(self) -> set[str] | None:
+        """ZooKeeper makes a property ``zookeeper.NAME`` of any line that it does not know, and publishes no list of
+        them. So these are the properties that its classes name, and the words of the class that reads ``zoo.cfg``."""
+        if os.environ.get(CLASSPATH):
+            return None
+        names = set[bytes]()
+        with zipfile.ZipFile(ARCHIVE) as archive:
+            for member in archive.namelist():
+                pattern = rb"\w+" if member.endswith("/QuorumPeerConfig.class") else rb"zookeeper\.(\w+)"
+                names.update(re.findall(pattern, archive.read(member)))
+        return {name.decode() for name in names}
 
     def require(self) -> None:
         super().require()

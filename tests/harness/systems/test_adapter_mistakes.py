@@ -1,0 +1,182 @@
+"""What the author of an adapter is told of a mistake, and what is no mistake."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import re
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from dkv_harness import exits
+from dkv_harness.chaos import commands
+from dkv_harness.errors import NodeDied, Refused, UsageError
+from dkv_harness.experiment import checks
+from dkv_harness.experiment.target import Target, adapter_for
+from dkv_harness.history.events import Event, EventType
+from dkv_harness.plan import plan as plans
+from dkv_harness.plan.drawing import draw
+from dkv_harness.systems import Adapter, Connection, Node, NotApplied, Unknown, Version, registry
+from dkv_harness.systems.adapted_client import AdaptedClient, status_of, why_silent
+
+from tests.harness.chaos.runs import executed, planned
+from tests.harness.fake_system import FakeSystem
+from tests.harness.virtual_time import run
+
+NODES = [Node(1, "127.0.0.1", 1)]
+
+
+class Careless(Connection):
+    async def read(self, key: str) -> Any:
+        return "a bare text"
+
+    async def write(self, key: str, value: str) -> Version:
+        return {}[key]
+
+    def close(self) -> None: ...
+
+
+class Mine(Adapter):
+    def __init__(self, error: Exception | None = None) -> None:
+        super().__init__()
+        self.error = error
+
+    def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
+        return [Path("no such template").read_text()]
+
+    async def connect(self, node: Node, nodes: Sequence[Node]) -> Connection:
+        if self.error:
+            raise self.error
+        return Careless()
+
+
+def client(error: Exception | None = None) -> AdaptedClient:
+    return AdaptedClient(Mine(error), NODES, NODES, 1.0)
+
+
+class Follower:
+    """The client of a node that refuses all reads."""
+
+    node = None
+
+    async def read(self, key: str) -> Version:
+        raise NotApplied("NOT_PRIMARY")
+
+    async def close(self) -> None: ...
+
+
+@pytest.mark.parametrize(
+    ("reads_at_followers", "bugs", "validity", "told"),
+    [
+        (True, (), "invalid", "give the adapter `reads_at_followers = False`"),
+        (False, (), "valid", "nothing wrong"),
+        (False, ("lost write",), "invalid", ""),
+    ],
+)
+def test_a_store_that_reads_only_at_its_primary(
+    reads_at_followers: bool, bugs: tuple[str, ...], validity: str, told: str, tmp_path: Path
+) -> None:
+    def target(fake: FakeSystem) -> Target:
+        whole = fake.target()
+        return replace(
+            whole,
+            client_at=lambda node, timeout_s: whole.client_at(node, timeout_s) if node == "n1" else Follower(),
+            reads_at_followers=reads_at_followers,
+        )
+
+    verdict = executed(tmp_path, planned(2, "kill" if bugs else "", duration_s=12 if bugs else 3), bugs, target=target)
+    assert (verdict.validity, told in verdict.sentence) == (validity, True), verdict.sentence
+
+
+@pytest.mark.parametrize(
+    ("error", "code"),
+    [
+        (ConnectionRefusedError(errno.ECONNREFUSED, "refused"), "UNREACHABLE"),
+        (TimeoutError(), "UNREACHABLE"),
+        (Unknown("wrong password"), "UNREACHABLE: connect raised Unknown('wrong password')"),
+        (OSError("no certificate"), "UNREACHABLE: connect raised OSError('no certificate')"),
+    ],
+)
+def test_an_error_in_connect_is_quoted(error: Exception, code: str) -> None:
+    with pytest.raises(NotApplied) as refusal:
+        run(client(error).write("k", "v"))
+    assert refusal.value.code == code
+    assert run(status_of(Mine(error), NODES[0], NODES)) is None
+    assert repr(error) in run(why_silent(Mine(error), NODES[0], NODES))
+
+
+def test_a_run_in_which_nothing_succeeds_names_the_commonest_error() -> None:
+    events = [Event(process=0, type=EventType.FAIL, f="write", error=error) for error in ("A", "B", "B")]
+    assert checks.worked(events, 0, 3).sentence.endswith("the commonest error was B")
+
+
+@pytest.mark.parametrize(
+    ("work", "told"),
+    [
+        (lambda: asyncio.run(client().write("k", "v")), f"the adapter broke, .*: Careless.write \\({__file__}, line"),
+        (lambda: asyncio.run(client().read("k")), "the adapter broke, .*: its read returned 'a bare text'"),
+        (lambda: Mine().command(NODES[0], NODES), "the adapter broke, .*: Mine.command .* raised FileNotFoundError"),
+        (lambda: registry.find("unfinished:Store"), "the adapter broke, .* raised NameError.* while it was imported"),
+        (lambda: {}["k"], "the testbed itself broke"),
+    ],
+)
+def test_a_bug_is_blamed_on_whoever_has_it(
+    work: Any, told: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "unfinished.py").write_text("class Store(Adapter): ...\n")
+    monkeypatch.setattr(sys, "path", [*sys.path, str(tmp_path)])
+    with pytest.raises(SystemExit, match="3"):
+        exits.ended(lambda _: work(), as_json=False)
+    said = capsys.readouterr().err
+    assert "Traceback" in said
+    assert re.search(f"dkv-harness: {told}", said), said
+
+
+def test_settings_are_numbers_or_texts_and_a_replay_has_the_same() -> None:
+    settings = commands._settings(["a=10", "b=always", "c=0.5", "d=x=y"], "nats")
+    assert settings == {"a": 10, "b": "always", "c": "0.5", "d": "x=y"}
+    plan, _ = draw(
+        seed=1, duration_s=3, nodes=1, kinds=(), workload="write", clients=1, rate=1, system="nats", settings=settings
+    )
+    assert plans.from_json(plans.to_json(plan)).settings == settings
+
+
+@pytest.mark.parametrize(("typed", "system"), [("a", "nats"), ("a=", "nats"), ("a=1\n2", "nats"), ("a=b", "dkv")])
+def test_what_is_no_setting(typed: str, system: str) -> None:
+    with pytest.raises(UsageError, match="--setting takes NAME="):
+        commands._settings([typed], system)
+
+
+@pytest.mark.parametrize(
+    ("system", "right", "wrong"),
+    [
+        ("pysyncobj", "raftMinTimeout", "raftMinTimeot"),
+        ("zookeeper", "syncLimit", "synclimit"),
+        ("zookeeper", "snapCount", "snapCont"),
+    ],
+)
+def test_a_misspelt_setting_is_refused(system: str, right: str, wrong: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("ZOOKEEPER_CLASSPATH", raising=False)
+    try:
+        assert adapter_for(system, "register", None, {right: 1}).settings[right] == 1
+    except Refused as refusal:
+        pytest.skip(str(refusal))
+    with pytest.raises(UsageError, match=f"has no setting {wrong}: did you mean {right}"):
+        adapter_for(system, "register", None, {wrong: 1})
+
+
+def test_a_node_that_refuses_a_setting_is_quoted() -> None:
+    death = NodeDied("n1", 2, ["starting", "flag provided but not defined: -snapshot-cont", "Usage:"])
+    assert commands._refusal(death, "etcd", ["snapshot_cont"]) == death.log_lines[1]
+    assert commands._refusal(death, "etcd", ["snapshot"]) == ""
+
+
+def test_settings_that_nobody_checks_bring_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    commands._warn_of_unchecked("dkv_harness.systems.zookeeper:SyncReads", ["a=1"])
+    assert capsys.readouterr().err == ""
+    commands._warn_of_unchecked("dkv_harness.systems.etcd:Etcd", ["a=1"])
+    assert "has no setting_names()" in capsys.readouterr().err
