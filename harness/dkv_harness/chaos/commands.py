@@ -37,7 +37,7 @@ from dkv_harness.experiment.files import (
     new_manifest,
 )
 from dkv_harness.experiment.online_checker import SubprocessChecker
-from dkv_harness.experiment.target import Target, abilities, adapter_for, build
+from dkv_harness.experiment.target import Target, abilities, adapter_for, build, without_unasked_restarts
 from dkv_harness.faults.catalog import KINDS, asked
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
@@ -251,11 +251,12 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
     """A new plan. A seed that nobody gave is drawn."""
     system, nodes = options["system"], options["nodes"]
     adapter = None if system == "dkv" else registry.find(system)
+    kinds = asked(options["faults"], abilities(system, has_kernel=setting.kernel is not None), nodes, setting.layout)
     return draw(
         seed=options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(SEEDS),
         duration_s=options["duration_s"],
         nodes=nodes,
-        kinds=asked(options["faults"], abilities(system, has_kernel=setting.kernel is not None), nodes, setting.layout),
+        kinds=without_unasked_restarts(system, kinds, options["faults"]),
         workload=options["workload"],
         clients=options["clients"] or clients_for(options["rate"]),
         rate=options["rate"],

@@ -127,7 +127,8 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     default="dkv",
     show_default=True,
     metavar="NAME",
-    help="dkv, etcd, zookeeper, nats, redis, pysyncobj, an installed adapter, or your own as package.module:Class.",
+    help="dkv, etcd, zookeeper, nats, redis, pysyncobj, maelstrom (the program of --node-command, if it speaks "
+    "Maelstrom's protocol), an installed adapter, or your own as package.module:Class.",
 )
 @click.option(
     "--setting",
@@ -176,6 +177,7 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
     Examples:
       dkv-harness chaos --time 20 --seed 7
       dkv-harness chaos --system etcd --nodes 3 --faults kill-follower --every 1s
+      dkv-harness chaos --system maelstrom --node-command ./my-raft --nodes 3 --rate 30
       dkv-harness chaos --system my_adapter:MyStore --seeds 1-200 --known known.toml
     """
     _refuse_what_a_plan_holds(context)

@@ -88,7 +88,7 @@ class Experiment:
         self.own_violations: Callable[[], Sequence[Check]] = tuple
         """What the caller's own checks have found so far."""
         self.order = Order(self.clock, target.ordered_tokens)
-        self.known = Known(order=self.order)
+        self.known = Known(order=self.order, cas_creates=target.cas_creates)
         online = (files.event, checker.feed) if checker else ()
         self.recorder = Recorder(self.clock, (self.events.append, self._note_key, *online))
         self.reads = self.node_reads(READ_S)

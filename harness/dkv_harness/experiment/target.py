@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 import shlex
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -13,7 +13,9 @@ from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.errors import UsageError
+from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.damaged import Damaged
+from dkv_harness.faults.fault import Family
 from dkv_harness.faults.links import Links
 from dkv_harness.faults.world import DataFiles, FaultHooks, World
 from dkv_harness.system import Ability, Backups, Certificates, Client, Gossip, Members, Network, System
@@ -61,6 +63,7 @@ class Target:
     digests: Callable[[], Awaitable[Mapping[str, str | None]]] | None = None
     recovery_s: float | None = None
     reads_at_followers: bool = True
+    cas_creates: bool = True
 
     def world(self, clock: Callable[[], float]) -> World:
         """What faults act upon."""
@@ -136,6 +139,8 @@ def adapter_for(
         raise UsageError(f"the workload {workload} is for dkv; {name} has the others")
     if workload in BY_CAS and "cas" not in kind.operations:
         raise UsageError(f"the workload {workload} needs a cas, which {name} lacks; it has register and write")
+    if workload in BY_CAS and not kind.cas_creates:
+        raise UsageError(f"the workload {workload} needs a cas that creates keys; {name} has register and write")
     adapter = kind(() if node_command is None else words_of(node_command), {**kind.fault_settings, **(settings or {})})
     adapter.require()
     if (typed := set(settings or ()) - set(kind.fault_settings)) and (names := adapter.setting_names()) is not None:
@@ -159,6 +164,18 @@ def _maker(workload: str) -> MakeClient:
     if workload == "lock":
         return partial(LockClient, FencedRegisters())
     return TxnClient if workload in ("txn", "store", "bank") else DkvClient
+
+
+def without_unasked_restarts(system: str | type[Adapter], kinds: Sequence[str], faults: str) -> tuple[str, ...]:
+    """Of a system that keeps nothing on disk, leave out the kinds that end a process, unless ``faults`` names them.
+
+    A family names its kinds only if all of them end one: some partitions come with a kill.
+    """
+    if system == "dkv" or registry.find(system).survives_restarts:
+        return tuple(kinds)
+    words = {word.strip() for word in faults.split(",")} - {Family.PARTITION, Family.MESSAGES}
+    ending = {name for name in kinds if Ability.PROCESS in KINDS[name].needs and KINDS[name].family is not Family.PAUSE}
+    return tuple(name for name in kinds if name not in ending or not words.isdisjoint((name, KINDS[name].family)))
 
 
 def _configured(path: Path, command: str, settings: Mapping[str, int | str]) -> str:
@@ -208,6 +225,7 @@ def adapted_target(system: AdaptedSystem, network: Network | None) -> Target:
         digests=None if type(adapter).digest is Adapter.digest else system.digests,
         recovery_s=adapter.recovery_s,
         reads_at_followers=adapter.reads_at_followers,
+        cas_creates=adapter.cas_creates,
     )
 
 

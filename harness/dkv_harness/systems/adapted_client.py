@@ -82,7 +82,6 @@ class AdaptedClient:
         target = self._targets[self._turn % len(self._targets)]
         self.node = target.name
         connection = await self._connection(target, connected_by_s)
-        self.node = (connection.answering or target).name
         try:
             async with asyncio.timeout_at(done_by_s):
                 return await act(connection)
@@ -94,6 +93,8 @@ class AdaptedClient:
             if isinstance(error, OSError | EOFError):
                 raise Unknown("TIMEOUT" if isinstance(error, TimeoutError) else "CONNECTION_LOST") from error
             raise
+        finally:
+            self.node = (connection.answering or target).name
 
     async def _connection(self, target: Node, deadline_s: float) -> Connection:
         if (kept := self._connections.get(target.number)) is not None:

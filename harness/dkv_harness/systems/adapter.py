@@ -121,6 +121,10 @@ class Adapter(ABC, AdapterCode):
     """Add "cas" and "delete" if the connections have them."""
     abilities: ClassVar[frozenset[Ability]] = frozenset({Ability.PROCESS, Ability.CUT})
     """What may be done to it. These two need no help from the system."""
+    cas_creates: ClassVar[bool] = True
+    """False if a cas cannot expect an absent key. The workloads then write such a key."""
+    survives_restarts: ClassVar[bool] = True
+    """False if nodes keep nothing on disk. They are then killed or stopped only by faults that the user names."""
     reads_at_followers: ClassVar[bool] = True
     """False if only the primary serves reads. Then no node is blamed for refusing one."""
     ordered_tokens: ClassVar[bool] = False

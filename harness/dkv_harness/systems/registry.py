@@ -20,6 +20,7 @@ BUILT_IN = {
     "nats": "dkv_harness.systems.nats:Nats",
     "redis": "dkv_harness.systems.redis:Redis",
     "pysyncobj": "dkv_harness.systems.pysyncobj:PySyncObj",
+    "maelstrom": "dkv_harness.systems.maelstrom:Maelstrom",
 }
 OPERATIONS = ("read", "write", "cas", "delete")
 

@@ -28,11 +28,12 @@ ABSENT: Final = Version(None, 0)
 class Known:
     """The version of each key that any client saw last: what a cas expects. Shared, so that some of them succeed.
 
-    ``order``: of all writes' numbers, in real time.
+    ``order``: of all writes' numbers, in real time. Without ``cas_creates``, a key that is taken for absent is written.
     """
 
     versions: dict[str, Version] = field(default_factory=dict)
     order: Order = field(default_factory=Order)
+    cas_creates: bool = True
 
     def saw(self, key: str, version: Version) -> None:
         if version.token >= self.versions.get(key, ABSENT).token or version.value is None:
@@ -54,7 +55,9 @@ async def perform(operation: Operation, workload: str, client: Client, actor: Ac
     elif workload == "bank":
         call = _bank_call(operation, client)
     else:
-        call = _call(operation, workload, client, known)
+        if f == "cas" and not known.cas_creates and known.versions.get(key, ABSENT).value is None:
+            f = "write"
+        call = _call(f, operation, workload, client, known)
     actor.invoke(f, key, call.invoked)
     try:
         value = await call.run()
@@ -68,18 +71,18 @@ async def perform(operation: Operation, workload: str, client: Client, actor: Ac
     return actor.end(EventType.OK, f, key, value, client.node)
 
 
-def _call(operation: Operation, workload: str, client: Client, known: Known) -> Call:
+def _call(f: str, operation: Operation, workload: str, client: Client, known: Known) -> Call:
     key, value = operation.key, operation.value
-    if operation.f == "read":
+    if f == "read":
         return Call(None, lambda: _read(client, key, workload, known), effect=False)
-    if operation.f == "delete":
+    if f == "delete":
         return Call(None, lambda: _delete(client, key, known))
-    if operation.f == "write":
+    if f == "write":
         return Call(value, lambda: _write(client, key, str(value), known))
-    if operation.f == "cas":
+    if f == "cas":
         expected = known.versions.get(key, ABSENT)
         return Call([expected.value, value], lambda: _cas(client, key, expected, str(value), known))
-    change = _CHANGES[operation.f]
+    change = _CHANGES[f]
     return Call(value, lambda: _loop(client, key, value, change, known))
 
 

@@ -39,7 +39,7 @@ async def agreed_digest(system: AdaptedSystem) -> str | None:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-@pytest.mark.parametrize("name", registry.BUILT_IN)
+@pytest.mark.parametrize("name", ["etcd", "zookeeper", "nats", "redis", "pysyncobj"])
 async def test_from_start_to_stop(name: str, tmp_path: Path) -> None:
     # A busy machine must not bring about an election, and with it an unknown outcome.
     settings = {"pysyncobj": {"connectionRetryTime": 0, "raftMinTimeout": 2, "raftMaxTimeout": 3}}.get(name)
@@ -177,7 +177,7 @@ def test_an_installed_package_names_its_adapter(tmp_path: Path, monkeypatch: pyt
     (package / "entry_points.txt").write_text("[dkv_harness.systems]\nmine = dkv_harness.systems.etcd:Etcd\n")
     monkeypatch.setattr(sys, "path", [*sys.path, str(tmp_path)])
     assert registry.find("mine") is Etcd
-    with pytest.raises(UsageError, match="pysyncobj, mine, or your own"):
+    with pytest.raises(UsageError, match="maelstrom, mine, or your own"):
         registry.find("yours")
 
 

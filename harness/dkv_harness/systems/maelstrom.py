@@ -1,0 +1,161 @@
+"""Any program that speaks Maelstrom's protocol, tested by the workload that Maelstrom calls ``lin-kv``.
+
+Such a program reads and writes JSON lines and has no sockets, so ``maelstrom_node`` runs around it and carries its
+messages. Maelstrom's clients send only integers, and many programs rely on that, so keys and values are numbered here.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import secrets
+import shlex
+from collections.abc import Mapping, Sequence
+from functools import cached_property
+from typing import Any
+
+from dkv_harness.cluster.process import module_command
+from dkv_harness.errors import UsageError
+from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
+from dkv_harness.systems.adapter import Adapter, Node
+from dkv_harness.systems.connections import TcpConnection
+from dkv_harness.systems.maelstrom_node import client_name
+
+Body = Mapping[str, Any]
+
+KEY_DOES_NOT_EXIST, PRECONDITION_FAILED = 20, 22
+DEFINITE = {
+    1: "node-not-found",
+    10: "not-supported",
+    11: "temporarily-unavailable",
+    12: "malformed-request",
+    14: "abort",
+    KEY_DOES_NOT_EXIST: "key-does-not-exist",
+    21: "key-already-exists",
+    PRECONDITION_FAILED: "precondition-failed",
+    30: "txn-conflict",
+}
+"""The errors by which a program says that nothing happened. After any other code, its own too, the outcome is open."""
+INDEFINITE = {0: "timeout", 13: "crash"}
+OTHERS_FROM = 10**9
+"""Above all numbers of a plan, and with room below 2**31."""
+CLIENTS = 10**12
+"""A connection draws its name from so many. Programs remember requests by their client, so no name may come twice."""
+
+
+class Numbering:
+    """Gives each text an integer. A plan's k7 or v7 is 7, so that the program's log can be read beside the history."""
+
+    def __init__(self, letter: str) -> None:
+        self._letter = letter
+        self._numbers: dict[str, int] = {}
+        self._texts: dict[int, str] = {}
+
+    def number(self, text: str) -> int:
+        if re.fullmatch(f"{self._letter}(0|[1-9][0-9]{{0,8}})", text):
+            return int(text[1:])
+        number = self._numbers.setdefault(text, OTHERS_FROM + len(self._numbers))
+        self._texts[number] = text
+        return number
+
+    def text(self, number: object) -> str:
+        """What is no number of ours becomes a text that nobody wrote, which the checker then reports."""
+        if type(number) is not int:
+            return f"the JSON value {json.dumps(number)}"
+        return self._texts.get(number, f"{self._letter}{number}")
+
+
+def error_of(reply: Body, asked: str) -> NotApplied | Unknown | None:
+    """What a reply to a request of this type says of its outcome; None if it succeeded."""
+    kind, code = reply.get("type"), reply.get("code")
+    if kind == f"{asked}_ok":
+        return None
+    if kind != "error" or type(code) is not int:
+        return Unknown(f"a {asked} was answered with {json.dumps(reply):.100}")
+    if asked == "cas" and code in (KEY_DOES_NOT_EXIST, PRECONDITION_FAILED):
+        return Mismatch()
+    return NotApplied(DEFINITE[code]) if code in DEFINITE else Unknown(INDEFINITE.get(code, f"error {code}"))
+
+
+class MaelstromConnection(TcpConnection):
+    """One client. Any node may reply to it, and the reply comes back through the node that was asked."""
+
+    def introduce(self, node: Node, nodes: Sequence[Node], keys: Numbering, values: Numbering) -> None:
+        """Called once, before the first request."""
+        self._node, self._nodes, self._keys, self._values = node, nodes, keys, values
+        self._name, self._asked = client_name(1 + secrets.randbelow(CLIENTS), node.number), 0
+
+    async def read(self, key: str) -> Version:
+        try:
+            number = (await self._call("read", key)).get("value")
+        except NotApplied as error:
+            if error.code != DEFINITE[KEY_DOES_NOT_EXIST]:
+                raise
+            return Version(None)
+        return Version(None if number is None else self._values.text(number))
+
+    async def write(self, key: str, value: str) -> Version:
+        await self._call("write", key, {"value": value})
+        return Version(value)
+
+    async def cas(self, key: str, expected: Version, value: str) -> Version:
+        if expected.value is None:
+            raise UsageError("Maelstrom's lin-kv has no cas that creates a key: write the key first")
+        await self._call("cas", key, {"from": expected.value, "to": value})
+        return Version(value)
+
+    async def _call(self, kind: str, key: str, values: Mapping[str, str] | None = None) -> Body:
+        self._asked += 1
+        self.answering = None
+        body = {"type": kind, "msg_id": self._asked, "key": self._keys.number(key)}
+        body |= {field: self._values.number(text) for field, text in (values or {}).items()}
+        self.send(json.dumps({"src": self._name, "dest": self._node.name, "body": body}).encode() + b"\n")
+        while True:  # A program may answer a request twice, and the second answer is not that of the next one.
+            message = json.loads(await self.reader.readuntil(b"\n"))
+            if message["body"].get("in_reply_to") == self._asked:
+                break
+        self.answering = next((node for node in self._nodes if node.name == message["src"]), None)
+        if error := error_of(message["body"], kind):
+            raise error
+        return dict(message["body"])
+
+
+class Maelstrom(Adapter):
+    """The program is the user's node command. All clients of a cluster must come from one instance of this class."""
+
+    install_hint = "--node-command wants a program that is executable, or an interpreter before it"
+    operations = ("read", "write", "cas")
+    cas_creates = False
+    survives_restarts = False
+    recovery_s = 60.0  # Such programs often wait for seconds before an election, and catch up entry by entry.
+
+    def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
+        return [
+            *module_command("dkv_harness.systems.maelstrom_node"),
+            *("--name", node.name, "--clients", node.address, "--data-dir", node.data_dir),
+            *(f"--node={other.name}={other.peer_address}" for other in nodes),
+            *("--", *self.program),
+        ]
+
+    async def connect(self, node: Node, nodes: Sequence[Node]) -> MaelstromConnection:
+        connection = await MaelstromConnection.open(node.host, node.port)
+        connection.introduce(node, nodes, *self._numberings)
+        return connection
+
+    def setting_names(self) -> tuple[str, ...]:
+        return ()
+
+    def version(self) -> str:
+        return f"{shlex.join(self.program)}, by Maelstrom's protocol"
+
+    def require(self) -> None:
+        if not self.program:
+            raise UsageError(
+                "the system maelstrom is a program of yours, for chaos and pytest: name it, as in "
+                "`dkv-harness chaos --system maelstrom --node-command ./my-raft`"
+            )
+        super().require()
+
+    @cached_property
+    def _numberings(self) -> tuple[Numbering, Numbering]:
+        return Numbering("k"), Numbering("v")

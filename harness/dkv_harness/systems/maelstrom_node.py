@@ -1,0 +1,205 @@
+"""This process makes a node of a program that speaks Maelstrom's protocol on its standard input and output.
+
+It starts the program, sends it ``init``, and then carries its lines unchanged: to other nodes over TCP between the nodes'
+own addresses, so that the kernel's partitions apply, and to clients through the node that they are connected to.
+
+Invariant: as in Maelstrom's network, a message may be lost or late, and is never changed or delivered twice. Nothing
+waits for a slow receiver: what does not fit its buffer is dropped.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import os
+import re
+import signal
+import sys
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from contextlib import closing, suppress
+from typing import NoReturn
+
+from dkv.runtime import linux
+from dkv_harness.cluster.process import die_with_parent
+
+LINE_BYTES_MAX = BUFFER_BYTES_MAX = 16 << 20
+"""For a message that holds a whole log."""
+INIT_S = 30.0
+"""For the program to start and to answer ``init``, on a busy machine."""
+CONNECT_S, RECONNECT_S = 0.5, 0.05
+UNACKNOWLEDGED_MS = 1000
+"""A link that was cut for so long is made anew. TCP's own retries would keep it silent long after it is healed."""
+NODES = 100
+"""The last two digits of a client's name are the number of its node."""
+INITIATOR = "c0"
+SERVICES = ("lin-kv", "seq-kv", "lww-kv", "lin-tso")
+DATA_DIR = "NODE_DATA_DIR"
+"""The variable that tells a program where it may keep files."""
+
+
+class ProtocolError(Exception):
+    """The program did what Maelstrom would not accept either, or needs what only Maelstrom has."""
+
+
+def client_name(serial: int, node_number: int) -> str:
+    """The name tells every node where to send a reply."""
+    return f"c{serial * NODES + node_number}"
+
+
+def destination(line: bytes, names: Collection[str]) -> tuple[str, str]:
+    """Whom a line of the program is for, and at which node that is. Raises ProtocolError."""
+    try:
+        message = json.loads(line)
+    except ValueError:
+        message = None
+    fields = {"src": str, "dest": str, "body": dict}
+    if not isinstance(message, dict) or not all(isinstance(message.get(name), kind) for name, kind in fields.items()):
+        raise ProtocolError(
+            f"wrote {line.strip().decode(errors='replace')!r:.200} to its standard output, which is no JSON message "
+            "with src, dest and body. Logs belong on its standard error"
+        )
+    dest = message["dest"]
+    if dest in SERVICES:
+        raise ProtocolError(f"asked Maelstrom's service {dest}, which the testbed lacks. It must keep its data itself")
+    node = f"n{int(dest[1:]) % NODES}" if re.fullmatch(r"c[0-9]{1,18}", dest) else dest
+    if node not in names and dest != INITIATOR:
+        raise ProtocolError(f"sent a message to {dest!r:.60}, which is neither a node nor a client")
+    return dest, node
+
+
+def _send(writer: asyncio.StreamWriter | None, line: bytes) -> None:
+    if writer is not None and not writer.is_closing() and writer.transport.get_write_buffer_size() < BUFFER_BYTES_MAX:
+        writer.write(line)
+
+
+async def _lines(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
+    """Until the other side is gone. A line that it did not finish is lost."""
+    with suppress(OSError, EOFError):
+        while True:
+            yield await reader.readuntil(b"\n")
+
+
+def _host_and_port(address: str) -> tuple[str, int]:
+    host, _, port = address.rpartition(":")
+    return host, int(port)
+
+
+class Router:
+    """``nodes`` has the address at which each node, this one too, takes messages from the others."""
+
+    def __init__(self, name: str, nodes: Mapping[str, str], program: asyncio.subprocess.Process) -> None:
+        self._name, self._nodes, self._program = name, nodes, program
+        self._links: dict[str, asyncio.StreamWriter] = {}
+        self._clients: dict[str, asyncio.StreamWriter] = {}
+        self._is_initialized = asyncio.Event()
+
+    async def serve(self, clients_address: str) -> None:
+        """Listen from when the program has answered ``init``. Raises ProtocolError if it does not."""
+        body = {"type": "init", "msg_id": 1, "node_id": self._name, "node_ids": list(self._nodes)}
+        _send(self._program.stdin, json.dumps({"src": INITIATOR, "dest": self._name, "body": body}).encode() + b"\n")
+        try:
+            await asyncio.wait_for(self._is_initialized.wait(), INIT_S)
+        except TimeoutError:
+            raise ProtocolError(
+                f"did not answer init with init_ok within {INIT_S:g} s. Does it flush its output after each line?"
+            ) from None
+        async with asyncio.TaskGroup() as group:
+            for handle, address in ((self._hear_node, self._nodes[self._name]), (self._hear_client, clients_address)):
+                server = await asyncio.start_server(handle, *_host_and_port(address), limit=LINE_BYTES_MAX)
+                group.create_task(server.serve_forever())
+            for other in self._nodes.keys() - {self._name}:
+                group.create_task(self._keep_link(other))
+
+    async def hear_program(self) -> None:
+        """Until its output ends. Raises ProtocolError."""
+        assert self._program.stdout is not None, "the pipe was asked for"
+        try:
+            async for line in _lines(self._program.stdout):
+                if line.strip():
+                    self._route(line)
+        except asyncio.LimitOverrunError:
+            raise ProtocolError(f"wrote a line of more than {LINE_BYTES_MAX >> 20} MiB") from None
+
+    def _route(self, line: bytes) -> None:
+        dest, node = destination(line, self._nodes)
+        if dest == INITIATOR:
+            if json.loads(line)["body"].get("type") != "init_ok":
+                raise ProtocolError(f"answered init with {line.strip().decode()!r:.200}, and not with init_ok")
+            self._is_initialized.set()
+        elif node != self._name:
+            _send(self._links.get(node), line)
+        else:
+            _send(self._program.stdin if dest == node else self._clients.get(dest), line)
+
+    async def _hear_node(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer):
+            async for line in _lines(reader):
+                self._route(line)
+
+    async def _hear_client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        name = ""
+        with closing(writer):
+            async for line in _lines(reader):
+                name = name or json.loads(line)["src"]
+                self._clients[name] = writer
+                _send(self._program.stdin, line)
+        self._clients.pop(name, None)
+
+    async def _keep_link(self, other: str) -> None:
+        while True:
+            with suppress(OSError):
+                async with asyncio.timeout(CONNECT_S):
+                    reader, writer = await asyncio.open_connection(*_host_and_port(self._nodes[other]))
+                with closing(writer):
+                    linux.give_up_after(writer.get_extra_info("socket"), UNACKNOWLEDGED_MS)
+                    self._links[other] = writer
+                    await reader.read(1)  # Nothing comes this way, so this returns when the link has ended.
+            await asyncio.sleep(RECONNECT_S)
+
+
+async def run(name: str, nodes: Mapping[str, str], clients_address: str, data_dir: str, command: Sequence[str]) -> None:
+    """End this process when the program ends, with its exit code."""
+    # The whole process group gets SIGTERM, and the program is to have its time.
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, lambda: None)
+    try:
+        program = await asyncio.create_subprocess_exec(
+            *command,
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            limit=LINE_BYTES_MAX,
+            env={**os.environ, DATA_DIR: data_dir},
+            preexec_fn=die_with_parent(os.getpid()),
+        )
+    except OSError as error:
+        sys.exit(f"dkv-harness: {command[0]} cannot be started: {error.strerror}. A script needs its #! line")
+    router = Router(name, nodes, program)
+    try:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(router.serve(clients_address))
+            await router.hear_program()
+            code = await program.wait()
+            _end(f"ended with exit code {code}" if code >= 0 else f"ended by signal {-code}", code)
+    except* ProtocolError as errors:
+        _end(str(errors.exceptions[0]), 1)
+
+
+def _end(what: str, code: int) -> NoReturn:
+    """At once, since connections that are still open would hold up an orderly end."""
+    print(f"dkv-harness: the program {what}.", file=sys.stderr, flush=True)
+    os._exit(code if code >= 0 else 128 - code)
+
+
+def main() -> None:
+    """The command line is that of ``maelstrom.Maelstrom``."""
+    parser = argparse.ArgumentParser(prog="dkv_harness.systems.maelstrom_node")
+    for flag in ("--name", "--clients", "--data-dir"):
+        parser.add_argument(flag, required=True)
+    parser.add_argument("--node", action="append", required=True, metavar="NAME=HOST:PORT")
+    parser.add_argument("program", nargs="+")
+    told = parser.parse_args()
+    asyncio.run(run(told.name, dict(node.split("=") for node in told.node), told.clients, told.data_dir, told.program))
+
+
+if __name__ == "__main__":
+    main()
