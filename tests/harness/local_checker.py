@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
+from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.experiment.checker_process import LOOK_S, HistoryChecker
 from dkv_harness.experiment.online_checker import CheckerReport
 from dkv_harness.history.events import Event, Header
@@ -14,10 +15,10 @@ from dkv_harness.history.records import Check, Validity
 class LocalChecker:
     """See ``dkv_harness.experiment.online_checker.OnlineChecker``."""
 
-    def __init__(self, workload: str) -> None:
+    def __init__(self, workload: str, promise: Promise = Promise.LINEARIZABLE) -> None:
         self.violated = asyncio.Event()
         self.report = CheckerReport(judged=0, validity=Validity.VALID)
-        self._checker = HistoryChecker(workload)
+        self._checker = HistoryChecker(workload, promise)
 
     def feed(self, event: Event) -> None:
         self._checker.feed(event)

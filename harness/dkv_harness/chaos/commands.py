@@ -22,6 +22,7 @@ from dkv_harness.chaos import seeds
 from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.run import Controller, Progress, Run
 from dkv_harness.chaos.shrink import Outcome, Shrinker
+from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.process import module_command
 from dkv_harness.errors import NodeDied, Refused, Undecided, UsageError
@@ -37,7 +38,7 @@ from dkv_harness.experiment.files import (
     new_manifest,
 )
 from dkv_harness.experiment.online_checker import SubprocessChecker
-from dkv_harness.experiment.target import Target, abilities, adapter_for, build, without_unasked_restarts
+from dkv_harness.experiment.target import Target, abilities, adapter_for, build, lacking, promise_for, without_unasked_restarts
 from dkv_harness.faults.catalog import KINDS, asked
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
@@ -135,8 +136,9 @@ def _lines(progress: Progress) -> Any:
     return table
 
 
+NODES = 5
 SEEDS = 2**31
-REPEATED = ("network", "node_command", "tls", "tokens", "backups", "groups", "replicas")
+REPEATED = ("promise", "network", "node_command", "tls", "tokens", "backups", "groups", "replicas")
 """What must be equal beside the plan for two runs to be the same."""
 MEASURED = 3
 """Runs of the smallest plan at the end of a shrinking."""
@@ -153,6 +155,7 @@ class Setting:
     keep_going: bool
     hold: bool
     as_json: bool
+    promise: str | None = None
     tls: bool = False
     tokens: bool = False
     backups: int = 0
@@ -229,6 +232,7 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
         keep_going=options["keep_going"],
         hold=options["hold"],
         as_json=as_json,
+        promise=options["promise"] or (former.promise if former else None),
         tls=options["tls"] or bool(former and former.tls),
         tokens=options["tokens"] or bool(former and former.tokens),
         backups=usual_backups if options["backups"] is None else options["backups"],
@@ -249,8 +253,11 @@ def _known(run: Path, setting: Setting) -> Pair:
 
 def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
     """A new plan. A seed that nobody gave is drawn."""
-    system, nodes = options["system"], options["nodes"]
+    system = options["system"]
     adapter = None if system == "dkv" else registry.find(system)
+    nodes = options["nodes"] or min(NODES, (adapter and adapter.nodes_max) or NODES)
+    if adapter is not None:
+        registry.check_count(system, adapter, nodes)
     kinds = asked(options["faults"], abilities(system, has_kernel=setting.kernel is not None), nodes, setting.layout)
     return draw(
         seed=options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(SEEDS),
@@ -263,7 +270,7 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
         system=system,
         settings={**(adapter.fault_settings if adapter else {}), **_settings(options["settings"], system)},
         every_s=options["every_s"],
-        without=set(registry.OPERATIONS) - set(adapter.operations) if adapter else (),
+        without=lacking(adapter, options["workload"]) if adapter else (),
     )
 
 
@@ -285,14 +292,15 @@ def execute(
 ) -> Verdict:
     """One run into ``out``, with its reports. ``make_controller`` makes its controller, if it is to have one."""
     plan, operations = pair
-    versions = {}
-    if plan.system != "dkv":
-        adapter = adapter_for(plan.system, plan.workload, setting.node_command, plan.settings)
-        versions["system"] = adapter.version()
+    is_dkv = plan.system == "dkv"
+    adapter = None if is_dkv else adapter_for(plan.system, plan.workload, setting.node_command, plan.settings)
+    versions = {"system": adapter.version()} if adapter else {}
+    promise = promise_for(plan.workload, adapter, setting.promise)
     manifest = new_manifest(
         plan,
         versions,
         network=setting.network,
+        promise=setting.promise,
         node_command=setting.node_command,
         tls=setting.tls,
         tokens=setting.tokens,
@@ -314,6 +322,7 @@ def execute(
         workload=plan.workload,
         layout=setting.layout,
     )
+    target, setting = replace(target, promise=promise), replace(setting, promise=promise)
     if not setting.as_json:
         print(opening(plan, out), file=sys.stderr, flush=True)
     with watching(as_json=setting.as_json) as watch:
@@ -330,7 +339,7 @@ def _run(
             target,
             *pair,
             files,
-            SubprocessChecker(),
+            SubprocessChecker(setting.promise or Promise.LINEARIZABLE),
             watch,
             keep_going=setting.keep_going,
             hold=setting.hold,

@@ -11,6 +11,7 @@ import click
 from click.core import ParameterSource
 
 from dkv.errors import exit_codes
+from dkv_harness.checker.promises.ladder import ISOLATIONS
 from dkv_harness.cluster.layout import GROUPS_MAX, PER_NODE
 from dkv_harness.cluster.ports import OFFSET_MAX
 from dkv_harness.exits import ended, wants_json
@@ -31,6 +32,10 @@ PLANNED = (
     "settings",
 )
 """What a plan holds: a run that is done again has it from there."""
+WORKLOADS = (
+    *("register", "write", "txn", "store", "bank", "list-append"),
+    *("watch", "pipeline", "lock", "append", "set", "counter"),
+)
 LONGEST_S, RATE_MAX = 86_400.0, 100_000.0
 EVERY_S_MIN = 0.1
 """It takes about so long to inject a fault and to see that it worked."""
@@ -81,7 +86,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 
 
 @click.command("chaos", epilog=exit_codes("dkv-harness chaos"))
-@click.option("--nodes", type=click.IntRange(1, 15), default=5, show_default=True)
+@click.option("--nodes", type=click.IntRange(1, 15), help="Default: 5, or as many as the system can have.")
 @click.option(
     "--groups",
     metavar="N|per-node",
@@ -107,16 +112,20 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @click.option("--faults", default="all", show_default=True, help="Families and kinds, with commas; see `doctor`.")
 @click.option(
     "--workload",
-    type=click.Choice(
-        ["register", "write", "txn", "store", "bank", "watch", "pipeline", "lock", "append", "set", "counter"]
-    ),
+    type=click.Choice(WORKLOADS),
     default="register",
     show_default=True,
     help="write: hardly any reads; txn: each read and write as a transaction; "
     "store: transactions with compare, else and delete, pages and "
     "prefix deletions; bank: transfers between accounts, whose sum must hold; "
+    "list-append: transactions that read and append to lists, which show every isolation anomaly; "
     "watch: with watchers beside the clients; "
     "pipeline: with clients that send many requests on one connection.",
+)
+@click.option(
+    "--promise",
+    type=click.Choice([promise.value for promise in ISOLATIONS]),
+    help="What the workloads txn, bank and list-append are judged by. Default: what the system's isolation promises.",
 )
 @click.option("--rate", type=Number(1.0, RATE_MAX), default=300.0, show_default=True, help="Operations a second.")
 @click.option(
@@ -127,8 +136,8 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     default="dkv",
     show_default=True,
     metavar="NAME",
-    help="dkv, etcd, zookeeper, nats, redis, pysyncobj, maelstrom (the program of --node-command, if it speaks "
-    "Maelstrom's protocol), an installed adapter, or your own as package.module:Class.",
+    help="dkv, etcd, zookeeper, nats, redis, pysyncobj, postgresql, maelstrom (the program of --node-command, if it "
+    "speaks Maelstrom's protocol), an installed adapter, or your own as package.module:Class.",
 )
 @click.option(
     "--setting",
@@ -177,6 +186,7 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
     Examples:
       dkv-harness chaos --time 20 --seed 7
       dkv-harness chaos --system etcd --nodes 3 --faults kill-follower --every 1s
+      dkv-harness chaos --system postgresql --workload list-append --setting isolation=repeatable-read
       dkv-harness chaos --system maelstrom --node-command ./my-raft --nodes 3 --rate 30
       dkv-harness chaos --system my_adapter:MyStore --seeds 1-200 --known known.toml
     """

@@ -261,10 +261,7 @@ def _checks(verdict: FileVerdict, explained: Sequence[Explanation]) -> tuple[Che
         sentence = f"{name} holds" if standing.validity is Validity.VALID else standing.doubt
         operations = tuple(operation.as_dict() for told in explained for operation in told.operations)
         sentence, time_s = (explained[0].sentence, explained[0].time_s) if explained else (sentence, None)
-        for number, edge in enumerate(standing.anomaly.cycle if standing.anomaly else (), 1):
-            sentence += (
-                f". T{number} is ‘{described(edge.before.operation)}’ of process {edge.before.operation.process}"
-            )
+        sentence += standing.anomaly.legend if standing.anomaly else ""
         return (Check(name=name, validity=standing.validity, sentence=sentence, time_s=time_s, operations=operations),)
     if verdict.doubt:
         return (Check(name=checker_module.NAME, validity=Validity.UNKNOWN, sentence=verdict.doubt),)

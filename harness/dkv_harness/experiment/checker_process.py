@@ -1,7 +1,7 @@
 """This is the online checker's process, which ``SubprocessChecker`` starts beside an experiment.
 
-It reads history lines on stdin and writes a ``CheckerReport`` a line on stdout. When its input ends, it writes the last
-one.
+An argument names a weaker promise. It reads history lines on stdin and writes a ``CheckerReport`` a line on stdout.
+When its input ends, it writes the last one.
 """
 
 from __future__ import annotations
@@ -10,13 +10,16 @@ import os
 import select
 import sys
 import time
+from typing import Any
 
 import msgspec
 
-from dkv_harness.checker.checker import EXPLAINED_MAX, Checker
-from dkv_harness.checker.explanation import explain
+from dkv_harness.checker.checker import EXPLAINED_MAX, STEPS_MAX, Checker
+from dkv_harness.checker.explanation import explain, explanation_of
 from dkv_harness.checker.models import MODELS
-from dkv_harness.checker.verdicts import Judgement
+from dkv_harness.checker.promises.assessment import PromiseVerdict, standing_of
+from dkv_harness.checker.promises.ladder import Promise
+from dkv_harness.checker.verdicts import Explanation, Judgement
 from dkv_harness.experiment.online_checker import CheckerReport
 from dkv_harness.history.events import Event, Header
 from dkv_harness.history.operations import HistoryError
@@ -33,9 +36,15 @@ NICE = 5
 
 
 class HistoryChecker:
-    """A checker and its reports. ``workload``: the name of the model."""
+    """A checker and its reports. ``workload``: the name of the model.
 
-    def __init__(self, workload: str) -> None:
+    A weaker ``promise`` is decided only for the keys that are not linearizable, since the others keep every promise.
+    """
+
+    def __init__(self, workload: str, promise: Promise = Promise.LINEARIZABLE) -> None:
+        self._promise = promise
+        self._standings: dict[str | None, PromiseVerdict] = {}
+        """Of those keys, unless they were touched since."""
         self._model = MODELS[workload]
         self._checker = Checker(workload)
         self._judged = self._fed = 0
@@ -45,6 +54,7 @@ class HistoryChecker:
     def feed(self, event: Event) -> None:
         """The next event of the history."""
         self._fed += 1
+        self._standings.pop(event.key, None)
         if self._trouble:
             return
         try:
@@ -66,6 +76,9 @@ class HistoryChecker:
         self._judged = self._fed
         if judgement is None:
             check = Check(name=NAME, validity=Validity.UNKNOWN, sentence=f"the history is malformed: {self._trouble}")
+        elif self._promise is not Promise.LINEARIZABLE:
+            check = self._explained or self._by_promise(judgement, last=last)
+            self._explained = check if check.validity is Validity.INVALID else None
         elif judgement.validity is Validity.INVALID:
             check = self._explained = self._explained or self._explain(judgement)
         else:
@@ -73,20 +86,41 @@ class HistoryChecker:
         tells = last or check.validity is Validity.INVALID
         return CheckerReport(judged=self._judged, validity=check.validity, checks=(check,) if tells else (), last=last)
 
+    def _by_promise(self, judgement: Judgement, *, last: bool) -> Check:
+        name, doubts = str(self._promise), []
+        keys = [verdict.key for verdict in judgement.keys.values() if verdict.validity is not Validity.VALID]
+        for key in keys:
+            standing = self._standings.get(key)
+            if standing is None or (last and standing.validity is Validity.UNKNOWN):
+                history, steps_max = self._checker.history(key), STEPS_MAX if last else LOOK_STEPS
+                standing = self._standings[key] = standing_of(self._promise, self._model, history, steps_max)
+            if anomaly := standing.anomaly:
+                told = explanation_of(key, anomaly.sentence + anomaly.legend, anomaly.operations)
+                return _violation(name, told, {"anomaly": anomaly.name})
+            if standing.validity is Validity.UNKNOWN:
+                doubts.append(f"{key} is not known to be linearizable, and {standing.doubt}")
+        if doubts:
+            return Check(name=name, validity=Validity.UNKNOWN, sentence=f"not decided: {doubts[0]}")
+        detail = {"keys": len(judgement.keys), "not_linearizable": len(judgement.refuted)}
+        return Check(name=name, validity=Validity.VALID, detail=detail)
+
     def _explain(self, judgement: Judgement) -> Check:
         """The key that broke first, in a sentence and its smallest part."""
         keys = [verdict.key for verdict in judgement.refuted]
         explanations = [explain(self._model, key, self._checker.history(key)) for key in keys[:EXPLAINED_MAX]]
-        first = min(explanations, key=lambda explanation: explanation.time_s)
-        return Check(
-            name=NAME,
-            validity=Validity.INVALID,
-            sentence=first.sentence,
-            key=first.key,
-            time_s=first.time_s,
-            operations=tuple(operation.as_dict() for operation in first.operations),
-            detail={"keys": keys},
-        )
+        return _violation(NAME, min(explanations, key=lambda explanation: explanation.time_s), {"keys": keys})
+
+
+def _violation(name: str, told: Explanation, detail: dict[str, Any]) -> Check:
+    return Check(
+        name=name,
+        validity=Validity.INVALID,
+        sentence=told.sentence,
+        key=told.key,
+        time_s=told.time_s,
+        operations=tuple(operation.as_dict() for operation in told.operations),
+        detail=detail,
+    )
 
 
 def _undecided(judgement: Judgement) -> Check:
@@ -102,6 +136,7 @@ def _undecided(judgement: Judgement) -> Check:
 def main() -> None:
     """Read, judge, tell; the end of the input asks for the last report."""
     os.nice(NICE)
+    promise = Promise(sys.argv[1]) if sys.argv[1:] else Promise.LINEARIZABLE
     checker: HistoryChecker | None = None
     rest, due, events = b"", 0.0, msgspec.json.Decoder(Event)
     while True:
@@ -112,7 +147,7 @@ def main() -> None:
                 break
             *lines, rest = (rest + data).split(b"\n")
             if checker is None and lines:
-                checker = HistoryChecker(msgspec.json.decode(lines.pop(0), type=Header).workload)
+                checker = HistoryChecker(msgspec.json.decode(lines.pop(0), type=Header).workload, promise)
             for line in lines:
                 assert checker is not None, "the header comes first"
                 checker.feed(events.decode(line))

@@ -166,12 +166,17 @@ def acknowledged(succeeded: int, asked: int = 0, least: int = 1) -> Check:
 def worked(events: Sequence[Event], succeeded: int, asked: int) -> Check:
     """The same check for the testbed's own clients, which ask for much. ``events`` end where those clients stopped."""
     check = acknowledged(succeeded, asked, least=max(1, min(SUCCESSES_MIN, asked // 4)))
-    changed = any(event.type is EventType.OK and event.f not in ("read", "scan") for event in events)
+    changed = any(event.type is EventType.OK and not _only_reads(event) for event in events)
     if check.validity is Validity.VALID and not changed:
         return Check(name=WORK, validity=Validity.UNKNOWN, sentence="only reads succeeded, so nothing could be lost")
     if check.validity is Validity.UNKNOWN and (errors := Counter(event.error for event in events if event.error)):
         return replace(check, sentence=f"{check.sentence}; the commonest error was {errors.most_common(1)[0][0]}")
     return check
+
+
+def _only_reads(event: Event) -> bool:
+    is_steps = event.f == "txn" and isinstance(event.value, list)
+    return all(step[0] == "r" for step in event.value) if is_steps else event.f in ("read", "scan")
 
 
 def harmed(due: int, fired: int) -> Check:

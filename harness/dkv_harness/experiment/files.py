@@ -48,6 +48,8 @@ class Manifest:
     began: str
     node_command: str | None = None
     again: str = ""
+    promise: str | None = None
+    """What the run is judged by, if the user named it."""
     tls: bool = False
     tokens: bool = False
     backups: int = 0

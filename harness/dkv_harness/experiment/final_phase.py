@@ -19,6 +19,7 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import checks, gossip_checks, shard_checks
 from dkv_harness.experiment.observer import Observer
@@ -30,6 +31,7 @@ from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Check, NodeSample, Validity
 from dkv_harness.plan.plan import Operation, Plan
 from dkv_harness.systems import registry
+from dkv_harness.workloads import list_append
 from dkv_harness.workloads.clients import NodeReads
 from dkv_harness.workloads.operations import perform
 
@@ -62,6 +64,7 @@ MUTATIONS = {
     "set": "add",
     "counter": "increment",
     "bank": "transfer",
+    "transactions": "txn",
 }
 
 
@@ -73,7 +76,7 @@ class FinalPhase:
     ) -> None:
         self._target, self._plan, self._reads, self._observer, self._announce = target, plan, reads, observer, announce
         if not target.reads_at_followers:
-            self._reads = replace(reads, client_at=lambda _: target.system.client(plan.timeout_s))
+            self._reads = replace(reads, client_at=lambda _: target.client(plan.timeout_s))
         self._world, self._clock = observer.world, observer.clock
         self._bound_s = target.recovery_s or BOUND_S
         self._healing_s = 0.0
@@ -93,10 +96,18 @@ class FinalPhase:
         from_s, wanted = self._clock(), [*keys]
         unread = dict(zip(nodes, await asyncio.gather(*(self._read_at(node, wanted) for node in nodes)), strict=True))
         self.has_read_all = not any(unread.values())
-        finals = [each for each in events if each.type is EventType.OK and each.f == "read" and each.time_s >= from_s]
-        presence = checks.presence(events, finals, self._plan.model, self._observer.invariants.leaders.values())
         advice = "" if self._plan.system == registry.DKV else PRIMARY_ONLY
-        return [*mended, checks.progress(first_write_s, unread, self._bound_s, advice), presence]
+        return [*mended, checks.progress(first_write_s, unread, self._bound_s, advice), self._presence(events, from_s)]
+
+    def _presence(self, events: Sequence[Event], from_s: float) -> Check:
+        """By the reads since ``from_s``."""
+        model = self._plan.model
+        if model == "transactions":
+            events, model = [*list_append.by_list(events)], "append"
+        elif self._target.promise != Promise.LINEARIZABLE:
+            return checks.not_applicable(checks.NAME, f"under {self._target.promise} only list-append shows lost writes")
+        finals = [each for each in events if each.type is EventType.OK and each.f == "read" and each.time_s >= from_s]
+        return checks.presence(events, finals, model, self._observer.invariants.leaders.values())
 
     async def compare(self) -> list[Check]:
         """Steps 5 and 6."""
@@ -139,7 +150,7 @@ class FinalPhase:
     async def _wait_write(self) -> float | None:
         """Seconds until a write was acknowledged; None if that took longer than the bound."""
         began, f = self._clock(), MUTATIONS[self._plan.model]
-        client, actor = self._target.system.client(self._plan.timeout_s), self._reads.recorder.actor()
+        client, actor = self._target.client(self._plan.timeout_s), self._reads.recorder.actor()
         attempt, give_up = 0, self._give_up()
         try:
             while self._clock() < give_up:

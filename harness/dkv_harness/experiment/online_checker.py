@@ -13,6 +13,7 @@ from typing import Protocol
 
 import msgspec
 
+from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.cluster.process import module_command
 from dkv_harness.errors import HarnessError
 from dkv_harness.history.events import Event, Header
@@ -58,6 +59,7 @@ class OnlineChecker(Protocol):
 class SubprocessChecker:
     """The checker of real runs: ``python -m dkv_harness.experiment.checker_process``."""
 
+    promise: str = Promise.LINEARIZABLE
     violated: asyncio.Event = field(default_factory=asyncio.Event)
     report: CheckerReport = field(default_factory=lambda: CheckerReport(judged=0, validity=Validity.VALID))
     _pending: bytearray = field(default_factory=bytearray)
@@ -71,6 +73,7 @@ class SubprocessChecker:
     async def run(self, header: Header) -> None:
         self._child = await asyncio.create_subprocess_exec(
             *module_command("dkv_harness.experiment.checker_process"),
+            self.promise,
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             limit=LINE_BYTES_MAX,

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from dkv_harness.checker.promises.ladder import ISOLATIONS, Promise
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
@@ -21,6 +22,7 @@ from dkv_harness.faults.world import DataFiles, FaultHooks, World
 from dkv_harness.system import Ability, Backups, Certificates, Client, Gossip, Members, Network, System
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem, abilities_of
+from dkv_harness.systems.adapted_txn import TxnRegisters
 from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.systems.dkv_backups import DkvBackups
@@ -32,8 +34,10 @@ from dkv_harness.workloads.pipelines import MakePipeliner
 from dkv_harness.workloads.watchers import Watches
 
 BY_CAS = ("append", "set", "counter")
-DKV_ONLY = ("txn", "store", "bank", "lock", "watch", "pipeline")
-"""Workloads that need more than a register of the system."""
+BY_TRANSACTIONS = ("txn", "bank", "list-append")
+NEEDS = dict.fromkeys(BY_CAS, "cas") | dict.fromkeys(BY_TRANSACTIONS, "transaction")
+"""What a workload needs among an adapter's operations, beside read and write."""
+DKV_ONLY = ("store", "lock", "watch", "pipeline")
 CONFIGURATION = "dkv.toml"
 ADVICE_CHARS_MAX = 400
 
@@ -58,12 +62,20 @@ class Target:
     certificates: Certificates | None = None
     shards: DkvSystem | None = None
     files: DataFiles | None = None
+    for_workload: Callable[[Client], Client] = lambda client: client
+    """Makes the workload's client of one of the system's. ``client_at`` has done that already."""
+    promise: str = Promise.LINEARIZABLE
+    """What the history is judged by."""
     log_indexes: bool = True
     ordered_tokens: bool = True
     digests: Callable[[], Awaitable[Mapping[str, str | None]]] | None = None
     recovery_s: float | None = None
     reads_at_followers: bool = True
     cas_creates: bool = True
+
+    def client(self, timeout_s: float) -> Client:
+        """One for the workload, which talks to all nodes."""
+        return self.for_workload(self.system.client(timeout_s))
 
     def world(self, clock: Callable[[], float]) -> World:
         """What faults act upon."""
@@ -124,7 +136,7 @@ def build(
         kernel=kernel,
         port_offset=port_offset,
     )
-    return adapted_target(adapted, kernel)
+    return adapted_target(adapted, kernel, workload)
 
 
 def adapter_for(
@@ -136,16 +148,43 @@ def adapter_for(
     """Raises UsageError if it cannot do the workload or lacks a setting, and Refused if the system is not installed."""
     kind, name = registry.find(system), registry.name_of(system)
     if workload in DKV_ONLY:
-        raise UsageError(f"the workload {workload} is for dkv; {name} has the others")
-    if workload in BY_CAS and "cas" not in kind.operations:
-        raise UsageError(f"the workload {workload} needs a cas, which {name} lacks; it has register and write")
+        raise UsageError(f"the workload {workload} is for dkv; {name} has {_workloads(kind)}")
+    if (needed := NEEDS.get(workload, "read")) not in kind.operations:
+        raise UsageError(f"the workload {workload} needs a {needed}, which {name} lacks; it has {_workloads(kind)}")
     if workload in BY_CAS and not kind.cas_creates:
-        raise UsageError(f"the workload {workload} needs a cas that creates keys; {name} has register and write")
+        raise UsageError(f"the workload {workload} needs a cas that creates keys; {name} has {_workloads(kind)}")
     adapter = kind(() if node_command is None else words_of(node_command), {**kind.fault_settings, **(settings or {})})
     adapter.require()
     if (typed := set(settings or ()) - set(kind.fault_settings)) and (names := adapter.setting_names()) is not None:
         _refuse_misspelt(name, typed, {*names, *kind.fault_settings})
     return adapter
+
+
+def _workloads(adapter: type[Adapter]) -> str:
+    able = [name for name in NEEDS if NEEDS[name] in adapter.operations and (adapter.cas_creates or name not in BY_CAS)]
+    return ", ".join(["register", "write", *able])
+
+
+def lacking(adapter: type[Adapter], workload: str) -> set[str]:
+    """The operations that a plan for it must not have. An adapter's transactions do not delete."""
+    return set(registry.OPERATIONS) - set(adapter.operations) if workload != "txn" else {"delete"}
+
+
+def promise_for(workload: str, adapter: Adapter | None, asked: str | None) -> Promise:
+    """What a run is judged by: what was ``asked`` for, or else what the adapter promises. Raises UsageError."""
+    if workload not in BY_TRANSACTIONS:
+        if asked is not None:
+            raise UsageError(f"--promise is for the workloads {', '.join(BY_TRANSACTIONS)}, not for {workload}")
+        return Promise.LINEARIZABLE
+    name = asked or (adapter.isolation() if adapter else Promise.LINEARIZABLE)
+    if name not in ISOLATIONS:
+        raise UsageError(f"transactions are judged as {', '.join(ISOLATIONS)}, not as {name!r}")
+    if workload != "list-append" and not Promise(name).reads_one_state:
+        raise UsageError(
+            f"{name} promises nothing that the workload {workload} could check: take list-append, or name a stronger "
+            "--promise to see it violated"
+        )
+    return Promise(name)
 
 
 def _refuse_misspelt(system: str, typed: set[str], names: set[str]) -> None:
@@ -163,7 +202,7 @@ def abilities(system: str | type[Adapter], *, has_kernel: bool) -> frozenset[Abi
 def _maker(workload: str) -> MakeClient:
     if workload == "lock":
         return partial(LockClient, FencedRegisters())
-    return TxnClient if workload in ("txn", "store", "bank") else DkvClient
+    return TxnClient if workload in ("store", *BY_TRANSACTIONS) else DkvClient
 
 
 def without_unasked_restarts(system: str | type[Adapter], kinds: Sequence[str], faults: str) -> tuple[str, ...]:
@@ -211,17 +250,22 @@ def dkv_target(system: DkvSystem) -> Target:
     )
 
 
-def adapted_target(system: AdaptedSystem, network: Network | None) -> Target:
+def adapted_target(system: AdaptedSystem, network: Network | None, workload: str = "register") -> Target:
     """The target of a foreign system. Only what its adapter promises is judged."""
     adapter = system.adapter
+
+    def for_workload(client: Client) -> Client:
+        return TxnRegisters(client) if workload == "txn" else client
+
     return Target(
         system,
-        system.client_at,
+        lambda node, timeout_s: for_workload(system.client_at(node, timeout_s)),
         network,
+        for_workload=for_workload,
         exact_terms=False,
         files=system,
         log_indexes=adapter.log_indexes,
-        ordered_tokens=adapter.ordered_tokens,
+        ordered_tokens=adapter.ordered_tokens and workload not in BY_TRANSACTIONS,
         digests=None if type(adapter).digest is Adapter.digest else system.digests,
         recovery_s=adapter.recovery_s,
         reads_at_followers=adapter.reads_at_followers,

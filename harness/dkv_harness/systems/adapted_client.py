@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from dkv_harness.errors import AdapterBug
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
-from dkv_harness.systems.adapter import Adapter, Connection, Node, Status
+from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Status, Transaction
 
 T = TypeVar("T")
 
@@ -52,6 +52,26 @@ class AdaptedClient:
     async def delete(self, key: str) -> bool | None:
         return await self._do(lambda connection: connection.delete(key))
 
+    async def in_transaction(self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
+        """See ``adapter.Transactor``. Only the commit can leave the outcome open."""
+        is_committing = False
+
+        async def act(connection: Connection) -> T:
+            nonlocal is_committing
+            is_committing = False
+            transaction = _checked(await connection.begin(), Transaction, "begin")
+            result = await body(transaction)
+            is_committing = True
+            await transaction.commit()
+            return result
+
+        try:
+            return await self._do(act, mutates=mutates)
+        except Unknown as error:
+            if is_committing:
+                raise
+            raise NotApplied(error.code, error.node) from error
+
     async def close(self) -> None:
         while self._connections:
             self._connections.popitem()[1].close()
@@ -69,6 +89,8 @@ class AdaptedClient:
                 return await self._attempt(act, soon_s, deadline_s if mutates else soon_s)
             except Mismatch:
                 raise Mismatch(node=self.node) from None
+            except Conflict as conflict:  # It is not tried again, so that a read of what it wrote would show.
+                raise Conflict(conflict.code, self.node) from None
             except (NotApplied, Unknown) as error:
                 self._turn, failures = self._turn + 1, failures + 1
                 if mutates and isinstance(error, Unknown):
@@ -85,7 +107,7 @@ class AdaptedClient:
         try:
             async with asyncio.timeout_at(done_by_s):
                 return await act(connection)
-        except Mismatch:
+        except (Mismatch, Conflict):
             raise
         except BaseException as error:
             # A late reply must never be taken for that of the next request.

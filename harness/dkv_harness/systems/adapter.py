@@ -10,15 +10,17 @@ import os
 import shutil
 import subprocess
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Protocol, TypeVar, runtime_checkable
 
 from dkv_harness.errors import AdapterCode, Refused
-from dkv_harness.system import Ability, Version
+from dkv_harness.system import Ability, NotApplied, Version
+
+T = TypeVar("T")
 
 VERSION_S = 30.0
 """How long a program may take to print its version on a busy machine."""
@@ -74,6 +76,45 @@ class Status:
     applied: int = 0
 
 
+class Conflict(NotApplied):
+    """The system has rolled a transaction back because of another one. The connection stays in use."""
+
+    def __init__(self, code: str = "CONFLICT", node: str | None = None) -> None:
+        super().__init__(code, node)
+
+
+class Transaction(ABC, AdapterCode):
+    """Comes from ``Connection.begin``. Its methods raise what a connection's do, or Conflict.
+
+    Nothing of it may take effect unless ``commit`` is called. To give one up, the testbed closes its connection.
+    """
+
+    @abstractmethod
+    async def read(self, key: str) -> str | None:
+        """Sees the transaction's own writes. An absent key is None."""
+
+    @abstractmethod
+    async def write(self, key: str, value: str) -> None:
+        """Set a key, whether or not it is there."""
+
+    async def append(self, key: str, text: str) -> None:
+        """Add to the end of a key's value. Under read committed this must be one atomic step, so override it there."""
+        await self.write(key, (await self.read(key) or "") + text)
+
+    @abstractmethod
+    async def commit(self) -> None:
+        """Returns when the system has acknowledged it. It is also called if nothing was written."""
+
+
+@runtime_checkable
+class Transactor(Protocol):
+    """A client of the testbed's that has transactions: dkv's, or that of any adapter."""
+
+    async def in_transaction(self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
+        """Run ``body`` and commit. It may be run again after an attempt that certainly had no effect."""
+        ...
+
+
 class Connection(ABC, AdapterCode):
     """Talks to one node, one operation at a time, without timeouts and without sending a write twice.
 
@@ -105,6 +146,10 @@ class Connection(ABC, AdapterCode):
         """Returns whether the key was there, or None if the system does not tell."""
         raise NotImplementedError(f"{type(self).__name__} has no delete: take it out of the adapter's `operations`")
 
+    async def begin(self) -> Transaction:
+        """Start a transaction. The connection does nothing else until that has ended."""
+        raise NotImplementedError(f"{type(self).__name__} has no begin: take transaction out of `operations`")
+
     @abstractmethod
     def close(self) -> None:
         """Hang up at once, also in the middle of an operation."""
@@ -118,7 +163,9 @@ class Adapter(ABC, AdapterCode):
     install_hint: ClassVar[str] = "install it"
     """Shown if the program is missing."""
     operations: ClassVar[Sequence[str]] = ("read", "write")
-    """Add "cas" and "delete" if the connections have them."""
+    """Add "cas", "delete" and "transaction" if the connections have them."""
+    nodes_max: ClassVar[int | None] = None
+    """The most nodes that it can have, if there is a limit."""
     abilities: ClassVar[frozenset[Ability]] = frozenset({Ability.PROCESS, Ability.CUT})
     """What may be done to it. These two need no help from the system."""
     cas_creates: ClassVar[bool] = True
@@ -183,6 +230,10 @@ class Adapter(ABC, AdapterCode):
     def crash(self, line: str) -> str | None:
         """What to report if this line of a node's output shows a crash. A node that exits is reported anyway."""
         return None
+
+    def isolation(self) -> str:
+        """What its transactions promise: linearizable, serializable, snapshot-isolation or read-committed."""
+        return "linearizable"
 
     def setting_names(self) -> Collection[str] | None:
         """The names that ``--setting`` may have. None leaves it to the nodes to refuse a wrong one."""

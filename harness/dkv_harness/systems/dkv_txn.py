@@ -8,14 +8,17 @@ wrote.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import count
-from typing import Any
+from typing import Any, TypeVar
 
 from dkv.client import Answer, Delete, DkvError, Get, Item, Set, TxnFailed
 from dkv_harness.history.requests import LOST
-from dkv_harness.system import Mismatch, Version
+from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
+from dkv_harness.systems.adapter import Conflict, Transaction
 from dkv_harness.systems.dkv_client import DkvClient
+
+T = TypeVar("T")
 
 ABSENT = Version(None, 0)
 PARTS = ("a", "b", "c")
@@ -34,7 +37,7 @@ class TxnClient(DkvClient):
         self._turns = count()
 
     async def read(self, key: str) -> Version:
-        return _whole(await self.snapshot(f"{key}/", _parts(key)))
+        return whole(await self.snapshot(f"{key}/", parts_of(key)))
 
     async def snapshot(self, prefix: str, keys: Sequence[str]) -> list[Version]:
         """Keys under one prefix as of one moment, in turn from a page and from a batch."""
@@ -60,7 +63,7 @@ class TxnClient(DkvClient):
         return Version(value, done.answers[0].revision)
 
     async def cas(self, key: str, expected: Version, value: str) -> Version:
-        first = _parts(key)[0]
+        first = parts_of(key)[0]
         txn = self._client.txn().compare(first, revision=expected.token)
         done = await self._do(txn.then(*_sets(key, value)).otherwise(Get(first)).commit())
         if not done:
@@ -68,7 +71,7 @@ class TxnClient(DkvClient):
         return Version(value, done.answers[0].revision)
 
     async def delete(self, key: str) -> bool | None:
-        parts = _parts(key)
+        parts = parts_of(key)
         txn = self._client.txn().compare(parts[-1], exists=True)
         done = await self._do(txn.then(*map(Delete, parts)).otherwise(Get(parts[0])).commit())
         return done.succeeded
@@ -97,6 +100,16 @@ class TxnClient(DkvClient):
         self.node = None
         return await self._do(self._transact(asked, revisions))
 
+    async def in_transaction(self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
+        """See ``adapter.Transactor``."""
+        transaction = _Optimistic(self)
+        try:
+            result = await body(transaction)
+        except Unknown as error:  # Nothing was written yet.
+            raise NotApplied(error.code, error.node) from error
+        await transaction.commit()
+        return result
+
     async def _transact(self, asked: Mapping[str, Any], revisions: Mapping[str, int]) -> Transacted:
         txn = self._client.txn().then(*map(_command, asked["then"]))
         if "else" in asked:
@@ -122,17 +135,44 @@ class TxnClient(DkvClient):
         return {"succeeded": done.succeeded, "results": results}, changed
 
 
+class _Optimistic(Transaction):
+    """Keeps its writes until the commit, which succeeds if no key that was read has changed since."""
+
+    def __init__(self, client: TxnClient) -> None:
+        self._client = client
+        self._read: dict[str, Version] = {}
+        self._written: dict[str, str] = {}
+
+    async def read(self, key: str) -> str | None:
+        if key in self._written:
+            return self._written[key]
+        if key not in self._read:
+            (self._read[key],) = await self._client.versions([key])
+        return self._read[key].value
+
+    async def write(self, key: str, value: str) -> None:
+        self._written[key] = value
+
+    async def commit(self) -> None:
+        then = [["w", key, value] for key, value in self._written.items()] or [["r", min(self._read)]]
+        asked = {"compare": [[key, "=", None] for key in self._read], "then": then}
+        answer, _ = await self._client.transact(asked, {key: its.token for key, its in self._read.items()})
+        if not answer["succeeded"]:
+            raise Conflict(node=self._client.node)
+
+
 def _command(told: Sequence[str]) -> dict[str, Any]:
     f, key, *value = told
     return Set(key, value[0]) if f == "w" else Get(key) if f == "r" else Delete(key)
 
 
-def _parts(key: str) -> list[str]:
+def parts_of(key: str) -> list[str]:
+    """The keys of one register."""
     return [f"{key}/{part}" for part in PARTS]
 
 
 def _sets(key: str, value: str) -> list[dict[str, Any]]:
-    return [Set(part, value) for part in _parts(key)]
+    return [Set(part, value) for part in parts_of(key)]
 
 
 def _told(answer: Answer | DkvError) -> Version:
@@ -141,7 +181,7 @@ def _told(answer: Answer | DkvError) -> Version:
     return ABSENT if answer.val is None else Version(str(answer.val), answer.revision)
 
 
-def _whole(found: Sequence[Version]) -> Version:
+def whole(found: Sequence[Version]) -> Version:
     """Of equal parts their value; else all of them, as no write has it.
 
     The revision is the first part's: parts in different groups have different ones.

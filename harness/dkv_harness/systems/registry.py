@@ -8,8 +8,9 @@ import pkgutil
 import sys
 from importlib.metadata import entry_points
 
-from dkv_harness.errors import AdapterBug, UsageError
+from dkv_harness.errors import AdapterBug, Refused, UsageError, how_to_install
 from dkv_harness.systems.adapter import Adapter
+from dkv_harness.terminal import counted
 
 DKV = "dkv"
 """It needs no adapter, since the testbed knows its clocks, disks and members too."""
@@ -20,9 +21,12 @@ BUILT_IN = {
     "nats": "dkv_harness.systems.nats:Nats",
     "redis": "dkv_harness.systems.redis:Redis",
     "pysyncobj": "dkv_harness.systems.pysyncobj:PySyncObj",
+    "postgresql": "dkv_harness.systems.postgresql:Postgresql",
     "maelstrom": "dkv_harness.systems.maelstrom:Maelstrom",
 }
-OPERATIONS = ("read", "write", "cas", "delete")
+EXTRAS = {"asyncpg": "postgresql"}
+"""The libraries of built-in adapters that dkv does not always install, and the extra that has each."""
+OPERATIONS = ("read", "write", "cas", "delete", "transaction")
 
 
 def name_of(system: str | type[Adapter]) -> str:
@@ -38,10 +42,16 @@ def find(system: str | type[Adapter]) -> type[Adapter]:
     if inspect.isabstract(found):
         raise UsageError(f"{name} lacks the methods {', '.join(sorted(found.__abstractmethods__))}")
     if not set(Adapter.operations) <= set(found.operations) <= set(OPERATIONS):
-        raise UsageError(f"{name}.operations must have read and write, and may have cas and delete")
+        raise UsageError(f"{name}.operations must have read and write, and may have {', '.join(OPERATIONS[2:])}")
     if beyond := found.abilities - Adapter.abilities:
         raise UsageError(f"{name}.abilities has {', '.join(sorted(beyond))}, which only dkv's nodes can be told to do")
     return found
+
+
+def check_count(name: str, adapter: type[Adapter], count: int) -> None:
+    """Raises UsageError for more nodes than the system can have."""
+    if adapter.nodes_max is not None and count > adapter.nodes_max:
+        raise UsageError(f"{name} runs on at most {counted(adapter.nodes_max, 'node')}, and {count} were asked for")
 
 
 def _imported(name: str) -> object:
@@ -51,6 +61,8 @@ def _imported(name: str) -> object:
     try:
         return pkgutil.resolve_name(target)
     except (ImportError, AttributeError, ValueError, SyntaxError) as error:
+        if name in BUILT_IN and isinstance(error, ModuleNotFoundError) and error.name in EXTRAS:
+            raise Refused(f"{name} needs the library {error.name}: {how_to_install(EXTRAS[error.name])}") from error
         raise UsageError(
             f"the system {name} cannot be loaded ({error}): write package.module:Class, of a module that is "
             "installed or lies in the current directory"

@@ -6,11 +6,12 @@ An account that does not exist has the opening balance, so a bank needs no setti
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from dkv_harness.plan.plan import Operation
-from dkv_harness.system import NotApplied, Unknown, Version
+from dkv_harness.system import Client, NotApplied, Unknown, Version
+from dkv_harness.systems.adapter import Transaction, Transactor
 from dkv_harness.systems.dkv_txn import TxnClient
 
 ACCOUNTS = ("a", "b", "c", "d", "e")
@@ -19,6 +20,7 @@ AMOUNT_MAX = 300
 """Amounts that seldom repeat let a read tell which of the transfers with an unknown outcome happened."""
 ATTEMPTS_MAX = 3
 """A transfer that loses so many races is given up."""
+INSUFFICIENT_FUNDS = "INSUFFICIENT_FUNDS"
 
 
 def draw(operation: Operation) -> dict[str, Any]:
@@ -28,28 +30,56 @@ def draw(operation: Operation) -> dict[str, Any]:
     return {"from": source, "to": target, "amount": rng.randint(1, AMOUNT_MAX)}
 
 
-async def balances(client: TxnClient, bank: str) -> dict[str, int]:
-    found = await client.snapshot(f"{bank}/", [f"{bank}/{account}" for account in ACCOUNTS])
+async def balances(client: Client, bank: str) -> dict[str, int]:
+    """All accounts as of one moment."""
+    assert isinstance(client, Transactor), "the bank workload is planned only for a system with transactions"
+    keys = [f"{bank}/{account}" for account in ACCOUNTS]
+
+    async def body(transaction: Transaction) -> list[Version]:
+        return [Version(await transaction.read(key)) for key in keys]
+
+    if isinstance(client, TxnClient):
+        found = await client.snapshot(f"{bank}/", keys)
+    else:
+        found = await client.in_transaction(body, mutates=False)
     return dict(zip(ACCOUNTS, map(_balance, found), strict=True))
 
 
-async def transfer(client: TxnClient, bank: str, asked: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Read both accounts, and write both in one transaction if neither has changed."""
+async def transfer(client: Client, bank: str, asked: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Read both accounts, and write both in the same transaction."""
+    assert isinstance(client, Transactor), "the bank workload is planned only for a system with transactions"
     keys, amount = [f"{bank}/{asked['from']}", f"{bank}/{asked['to']}"], asked["amount"]
+
+    async def body(transaction: Transaction) -> bool:
+        source, target = [_balance(Version(await transaction.read(key))) for key in keys]
+        if source >= amount:
+            await transaction.write(keys[0], str(source - amount))
+            await transaction.write(keys[1], str(target + amount))
+        return source >= amount
+
+    if isinstance(client, TxnClient):
+        await _compare_and_transfer(client, keys, amount)
+    elif not await client.in_transaction(body):
+        raise NotApplied(INSUFFICIENT_FUNDS, client.node)
+    return asked
+
+
+async def _compare_and_transfer(client: TxnClient, keys: Sequence[str], amount: int) -> None:
+    """As dkv's users do it: one batch reads both accounts, and one transaction writes them if neither has changed."""
     for _ in range(ATTEMPTS_MAX):
         try:
             source, target = await client.versions(keys)
         except Unknown as error:  # Nothing was written yet.
             raise NotApplied(error.code, error.node) from error
         if _balance(source) < amount:
-            raise NotApplied("INSUFFICIENT_FUNDS", client.node)
+            raise NotApplied(INSUFFICIENT_FUNDS, client.node)
         writes = [["w", keys[0], str(_balance(source) - amount)], ["w", keys[1], str(_balance(target) + amount)]]
         revisions = {keys[0]: source.token, keys[1]: target.token}
         answer, _changed = await client.transact(
             {"compare": [[key, "=", None] for key in keys], "then": writes}, revisions
         )
         if answer["succeeded"]:
-            return asked
+            return
     raise NotApplied("CONTENTION", client.node)
 
 

@@ -14,7 +14,7 @@ from dkv_harness.history.events import EventType
 from dkv_harness.plan.plan import Operation
 from dkv_harness.system import Client, Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.dkv_txn import PARTS, TxnClient
-from dkv_harness.workloads import bank, transactions
+from dkv_harness.workloads import bank, list_append, transactions
 from dkv_harness.workloads.recorder import Actor, Order
 
 ATTEMPTS_MAX = 20
@@ -54,6 +54,8 @@ async def perform(operation: Operation, workload: str, client: Client, actor: Ac
         f, call = _store_call(operation, client, known)
     elif workload == "bank":
         call = _bank_call(operation, client)
+    elif workload == "transactions":
+        f, call = "txn", _list_append_call(operation, client)
     else:
         if f == "cas" and not known.cas_creates and known.versions.get(key, ABSENT).value is None:
             f = "write"
@@ -88,12 +90,16 @@ def _call(f: str, operation: Operation, workload: str, client: Client, known: Kn
 
 def stored_keys(key: str, workload: str) -> list[str]:
     """The keys of the store that a key of the plan stands for."""
-    names = {"txn": PARTS, "store": transactions.NAMES, "bank": bank.ACCOUNTS}.get(workload, ())
-    return [f"{key}/{name}" for name in names] or [key]
+    names = {"txn": PARTS, "store": transactions.NAMES, "bank": bank.ACCOUNTS, "list-append": list_append.LISTS}
+    return [f"{key}/{name}" for name in names.get(workload, ())] or [key]
+
+
+def _list_append_call(operation: Operation, client: Client) -> Call:
+    steps = list_append.draw(operation)
+    return Call(steps, lambda: list_append.transact(client, steps), effect=list_append.mutates(steps))
 
 
 def _bank_call(operation: Operation, client: Client) -> Call:
-    assert isinstance(client, TxnClient), "the bank workload is planned only for a system with transactions"
     if operation.f == "read":
         return Call(None, lambda: bank.balances(client, operation.key), effect=False)
     asked = bank.draw(operation)

@@ -16,7 +16,7 @@ from dkv_harness.checker.delta_debugging import minimize
 from dkv_harness.checker.promises.ladder import BY_KEY, OF_SESSIONS, Promise
 from dkv_harness.checker.promises.ledger import Ledger, Transaction
 from dkv_harness.checker.promises.solver import Solver
-from dkv_harness.checker.words import shown
+from dkv_harness.checker.words import described, shown
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Validity
 
@@ -47,6 +47,15 @@ class Anomaly:
     sentence: str
     operations: Sequence[Operation]
     cycle: Sequence[Dependency] = ()
+
+    @property
+    def legend(self) -> str:
+        """Says what T1, T2, … are. It follows the sentence where the cycle is not drawn."""
+        operations = (each.before.operation for each in self.cycle)
+        return "".join(
+            f". T{number} is ‘{described(operation)}’ of process {operation.process}"
+            for number, operation in enumerate(operations, 1)
+        )
 
 
 def anomaly_of(ledger: Ledger, promise: Promise, steps_max: int) -> Anomaly:

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from dkv_harness.checker.actions import Model
 from dkv_harness.checker.bank import BANK, Bank
-from dkv_harness.checker.checker import Checker, doubt, explanations
+from dkv_harness.checker.checker import Checker, doubt, explanations, partition
 from dkv_harness.checker.promises.anomalies import Anomaly, anomaly_of, clauses
 from dkv_harness.checker.promises.ladder import OF_SESSIONS, Promise
 from dkv_harness.checker.promises.ledger import BadRead, Ledger, ledger_of
 from dkv_harness.checker.promises.solver import Solver
 from dkv_harness.checker.verdicts import Judgement
-from dkv_harness.history.operations import HistoryError
+from dkv_harness.history.operations import HistoryError, Operation
 from dkv_harness.history.records import Validity
 
 UNASKED = "it was not judged, because the promise that was asked for holds"
@@ -95,7 +97,7 @@ def assess(
     if judgement.validity is Validity.VALID:  # Its order keeps that of each process, even if times are in doubt.
         found.note(Promise.SEQUENTIAL if time_doubt else Promise.LINEARIZABLE, PromiseVerdict(Validity.VALID))
     else:
-        ledger = _judge_weaker(found, checker, steps_max, sessions)
+        ledger = _judge_weaker(found, checker.model, checker.operations, steps_max, sessions)
     if not found.is_open(Promise.LINEARIZABLE):
         return found
     if time_doubt or not judgement.refuted:
@@ -111,15 +113,25 @@ def assess(
     return found
 
 
-def _judge_weaker(found: Assessment, checker: Checker, steps_max: int, sessions: bool) -> Ledger | None:
+def standing_of(asked: Promise, model: Model, operations: Sequence[Operation], steps_max: int) -> PromiseVerdict:
+    """Of one promise that is weaker than linearizability, for operations that were not found to be linearizable."""
+    assert asked is not Promise.LINEARIZABLE, "the checker decides that one"
+    found = Assessment(asked, dict.fromkeys(Promise, PromiseVerdict(Validity.UNKNOWN, doubt=UNASKED)))
+    _judge_weaker(found, model, operations, steps_max, sessions=True)
+    return found.standing
+
+
+def _judge_weaker(
+    found: Assessment, model: Model, operations: Sequence[Operation], steps_max: int, sessions: bool
+) -> Ledger | None:
     """The weakest promise comes first, so that each is refuted by the gravest anomaly."""
     weaker = [promise for promise in reversed(Promise) if promise is not Promise.LINEARIZABLE]
-    if checker.model.name == BANK.name:
-        for key in dict.fromkeys(each.key for each in checker.operations):
-            if wrong := Bank(checker.model, checker.history(key)).wrong_total():
+    if model.name == BANK.name:
+        for history in partition(operations).values():
+            if wrong := Bank(model, history).wrong_total():
                 found.note(Promise.SNAPSHOT_ISOLATION, PromiseVerdict(Validity.INVALID, Anomaly("wrong total", *wrong)))
     try:
-        ledger = ledger_of(checker.model, checker.operations)
+        ledger = ledger_of(model, operations)
     except BadRead as bad:
         anomaly = Anomaly(bad.name, f"{bad.name}: {bad}", bad.operations)
         found.note(Promise.READ_COMMITTED, PromiseVerdict(Validity.INVALID, anomaly))

@@ -38,6 +38,8 @@ NEXT_WEAKER = {
     Promise.READ_COMMITTED: (),
 }
 ONE_STATE = frozenset(promise for promise in Promise if promise.includes(Promise.SNAPSHOT_ISOLATION))
+ISOLATIONS = (Promise.LINEARIZABLE, Promise.SERIALIZABLE, Promise.SNAPSHOT_ISOLATION, Promise.READ_COMMITTED)
+"""A history keeps one of these if each part does whose keys no other part touches, so a run can judge part by part."""
 BY_KEY = (Promise.READ_YOUR_WRITES, Promise.MONOTONIC_READS)
 """These keep the order of a process only among its operations on the same key."""
 OF_SESSIONS = (Promise.SEQUENTIAL, Promise.CAUSAL, *BY_KEY)

@@ -1,0 +1,65 @@
+"""The list-append workload, as Elle has it: transactions read and append to the lists under one key of the plan.
+
+Each element is appended once, so a list that is read tells the order of its writes. That lets the checker decide every
+isolation level, and name the anomaly.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from dkv_harness.history.events import Event, EventType
+from dkv_harness.plan.plan import Operation
+from dkv_harness.system import Client
+from dkv_harness.systems.adapter import Transaction, Transactor
+
+LISTS = ("a", "b", "c", "d")
+STEPS_MAX = 4
+Step = list[Any]
+"""``["r", key, the list or None]`` or ``["append", key, element]``, as a history writes it."""
+
+
+def draw(operation: Operation) -> list[Step]:
+    """A plan's read is of all lists. Any other transaction appends at least once. A replay draws the same."""
+    rng, keys = random.Random(repr(operation)), [f"{operation.key}/{name}" for name in LISTS]
+    if operation.f == "read":
+        return [["r", key, None] for key in keys]
+    appends = [True, *(rng.random() < 0.4 for _ in range(rng.randint(1, STEPS_MAX - 1)))]
+    rng.shuffle(appends)
+    return [
+        ["append", rng.choice(keys), f"{operation.value}.{place}"] if is_append else ["r", rng.choice(keys), None]
+        for place, is_append in enumerate(appends)
+    ]
+
+
+def mutates(steps: Sequence[Step]) -> bool:
+    """Whether the transaction appends."""
+    return any(f == "append" for f, _, _ in steps)
+
+
+async def transact(client: Client, steps: Sequence[Step]) -> list[Step]:
+    """Returns the steps with what they read. A list is stored as its elements, each after a space."""
+    assert isinstance(client, Transactor), "this workload is planned only for a system with transactions"
+
+    async def body(transaction: Transaction) -> list[Step]:
+        done: list[Step] = []
+        for f, key, element in steps:
+            if f == "append":
+                await transaction.append(key, f" {element}")
+            done.append([f, key, element if f == "append" else (await transaction.read(key) or "").split()])
+        return done
+
+    return await client.in_transaction(body, mutates=mutates(steps))
+
+
+def by_list(events: Iterable[Event]) -> Iterator[Event]:
+    """Each step as an event of the append workload, for the check that no acknowledged element is lost."""
+    for event in events:
+        for place, (f, key, value) in enumerate(event.value):
+            if f == "append" or event.type is EventType.OK:
+                process = event.process * STEPS_MAX + place
+                yield replace(event, process=process, f="append" if f == "append" else "read", key=key, value=value)
