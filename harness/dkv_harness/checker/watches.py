@@ -161,7 +161,8 @@ def _missing(heard: Sequence[Heard], done: Sequence[Operation]) -> str:
             return f"did not hear that {operation.key} was set to {_written(operation)}, which was acknowledged"
     deleted = sum(event.value is None for event in heard)
     certain = sum(operation.f == "delete" and operation.known and operation.result is True for operation in done)
-    perhaps = sum(operation.f == "delete" and operation.type is EventType.INFO for operation in done)
+    untold = (each for each in done if each.type is EventType.INFO or (each.known and each.result is None))
+    perhaps = sum(operation.f == "delete" for operation in untold)
     if not certain <= deleted <= certain + perhaps:
         return f"heard of {deleted} deletions, but {certain} were acknowledged and {perhaps} have an unknown outcome"
     return ""

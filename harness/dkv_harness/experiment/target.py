@@ -5,6 +5,7 @@ from __future__ import annotations
 import difflib
 import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -22,7 +23,9 @@ from dkv_harness.faults.world import DataFiles, FaultHooks, World
 from dkv_harness.system import Ability, Backups, Certificates, Client, Gossip, Members, Network, System
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem, abilities_of
+from dkv_harness.systems.adapted_lock import LockedRegisters
 from dkv_harness.systems.adapted_txn import TxnRegisters
+from dkv_harness.systems.adapted_watch import AdaptedWatches
 from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.systems.dkv_backups import DkvBackups
@@ -36,8 +39,9 @@ from dkv_harness.workloads.watchers import Watches
 BY_CAS = ("append", "set", "counter")
 BY_TRANSACTIONS = ("txn", "bank", "list-append")
 NEEDS = dict.fromkeys(BY_CAS, "cas") | dict.fromkeys(BY_TRANSACTIONS, "transaction")
+NEEDS |= {"watch": "watch", "lock": "lock"}
 """What a workload needs among an adapter's operations, beside read and write."""
-DKV_ONLY = ("store", "lock", "watch", "pipeline")
+DKV_ONLY = ("store", "pipeline")
 CONFIGURATION = "dkv.toml"
 ADVICE_CHARS_MAX = 400
 
@@ -252,9 +256,11 @@ def dkv_target(system: DkvSystem) -> Target:
 
 def adapted_target(system: AdaptedSystem, network: Network | None, workload: str = "register") -> Target:
     """The target of a foreign system. Only what its adapter promises is judged."""
-    adapter = system.adapter
+    adapter, registers = system.adapter, FencedRegisters()
 
     def for_workload(client: Client) -> Client:
+        if workload == "lock":
+            return LockedRegisters(registers, client)
         return TxnRegisters(client) if workload == "txn" else client
 
     return Target(
@@ -262,10 +268,11 @@ def adapted_target(system: AdaptedSystem, network: Network | None, workload: str
         lambda node, timeout_s: for_workload(system.client_at(node, timeout_s)),
         network,
         for_workload=for_workload,
+        watch=lambda: nullcontext(AdaptedWatches(adapter, system.layout)),
         exact_terms=False,
         files=system,
         log_indexes=adapter.log_indexes,
-        ordered_tokens=adapter.ordered_tokens and workload not in BY_TRANSACTIONS,
+        ordered_tokens=adapter.ordered_tokens and workload not in ("lock", *BY_TRANSACTIONS),
         digests=None if type(adapter).digest is Adapter.digest else system.digests,
         recovery_s=adapter.recovery_s,
         reads_at_followers=adapter.reads_at_followers,

@@ -1,12 +1,13 @@
 """Systems under test. The names here are the public interface for your own: see harness/docs/systems.md."""
 
-from dkv_harness.system import Ability, Mismatch, NotApplied, Unknown, Version
+from dkv_harness.system import Ability, Change, Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Role, Status, Transaction
 from dkv_harness.systems.connections import HttpConnection, TcpConnection
 
 __all__ = [
     "Ability",
     "Adapter",
+    "Change",
     "Conflict",
     "Connection",
     "HttpConnection",

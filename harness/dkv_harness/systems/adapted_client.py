@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from dkv_harness.errors import AdapterBug
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
@@ -71,6 +71,19 @@ class AdaptedClient:
             if is_committing:
                 raise
             raise NotApplied(error.code, error.node) from error
+
+    async def lock(self, name: str, ttl_s: int) -> tuple[Any, float]:
+        """Returns the grant, and the loop's time just before the attempt that got it."""
+
+        async def act(connection: Connection) -> tuple[Any, float]:
+            asked_s = asyncio.get_running_loop().time()
+            return await connection.lock(name, ttl_s), asked_s
+
+        return await self._do(act)
+
+    async def unlock(self, held: Any) -> None:
+        """It is safe to repeat, as a read is."""
+        await self._do(lambda connection: connection.unlock(held), mutates=False)
 
     async def close(self) -> None:
         while self._connections:

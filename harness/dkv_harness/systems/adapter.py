@@ -10,7 +10,7 @@ import os
 import shutil
 import subprocess
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from enum import StrEnum
@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Protocol, TypeVar, runtime_checkable
 
 from dkv_harness.errors import AdapterCode, Refused
-from dkv_harness.system import Ability, NotApplied, Version
+from dkv_harness.system import Ability, Change, NotApplied, Version
 
 T = TypeVar("T")
 
@@ -150,6 +150,21 @@ class Connection(ABC, AdapterCode):
         """Start a transaction. The connection does nothing else until that has ended."""
         raise NotImplementedError(f"{type(self).__name__} has no begin: take transaction out of `operations`")
 
+    def watch(self, prefix: str, after: int) -> AsyncGenerator[Change, None]:
+        """Yield in order every change under ``prefix`` whose revision is above ``after``; with 0, all there ever were.
+
+        Write it as ``async def`` with ``yield``. It has the connection to itself, and may end or raise at any time.
+        """
+        raise NotImplementedError(f"{type(self).__name__} has no watch: take it out of the adapter's `operations`")
+
+    async def lock(self, name: str, ttl_s: int) -> Any:
+        """Wait for the lock, and return what ``unlock`` needs. Its lease must last ``ttl_s`` from this call, then end."""
+        raise NotImplementedError(f"{type(self).__name__} has no lock: take it out of the adapter's `operations`")
+
+    async def unlock(self, held: Any) -> None:
+        """Release that grant and no later one. It may be called again, and on a connection to another node."""
+        raise NotImplementedError(f"{type(self).__name__} has no unlock: take lock out of the adapter's `operations`")
+
     @abstractmethod
     def close(self) -> None:
         """Hang up at once, also in the middle of an operation."""
@@ -163,7 +178,7 @@ class Adapter(ABC, AdapterCode):
     install_hint: ClassVar[str] = "install it"
     """Shown if the program is missing."""
     operations: ClassVar[Sequence[str]] = ("read", "write")
-    """Add "cas", "delete" and "transaction" if the connections have them."""
+    """Add "cas", "delete", "transaction", "watch" and "lock" if the connections have them."""
     nodes_max: ClassVar[int | None] = None
     """The most nodes that it can have, if there is a limit."""
     abilities: ClassVar[frozenset[Ability]] = frozenset({Ability.PROCESS, Ability.CUT})

@@ -6,6 +6,7 @@ Client libraries reconnect and send requests again by themselves, which would fa
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncGenerator
 from typing import Any, Self
 
 import msgspec
@@ -65,6 +66,28 @@ class HttpConnection(TcpConnection):
         if not reader.keeps_alive:
             self.close()
         return reply.status, reply.body
+
+    async def json_lines(self, method: str, path: str, document: Any = None) -> AsyncGenerator[Any, None]:
+        """Yield the documents of a reply that goes on, one for each line. The connection takes no request after it.
+
+        It asks by HTTP/1.0, to which a server answers without chunks. Raises OSError unless the status is 200.
+        """
+        body = b"" if document is None else msgspec.json.encode(document)
+        head = f"{method} {path} HTTP/1.0\r\nHost: {self.address}\r\nContent-Type: application/json\r\n"
+        self.send(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
+        try:
+            status_line = (await self.reader.readuntil(b"\r\n\r\n")).partition(b"\r\n")[0]
+            if status_line.split()[1:2] != [b"200"]:
+                raise ConnectionError(f"the reply begins with {status_line[:100]!r}")
+            rest = b""
+            while data := await self.reader.read(READ_BYTES):
+                *lines, rest = (rest + data).split(b"\n")
+                if len(rest) > REPLY_BYTES_MAX:
+                    raise ConnectionError(f"a line of the reply has more than {REPLY_BYTES_MAX} bytes")
+                for line in filter(bytes.strip, lines):
+                    yield msgspec.json.decode(line)
+        except (asyncio.LimitOverrunError, msgspec.DecodeError) as error:
+            raise ConnectionError(f"the reply is no HTTP with lines of JSON: {error}") from error
 
     async def json(self, method: str, path: str, document: Any = None) -> tuple[int, Any]:
         """The same with JSON both ways. An empty body is None."""

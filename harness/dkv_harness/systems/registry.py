@@ -26,7 +26,7 @@ BUILT_IN = {
 }
 EXTRAS = {"asyncpg": "postgresql"}
 """The libraries of built-in adapters that dkv does not always install, and the extra that has each."""
-OPERATIONS = ("read", "write", "cas", "delete", "transaction")
+OPERATIONS = ("read", "write", "cas", "delete", "transaction", "watch", "lock")
 
 
 def name_of(system: str | type[Adapter]) -> str:

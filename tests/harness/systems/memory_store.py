@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncGenerator, Collection, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,7 +15,7 @@ from dkv_harness.experiment.files import RunFiles
 from dkv_harness.experiment.target import adapted_target, lacking
 from dkv_harness.history.records import NodeSample, Verdict
 from dkv_harness.plan.drawing import draw
-from dkv_harness.systems import Adapter, Conflict, Connection, Mismatch, Node, Transaction, Version
+from dkv_harness.systems import Adapter, Change, Conflict, Connection, Mismatch, Node, Transaction, Version
 from dkv_harness.systems.adapted import AdaptedSystem
 
 from tests.harness.chaos.runs import MANIFEST
@@ -26,12 +26,14 @@ from tests.harness.virtual_time import run
 class Memory(Adapter):
     """``log`` has every change; its place there, from 1, is its revision."""
 
-    operations = ("read", "write", "cas", "delete", "transaction")
+    operations = ("read", "write", "cas", "delete", "transaction", "watch", "lock")
 
     def __init__(self, bugs: Collection[str] = ()) -> None:
         super().__init__()
         self.bugs, self.rng = bugs, random.Random(1)
         self.log: list[tuple[str, str | None]] = []
+        self.leases: dict[str, float] = {}
+        """When each lock that is held becomes free."""
 
     def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
         return []
@@ -74,6 +76,31 @@ class MemoryConnection(Connection):
 
     async def begin(self) -> Transaction:
         return MemoryTransaction(self._store)
+
+    async def watch(self, prefix: str, after: int) -> AsyncGenerator[Change, None]:
+        """It breaks off after some changes."""
+        log, bugs = self._store.log, self._store.bugs
+        first = after + 1 + (after > 0) * (("resumes late" in bugs) - ("resumes early" in bugs))
+        for revision in range(first, first + 20):
+            while len(log) < revision:
+                await self._store.travel()
+            if log[revision - 1][0].startswith(prefix):
+                yield Change(*log[revision - 1], revision)
+        raise ConnectionResetError
+
+    async def lock(self, name: str, ttl_s: int) -> tuple[str, float]:
+        store, now = self._store, asyncio.get_running_loop().time
+        await store.travel()
+        while store.leases.get(name, 0.0) > now() and "grants twice" not in store.bugs:
+            await store.travel()
+        held = store.leases[name] = now() + ttl_s
+        if "answers late" in store.bugs:
+            await asyncio.sleep(ttl_s)
+        return name, held
+
+    async def unlock(self, held: tuple[str, float]) -> None:
+        if self._store.leases.get(held[0]) == held[1]:
+            del self._store.leases[held[0]]
 
     def close(self) -> None: ...
 

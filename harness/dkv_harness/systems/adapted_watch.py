@@ -1,0 +1,47 @@
+"""``AdaptedWatches`` gives the watch workload the changes of an adapter's system, through all faults of its nodes.
+
+Each watcher begins at a node of its own. When its watch ends or falls silent, it resumes at the next node after the last
+revision that it heard. Nothing is filtered here, so the checker sees a change that a system repeats or skips.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing, asynccontextmanager, closing, suppress
+
+from dkv_harness.system import Change
+from dkv_harness.systems.adapted_client import FAILURES, ROUND_PAUSE_S
+from dkv_harness.systems.adapter import Adapter, Node
+
+SILENCE_S = 2.0
+"""Keys change many times a second, so a node that says nothing for so long is cut off, or the cluster is down."""
+
+
+class AdaptedWatches:
+    """See ``workloads.watchers.Watch``."""
+
+    def __init__(self, adapter: Adapter, nodes: Sequence[Node]) -> None:
+        self._adapter, self._nodes, self._watchers = adapter, nodes, itertools.count()
+
+    @asynccontextmanager
+    async def __call__(self, prefix: str) -> AsyncIterator[AsyncIterator[Change]]:
+        async with aclosing(self._changes(prefix, next(self._watchers))) as changes:
+            yield changes
+
+    async def _changes(self, prefix: str, first: int) -> AsyncGenerator[Change, None]:
+        """It ends when its watcher is stopped, which the final phase does within its bound."""
+        after = 0
+        for turn in itertools.count(first):
+            with suppress(*FAILURES, StopAsyncIteration):
+                async with asyncio.timeout(SILENCE_S):
+                    connection = await self._adapter.connect(self._nodes[turn % len(self._nodes)], self._nodes)
+                with closing(connection):
+                    async with aclosing(connection.watch(prefix, after)) as changes:
+                        while True:
+                            async with asyncio.timeout(SILENCE_S):
+                                change = await anext(changes)
+                            after = max(after, change.revision)
+                            yield change
+            await asyncio.sleep(ROUND_PAUSE_S)
