@@ -7,12 +7,14 @@ import random
 import shlex
 import signal
 import socket
+import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from typing import Any
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 import dkv
 from dkv.errors import VerbExit, exit_codes
@@ -38,18 +40,29 @@ from dkv_harness.cluster import (
     startup,
 )
 from dkv_harness.cluster import view as view_module
-from dkv_harness.cluster.cluster import GRACE_S, Cluster
+from dkv_harness.cluster.cluster import GRACE_S, Cluster, Say
 from dkv_harness.cluster.damage import Aim, DamageKind
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.selectors import ROLES, groups_named, select
 from dkv_harness.cluster.startup import Plan, Serving
-from dkv_harness.cluster.survey import serves
+from dkv_harness.cluster.status import NodeStatus
+from dkv_harness.cluster.survey import Survey, serves
 from dkv_harness.cluster.view import View
 from dkv_harness.errors import HarnessError, Refused, UsageError, in_words
+
+if TYPE_CHECKING:
+    from dkv_harness.systems.adapted_cluster import AdaptedCluster
 
 LOG_LINES = 100
 SEEDS = 2**31
 SELECTOR = f"SELECTOR: names (n1 or n1,n2), or {', '.join(ROLES)}, or leader:3 for the leader of group 3."
+
+DKV = "dkv"
+OF_ANY_SYSTEM = frozenset(
+    {"up", "down", "clean", "status", "top", "ui", "logs", "kill", "stop", "start", "restart", "pause", "resume"}
+)
+"""The other verbs need dkv's fault ports, members or files."""
+UP_OF_DKV = ("groups", "replicas", "zones", "fault_ports", "encrypted", "tls", "tokens")
 
 Body = Callable[..., None]
 
@@ -108,7 +121,10 @@ def verb(name: str) -> Callable[[Body], click.Command]:
             view = View(as_json=(output or given["output"]) == "json")
             try:
                 with in_words():
-                    body(view, rundir.find(given["directory"] if directory is None else directory), **arguments)
+                    run_dir = rundir.find(given["directory"] if directory is None else directory)
+                    if name not in OF_ANY_SYSTEM and (system := _system_in(run_dir)) != DKV:
+                        raise Refused(f"`{name}` is for dkv, and the cluster in {run_dir.path} is one of {system}")
+                    body(view, run_dir, **arguments)
             except HarnessError as error:
                 view.failed(error)
                 sys.exit(error.exit_code)
@@ -118,9 +134,34 @@ def verb(name: str) -> Callable[[Body], click.Command]:
     return decorate
 
 
+def _system_in(run_dir: RunDir) -> str:
+    """Whose cluster this is. A roster that cannot be read is left to the verbs that need it."""
+    with suppress(Refused):
+        if (roster := run_dir.load()) is not None:
+            return roster.system
+    return DKV
+
+
+def _adapted(run_dir: RunDir, say: Say = lambda _: None) -> AdaptedCluster | None:
+    """The run directory's cluster, if it is another system's."""
+    if _system_in(run_dir) == DKV or (roster := run_dir.load()) is None:
+        return None
+    from dkv_harness.systems.adapted_cluster import AdaptedCluster  # dkv's own verbs start without these imports
+
+    return AdaptedCluster(run_dir, roster, random.Random(), say)
+
+
+def _cluster(run_dir: RunDir, say: Say = lambda _: None) -> Cluster:
+    return _adapted(run_dir, say) or Cluster(run_dir, random.Random(), say)
+
+
+def _ask_status(run_dir: RunDir) -> Callable[[str], NodeStatus | None] | None:
+    return None if (cluster := _adapted(run_dir)) is None else cluster.status
+
+
 def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]) -> None:
     with view.progress() as say:
-        cluster = Cluster(run_dir, random.Random(), say)
+        cluster = _cluster(run_dir, say)
         told = action(cluster)
         survey, broken = partitions.stand(cluster, detailed=True)
     view.done(told, survey, broken)
@@ -129,6 +170,12 @@ def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]
 @verb("up")
 @click.argument("count", type=click.IntRange(1), required=False)
 @click.option("-d", "--detach", is_flag=True, help="Return when it serves; `down` stops it.")
+@click.option(
+    "--system",
+    metavar="NAME",
+    help="Another system than dkv, as for `chaos`: etcd, nats, …, or package.module:Class. It gets the verbs of "
+    "processes, `status`, `logs`, `top` and `ui`.",
+)
 @click.option(
     "--groups",
     metavar="N|per-node|auto",
@@ -170,6 +217,7 @@ def up(
     run_dir: RunDir,
     count: int | None,
     detach: bool,
+    system: str | None,
     groups: str | None,
     replicas: int | None,
     zones: str | None,
@@ -185,6 +233,9 @@ def up(
     began = linux.process_began()  # the user's own stopwatch, with the interpreter's start
     if count is not None and not force and run_dir.load() is None:
         startup.check_room(count)
+    if (system := _system_for(run_dir, system)) != DKV:
+        _up_adapted(view, run_dir, system, count, node_command, port_offset, detach=detach)
+        return
     plan = startup.prepare(
         run_dir,
         count,
@@ -208,15 +259,58 @@ def up(
         startup.give_up(supervisor, GRACE_S)
         raise
     if not detach:
-        try:
-            foreground.watch(cluster, supervisor, serving.survey, view)
-        except foreground.Ended:
-            why = "by another command" if run_dir.is_used else "because its run directory is gone"
-            view.say(f"the cluster was stopped {why}")
-            return
-        except KeyboardInterrupt:
-            pass
-        foreground.stop(cluster, supervisor, view)
+        _stay(view, cluster, supervisor, serving.survey)
+
+
+def _system_for(run_dir: RunDir, asked: str | None) -> str:
+    """The system that ``up`` starts. Refused if the run directory holds another one."""
+    if (known := run_dir.load()) is None:
+        return asked or DKV
+    if asked not in (None, known.system):
+        raise Refused(
+            f"{run_dir.path} holds a cluster of {known.system}: `up` without --system starts it, `clean` deletes it, "
+            "and --dir names another run directory"
+        )
+    return known.system
+
+
+def _up_adapted(
+    view: View, run_dir: RunDir, system: str, count: int | None, node_command: str | None, offset: int, *, detach: bool
+) -> None:
+    from dkv_harness.systems import adapted_cluster
+
+    context = click.get_current_context()
+    for option in context.command.params:
+        if option.name in UP_OF_DKV and context.get_parameter_source(option.name) is ParameterSource.COMMANDLINE:
+            raise UsageError(f"{'/'.join(option.opts + option.secondary_opts)} is for dkv, not for {system}")
+    plan = adapted_cluster.prepare(run_dir, system, count, node_command, offset)
+    cluster = adapted_cluster.AdaptedCluster(run_dir, plan.roster, random.Random(), lambda _: None)
+    supervisor = startup.launch(run_dir, plan.held, attached=not detach)
+    try:
+        with view.progress() as cluster.say:
+            version = cluster.wait_serving(supervisor)
+        began = "went on from its data in" if plan.resumed else "new in"
+        told = [f"{terminal.counted(len(plan.roster.nodes), 'node')} of {version}, {began} {run_dir.path}"]
+        survey = cluster.survey(detailed=True)
+        view.done([*told, *startup.passed_over(plan, offset, None)], survey, resumed=plan.resumed)
+    except BaseException:  # An adapter may raise anything, and a detached cluster would stay.
+        startup.give_up(supervisor, GRACE_S)
+        raise
+    if not detach:
+        _stay(view, cluster, supervisor, survey)
+
+
+def _stay(view: View, cluster: Cluster, supervisor: subprocess.Popen[bytes], survey: Survey) -> None:
+    """``up`` in the foreground, until somebody ends it."""
+    try:
+        foreground.watch(cluster, supervisor, survey, view)
+    except foreground.Ended:
+        why = "by another command" if cluster.run_dir.is_used else "because its run directory is gone"
+        view.say(f"the cluster was stopped {why}")
+        return
+    except KeyboardInterrupt:
+        pass
+    foreground.stop(cluster, supervisor, view)
 
 
 def _present(view: View, run_dir: RunDir, plan: Plan, serving: Serving, detach: bool, not_done: Sequence[str]) -> None:
@@ -285,7 +379,7 @@ def status(view: View, run_dir: RunDir) -> None:
             f"; `up` starts its {terminal.counted(len(roster.nodes), 'node')} again" if roster else "; `up` makes one"
         )
         raise Refused(f"no cluster is running in {run_dir.path}{known}")
-    survey, broken = partitions.stand(Cluster(run_dir, random.Random(), lambda _: None), detailed=True)
+    survey, broken = partitions.stand(_cluster(run_dir), detailed=True)
     view.survey(survey, broken)
     if not serves(survey):
         sys.exit(VerbExit.REFUSED)
@@ -297,7 +391,7 @@ def top(view: View, run_dir: RunDir, once: bool) -> None:
     """How the cluster stands while one looks at it, on one screen; q or Ctrl-C ends it."""
     from dkv_harness.live import screen
 
-    screen.top(run_dir, view, once=once)
+    screen.top(run_dir, view, _ask_status, once=once)
 
 
 @verb("ui")
@@ -314,7 +408,7 @@ def ui(view: View, run_dir: RunDir, port: int, bind: str) -> None:
     from dkv_harness.live import server
 
     options = [] if run_dir.path == rundir.find(None).path else ["--dir", str(run_dir.path)]
-    server.ui(run_dir, view, port, options, bind)
+    server.ui(run_dir, view, port, options, bind, _ask_status)
 
 
 @verb("logs")
@@ -334,7 +428,7 @@ def show_logs(view: View, run_dir: RunDir, selector: str, follow: bool, lines: i
     if roster is None:
         raise Refused(f"there is no cluster in {run_dir.path}")
     if {*selector.split(",")} & {*ROLES} - {"all"} or groups_named(selector):  # roles need a living cluster
-        cluster = Cluster(run_dir, random.Random(), lambda _: None)
+        cluster = _cluster(run_dir)
         names = [member.name for member in cluster.choose(selector, lambda _: True, cluster.survey_for(selector))]
     else:
         names = select(selector, roster.names, None, random.Random())

@@ -85,6 +85,8 @@ class Dashboard(msgspec.Struct, frozen=True):
     happenings: tuple[Happening, ...] = ()
     disagreements: tuple[str, ...] = ()
     placement: Placement | None = None
+    adapted: bool = False
+    """The nodes are another system's, so nothing is known of their links, their clients and their data."""
 
 
 def answer(look: Look, writes: Pace) -> str:
@@ -94,7 +96,7 @@ def answer(look: Look, writes: Pace) -> str:
     """
     if not look.survey.members:
         return NOTHING
-    if look.survey.leader is None:
+    if look.survey.leader is None or look.adapted:
         return headline(look.survey)
     p99 = "" if writes.p99_s is None else f" p99 {duration(writes.p99_s)}"
     return headline(look.survey, f"commits {rate(writes.per_s)}{p99}")

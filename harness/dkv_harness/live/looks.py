@@ -42,6 +42,8 @@ class Look:
     broken: Broken = field(default_factory=Broken)
     ends: Mapping[str, float] = field(default_factory=dict)
     can_cut: bool = False
+    adapted: bool = False
+    """The nodes are another system's, and tell only their roles, terms and indexes."""
 
 
 # What changed between two looks: sentences for the feed, marks for the lanes.

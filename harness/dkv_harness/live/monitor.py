@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
@@ -24,7 +24,7 @@ from dkv_harness.cluster.survey import State, Survey, decisions, sightings
 from dkv_harness.errors import HarnessError
 from dkv_harness.live.dashboard import Dashboard
 from dkv_harness.live.looks import Look
-from dkv_harness.live.poller import Poller
+from dkv_harness.live.poller import AskStatus, Poller
 from dkv_harness.live.timeline import Timeline
 
 LOOK_S = 0.5
@@ -37,12 +37,15 @@ REAP_S = 0.01
 SHOW_S = 1.0
 """Between two dashboards if nothing happens."""
 
+Adapted = Callable[[RunDir], AskStatus | None]
+"""How to ask the nodes of the cluster that is in this directory now; None if they are dkv's."""
+
 
 class Monitor:
     """``close`` it at the end."""
 
-    def __init__(self, run_dir: RunDir) -> None:
-        self._run_dir = run_dir
+    def __init__(self, run_dir: RunDir, adapter: Adapted = lambda _: None) -> None:
+        self._run_dir, self._adapter = run_dir, adapter
         self._pollers: dict[str, Poller] = {}
         self._alarm = asyncio.Event()
         self._ends: dict[str, float] = {}
@@ -94,7 +97,8 @@ class Monitor:
             if poller is None or poller.pid != node["pid"]:
                 if poller is not None:
                     poller.close()
-                poller = Poller(node, partial(self._hear_end, node["name"]), security.credentials(self._run_dir))
+                credentials, ask_status = security.credentials(self._run_dir), self._adapter(self._run_dir)
+                poller = Poller(node, partial(self._hear_end, node["name"]), credentials, ask_status)
             kept[node["name"]] = poller
         for poller in self._pollers.values():
             poller.close()
@@ -126,12 +130,13 @@ class Monitor:
             broken=broken,
             ends=dict(self._ends),
             can_cut=bool(nodes) and all(node["fault"] for node in nodes),
+            adapted=any(poller.ask_status for poller in self._pollers.values()),
         )
 
 
-async def dashboards(run_dir: RunDir) -> AsyncGenerator[Dashboard]:
+async def dashboards(run_dir: RunDir, adapter: Adapted = lambda _: None) -> AsyncGenerator[Dashboard]:
     """For ever: one a second, and one at once when something happened."""
-    monitor, timeline = Monitor(run_dir), Timeline()
+    monitor, timeline = Monitor(run_dir, adapter), Timeline()
     shown: Dashboard | None = None
     try:
         while True:

@@ -27,11 +27,24 @@ DUE_S = {"/status": 0.0, "/faults": 0.9, shards.PATH: 0.4, "/nodes": 1.9, "/hash
 STANDS_S = 1.5
 """How long a node that has stopped answering is shown with its last status: a busy machine is no failure."""
 
+AskStatus = Callable[[str], NodeStatus | None]
+"""Asks the node of this name through an adapter, and blocks meanwhile."""
+
 
 class Poller:
-    """``node``: the supervisor's facts. ``links``: what it does to its links. ``on_end``: hears that it has ended."""
+    """``node``: the supervisor's facts. ``links``: what it does to its links. ``on_end``: hears that it has ended.
 
-    def __init__(self, node: dict[str, Any], on_end: Callable[[], None], credentials: Credentials) -> None:
+    A node of another system is asked by ``ask_status``, and for nothing else.
+    """
+
+    def __init__(
+        self,
+        node: dict[str, Any],
+        on_end: Callable[[], None],
+        credentials: Credentials,
+        ask_status: AskStatus | None = None,
+    ) -> None:
+        self.ask_status = ask_status
         self.pid: int | None = node["pid"]
         self.view: Any = None
         self.table: shards.Table | None = None
@@ -80,7 +93,10 @@ class Poller:
     def _ask(self, now_s: float) -> None:
         due = [path for path, age_s in DUE_S.items() if now_s - self._asked_s.get(path, 0.0) >= age_s]
         self._asked_s.update(dict.fromkeys(due, now_s))
-        self._get(self._node["rest"], [path for path in due if path != "/faults"], self._credentials, now_s)
+        if self.ask_status is None:
+            self._get(self._node["rest"], [path for path in due if path != "/faults"], self._credentials, now_s)
+        elif (status := self.ask_status(self._node["name"])) is not None:
+            self._status, self._heard_s = status, now_s
         if self._node["fault"] and "/faults" in due:
             self._get(self._node["fault"], ["/faults"], ANONYMOUS, now_s)
         if "/metrics" in due:

@@ -8,7 +8,7 @@ import shutil
 import sys
 import termios
 import tty
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from datetime import datetime
 from textwrap import wrap
@@ -27,7 +27,7 @@ from dkv_harness.errors import Refused, UsageError
 from dkv_harness.live.dashboard import Card, Condition, Dashboard, duration, rate
 from dkv_harness.live.looks import KEPT_S, Gap
 from dkv_harness.live.meters import Route
-from dkv_harness.live.monitor import dashboards
+from dkv_harness.live.monitor import Adapted, dashboards
 from dkv_harness.terminal import counted
 
 # The terminal's table of nodes: a row each, with its log and its leaderships drawn beside its facts.
@@ -220,7 +220,7 @@ def _groups(dashboard: Dashboard, rows_max: int) -> list[Text]:
 
 def _clients(dashboard: Dashboard) -> list[Text]:
     rows = dashboard.traffic.routes
-    if not rows:
+    if not rows and not dashboard.adapted:
         return [Text("no requests of clients just now", DIM)]
     return [_route(row) for row in rows[:ROUTES_MAX]]
 
@@ -237,7 +237,8 @@ def _route(row: Route) -> Text:
 
 def _opinions(dashboard: Dashboard, width: int) -> list[Text]:
     told = [line for opinion in dashboard.disagreements[:OPINIONS_MAX] for line in wrap(opinion, width)]
-    return [Text(line, BAD) for line in told] or [Text("no disagreement among the nodes", DIM)]
+    agreement = [] if dashboard.adapted else [Text("no disagreement among the nodes", DIM)]
+    return [Text(line, BAD) for line in told] or agreement
 
 
 def _feed(dashboard: Dashboard, width: int) -> Iterator[Text]:
@@ -260,19 +261,19 @@ COUNTED_S = 2.5
 """By then every node's counters were read twice."""
 
 
-def top(run_dir: RunDir, view: View, *, once: bool) -> None:
+def top(run_dir: RunDir, view: View, adapter: Adapted, *, once: bool) -> None:
     """One frame, or one a second until q or Ctrl-C."""
     if once and run_dir.supervisor_pid() is None:
         raise Refused(f"no cluster is running in {run_dir.path}: `dkv-harness up` starts one")
     if not once and not view.as_json and not sys.stdout.isatty():
         raise UsageError("top needs a terminal; `top --once` prints one frame, `-o json top` a document a second")
     with suppress(KeyboardInterrupt):
-        signals.run(_once(run_dir, view) if once else _follow(run_dir, view))
+        signals.run((_once if once else _follow)(dashboards(run_dir, adapter), view))
 
 
-async def _once(run_dir: RunDir, view: View) -> None:
+async def _once(shown: AsyncGenerator[Dashboard], view: View) -> None:
     """As soon as there are two readings of the counters."""
-    async with aclosing(dashboards(run_dir)) as shown:
+    async with aclosing(shown):
         first = await anext(shown)
         dashboard = await anext(later async for later in shown if later.at_s - first.at_s > COUNTED_S)
     if view.as_json:
@@ -282,9 +283,9 @@ async def _once(run_dir: RunDir, view: View) -> None:
     Console(highlight=False, width=size.columns).print(Group(*frame(dashboard, *size)))
 
 
-async def _follow(run_dir: RunDir, view: View) -> None:
+async def _follow(shown: AsyncGenerator[Dashboard], view: View) -> None:
     ended = asyncio.Event()
-    drawing = asyncio.ensure_future(_print(run_dir) if view.as_json else _draw(run_dir))
+    drawing = asyncio.ensure_future(_print(shown) if view.as_json else _draw(shown))
     waiting = asyncio.ensure_future(ended.wait())
     with _keys(ended):
         await asyncio.wait({drawing, waiting}, return_when=asyncio.FIRST_COMPLETED)
@@ -294,16 +295,16 @@ async def _follow(run_dir: RunDir, view: View) -> None:
         await drawing
 
 
-async def _draw(run_dir: RunDir) -> None:
+async def _draw(shown: AsyncGenerator[Dashboard]) -> None:
     console = Console(highlight=False)
     with Live(console=console, screen=True, auto_refresh=False) as live:
-        async with aclosing(dashboards(run_dir)) as shown:
+        async with aclosing(shown):
             async for dashboard in shown:
                 live.update(Group(*frame(dashboard, *console.size)), refresh=True)
 
 
-async def _print(run_dir: RunDir) -> None:
-    async with aclosing(dashboards(run_dir)) as shown:
+async def _print(shown: AsyncGenerator[Dashboard]) -> None:
+    async with aclosing(shown):
         async for dashboard in shown:
             print(msgspec.json.encode(dashboard).decode(), flush=True)
 

@@ -20,7 +20,7 @@ from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.view import View
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.live.dashboard import Dashboard
-from dkv_harness.live.monitor import dashboards
+from dkv_harness.live.monitor import Adapted, dashboards
 from dkv_harness.report.page import embedded
 
 # Who may speak to the page's server: the page that it served, in this machine's browser.
@@ -256,14 +256,14 @@ class Server:
         return _answer(told, 200 if told.done else 409)
 
 
-def ui(run_dir: RunDir, view: View, port: int, options: list[str], host: str = HOST) -> None:
+def ui(run_dir: RunDir, view: View, port: int, options: list[str], host: str, adapter: Adapted) -> None:
     """Serve the page until Ctrl-C."""
     with suppress(KeyboardInterrupt):
-        signals.run(_serve(run_dir, view, host, port, options))
+        signals.run(_serve(run_dir, view, host, port, options, adapter))
 
 
-async def _serve(run_dir: RunDir, view: View, host: str, port: int, options: list[str]) -> None:
-    async with aclosing(dashboards(run_dir)) as shown:
+async def _serve(run_dir: RunDir, view: View, host: str, port: int, options: list[str], adapter: Adapted) -> None:
+    async with aclosing(dashboards(run_dir, adapter)) as shown:
         broadcast = Broadcast(await anext(shown))
         server = Server(run_dir, broadcast, options)
         url = await server.start(host, port)

@@ -35,7 +35,7 @@ def opinions(look: Look) -> list[str]:
         return []
     held: dict[str, list[str]] = {}
     for name, status in look.statuses.items():
-        if name == leader.name or not status.role:
+        if name == leader.name or not status.role or (look.adapted and status.role == "follower"):
             continue
         if status.role == "leader":
             held.setdefault(f"leads as well (term {status.term})", []).append(name)
@@ -119,6 +119,7 @@ class Timeline:
             happenings=self._happenings,
             disagreements=(*self._damage(), *self._lasting(look.at_s)),
             placement=placement(look.survey),
+            adapted=look.adapted,
         )
 
     def _remember(self, look: Look) -> None:

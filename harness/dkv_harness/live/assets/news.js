@@ -9,7 +9,7 @@ function showAnswer(dashboard) {
     ...dashboard.disagreements.map((text) => ({ text, className: '' })),
     ...dashboard.broken.map((text) => ({ text, className: 'links' })),
   ];
-  if (!troubles.length && dashboard.cards.length) troubles.push({ text: 'no disagreement among the nodes', className: 'none' });
+  if (!troubles.length && dashboard.cards.length && !dashboard.adapted) troubles.push({ text: 'no disagreement among the nodes', className: 'none' });
   byId('troubles').replaceChildren(...troubles.map(({ text, className }) => make('li', { className, children: [make('bdi', { textContent: text })] })));
 }
 

@@ -7,7 +7,7 @@ const CONTROLS = [
   { verb: 'pause', name: 'pause', able: (card) => card.state === 'running' },
   { verb: 'resume', name: 'resume', able: (card) => card.state === 'paused' },
   { verb: 'isolate', name: 'isolate', able: (card, dashboard) => card.pid && dashboard.can_cut },
-  { verb: 'transfer', name: 'make it lead', able: (card, dashboard) => (dashboard.placement?.groups[0].seats[card.name] ?? card.role) === 'follower' },
+  { verb: 'transfer', name: 'make it lead', able: (card, dashboard) => !dashboard.adapted && (dashboard.placement?.groups[0].seats[card.name] ?? card.role) === 'follower' },
   { verb: 'heal', name: 'heal all', able: (_, dashboard) => dashboard.can_cut, ofAll: true },
 ];
 let selected = null;

@@ -6,6 +6,7 @@ let latest = first.scene;
 function show(dashboard) {
   latest = dashboard;
   document.body.classList.toggle('empty', !dashboard.cards.length);
+  document.body.classList.toggle('adapted', dashboard.adapted);
   for (const part of [showAnswer, showCards, showGroups, showLogs, showLinks, showLanes, showClients, showFeed]) part(dashboard);
 }
 

@@ -1,0 +1,105 @@
+"""``AdaptedCluster`` is the ``Cluster`` of ``dkv-harness up --system``, on which the other verbs work as on dkv's.
+
+It asks each node through the adapter, which the run directory's roster names. The nodes have their system's usual
+settings, and live on loopback, where nothing can cut their links.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import subprocess
+from collections.abc import Sequence
+from dataclasses import replace
+
+from dkv_harness.cluster import observe, ports, startup
+from dkv_harness.cluster.awake_clock import Patience
+from dkv_harness.cluster.cluster import READY_S, Cluster, Say
+from dkv_harness.cluster.control import ask
+from dkv_harness.cluster.roster import Roster
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.status import NodeStatus
+from dkv_harness.cluster.survey import Sightings, State, Survey, quorum_runs
+from dkv_harness.errors import Refused, Undecided
+from dkv_harness.systems import registry
+from dkv_harness.systems.adapted import SERVE_S, AdaptedSystem, lay_out
+from dkv_harness.systems.adapted_client import status_of
+from dkv_harness.systems.adapter import Node, Role
+
+
+def prepare(run_dir: RunDir, system: str, count: int | None, node_command: str | None, offset: int) -> startup.Plan:
+    """What ``up`` is to start: the stopped cluster of the run directory, or a new one. Raises HarnessError."""
+    if run_dir.load() is not None:
+        if node_command is not None:
+            raise Refused(f"the cluster in {run_dir.path} keeps its node command: `dkv-harness clean` deletes it")
+        return startup.prepare(run_dir, count, None)
+    kind = registry.find(system)
+    adapter = kind(() if node_command is None else startup.words_of(node_command))
+    adapter.require()
+    count = count or min(startup.NODES_DEFAULT, kind.nodes_max or startup.NODES_DEFAULT)
+    _, roster, held = lay_out(system, adapter, run_dir, count, offset)
+    roster = replace(roster, founded=False, command=tuple(adapter.program or roster.nodes[0].commands[0]), told=True)
+    run_dir.save(roster)
+    return startup.Plan(roster, False, held)
+
+
+class AdaptedCluster(Cluster):
+    """Raises UsageError if the roster's adapter cannot be loaded."""
+
+    def __init__(self, run_dir: RunDir, roster: Roster, rng: random.Random, say: Say) -> None:
+        super().__init__(run_dir, rng, say)
+        self._roster, self._adapter = roster, registry.find(roster.system)(roster.command)
+        self._nodes: dict[str, Node] = {}
+        for number, name in enumerate(roster.names, 1):
+            its, home = ports.ports_of(number, roster.offset), str(run_dir.data(name).absolute())
+            self._nodes[name] = Node(number, ports.HOST, its.rest, its.raft, its.fault, home)
+
+    def status(self, name: str) -> NodeStatus | None:
+        """What one node says of itself; None if it does not answer. It blocks for a second at most."""
+        return asyncio.run(self._statuses([name]))[name]
+
+    def survey(self, *, detailed: bool = False) -> Survey:
+        facts = ask(self.run_dir, "state")["nodes"]
+        states = {node["name"]: observe.state_of(node) for node in facts}
+        told = asyncio.run(self._statuses([name for name, state in states.items() if state is State.RUNNING]))
+        usage = observe.usage_of([node["pid"] for node in facts if node["running"]]) if detailed else {}
+        members = (
+            observe.member_of(node, states[node["name"]], told.get(node["name"]), Sightings(), usage.get(node["pid"]))
+            for node in facts
+        )
+        return Survey(tuple(replace(member, scheme="tcp") for member in members))
+
+    def start_named(self, names: Sequence[str]) -> list[str]:
+        """Start, and wait until they answer and follow somebody. Undecided if too few nodes run for that."""
+
+        def is_ready(survey: Survey) -> bool:
+            statuses = (survey.member(name).status for name in names)
+            return all(status is not None and status.role != Role.CANDIDATE for status in statuses)
+
+        ask(self.run_dir, "start", names=list(names))
+        self.say(f"waiting until {', '.join(names)} can serve")
+        bound_s = max(READY_S, self._adapter.recovery_s)
+        survey = self.wait(lambda now: is_ready(now) or not quorum_runs(now), bound_s, ", ".join(names), names)
+        self.raise_if_dead(survey, names)
+        if not is_ready(survey):
+            raise Undecided(f"{', '.join(names)} started, and was not waited for, since most nodes do not run")
+        return [f"started {name} (pid {survey.member(name).pid})" for name in names]
+
+    def wait_serving(self, supervisor: subprocess.Popen[bytes]) -> str:
+        """Set a new cluster up, and wait for its first write. Returns the system's version. Raises HarnessError."""
+        patience = Patience(SERVE_S)
+        startup.wait_supervisor(self.run_dir, supervisor, patience)
+        self.say("waiting for the first write")
+        system = AdaptedSystem(self._roster.system, self._adapter, self.run_dir, len(self._nodes))
+        system.layout = tuple(self._nodes.values())
+        asyncio.run(system.wait_serving(patience, is_new=not self._roster.founded))
+        ask(self.run_dir, "founded")
+        return self._adapter.version()
+
+    async def _statuses(self, names: Sequence[str]) -> dict[str, NodeStatus | None]:
+        nodes = tuple(self._nodes.values())
+        answers = await asyncio.gather(*(status_of(self._adapter, self._nodes[name], nodes) for name in names))
+        return {
+            name: None if told is None else NodeStatus(str(told.role), told.term, told.commit, told.applied)
+            for name, told in zip(names, answers, strict=True)
+        }

@@ -1,0 +1,62 @@
+"""``up --system`` and the verbs that work on another system's cluster."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.harness.command import PORT_OFFSET, Harness
+from tests.harness.systems.test_maelstrom import STORE
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def harness(tmp_path: Path) -> Iterator[Harness]:
+    harness = Harness(tmp_path / "run", timeout_s=200)
+    yield harness
+    harness.run("down")
+    assert harness.processes() == []
+
+
+def states(harness: Harness, *verb: str) -> dict[str, str]:
+    done = harness.run("-o", "json", *verb)
+    assert done.code == 0, done.out + done.err
+    return {node["name"]: node["state"] for node in done.last["nodes"]}
+
+
+@pytest.mark.skipif(shutil.which("etcd") is None, reason="no etcd on PATH (Debian: etcd-server)")
+def test_etcd_by_hand(harness: Harness) -> None:
+    assert [*states(harness, "up", "3", "--system", "etcd", "-d", "--port-offset", PORT_OFFSET)] == ["n1", "n2", "n3"]
+    assert sorted(states(harness, "kill", "leader").values()) == ["killed", "running", "running"]
+    assert set(states(harness, "start", "all").values()) == {"running"}
+    assert sorted(states(harness, "pause", "follower").values()) == ["paused", "running", "running"]
+    shown = harness.run("-o", "json", "top", "--once").last
+    assert shown["adapted"]
+    assert sorted(card["state"] for card in shown["cards"]) == ["paused", "running", "running"]
+    assert any(card["applied"] for card in shown["cards"])
+    assert "`isolate` is for dkv, and the cluster in" in harness.run("isolate", "n1").err
+    assert "holds a cluster of etcd" in harness.run("up", "--system", "nats").err
+
+
+def test_a_system_without_roles(harness: Harness) -> None:
+    up = ("up", "2", "--system", "maelstrom", "--node-command", STORE, "-d", "--port-offset", PORT_OFFSET)
+    assert "--tls is for dkv, not for maelstrom" in harness.run(*up, "--tls").err
+    assert "HEALTHY · 2 of 2 nodes answer" in harness.run(*up).out
+    assert "DEGRADED · 1 of 2 nodes answer" in harness.run("kill", "n2").out
+    with subprocess.Popen(harness.command("-o", "json", "ui"), stdout=subprocess.PIPE) as ui:
+        try:
+            opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+            with opener.open(json.loads(ui.stdout.readline())["url"]) as page:
+                assert b"1 of 2 nodes answer" in page.read()
+        finally:
+            ui.terminate()
+    assert harness.run("down").code == 0
+    assert harness.run("-o", "json", "up", "-d").last["resumed"]
+    assert harness.run("status").code == 0
