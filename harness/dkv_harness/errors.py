@@ -32,7 +32,7 @@ class UsageError(HarnessError):
 
 
 class AdapterCode:
-    """The base of the classes that an adapter's author derives from. ``exits`` knows their methods in a traceback by it."""
+    """The base of an adapter's classes, by which ``exits`` knows their methods in a traceback."""
 
 
 class AdapterBug(Exception):

@@ -38,7 +38,15 @@ from dkv_harness.experiment.files import (
     new_manifest,
 )
 from dkv_harness.experiment.online_checker import SubprocessChecker
-from dkv_harness.experiment.target import Target, abilities, adapter_for, build, lacking, promise_for, without_unasked_restarts
+from dkv_harness.experiment.target import (
+    Target,
+    abilities,
+    adapter_for,
+    build,
+    lacking,
+    promise_for,
+    without_unasked_restarts,
+)
 from dkv_harness.faults.catalog import KINDS, asked
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
@@ -193,7 +201,7 @@ def chaos(*, as_json: bool, **options: Any) -> int:
 
 
 def _warn_of_unchecked(system: str, settings: Sequence[str]) -> None:
-    """The nodes of built-in systems without ``setting_names`` refuse a wrong name themselves. Of others nobody knows."""
+    """The nodes of built-in systems without ``setting_names`` refuse a wrong name. Of others nobody knows."""
     is_own = system != "dkv" and system not in registry.BUILT_IN
     if settings and is_own and registry.find(system).setting_names is Adapter.setting_names:
         print(f"WARNING: {system} has no setting_names(), so a misspelt --setting may go unnoticed", file=sys.stderr)

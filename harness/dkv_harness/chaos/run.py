@@ -110,9 +110,7 @@ class Run:
         self._last_write = LastWrite()
         recorder.listeners = (*recorder.listeners, self._last_write)
         self._nemesis = Nemesis(world, plan.seed, clock, experiment.record_fault)
-        self._clients = Clients(
-            recorder, plan.model, target.client, plan.timeout_s, plan.duration_s, experiment.known
-        )
+        self._clients = Clients(recorder, plan.model, target.client, plan.timeout_s, plan.duration_s, experiment.known)
         self._assumptions: list[Assumption] = []
         self._readers: set[asyncio.Task[list[str]]] = set()
         self._group = asyncio.TaskGroup()

@@ -105,7 +105,9 @@ class FinalPhase:
         if model == "transactions":
             events, model = [*list_append.by_list(events)], "append"
         elif self._target.promise != Promise.LINEARIZABLE:
-            return checks.not_applicable(checks.NAME, f"under {self._target.promise} only list-append shows lost writes")
+            return checks.not_applicable(
+                checks.NAME, f"under {self._target.promise} only list-append shows lost writes"
+            )
         finals = [each for each in events if each.type is EventType.OK and each.f == "read" and each.time_s >= from_s]
         return checks.presence(events, finals, model, self._observer.invariants.leaders.values())
 

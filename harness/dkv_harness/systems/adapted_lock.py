@@ -11,8 +11,10 @@ from contextlib import suppress
 
 from dkv_harness.system import Client, Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapted_client import AdaptedClient
-from dkv_harness.systems.dkv_lock import WORK_S, FencedRegisters
+from dkv_harness.systems.dkv_lock import FencedRegisters
 
+WORK_S = 0.02
+"""Between a look and the change: long enough for two holders to overlap at some tens of operations a second."""
 TTL_S = 2
 """The shortest that etcd grants. A lock whose release was lost keeps its register from the others for so long."""
 TRUSTED_S = 0.9 * TTL_S

@@ -1,7 +1,7 @@
 """``AdaptedWatches`` gives the watch workload the changes of an adapter's system, through all faults of its nodes.
 
-Each watcher begins at a node of its own. When its watch ends or falls silent, it resumes at the next node after the last
-revision that it heard. Nothing is filtered here, so the checker sees a change that a system repeats or skips.
+Each watcher begins at a node of its own. When its watch ends or falls silent, it resumes at the next node after the
+last revision that it heard. Nothing is filtered here, so the checker sees a change that a system repeats or skips.
 """
 
 from __future__ import annotations

@@ -158,7 +158,7 @@ class Connection(ABC, AdapterCode):
         raise NotImplementedError(f"{type(self).__name__} has no watch: take it out of the adapter's `operations`")
 
     async def lock(self, name: str, ttl_s: int) -> Any:
-        """Wait for the lock, and return what ``unlock`` needs. Its lease must last ``ttl_s`` from this call, then end."""
+        """Wait for the lock, and return what ``unlock`` needs. Its lease must last ``ttl_s`` from now, then end."""
         raise NotImplementedError(f"{type(self).__name__} has no lock: take it out of the adapter's `operations`")
 
     async def unlock(self, held: Any) -> None:

@@ -1,7 +1,7 @@
 """This process makes a node of a program that speaks Maelstrom's protocol on its standard input and output.
 
-It starts the program, sends it ``init``, and then carries its lines unchanged: to other nodes over TCP between the nodes'
-own addresses, so that the kernel's partitions apply, and to clients through the node that they are connected to.
+It starts the program, sends it ``init``, and then carries its lines unchanged: to other nodes over TCP between the
+nodes' own addresses, so that the kernel's partitions apply, and to clients through the node that they are connected to.
 
 Invariant: as in Maelstrom's network, a message may be lost or late, and is never changed or delivered twice. Nothing
 waits for a slow receiver: what does not fit its buffer is dropped.

@@ -77,7 +77,7 @@ def test_what_is_no_message(written: bytes, told: str) -> None:
 def test_no_process_is_ended_unless_that_is_asked_for(faults: str, kept: set[str]) -> None:
     kinds = chosen(["kill", "pause", "partition"])
     left = set(without_unasked_restarts("maelstrom", kinds, faults))
-    assert left & {"kill", "stop", "figure-eight", "pause", "halves"} == kept | {"pause", "halves"}
+    assert left & {"kill", "stop", "figure-eight", "pause", "isolate-leader"} == kept | {"pause", "isolate-leader"}
     assert without_unasked_restarts("etcd", kinds, faults) == kinds
 
 

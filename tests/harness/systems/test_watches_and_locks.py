@@ -42,7 +42,9 @@ def test_a_holder_whose_lease_may_have_ended_changes_nothing() -> None:
     assert registers.get("k") == Version(None)
 
 
-@pytest.mark.parametrize("reply", [{"error": {"message": "EOF"}}, {"result": {"canceled": True, "compact_revision": "5"}}])
+@pytest.mark.parametrize(
+    "reply", [{"error": {"message": "EOF"}}, {"result": {"canceled": True, "compact_revision": "5"}}]
+)
 def test_a_watch_that_etcd_ends_raises(reply: dict[str, object]) -> None:
     with pytest.raises(Unknown, match="the watch ended"):
         changes_of(reply)
