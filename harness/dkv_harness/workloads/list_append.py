@@ -6,6 +6,7 @@ isolation level, and name the anomaly.
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
@@ -19,6 +20,8 @@ from dkv_harness.systems.adapter import Transaction, Transactor
 
 LISTS = ("a", "b", "c", "d")
 STEPS_MAX = 4
+SLOW_SHARE, PAUSE_S_MAX = 0.3, 0.06
+"""Some transactions pause before their last step. Many anomalies need one that outlasts two others."""
 Step = list[Any]
 """``["r", key, the list or None]`` or ``["append", key, element]``, as a history writes it."""
 
@@ -44,10 +47,14 @@ def mutates(steps: Sequence[Step]) -> bool:
 async def transact(client: Client, steps: Sequence[Step]) -> list[Step]:
     """Returns the steps with what they read. A list is stored as its elements, each after a space."""
     assert isinstance(client, Transactor), "this workload is planned only for a system with transactions"
+    rng = random.Random(repr(steps))
+    pause_s = rng.uniform(0, PAUSE_S_MAX) if mutates(steps) and rng.random() < SLOW_SHARE else 0.0
 
     async def body(transaction: Transaction) -> list[Step]:
         done: list[Step] = []
         for f, key, element in steps:
+            if pause_s and len(done) == len(steps) - 1:
+                await asyncio.sleep(pause_s)
             if f == "append":
                 await transaction.append(key, f" {element}")
             done.append([f, key, element if f == "append" else (await transaction.read(key) or "").split()])
