@@ -72,7 +72,7 @@ class NodeDied(Refused):
     """A node ended while somebody waited for it; carries the last lines of its log."""
 
     def __init__(self, name: str, exit_code: int | None, log_lines: list[str]) -> None:
-        self.exit_code_of_node, self.log_lines = exit_code, log_lines
+        self.name, self.exit_code_of_node, self.log_lines = name, exit_code, log_lines
         log = "\n".join(f"  {line}" for line in log_lines) or "  (it logged nothing)"
         super().__init__(f"{name} ended {describe_exit(exit_code)} while it was waited for; its last log lines:\n{log}")
 

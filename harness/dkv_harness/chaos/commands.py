@@ -25,6 +25,7 @@ from dkv_harness.chaos.shrink import Outcome, Shrinker
 from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.process import module_command
+from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Refused, Undecided, UsageError
 from dkv_harness.exits import VERDICTS
 from dkv_harness.experiment.command import STYLE, present, run_to_end
@@ -145,6 +146,11 @@ def _lines(progress: Progress) -> Any:
 
 
 NODES = 5
+REFUSED_SETTING = "--setting names something that the nodes refuse"
+REFUSAL = re.compile(r"not defined|unknown|unrecognized|invalid|^>>> ", re.IGNORECASE)
+"""How etcd, NATS, PostgreSQL and Redis say so."""
+REFUSAL_LINES = 500
+"""A program may print its whole help after that line."""
 SEEDS = 2**31
 REPEATED = ("promise", "network", "node_command", "tls", "tokens", "backups", "groups", "replicas")
 """What must be equal beside the plan for two runs to be the same."""
@@ -192,8 +198,8 @@ def chaos(*, as_json: bool, **options: Any) -> int:
         flags = ("--replay", "--shrink") if verdict.validity is Validity.INVALID else ("--replay",)
         return present(out, verdict, [shlex.join(["dkv-harness", "chaos", flag, str(out)]) for flag in flags], as_json)
     except NodeDied as death:  # only the nodes know their settings
-        if refusal := _refusal(death, options["system"], _settings(options["settings"], options["system"])):
-            raise UsageError(f"--setting names something that the nodes refuse: {refusal}") from death
+        if options["settings"] and options["system"] == "dkv" and death.exit_code_of_node == NodeExit.REFUSED:
+            raise UsageError(f"{REFUSED_SETTING}: {death.log_lines[-1]}") from death
         raise
     finally:
         if setting.kernel is not None:
@@ -207,12 +213,22 @@ def _warn_of_unchecked(system: str, settings: Sequence[str]) -> None:
         print(f"WARNING: {system} has no setting_names(), so a misspelt --setting may go unnoticed", file=sys.stderr)
 
 
-def _refusal(death: NodeDied, system: str, settings: Collection[str]) -> str:
-    """The line with which a node refused one of the settings that were typed, or ""."""
-    if system == "dkv":
-        return death.log_lines[-1] if settings and death.exit_code_of_node == NodeExit.REFUSED else ""
+@contextmanager
+def _blaming_settings(cluster: Path, settings: Collection[str]) -> Iterator[None]:
+    """Inside, a node of another system that ends at its start over one of these settings is a UsageError."""
+    try:
+        yield
+    except NodeDied as death:
+        if line := _refusal(RunDir(cluster).log_tail(death.name, REFUSAL_LINES), settings):
+            raise UsageError(f"{REFUSED_SETTING}: {line}") from death
+        raise
+
+
+def _refusal(log: Sequence[str], settings: Collection[str]) -> str:
+    """The line that refuses one of the settings, or ""."""
     spellings = {spelling for name in settings for spelling in (name, name.replace("_", "-"))}
-    return next((line for line in death.log_lines if spellings.intersection(re.findall(r"\w[\w-]*", line))), "")
+    refusals = (line for line in log if REFUSAL.search(line))
+    return next((line for line in refusals if spellings.intersection(re.findall(r"\w[\w-]*", line))), "")
 
 
 def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) -> Setting:
@@ -333,7 +349,7 @@ def execute(
     target, setting = replace(target, promise=promise), replace(setting, promise=promise)
     if not setting.as_json:
         print(opening(plan, out), file=sys.stderr, flush=True)
-    with watching(as_json=setting.as_json) as watch:
+    with watching(as_json=setting.as_json) as watch, _blaming_settings(files.cluster, () if is_dkv else plan.settings):
         return _run(target, pair, files, watch, setting, make_controller(target) if make_controller else None)
 
 

@@ -147,7 +147,7 @@ class ZooKeeper(Adapter):
         names = set[bytes]()
         with zipfile.ZipFile(ARCHIVE) as archive:
             for member in archive.namelist():
-                pattern = rb"\w+" if member.endswith("/QuorumPeerConfig.class") else rb"zookeeper\.(\w+)"
+                pattern = rb"\w+" if member.endswith("/QuorumPeerConfig.class") else rb"zookeeper\.(\w++)(?!\.)"
                 names.update(re.findall(pattern, archive.read(member)))
         return {name.decode() for name in names}
 

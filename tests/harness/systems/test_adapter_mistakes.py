@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from dkv_harness import exits
 from dkv_harness.chaos import commands
-from dkv_harness.errors import NodeDied, Refused, UsageError
+from dkv_harness.errors import Refused, UsageError
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.target import Target, adapter_for
 from dkv_harness.history.events import Event, EventType
@@ -170,9 +170,9 @@ def test_a_misspelt_setting_is_refused(system: str, right: str, wrong: str, monk
 
 
 def test_a_node_that_refuses_a_setting_is_quoted() -> None:
-    death = NodeDied("n1", 2, ["starting", "flag provided but not defined: -snapshot-cont", "Usage:"])
-    assert commands._refusal(death, "etcd", ["snapshot_cont"]) == death.log_lines[1]
-    assert commands._refusal(death, "etcd", ["snapshot"]) == ""
+    log = ["name is n1", "flag provided but not defined: -snapshot-cont", "Usage:"]
+    assert commands._refusal(log, ["name", "snapshot_cont"]) == log[1]
+    assert commands._refusal(log, ["name", "snapshot"]) == ""
 
 
 def test_settings_that_nobody_checks_bring_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
