@@ -41,6 +41,7 @@ def test_etcd_by_hand(harness: Harness) -> None:
     assert shown["adapted"]
     assert sorted(card["state"] for card in shown["cards"]) == ["paused", "running", "running"]
     assert any(card["applied"] for card in shown["cards"])
+    assert harness.run("kill", "all").code == 0  # To stop without a majority takes etcd many seconds.
     assert "`isolate` is for dkv, and the cluster in" in harness.run("isolate", "n1").err
     assert "holds a cluster of etcd" in harness.run("up", "--system", "nats").err
 

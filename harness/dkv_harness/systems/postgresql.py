@@ -157,7 +157,7 @@ class Postgresql(Adapter):
             raise UsageError(f"the setting isolation is one of {', '.join(PROMISES)}, not {self._level}")
         if os.geteuid() == 0 and not self._namespaces:
             raise Refused(
-                "PostgreSQL does not run as root, and `unshare --map-user` (util-linux 2.35) cannot hide that here: "
+                "PostgreSQL does not run as root, and no user namespace can be made here (util-linux 2.35 or later): "
                 "run the testbed as another user, with `--network hook`"
             )
 

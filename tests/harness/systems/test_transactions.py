@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
@@ -22,6 +21,8 @@ from tests.harness.command import PORT_OFFSET, Harness
 from tests.harness.systems.memory_store import Memory, MemoryTransaction, judged
 from tests.harness.systems.test_adapters import PATIENCE_S, is_gone, until
 from tests.harness.virtual_time import run
+
+NO_DRIVER = "no asyncpg: the extra postgresql has it"
 
 
 @pytest.mark.parametrize(
@@ -96,6 +97,7 @@ def test_transactions_that_only_read_test_nothing() -> None:
     ],
 )
 def test_the_isolation_level_names_the_promise(workload: str, level: str, asked: str | None, told: str) -> None:
+    pytest.importorskip("asyncpg", reason=NO_DRIVER)
     try:
         found = str(promise_for(workload, registry.find("postgresql")(settings={"isolation": level}), asked))
     except UsageError as error:
@@ -104,6 +106,7 @@ def test_the_isolation_level_names_the_promise(workload: str, level: str, asked:
 
 
 def test_what_postgresql_cannot_be(monkeypatch: pytest.MonkeyPatch) -> None:
+    pytest.importorskip("asyncpg", reason=NO_DRIVER)
     with pytest.raises(UsageError, match="isolation is one of serializable, repeatable-read, read-committed"):
         adapter_for("postgresql", "bank", "sh", {"isolation": "snapshot"})
     with pytest.raises(UsageError, match="at most 1 node, and 3 were asked for"):
@@ -181,7 +184,6 @@ async def test_postgresql_from_start_to_stop(tmp_path: Path) -> None:
         await system.launch(["n1"])
         assert await client.read("k") == Version("2")
         await client.close()
-        await asyncio.sleep(0)
     assert system.adapter.version()[-1].isdigit()
 
 
