@@ -49,6 +49,7 @@ def test_etcd_by_hand(harness: Harness) -> None:
 def test_a_system_without_roles(harness: Harness) -> None:
     up = ("up", "2", "--system", "maelstrom", "--node-command", STORE, "-d", "--port-offset", PORT_OFFSET)
     assert "--tls is for dkv, not for maelstrom" in harness.run(*up, "--tls").err
+    assert "ended with exit code 1" in harness.run(*up, "--node-command", "false").err
     assert "HEALTHY · 2 of 2 nodes answer" in harness.run(*up).out
     assert "DEGRADED · 1 of 2 nodes answer" in harness.run("kill", "n2").out
     with subprocess.Popen(harness.command("-o", "json", "ui"), stdout=subprocess.PIPE) as ui:

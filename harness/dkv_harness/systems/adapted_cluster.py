@@ -28,9 +28,15 @@ from dkv_harness.systems.adapter import Node, Role
 
 
 def prepare(run_dir: RunDir, system: str, count: int | None, node_command: str | None, offset: int) -> startup.Plan:
-    """What ``up`` is to start: the stopped cluster of the run directory, or a new one. Raises HarnessError."""
-    if run_dir.load() is not None:
-        if node_command is not None:
+    """What ``up`` is to start: the stopped cluster of the run directory, or a new one. Raises HarnessError.
+
+    A cluster that never served is made anew, since its adapter or its command may have been mended meanwhile.
+    """
+    if (known := run_dir.load()) is not None and not known.founded and run_dir.supervisor_pid() is None:
+        count = count or len(known.nodes)
+        run_dir.remove()
+    elif known is not None:
+        if node_command is not None and run_dir.supervisor_pid() is None:
             raise Refused(f"the cluster in {run_dir.path} keeps its node command: `dkv-harness clean` deletes it")
         return startup.prepare(run_dir, count, None)
     kind = registry.find(system)
