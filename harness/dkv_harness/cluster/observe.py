@@ -42,7 +42,7 @@ def survey(run_dir: RunDir, *, detailed: bool = False) -> Survey:
     views = zip(running, replies[len(running) :], strict=False)
     bodies = {node["name"]: body_of(reply) for node, reply in views if told[node["name"]]}
     seen = sightings([node["name"] for node in facts], bodies)
-    usage = _usage([node["pid"] for node in running]) if detailed else {}
+    usage = usage_of([node["pid"] for node in running]) if detailed else {}
     members = (member_of(node, state_of(node), told.get(node["name"]), seen, usage.get(node["pid"])) for node in facts)
     found = Survey(tuple(replace(member, scheme=credentials.scheme) for member in members), strangers=seen.strangers)
     autopilot = decisions(bodies.get(found.leader.name)) if found.leader else ()
@@ -103,7 +103,7 @@ def is_paused(pid: int) -> bool:
         return False
 
 
-def _usage(pids: list[int]) -> dict[int, tuple[int, float]]:
+def usage_of(pids: list[int]) -> dict[int, tuple[int, float]]:
     """Process id → (resident bytes, per cent of one core)."""
     import psutil
 

@@ -91,6 +91,28 @@ async def _until_gone(pid: int, on_end: Callable[[], None]) -> None:
     on_end()
 
 
+def _signal_trees(leaders: Sequence[int], number: int) -> None:
+    """Signal these process groups, and those descendants of their leaders that have left them, as PostgreSQL's do."""
+    import psutil  # 60 ms of imports that dkv's own nodes would rather have
+
+    def signal_groups(number: int) -> None:
+        for leader in leaders:
+            with suppress(ProcessLookupError, PermissionError):  # the second on macOS, for a group of zombies
+                os.killpg(leader, number)
+
+    if number in (signal.SIGKILL, signal.SIGSTOP):
+        signal_groups(signal.SIGSTOP)  # They fork no more, and their children can still be found.
+    descendants = []
+    for leader in leaders:
+        with suppress(psutil.Error):
+            descendants += psutil.Process(leader).children(recursive=True)
+    signal_groups(number)
+    for descendant in descendants:
+        with suppress(psutil.Error, OSError):
+            if os.getpgid(descendant.pid) not in leaders:
+                descendant.send_signal(number)
+
+
 class Child:
     """A node's process, over all its lives in this supervisor. ``asked`` is the last thing done to it: why it ended."""
 
@@ -127,7 +149,7 @@ class Child:
     def start_together(self, commands: Sequence[Sequence[str]], on_end: Callable[[Child], None]) -> None:
         """Start a node of a foreign system. All output goes to its log, and it ends when any of its processes does.
 
-        Signals go to whole process groups, because such a command is often a script that starts the real server.
+        Signals go to all their descendants too, because such a command is often a script that starts the real server.
         """
         self._together = [self._begin(commands[0], self._log, on_end)]
         for command in commands[1:]:
@@ -181,9 +203,8 @@ class Child:
 
     def signal(self, number: int) -> None:
         """Send a signal to the living process; nothing if it has ended."""
-        for process in self._together:
-            with suppress(ProcessLookupError, PermissionError):  # the second on macOS, for a group of zombies
-                os.killpg(process.pid, number)
+        if self._together:
+            _signal_trees([process.pid for process in self._together], number)
         if self._process is not None and self.running and not self._together:
             self._process.send_signal(number)
 

@@ -206,6 +206,11 @@ class Survey:
         return max(leaders, key=lambda pair: pair[0])[1] if leaders else None
 
     @property
+    def is_leaderless(self) -> bool:
+        """Whether this is another system that has no leader, or does not tell. Nobody knows then what it can lose."""
+        return {m.status.role for m in self.members if m.status is not None} == {"member"}
+
+    @property
     def term(self) -> int:
         """The highest term that any node told of, 0 if none answers."""
         return max((m.status.term for m in self.members if m.status is not None), default=0)
@@ -315,6 +320,8 @@ def health(survey: Survey) -> Health:
     """DEGRADED: it serves, and something that should run or be heard does not, or is not."""
     if all(member.status is None for member in survey.members):
         return Health.DOWN
+    if survey.is_leaderless:
+        return Health.HEALTHY if all(member.status for member in survey.members) else Health.DEGRADED
     if survey.can_lose < 0:
         return Health.NO_QUORUM
     if survey.leader is None or survey.stopped_groups:
@@ -330,6 +337,8 @@ def health(survey: Survey) -> Health:
 def serves(survey: Survey) -> bool:
     """Reads and writes of every kind are taken."""
     leader = survey.leader
+    if survey.is_leaderless:
+        return True
     if health(survey) not in (Health.HEALTHY, Health.DEGRADED) or leader is None:
         return False
     return all(trouble.serves for name, trouble in survey.troubles if name == leader.name)
@@ -358,13 +367,15 @@ def quorum_runs(survey: Survey) -> bool:
 
 def electing(survey: Survey) -> bool:
     """Nobody leads, and somebody may in a moment."""
-    return survey.leader is None and quorum_runs(survey)
+    return survey.leader is None and not survey.is_leaderless and quorum_runs(survey)
 
 
 def headline(survey: Survey, *figures: str) -> str:
     """Such as ``HEALTHY · leader n3 · term 7 · can lose 2 more of 5``, ``figures``, what is wrong with nodes."""
     state, voters, leader = health(survey), len(survey.voters), survey.leader
     parts = [state.upper()]
+    if survey.is_leaderless:
+        return f"{parts[0]} · {sum(m.status is not None for m in survey.members)} of {voters} nodes answer"
     if survey.groups:
         parts.append(_groups_told(survey))
     elif leader is not None and state is not Health.NO_QUORUM:

@@ -238,7 +238,7 @@ def draw(
     clients: int,
     rate: float,
     system: str = "dkv",
-    settings: Mapping[str, int] | None = None,
+    settings: Mapping[str, int | str] | None = None,
     every_s: float | None = None,
     without: Collection[str] = (),
 ) -> tuple[Plan, list[Operation]]:

@@ -62,6 +62,8 @@ WORKLOADS: dict[str, Workload] = {
         operations=(60, STORE_OPERATIONS_MAX),
     ),
     "bank": Workload({"transfer": (0.4, 0.7), "read": (0.3, 0.5)}, keys=(3, 6), operations=(60, STORE_OPERATIONS_MAX)),
+    # Its keys are replaced often, since first inserts have bugs of their own.
+    "list-append": Workload({"txn": (0.8, 1.0), "read": (0.05, 0.15)}, keys=(1, 2), operations=(8, 24)),
     "lock": Workload(
         {"read": (0.3, 0.5), "write": (0.1, 0.3), "cas": (0.3, 0.5), "delete": (0.02, 0.1)},
         keys=(2, 4),

@@ -60,7 +60,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     clients: int
     rate: float
     timeout_s: float
-    settings: dict[str, int]
+    settings: dict[str, int | str]
     mix: dict[str, Any]
     faults: tuple[Fault, ...]
     operations: Operations
@@ -74,6 +74,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def model(self) -> str:
         """Which of the checker's models judges the workload."""
+        if self.workload == "list-append":
+            return "transactions"
         return "register" if self.workload in ("write", "txn", "lock", "watch", "pipeline") else self.workload
 
 
@@ -91,7 +93,8 @@ def from_json(data: bytes) -> Plan:
     if (plan.format, plan.version) != (FORMAT, VERSION):
         raise UsageError(f"a plan of format {plan.format} {plan.version}: this testbed reads {FORMAT} {VERSION}")
     faults = [msgspec.structs.replace(fault, parameters=_numbers(fault.parameters)) for fault in plan.faults]
-    return msgspec.structs.replace(plan, faults=tuple(faults))
+    settings = {name: int(value) if str(value).isdecimal() else value for name, value in plan.settings.items()}
+    return msgspec.structs.replace(plan, faults=tuple(faults), settings=settings)
 
 
 def _numbers(told: Any) -> Any:

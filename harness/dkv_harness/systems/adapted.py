@@ -18,8 +18,8 @@ from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Undecided, in_words
 from dkv_harness.history.records import NodeSample
 from dkv_harness.system import Ability, NotApplied, Unknown
-from dkv_harness.systems import crashes
-from dkv_harness.systems.adapted_client import FAILURES, AdaptedClient, answer_of, status_of
+from dkv_harness.systems import crashes, registry
+from dkv_harness.systems.adapted_client import FAILURES, AdaptedClient, answer_of, status_of, why_silent
 from dkv_harness.systems.adapter import Adapter, Node, Role, Status
 from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.systems.supervised import Supervised
@@ -41,6 +41,7 @@ def lay_out(
     name: str, adapter: Adapter, run_dir: RunDir, count: int, port_offset: int, places: Places = lambda _: HERE
 ) -> tuple[tuple[Node, ...], Roster, ports.Held]:
     """Take ports, write the nodes' files, and make the roster that a supervisor starts them by."""
+    registry.check_count(name, type(adapter), count)
     held = ports.take(range(1, count + 1), port_offset)
     try:
         bare = roster.new_roster(count, held.offset, (name,), system=name, places=places)
@@ -113,6 +114,12 @@ class AdaptedSystem(Supervised):
         except BaseException:
             await self.stop()
             raise
+
+    async def wait_serving(self, patience: Patience, *, is_new: bool) -> None:
+        """The waits of ``start``, for nodes that another supervisor than this object's has launched by ``layout``."""
+        if is_new:
+            await self._wait_complete(self._lacking_setup, patience)
+        await self._wait_complete(self._lacking, patience)
 
     def client(self, timeout_s: float) -> AdaptedClient:
         """One that talks to all nodes, in an order of its own."""
@@ -187,8 +194,11 @@ class AdaptedSystem(Supervised):
     async def _lacking(self) -> str:
         """Why the cluster does not serve yet, or ""."""
         for node, sample in zip(self.layout, await self.observe(), strict=True):
-            if sample.role in ("", Role.CANDIDATE):
-                return f"{node.name} {'follows nobody' if sample.role else 'does not answer'} at {node.address}"
+            if not sample.role:
+                why = await why_silent(self.adapter, node, self.layout)
+                return f"{node.name} does not answer at {node.address} ({why})"
+            if sample.role == Role.CANDIDATE:
+                return f"{node.name} follows nobody at {node.address}"
         client = self.client(WRITE_S)
         try:
             await client.write(PROBE_KEY, "serving")
