@@ -31,6 +31,14 @@ class UsageError(HarnessError):
     exit_code = VerbExit.USAGE
 
 
+class AdapterCode:
+    """The base of an adapter's classes, by which ``exits`` knows their methods in a traceback."""
+
+
+class AdapterBug(Exception):
+    """An adapter broke its contract. It is no HarnessError, which the loops that poll nodes take for a passing one."""
+
+
 _MEANINGS = {
     errno.EACCES: "no permission: it belongs to another user, or must not be written to",
     errno.EPERM: "no permission: it belongs to another user, or must not be written to",
@@ -64,7 +72,7 @@ class NodeDied(Refused):
     """A node ended while somebody waited for it; carries the last lines of its log."""
 
     def __init__(self, name: str, exit_code: int | None, log_lines: list[str]) -> None:
-        self.exit_code_of_node, self.log_lines = exit_code, log_lines
+        self.name, self.exit_code_of_node, self.log_lines = name, exit_code, log_lines
         log = "\n".join(f"  {line}" for line in log_lines) or "  (it logged nothing)"
         super().__init__(f"{name} ended {describe_exit(exit_code)} while it was waited for; its last log lines:\n{log}")
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import random
+import re
 import shlex
 import shutil
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -21,8 +22,10 @@ from dkv_harness.chaos import seeds
 from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.run import Controller, Progress, Run
 from dkv_harness.chaos.shrink import Outcome, Shrinker
+from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.process import module_command
+from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.disk import mounts
 from dkv_harness.errors import NodeDied, Refused, Undecided, UsageError
 from dkv_harness.exits import VERDICTS
@@ -37,7 +40,16 @@ from dkv_harness.experiment.files import (
     new_manifest,
 )
 from dkv_harness.experiment.online_checker import SubprocessChecker
-from dkv_harness.experiment.target import Target, abilities, adapter_for, build, on_request
+from dkv_harness.experiment.target import (
+    Target,
+    abilities,
+    adapter_for,
+    build,
+    lacking,
+    on_request,
+    promise_for,
+    without_unasked_restarts,
+)
 from dkv_harness.faults.catalog import KINDS, asked, needs_disks
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
@@ -46,6 +58,7 @@ from dkv_harness.plan.plan import Pair, Plan, to_json
 from dkv_harness.report import files as reports
 from dkv_harness.system import Ability
 from dkv_harness.systems import registry, relay
+from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_namespace, is_inside
 from dkv_harness.terminal import clean, counted
 
@@ -135,8 +148,14 @@ def _lines(progress: Progress) -> Any:
     return table
 
 
+NODES = 5
+REFUSED_SETTING = "--setting names something that the nodes refuse"
+REFUSAL = re.compile(r"not defined|unknown|unrecognized|invalid|^>>> ", re.IGNORECASE)
+"""How etcd, NATS, PostgreSQL and Redis say so."""
+REFUSAL_LINES = 500
+"""A program may print its whole help after that line."""
 SEEDS = 2**31
-REPEATED = ("network", "node_command", "tls", "tokens", "backups", "groups", "replicas", "fuse")
+REPEATED = ("promise", "network", "node_command", "tls", "tokens", "backups", "groups", "replicas", "fuse")
 """What must be equal beside the plan for two runs to be the same."""
 MEASURED = 3
 """Runs of the smallest plan at the end of a shrinking."""
@@ -153,6 +172,7 @@ class Setting:
     keep_going: bool
     hold: bool
     as_json: bool
+    promise: str | None = None
     tls: bool = False
     tokens: bool = False
     backups: int = 0
@@ -171,6 +191,7 @@ def chaos(*, as_json: bool, **options: Any) -> int:
     setting = _setting(options, load_manifest(given) if given else None, as_json)
     out = options["out"] or Path("runs") / datetime.now(UTC).strftime("%Y%m%d-%H%M%S")
     try:
+        _warn_of_unchecked(options["system"], options["settings"])
         if options["shrink"]:
             return _shrink(options, out, setting)
         if options["seeds"]:
@@ -182,11 +203,36 @@ def chaos(*, as_json: bool, **options: Any) -> int:
         return present(out, verdict, [shlex.join(["dkv-harness", "chaos", flag, str(out)]) for flag in flags], as_json)
     except NodeDied as death:  # only the nodes know their settings
         if options["settings"] and options["system"] == "dkv" and death.exit_code_of_node == NodeExit.REFUSED:
-            raise UsageError(f"--setting names something that the nodes refuse: {death.log_lines[-1]}") from death
+            raise UsageError(f"{REFUSED_SETTING}: {death.log_lines[-1]}") from death
         raise
     finally:
         if setting.kernel is not None:
             setting.kernel.close()
+
+
+def _warn_of_unchecked(system: str, settings: Sequence[str]) -> None:
+    """The nodes of built-in systems without ``setting_names`` refuse a wrong name. Of others nobody knows."""
+    is_own = system != "dkv" and system not in registry.BUILT_IN
+    if settings and is_own and registry.find(system).setting_names is Adapter.setting_names:
+        print(f"WARNING: {system} has no setting_names(), so a misspelt --setting may go unnoticed", file=sys.stderr)
+
+
+@contextmanager
+def _blaming_settings(cluster: Path, settings: Collection[str]) -> Iterator[None]:
+    """Inside, a node of another system that ends at its start over one of these settings is a UsageError."""
+    try:
+        yield
+    except NodeDied as death:
+        if line := _refusal(RunDir(cluster).log_tail(death.name, REFUSAL_LINES), settings):
+            raise UsageError(f"{REFUSED_SETTING}: {line}") from death
+        raise
+
+
+def _refusal(log: Sequence[str], settings: Collection[str]) -> str:
+    """The line that refuses one of the settings, or ""."""
+    spellings = {spelling for name in settings for spelling in (name, name.replace("_", "-"))}
+    refusals = (line for line in log if REFUSAL.search(line))
+    return next((line for line in refusals if spellings.intersection(re.findall(r"\w[\w-]*", line))), "")
 
 
 def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) -> Setting:
@@ -214,6 +260,7 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
         keep_going=options["keep_going"],
         hold=options["hold"],
         as_json=as_json,
+        promise=options["promise"] or (former.promise if former else None),
         tls=options["tls"] or bool(former and former.tls),
         tokens=options["tokens"] or bool(former and former.tokens),
         backups=usual_backups if options["backups"] is None else options["backups"],
@@ -253,33 +300,41 @@ def _reasons(system: str, setting: Setting) -> dict[Ability, str]:
 
 def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
     """A new plan. A seed that nobody gave is drawn."""
-    system, nodes = options["system"], options["nodes"]
+    system = options["system"]
     adapter = None if system == "dkv" else registry.find(system)
+    nodes = options["nodes"] or min(NODES, (adapter and adapter.nodes_max) or NODES)
+    if adapter is not None:
+        registry.check_count(system, adapter, nodes)
     able, reasons = abilities(system, has_kernel=setting.kernel is not None), _reasons(system, setting)
+    kinds = asked(
+        options["faults"], able, nodes, setting.layout, on_request=_on_request(system, setting), reasons=reasons
+    )
     return draw(
         seed=options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(SEEDS),
         duration_s=options["duration_s"],
         nodes=nodes,
-        kinds=asked(
-            options["faults"], able, nodes, setting.layout, on_request=_on_request(system, setting), reasons=reasons
-        ),
+        kinds=without_unasked_restarts(system, kinds, options["faults"]),
         workload=options["workload"],
         clients=options["clients"] or clients_for(options["rate"]),
         rate=options["rate"],
         system=system,
-        settings={**(adapter.fault_settings if adapter else {}), **_numbers(options["settings"])},
+        settings={**(adapter.fault_settings if adapter else {}), **_settings(options["settings"], system)},
         every_s=options["every_s"],
-        without=set(registry.OPERATIONS) - set(adapter.operations) if adapter else (),
+        without=lacking(adapter, options["workload"]) if adapter else (),
     )
 
 
-def _numbers(settings: Sequence[str]) -> dict[str, int]:
-    """``NAME=NUMBER`` each; a node that knows no such name says so when it starts."""
-    pairs = [setting.partition("=") for setting in settings]
-    for name, _, number in pairs:
-        if not name.isidentifier() or not number.isdecimal():
-            raise UsageError(f"--setting takes NAME=NUMBER, as keep_entries=1000, not {name + '=' + number!r}")
-    return {name: int(number) for name, _, number in pairs}
+def _settings(typed: Sequence[str], system: str) -> dict[str, int | str]:
+    """Each is ``NAME=VALUE``, and dkv's values are whole numbers. Raises UsageError."""
+    form = "NAME=NUMBER, as keep_entries=1000" if system == "dkv" else "NAME=VALUE, as sync_interval=always"
+    settings: dict[str, int | str] = {}
+    for setting in typed:
+        name, _, value = setting.partition("=")
+        is_text = system != "dkv" and value != "" and value.isprintable()
+        if not name.isidentifier() or not (value.isdecimal() or is_text):
+            raise UsageError(f"--setting takes {form}, not {setting!r}")
+        settings[name] = int(value) if value.isdecimal() else value
+    return settings
 
 
 def execute(
@@ -287,16 +342,18 @@ def execute(
 ) -> Verdict:
     """One run into ``out``, with its reports. ``make_controller`` makes its controller, if it is to have one."""
     plan, operations = pair
-    versions = {}
-    if plan.system != "dkv":
-        versions["system"] = adapter_for(plan.system, plan.workload, setting.node_command).version()
-    fuse = setting.fuse or (plan.system != "dkv" and needs_disks(fault.kind for fault in plan.faults))
+    is_dkv = plan.system == "dkv"
+    adapter = None if is_dkv else adapter_for(plan.system, plan.workload, setting.node_command, plan.settings)
+    versions = {"system": adapter.version()} if adapter else {}
+    promise = promise_for(plan.workload, adapter, setting.promise)
+    fuse = setting.fuse or (not is_dkv and needs_disks(fault.kind for fault in plan.faults))
     if fuse:
         mounts.require()  # before the run's directory is made
     manifest = new_manifest(
         plan,
         versions,
         network=setting.network,
+        promise=setting.promise,
         node_command=setting.node_command,
         tls=setting.tls,
         tokens=setting.tokens,
@@ -320,9 +377,10 @@ def execute(
         layout=setting.layout,
         fuse=fuse,
     )
+    target, setting = replace(target, promise=promise), replace(setting, promise=promise)
     if not setting.as_json:
         print(opening(plan, out), file=sys.stderr, flush=True)
-    with watching(as_json=setting.as_json) as watch:
+    with watching(as_json=setting.as_json) as watch, _blaming_settings(files.cluster, () if is_dkv else plan.settings):
         return _run(target, pair, files, watch, setting, make_controller(target) if make_controller else None)
 
 
@@ -336,7 +394,7 @@ def _run(
             target,
             *pair,
             files,
-            SubprocessChecker(),
+            SubprocessChecker(setting.promise or Promise.LINEARIZABLE),
             watch,
             keep_going=setting.keep_going,
             hold=setting.hold,

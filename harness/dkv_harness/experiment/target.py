@@ -2,23 +2,31 @@
 
 from __future__ import annotations
 
+import difflib
 import shlex
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from dkv_harness.checker.promises.ladder import ISOLATIONS, Promise
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.disk import mounts
 from dkv_harness.errors import UsageError
+from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.damaged import Damaged
+from dkv_harness.faults.fault import Family
 from dkv_harness.faults.links import Links
 from dkv_harness.faults.world import DataFiles, Disks, FaultHooks, World
 from dkv_harness.system import Ability, Backups, Certificates, Client, Gossip, Link, Members, Network, System
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem, abilities_of, on_request_of
+from dkv_harness.systems.adapted_lock import LockedRegisters
+from dkv_harness.systems.adapted_txn import TxnRegisters
+from dkv_harness.systems.adapted_watch import AdaptedWatches
 from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.systems.dkv_backups import DkvBackups
@@ -30,14 +38,18 @@ from dkv_harness.workloads.pipelines import MakePipeliner
 from dkv_harness.workloads.watchers import Watches
 
 BY_CAS = ("append", "set", "counter")
-DKV_ONLY = ("txn", "store", "bank", "lock", "watch", "pipeline")
-"""Workloads that need more than a register of the system."""
+BY_TRANSACTIONS = ("txn", "bank", "list-append")
+NEEDS = dict.fromkeys(BY_CAS, "cas") | dict.fromkeys(BY_TRANSACTIONS, "transaction")
+NEEDS |= {"watch": "watch", "lock": "lock"}
+"""What a workload needs among an adapter's operations, beside read and write."""
+DKV_ONLY = ("store", "pipeline")
 CONFIGURATION = "dkv.toml"
+ADVICE_CHARS_MAX = 400
 
 
 @dataclass(frozen=True)
 class Target:
-    """A part that the system lacks is None. The last four fields are as an ``Adapter`` has them."""
+    """A part that the system lacks is None. The fields from ``log_indexes`` on are as an ``Adapter`` has them."""
 
     system: System
     client_at: Callable[[str, float], Client]
@@ -57,10 +69,20 @@ class Target:
     files: DataFiles | None = None
     disks: Disks | None = None
     packet_effects: Callable[[Link], int] | None = None
+    for_workload: Callable[[Client], Client] = lambda client: client
+    """Makes the workload's client of one of the system's. ``client_at`` has done that already."""
+    promise: str = Promise.LINEARIZABLE
+    """What the history is judged by."""
     log_indexes: bool = True
     ordered_tokens: bool = True
     digests: Callable[[], Awaitable[Mapping[str, str | None]]] | None = None
     recovery_s: float | None = None
+    reads_at_followers: bool = True
+    cas_creates: bool = True
+
+    def client(self, timeout_s: float) -> Client:
+        """One for the workload, which talks to all nodes."""
+        return self.for_workload(self.system.client(timeout_s))
 
     def world(self, clock: Callable[[], float]) -> World:
         """What faults act upon."""
@@ -86,7 +108,7 @@ def build(
     kernel: KernelNetwork | None,
     port_offset: int = 0,
     node_command: str | None = None,
-    settings: Mapping[str, int] | None = None,
+    settings: Mapping[str, int | str] | None = None,
     workload: str = "register",
     tls: bool = False,
     tokens: bool = False,
@@ -129,21 +151,62 @@ def build(
         port_offset=port_offset,
         fuse=fuse,
     )
-    return adapted_target(adapted, kernel)
+    return adapted_target(adapted, kernel, workload)
 
 
 def adapter_for(
-    system: str | type[Adapter], workload: str, node_command: str | None, settings: Mapping[str, int] | None = None
+    system: str | type[Adapter],
+    workload: str,
+    node_command: str | None,
+    settings: Mapping[str, int | str] | None = None,
 ) -> Adapter:
-    """Raises UsageError if it cannot do the workload, and Refused if the system is not installed."""
+    """Raises UsageError if it cannot do the workload or lacks a setting, and Refused if the system is not installed."""
     kind, name = registry.find(system), registry.name_of(system)
     if workload in DKV_ONLY:
-        raise UsageError(f"the workload {workload} is for dkv; {name} has the others")
-    if workload in BY_CAS and "cas" not in kind.operations:
-        raise UsageError(f"the workload {workload} needs a cas, which {name} lacks; it has register and write")
+        raise UsageError(f"the workload {workload} is for dkv; {name} has {_workloads(kind)}")
+    if (needed := NEEDS.get(workload, "read")) not in kind.operations:
+        raise UsageError(f"the workload {workload} needs a {needed}, which {name} lacks; it has {_workloads(kind)}")
+    if workload in BY_CAS and not kind.cas_creates:
+        raise UsageError(f"the workload {workload} needs a cas that creates keys; {name} has {_workloads(kind)}")
     adapter = kind(() if node_command is None else words_of(node_command), {**kind.fault_settings, **(settings or {})})
     adapter.require()
+    if (typed := set(settings or ()) - set(kind.fault_settings)) and (names := adapter.setting_names()) is not None:
+        _refuse_misspelt(name, typed, {*names, *kind.fault_settings})
     return adapter
+
+
+def _workloads(adapter: type[Adapter]) -> str:
+    able = [name for name in NEEDS if NEEDS[name] in adapter.operations and (adapter.cas_creates or name not in BY_CAS)]
+    return ", ".join(["register", "write", *able])
+
+
+def lacking(adapter: type[Adapter], workload: str) -> set[str]:
+    """The operations that a plan for it must not have. An adapter's transactions do not delete."""
+    return set(registry.OPERATIONS) - set(adapter.operations) if workload != "txn" else {"delete"}
+
+
+def promise_for(workload: str, adapter: Adapter | None, asked: str | None) -> Promise:
+    """What a run is judged by: what was ``asked`` for, or else what the adapter promises. Raises UsageError."""
+    if workload not in BY_TRANSACTIONS:
+        if asked is not None:
+            raise UsageError(f"--promise is for the workloads {', '.join(BY_TRANSACTIONS)}, not for {workload}")
+        return Promise.LINEARIZABLE
+    name = asked or (adapter.isolation() if adapter else Promise.LINEARIZABLE)
+    if name not in ISOLATIONS:
+        raise UsageError(f"transactions are judged as {', '.join(ISOLATIONS)}, not as {name!r}")
+    if workload != "list-append" and not Promise(name).reads_one_state:
+        raise UsageError(
+            f"{name} promises nothing that the workload {workload} could check: take list-append, or name a stronger "
+            "--promise to see it violated"
+        )
+    return Promise(name)
+
+
+def _refuse_misspelt(system: str, typed: set[str], names: set[str]) -> None:
+    if strange := min(typed - names, default=""):
+        close = difflib.get_close_matches(strange, names)
+        advice = f"did you mean {' or '.join(close)}?" if close else f"it has {', '.join(sorted(names)) or 'none'}"
+        raise UsageError(f"{system} has no setting {strange}: {advice:.{ADVICE_CHARS_MAX}}")
 
 
 def abilities(system: str | type[Adapter], *, has_kernel: bool) -> frozenset[Ability]:
@@ -159,10 +222,23 @@ def on_request(system: str | type[Adapter], *, has_relay: bool = False) -> froze
 def _maker(workload: str) -> MakeClient:
     if workload == "lock":
         return partial(LockClient, FencedRegisters())
-    return TxnClient if workload in ("txn", "store", "bank") else DkvClient
+    return TxnClient if workload in ("store", *BY_TRANSACTIONS) else DkvClient
 
 
-def _configured(path: Path, command: str, settings: Mapping[str, int]) -> str:
+def without_unasked_restarts(system: str | type[Adapter], kinds: Sequence[str], faults: str) -> tuple[str, ...]:
+    """Of a system that keeps nothing on disk, leave out the kinds that end a process, unless ``faults`` names them.
+
+    A family names its kinds only if all of them end one: some partitions come with a kill.
+    """
+    if system == "dkv" or registry.find(system).survives_restarts:
+        return tuple(kinds)
+    words = {word.strip() for word in faults.split(",")} - {Family.PARTITION, Family.MESSAGES}
+    ending = {name for name in kinds if Ability.PROCESS in KINDS[name].needs and KINDS[name].family is not Family.PAUSE}
+    ending |= {name for name in kinds if KINDS[name].family is Family.DISK}  # Healing restarts who met an error.
+    return tuple(name for name in kinds if name not in ending or not words.isdisjoint((name, KINDS[name].family)))
+
+
+def _configured(path: Path, command: str, settings: Mapping[str, int | str]) -> str:
     """The command, with a configuration file of these settings if there are any."""
     if not settings:
         return command
@@ -196,21 +272,31 @@ def dkv_target(system: DkvSystem) -> Target:
     )
 
 
-def adapted_target(system: AdaptedSystem, network: KernelNetwork | None) -> Target:
+def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workload: str = "register") -> Target:
     """The target of a foreign system. Only what its adapter promises is judged."""
-    adapter = system.adapter
+    adapter, registers = system.adapter, FencedRegisters()
+
+    def for_workload(client: Client) -> Client:
+        if workload == "lock":
+            return LockedRegisters(registers, client)
+        return TxnRegisters(client) if workload == "txn" else client
+
     return Target(
         system,
-        system.client_at,
+        lambda node, timeout_s: for_workload(system.client_at(node, timeout_s)),
         network,
+        for_workload=for_workload,
+        watch=lambda: nullcontext(AdaptedWatches(adapter, system.layout)),
         exact_terms=False,
         files=system,
         disks=system if system.fuse else None,
         packet_effects=network.effects if network else None,
         log_indexes=adapter.log_indexes,
-        ordered_tokens=adapter.ordered_tokens,
+        ordered_tokens=adapter.ordered_tokens and workload not in ("lock", *BY_TRANSACTIONS),
         digests=None if type(adapter).digest is Adapter.digest else system.digests,
         recovery_s=adapter.recovery_s,
+        reads_at_followers=adapter.reads_at_followers,
+        cas_creates=adapter.cas_creates,
     )
 
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
+from dkv_harness.errors import AdapterBug
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
-from dkv_harness.systems.adapter import Adapter, Connection, Node, Status
+from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Status, Transaction
 
 T = TypeVar("T")
 
@@ -20,6 +22,9 @@ ATTEMPT_S = 1.0
 STAY_OPERATIONS = 32
 """A client moves on after so many. If it moved after each, all clients would soon wait at the one node that hangs."""
 STATUS_S = 1.0
+UNREACHABLE = "UNREACHABLE"
+NODE_IS_AWAY = (errno.ECONNREFUSED, errno.ECONNRESET, errno.EHOSTUNREACH, errno.ENETUNREACH)
+"""What faults make of an attempt to connect, beside a time-out."""
 
 
 class AdaptedClient:
@@ -36,16 +41,49 @@ class AdaptedClient:
         self._turn = self._operations = 0
 
     async def read(self, key: str) -> Version:
-        return await self._do(lambda connection: connection.read(key), mutates=False)
+        return _checked(await self._do(lambda connection: connection.read(key), mutates=False), Version, "read")
 
     async def write(self, key: str, value: str) -> Version:
-        return await self._do(lambda connection: connection.write(key, value))
+        return _checked(await self._do(lambda connection: connection.write(key, value)), Version, "write")
 
     async def cas(self, key: str, expected: Version, value: str) -> Version:
-        return await self._do(lambda connection: connection.cas(key, expected, value))
+        return _checked(await self._do(lambda connection: connection.cas(key, expected, value)), Version, "cas")
 
     async def delete(self, key: str) -> bool | None:
         return await self._do(lambda connection: connection.delete(key))
+
+    async def in_transaction(self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
+        """See ``adapter.Transactor``. Only the commit can leave the outcome open."""
+        is_committing = False
+
+        async def act(connection: Connection) -> T:
+            nonlocal is_committing
+            is_committing = False
+            transaction = _checked(await connection.begin(), Transaction, "begin")
+            result = await body(transaction)
+            is_committing = True
+            await transaction.commit()
+            return result
+
+        try:
+            return await self._do(act, mutates=mutates)
+        except Unknown as error:
+            if is_committing:
+                raise
+            raise NotApplied(error.code, error.node) from error
+
+    async def lock(self, name: str, ttl_s: int) -> tuple[Any, float]:
+        """Returns the grant, and the loop's time just before the attempt that got it."""
+
+        async def act(connection: Connection) -> tuple[Any, float]:
+            asked_s = asyncio.get_running_loop().time()
+            return await connection.lock(name, ttl_s), asked_s
+
+        return await self._do(act)
+
+    async def unlock(self, held: Any) -> None:
+        """It is safe to repeat, as a read is."""
+        await self._do(lambda connection: connection.unlock(held), mutates=False)
 
     async def close(self) -> None:
         while self._connections:
@@ -64,6 +102,8 @@ class AdaptedClient:
                 return await self._attempt(act, soon_s, deadline_s if mutates else soon_s)
             except Mismatch:
                 raise Mismatch(node=self.node) from None
+            except Conflict as conflict:  # It is not tried again, so that a read of what it wrote would show.
+                raise Conflict(conflict.code, self.node) from None
             except (NotApplied, Unknown) as error:
                 self._turn, failures = self._turn + 1, failures + 1
                 if mutates and isinstance(error, Unknown):
@@ -77,11 +117,10 @@ class AdaptedClient:
         target = self._targets[self._turn % len(self._targets)]
         self.node = target.name
         connection = await self._connection(target, connected_by_s)
-        self.node = (connection.answering or target).name
         try:
             async with asyncio.timeout_at(done_by_s):
                 return await act(connection)
-        except Mismatch:
+        except (Mismatch, Conflict):
             raise
         except BaseException as error:
             # A late reply must never be taken for that of the next request.
@@ -89,6 +128,8 @@ class AdaptedClient:
             if isinstance(error, OSError | EOFError):
                 raise Unknown("TIMEOUT" if isinstance(error, TimeoutError) else "CONNECTION_LOST") from error
             raise
+        finally:
+            self.node = (connection.answering or target).name
 
     async def _connection(self, target: Node, deadline_s: float) -> Connection:
         if (kept := self._connections.get(target.number)) is not None:
@@ -97,10 +138,19 @@ class AdaptedClient:
             self._connections.pop(target.number).close()
         try:
             async with asyncio.timeout_at(deadline_s):
-                made = self._connections[target.number] = await self._adapter.connect(target, self._nodes)
+                made = await self._adapter.connect(target, self._nodes)
         except (Unknown, OSError, EOFError) as error:
-            raise NotApplied("UNREACHABLE") from error
+            is_away = isinstance(error, TimeoutError) or getattr(error, "errno", None) in NODE_IS_AWAY
+            raise NotApplied(UNREACHABLE if is_away else f"{UNREACHABLE}: connect raised {error!r}") from error
+        self._connections[target.number] = _checked(made, Connection, "connect")
         return made
+
+
+def _checked(result: T, kind: type[object], method: str) -> T:
+    """Raises AdapterBug now, since the error that a wrong result causes later would look like the testbed's."""
+    if not isinstance(result, kind):
+        raise AdapterBug(f"its {method} returned {result!r:.60}, and must return a {kind.__name__}")
+    return result
 
 
 async def answer_of(question: Awaitable[T], timeout_s: float) -> T | None:
@@ -114,4 +164,14 @@ async def answer_of(question: Awaitable[T], timeout_s: float) -> T | None:
 
 async def status_of(adapter: Adapter, node: Node, nodes: Sequence[Node]) -> Status | None:
     """None if the node does not answer."""
-    return await answer_of(adapter.status(node, nodes), STATUS_S)
+    status = await answer_of(adapter.status(node, nodes), STATUS_S)
+    return None if status is None else _checked(status, Status, "status")
+
+
+async def why_silent(adapter: Adapter, node: Node, nodes: Sequence[Node]) -> str:
+    """Ask a node once more for its status, and say how that ends."""
+    try:
+        async with asyncio.timeout(STATUS_S):
+            return f"the adapter's status returned {await adapter.status(node, nodes)!r}"
+    except FAILURES as error:
+        return f"the adapter's status or connect raised {error!r}"

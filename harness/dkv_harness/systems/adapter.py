@@ -10,15 +10,17 @@ import os
 import shutil
 import subprocess
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import ClassVar
+from typing import Any, ClassVar, Protocol, TypeVar, runtime_checkable
 
-from dkv_harness.errors import Refused
-from dkv_harness.system import Ability, Version
+from dkv_harness.errors import AdapterCode, Refused
+from dkv_harness.system import Ability, Change, NotApplied, Version
+
+T = TypeVar("T")
 
 VERSION_S = 30.0
 """How long a program may take to print its version on a busy machine."""
@@ -74,7 +76,46 @@ class Status:
     applied: int = 0
 
 
-class Connection(ABC):
+class Conflict(NotApplied):
+    """The system has rolled a transaction back because of another one. The connection stays in use."""
+
+    def __init__(self, code: str = "CONFLICT", node: str | None = None) -> None:
+        super().__init__(code, node)
+
+
+class Transaction(ABC, AdapterCode):
+    """Comes from ``Connection.begin``. Its methods raise what a connection's do, or Conflict.
+
+    Nothing of it may take effect unless ``commit`` is called. To give one up, the testbed closes its connection.
+    """
+
+    @abstractmethod
+    async def read(self, key: str) -> str | None:
+        """Sees the transaction's own writes. An absent key is None."""
+
+    @abstractmethod
+    async def write(self, key: str, value: str) -> None:
+        """Set a key, whether or not it is there."""
+
+    async def append(self, key: str, text: str) -> None:
+        """Add to the end of a key's value. Under read committed this must be one atomic step, so override it there."""
+        await self.write(key, (await self.read(key) or "") + text)
+
+    @abstractmethod
+    async def commit(self) -> None:
+        """Returns when the system has acknowledged it. It is also called if nothing was written."""
+
+
+@runtime_checkable
+class Transactor(Protocol):
+    """A client of the testbed's that has transactions: dkv's, or that of any adapter."""
+
+    async def in_transaction(self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
+        """Run ``body`` and commit. It may be run again after an attempt that certainly had no effect."""
+        ...
+
+
+class Connection(ABC, AdapterCode):
     """Talks to one node, one operation at a time, without timeouts and without sending a write twice.
 
     Raise NotApplied only if the operation certainly had no effect: it is then sent again. Unknown, OSError and EOFError
@@ -105,12 +146,31 @@ class Connection(ABC):
         """Returns whether the key was there, or None if the system does not tell."""
         raise NotImplementedError(f"{type(self).__name__} has no delete: take it out of the adapter's `operations`")
 
+    async def begin(self) -> Transaction:
+        """Start a transaction. The connection does nothing else until that has ended."""
+        raise NotImplementedError(f"{type(self).__name__} has no begin: take transaction out of `operations`")
+
+    def watch(self, prefix: str, after: int) -> AsyncGenerator[Change, None]:
+        """Yield in order every change under ``prefix`` whose revision is above ``after``; with 0, all there ever were.
+
+        Write it as ``async def`` with ``yield``. It has the connection to itself, and may end or raise at any time.
+        """
+        raise NotImplementedError(f"{type(self).__name__} has no watch: take it out of the adapter's `operations`")
+
+    async def lock(self, name: str, ttl_s: int) -> Any:
+        """Wait for the lock, and return what ``unlock`` needs. Its lease must last ``ttl_s`` from now, then end."""
+        raise NotImplementedError(f"{type(self).__name__} has no lock: take it out of the adapter's `operations`")
+
+    async def unlock(self, held: Any) -> None:
+        """Release that grant and no later one. It may be called again, and on a connection to another node."""
+        raise NotImplementedError(f"{type(self).__name__} has no unlock: take lock out of the adapter's `operations`")
+
     @abstractmethod
     def close(self) -> None:
         """Hang up at once, also in the middle of an operation."""
 
 
-class Adapter(ABC):
+class Adapter(ABC, AdapterCode):
     """Subclass this, with ``command`` and ``connect`` at least."""
 
     program: Sequence[str] = ()
@@ -118,14 +178,22 @@ class Adapter(ABC):
     install_hint: ClassVar[str] = "install it"
     """Shown if the program is missing."""
     operations: ClassVar[Sequence[str]] = ("read", "write")
-    """Add "cas" and "delete" if the connections have them."""
+    """Add "cas", "delete", "transaction", "watch" and "lock" if the connections have them."""
+    nodes_max: ClassVar[int | None] = None
+    """The most nodes that it can have, if there is a limit."""
     abilities: ClassVar[frozenset[Ability]] = frozenset({Ability.PROCESS, Ability.CUT})
     """What may be done to it. These two need no help from the system."""
+    cas_creates: ClassVar[bool] = True
+    """False if a cas cannot expect an absent key. The workloads then write such a key."""
+    survives_restarts: ClassVar[bool] = True
+    """False if nodes keep nothing on disk. They are then killed or stopped only by faults that the user names."""
+    reads_at_followers: ClassVar[bool] = True
+    """False if only the primary serves reads. Then no node is blamed for refusing one."""
     ordered_tokens: ClassVar[bool] = False
     """Whether a later write of any key always gets a higher token. That is then checked."""
     log_indexes: ClassVar[bool] = False
     """Whether ``status`` tells commit indexes that must never fall or be lost. That is then checked."""
-    fault_settings: ClassVar[Mapping[str, int]] = {}
+    fault_settings: ClassVar[Mapping[str, int | str]] = {}
     """Default settings under faults, such as timeouts short enough for a failover within a fault of two seconds."""
     recovery_s: ClassVar[float] = 20.0
     """How long it may take, after the last fault, until all nodes serve."""
@@ -136,9 +204,10 @@ class Adapter(ABC):
     linearizable_reads: ClassVar[bool] = True
     """Whether the system claims them. Benchmarks compare its reads only with those of the same level."""
 
-    def __init__(self, program: Sequence[str] = (), settings: Mapping[str, int] | None = None) -> None:
+    def __init__(self, program: Sequence[str] = (), settings: Mapping[str, int | str] | None = None) -> None:
         self.program = tuple(program or self.program)
-        self.settings = dict(settings or {})
+        self.settings: dict[str, Any] = dict(settings or {})
+        """A value that was typed as a whole number is an int, and any other one a str."""
 
     @abstractmethod
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[str]:
@@ -175,6 +244,14 @@ class Adapter(ABC):
 
     def crash(self, line: str) -> str | None:
         """What to report if this line of a node's output shows a crash. A node that exits is reported anyway."""
+        return None
+
+    def isolation(self) -> str:
+        """What its transactions promise: linearizable, serializable, snapshot-isolation or read-committed."""
+        return "linearizable"
+
+    def setting_names(self) -> Collection[str] | None:
+        """The names that ``--setting`` may have. None leaves it to the nodes to refuse a wrong one."""
         return None
 
     def version(self) -> str:

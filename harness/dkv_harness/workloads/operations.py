@@ -14,7 +14,7 @@ from dkv_harness.history.events import EventType
 from dkv_harness.plan.plan import Operation
 from dkv_harness.system import Client, Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.dkv_txn import PARTS, TxnClient
-from dkv_harness.workloads import bank, transactions
+from dkv_harness.workloads import bank, list_append, transactions
 from dkv_harness.workloads.recorder import Actor, Order
 
 ATTEMPTS_MAX = 20
@@ -28,11 +28,12 @@ ABSENT: Final = Version(None, 0)
 class Known:
     """The version of each key that any client saw last: what a cas expects. Shared, so that some of them succeed.
 
-    ``order``: of all writes' numbers, in real time.
+    ``order``: of all writes' numbers, in real time. Without ``cas_creates``, a key that is taken for absent is written.
     """
 
     versions: dict[str, Version] = field(default_factory=dict)
     order: Order = field(default_factory=Order)
+    cas_creates: bool = True
 
     def saw(self, key: str, version: Version) -> None:
         if version.token >= self.versions.get(key, ABSENT).token or version.value is None:
@@ -53,8 +54,12 @@ async def perform(operation: Operation, workload: str, client: Client, actor: Ac
         f, call = _store_call(operation, client, known)
     elif workload == "bank":
         call = _bank_call(operation, client)
+    elif workload == "transactions":
+        f, call = "txn", _list_append_call(operation, client)
     else:
-        call = _call(operation, workload, client, known)
+        if f == "cas" and not known.cas_creates and known.versions.get(key, ABSENT).value is None:
+            f = "write"
+        call = _call(f, operation, workload, client, known)
     actor.invoke(f, key, call.invoked)
     try:
         value = await call.run()
@@ -68,29 +73,33 @@ async def perform(operation: Operation, workload: str, client: Client, actor: Ac
     return actor.end(EventType.OK, f, key, value, client.node)
 
 
-def _call(operation: Operation, workload: str, client: Client, known: Known) -> Call:
+def _call(f: str, operation: Operation, workload: str, client: Client, known: Known) -> Call:
     key, value = operation.key, operation.value
-    if operation.f == "read":
+    if f == "read":
         return Call(None, lambda: _read(client, key, workload, known), effect=False)
-    if operation.f == "delete":
+    if f == "delete":
         return Call(None, lambda: _delete(client, key, known))
-    if operation.f == "write":
+    if f == "write":
         return Call(value, lambda: _write(client, key, str(value), known))
-    if operation.f == "cas":
+    if f == "cas":
         expected = known.versions.get(key, ABSENT)
         return Call([expected.value, value], lambda: _cas(client, key, expected, str(value), known))
-    change = _CHANGES[operation.f]
+    change = _CHANGES[f]
     return Call(value, lambda: _loop(client, key, value, change, known))
 
 
 def stored_keys(key: str, workload: str) -> list[str]:
     """The keys of the store that a key of the plan stands for."""
-    names = {"txn": PARTS, "store": transactions.NAMES, "bank": bank.ACCOUNTS}.get(workload, ())
-    return [f"{key}/{name}" for name in names] or [key]
+    names = {"txn": PARTS, "store": transactions.NAMES, "bank": bank.ACCOUNTS, "list-append": list_append.LISTS}
+    return [f"{key}/{name}" for name in names.get(workload, ())] or [key]
+
+
+def _list_append_call(operation: Operation, client: Client) -> Call:
+    steps = list_append.draw(operation)
+    return Call(steps, lambda: list_append.transact(client, steps), effect=list_append.mutates(steps))
 
 
 def _bank_call(operation: Operation, client: Client) -> Call:
-    assert isinstance(client, TxnClient), "the bank workload is planned only for a system with transactions"
     if operation.f == "read":
         return Call(None, lambda: bank.balances(client, operation.key), effect=False)
     asked = bank.draw(operation)
