@@ -28,7 +28,7 @@ from locust import events
 def begin(environment, **_):
     def wait():
         seen = lambda: {name for name, _ in environment.stats.entries}
-        while not (seen() >= set(%r.split()) and environment.dkv.timeline.users):
+        while not (seen() >= set(%r.split()) and environment.dkv.timeline.spans):
             gevent.sleep(0.1)
         environment.runner.quit()
 
