@@ -37,6 +37,9 @@ def pytest_configure(config: pytest.Config) -> None:
     # What a process ignores its children ignore: under a shell's background job none of them would heed Ctrl-C.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    # Under nohup the same holds for SIGHUP. A handler that does nothing protects the tests, and is not inherited.
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, lambda *_: None)
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:

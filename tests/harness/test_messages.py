@@ -46,6 +46,8 @@ VERBS = {
 CLUSTERS = tuple(name for name in verbs.commands if name not in {verb for named in VERBS.values() for verb in named})
 LOCUST = {"--headless", "--host", "--json", "--processes"}
 """Flags of its own that messages of the load test, and the verb that tells where it is, may name."""
+DOCKER = {"--device"}
+"""Messages about a device that is closed say how a container gets it."""
 QUOTED = re.compile(r"error|refusal|reason|remark|sentence|why")
 """What names a sentence of somebody else's, which may have its own full stop."""
 BARE = re.compile(r"strerror|explained\(|rstrip\('\.'\)")
@@ -87,7 +89,7 @@ def unknown(text: str, readers: tuple[str, ...]) -> list[str]:
             found += [f"{verb} {option}" for option in set(OPTION.findall(rest)) - options_of((verb,))]
     found += [verb for verb in re.findall(r"`?dkv-harness ([a-z]+)", text) if verb not in verbs.commands]
     outside = COMMAND.sub(lambda match: "" if match[1] in verbs.commands else match[0], text)
-    return found + sorted(set(OPTION.findall(outside)) - options_of(readers))
+    return found + sorted(set(OPTION.findall(outside)) - options_of(readers) - DOCKER)
 
 
 def double_stops(node: ast.expr) -> list[str]:

@@ -11,12 +11,13 @@ from tests.system.test_chaos import chaos
 pytestmark = pytest.mark.slow
 
 SEEDS = {
-    101: ("register", "kill,pause,partition,power,members"),
     102: ("register", "kill,power"),
     103: ("append", "kill,pause,partition"),
+    138: ("register", "kill,pause,partition,power,members"),
 }
-"""Seed → workload and families of faults."""
-SECURED = 101
+"""Seed → workload and families of faults. No plan here has a change of members that holds every node: on a slow
+machine it would outlast the other faults, and the verdict would be unknown."""
+SECURED = 138
 """This one runs with TLS and tokens, which the nodes that it adds need too."""
 
 
@@ -27,7 +28,7 @@ def test_nothing_acknowledged_is_lost_and_no_read_is_stale(seed: int, tmp_path: 
     security = ("--tls", "--tokens") if seed == SECURED else ()
     code, told = chaos(tmp_path / "run", *options, *security, "--workload", workload, "--faults", faults)
     print(f"network: {told['statistics']['network']}, faults: {told['statistics']['faults']}")
-    assert (code, told["validity"]) == (0, "valid"), told
+    assert (code, told["validity"]) == (0, "valid"), told["sentence"]
     assert sum(told["statistics"]["faults"].values()) >= 3
     assert told["statistics"]["ok"] >= 100
     assert ("certificates renewed" in [check["name"] for check in told["checks"]]) == bool(security)

@@ -122,7 +122,7 @@ def asked(
         layout = Layout(max(2, layout.groups_min), layout.replicas)
     if EVERYTHING in words and reasons:
         why = "; ".join(dict.fromkeys(reasons.values()))
-        raise UsageError(f"{EVERYTHING!r} has faults that cannot be injected here: {why}. Name the other families")
+        raise UsageError(f"{EVERYTHING!r} has faults that cannot be injected here, so name the other families: {why}")
     for word in words:
         kinds = chosen([word])
         if all(lacks := [_lack(kind, nodes, layout) for kind in kinds]):
