@@ -89,6 +89,20 @@ def path_of_descriptor(descriptor: int) -> Path | None:
     return path if path.exists() else None
 
 
+_IN_ACCESS: Final = 1
+
+
+def watch_reads(folder: Path) -> int:
+    """A descriptor that becomes readable when a file in this folder is read (inotify). Raises OSError."""
+    descriptor = _call("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
+    try:
+        _call("inotify_add_watch", descriptor, os.fsencode(folder), _IN_ACCESS)
+    except OSError:
+        os.close(descriptor)
+        raise
+    return descriptor
+
+
 # ---- Sockets
 
 

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any
 
+from dkv_harness.cluster import ports
 from dkv_harness.cluster.awake_clock import AwakeClock
 from dkv_harness.disk import mounts
 from dkv_harness.errors import HarnessError
@@ -22,7 +23,8 @@ from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import ClusterShape, Family, Fault
 from dkv_harness.faults.shaping import Shaping
 from dkv_harness.faults.world import View, World
-from dkv_harness.system import Shape
+from dkv_harness.system import CLIENTS, Link, Shape
+from dkv_harness.systems import faketime
 from dkv_harness.systems.network_kernel import KernelNetwork
 
 NODES = 3
@@ -126,7 +128,7 @@ class Doctor:
         self._world: World | None = None
 
     async def examine(self) -> list[Finding]:
-        """Every kind, in the catalog's order. Raises HarnessError if the cluster does not start."""
+        """Every kind but the family clients, in the catalog's order. Raises HarnessError if no cluster starts."""
         self._say("starting a small cluster")
         await self._target.system.start()
         try:
@@ -138,7 +140,7 @@ class Doctor:
                 for finding in await self._findings(world):
                     found[finding.kind] = finding
                 looking.cancel()
-            return [found[kind] for kind in KINDS]
+            return [found[name] for name, kind in KINDS.items() if kind.family is not Family.CLIENTS]
         finally:
             await self._target.system.stop()
 
@@ -240,17 +242,34 @@ def examine_fuse() -> Finding:
     return Finding("power-loss", Family.POWER, State.NOT_AVAILABLE if reason else State.WORKS, "FUSE", reason or "")
 
 
-async def examine_relay(kernel: KernelNetwork | None, kernel_reason: str) -> Finding:
-    """Whether the packets of programs without hooks can be delayed here. The exit code ignores that too."""
-    link, reason = ("n1", "n2"), kernel_reason
+def examine_faketime() -> Finding:
+    """Whether the clocks of programs without hooks can be set here. The exit code ignores that too."""
+    reason = faketime.available()
+    state = State.NOT_AVAILABLE if reason else State.WORKS
+    return Finding("clock-jump", Family.CLOCK, state, "libfaketime", reason or "")
+
+
+async def examine_relay(kernel: KernelNetwork | None, kernel_reason: str, kind: str, link: Link) -> Finding:
+    """Whether the packets of this link can be delayed here. The exit code ignores that too."""
+    reason = kernel_reason
     if kernel is not None:
         try:
             await kernel.heal()
             await kernel.shape({link: Shape(delay_s=RELAY_DELAY_S)})
-            reason = "" if (await kernel.passes([link]))[link] and kernel.effects(link) else "it had no effect"
+            reason = "" if await _passes(kernel, link) and kernel.effects(link) else "it had no effect"
         except HarnessError as error:
             reason = str(error)
-    return Finding("delay", Family.LINKS, State.NOT_AVAILABLE if reason else State.WORKS, "a tun device", reason)
+    return Finding(kind, KINDS[kind].family, State.NOT_AVAILABLE if reason else State.WORKS, "a tun device", reason)
+
+
+async def _passes(kernel: KernelNetwork, link: Link) -> bool:
+    if link[1] != CLIENTS:
+        return bool((await kernel.passes([link]))[link])
+    try:  # The node has ended, so its refusal is what comes over the link.
+        await asyncio.wait_for(asyncio.open_connection(kernel.addresses[link[0]], ports.LOW.rest), READY_S)
+    except OSError as error:
+        return isinstance(error, ConnectionRefusedError)
+    return False
 
 
 def counted(findings: Iterable[Finding]) -> dict[State, int]:

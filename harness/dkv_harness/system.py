@@ -18,6 +18,9 @@ from dkv_harness.history.records import NodeSample
 Link = tuple[str, str]
 """A directed pair of nodes: from the sender to the receiver."""
 
+CLIENTS = "clients"
+"""The end of a link that is all clients, and the testbed with them."""
+
 Token = Any
 """A number of whichever type an adapter gives. Compiled code would refuse a float for an int, and round an int that
 was declared a float."""
@@ -34,7 +37,11 @@ class Ability(StrEnum):
     """Delay, jitter, loss, duplication, reordering, bandwidth on directed links."""
     SORT = "sort"
     """The same for some kinds of messages only (``Shape.messages``)."""
+    CLIENTS = "clients"
+    """The same as SHAPE on the links between clients and nodes."""
     CLOCK = "clock"
+    """Jumps and rates of the monotonic clock."""
+    WALL_CLOCK = "wall-clock"
     DISK = "disk"
     """Full, failing, slow; unflushed writes lost; a torn last write."""
     POINTS = "points"

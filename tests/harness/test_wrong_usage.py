@@ -42,7 +42,7 @@ UNKNOWN, TROUBLE, WRONG = 2, 3, 64
         "chaos --system json:JSONDecoder",
         "chaos --system dkv_harness.systems:Adapter",
         "chaos --network hook --system pysyncobj --workload lock",
-        "chaos --network hook --system pysyncobj --faults clock",
+        "chaos --network hook --system pysyncobj --faults points",
         "chaos --every soon",
         "chaos --every 1ms",
         "chaos --seeds 9-1",

@@ -8,7 +8,8 @@ import sys
 
 import pytest
 from dkv_harness.disk import mounts
-from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.catalog import KINDS, chosen
+from dkv_harness.systems import faketime, network_kernel, relay
 
 pytestmark = pytest.mark.slow
 
@@ -20,7 +21,10 @@ def test_every_kind_can_be_had_here() -> None:
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     assert done.stdout, done.stderr
     told = json.loads(done.stdout)
-    assert [finding["kind"] for finding in told["kinds"]] == list(KINDS)
+    assert [finding["kind"] for finding in told["kinds"]] == [kind for kind in KINDS if kind not in chosen(["clients"])]
     assert [finding for finding in told["kinds"] if finding["state"] == "not available"] == []
     assert told["outside"][0]["state"] == ("not available" if mounts.available() else "works")
+    relayed = "not available" if network_kernel.available() or relay.available() else "works"
+    faked = "not available" if faketime.available() else "works"
+    assert [finding["state"] for finding in told["outside"][1:]] == [relayed, relayed, faked]
     assert (done.returncode, told["ok"]) == (0, True)

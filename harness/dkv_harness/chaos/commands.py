@@ -39,25 +39,22 @@ from dkv_harness.experiment.files import (
     load_verdict,
     new_manifest,
 )
+from dkv_harness.experiment.means import Means, means_of
 from dkv_harness.experiment.online_checker import SubprocessChecker
 from dkv_harness.experiment.target import (
     Target,
-    abilities,
     adapter_for,
     build,
     lacking,
-    on_request,
     promise_for,
-    without_unasked_restarts,
 )
-from dkv_harness.faults.catalog import KINDS, asked, needs_disks
+from dkv_harness.faults.catalog import KINDS, needs_disks
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
 from dkv_harness.plan.operations import clients_for
 from dkv_harness.plan.plan import Pair, Plan, to_json
 from dkv_harness.report import files as reports
-from dkv_harness.system import Ability
-from dkv_harness.systems import registry, relay
+from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_namespace, is_inside
 from dkv_harness.terminal import clean, counted
@@ -273,29 +270,14 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
 def _known(run: Path, setting: Setting) -> Pair:
     """The plan of an earlier run. UsageError if it cannot be done here."""
     pair = load_plan(run)
-    able = abilities(pair[0].system, has_kernel=setting.kernel is not None) | _on_request(pair[0].system, setting)
+    system, means = pair[0].system, _means(pair[0].system, setting)
     for kind in dict.fromkeys(fault.kind for fault in pair[0].faults):
-        if kind not in KINDS or not KINDS[kind].needs <= able:
-            reasons = _reasons(pair[0].system, setting)
-            why = next((f": {reasons[lack]}" for lack in reasons if kind in KINDS and lack in KINDS[kind].needs), "")
-            raise UsageError(
-                f"{run} has {kind} among its faults, which cannot be injected into {pair[0].system} here{why}"
-            )
+        means.require(kind, f"{run} has {kind} among its faults, which cannot be injected into {system} here")
     return pair
 
 
-def _on_request(system: str, setting: Setting) -> frozenset[Ability]:
-    return on_request(system, has_relay=setting.kernel is not None and relay.available() is None)
-
-
-def _reasons(system: str, setting: Setting) -> dict[Ability, str]:
-    """Why the system lacks an ability that it would have on another machine, or with other options."""
-    if abilities(system, has_kernel=True) == abilities(system, has_kernel=False):
-        return {}
-    if setting.kernel is not None:
-        return {Ability.SHAPE: reason} if (reason := relay.available()) else {}
-    reason = f"faults of links need the kernel's network, but {available() or '`--network hook` was given'}"
-    return dict.fromkeys((Ability.CUT, Ability.SHAPE), reason)
+def _means(system: str, setting: Setting) -> Means:
+    return means_of(system, None if setting.kernel else available() or "`--network hook` was given")
 
 
 def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
@@ -305,15 +287,12 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
     nodes = options["nodes"] or min(NODES, (adapter and adapter.nodes_max) or NODES)
     if adapter is not None:
         registry.check_count(system, adapter, nodes)
-    able, reasons = abilities(system, has_kernel=setting.kernel is not None), _reasons(system, setting)
-    kinds = asked(
-        options["faults"], able, nodes, setting.layout, on_request=_on_request(system, setting), reasons=reasons
-    )
+    seed = options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(SEEDS)
     return draw(
-        seed=options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(SEEDS),
+        seed=seed,
         duration_s=options["duration_s"],
         nodes=nodes,
-        kinds=without_unasked_restarts(system, kinds, options["faults"]),
+        kinds=_means(system, setting).kinds(options["faults"], nodes, setting.layout, seed),
         workload=options["workload"],
         clients=options["clients"] or clients_for(options["rate"]),
         rate=options["rate"],
@@ -346,8 +325,8 @@ def execute(
     adapter = None if is_dkv else adapter_for(plan.system, plan.workload, setting.node_command, plan.settings)
     versions = {"system": adapter.version()} if adapter else {}
     promise = promise_for(plan.workload, adapter, setting.promise)
-    fuse = setting.fuse or (not is_dkv and needs_disks(fault.kind for fault in plan.faults))
-    if fuse:
+    kinds = {fault.kind for fault in plan.faults}
+    if setting.fuse or (not is_dkv and needs_disks(kinds)):
         mounts.require()  # before the run's directory is made
     manifest = new_manifest(
         plan,
@@ -375,7 +354,8 @@ def execute(
         settings=plan.settings,
         workload=plan.workload,
         layout=setting.layout,
-        fuse=fuse,
+        fuse=setting.fuse,
+        kinds=kinds,
     )
     target, setting = replace(target, promise=promise), replace(setting, promise=promise)
     if not setting.as_json:

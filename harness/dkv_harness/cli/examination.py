@@ -15,8 +15,9 @@ from dkv.errors import DoctorExit
 from dkv_harness import signals
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.view import WIDE, View, print_fitting, table_of
-from dkv_harness.doctor import NODES, Doctor, Finding, State, counted, examine_fuse, examine_relay
+from dkv_harness.doctor import NODES, Doctor, Finding, State, counted, examine_faketime, examine_fuse, examine_relay
 from dkv_harness.experiment.target import build
+from dkv_harness.system import CLIENTS
 from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_namespace, is_inside
 from dkv_harness.terminal import clean
 
@@ -24,6 +25,8 @@ _COLUMNS = (("family", "kind", "here", "by", "remark"), ("kind", "here", "remark
 """All, and what matters where there is no room for all."""
 REMARK = 30
 """Columns in which a remark can be read."""
+RELAYED = {"delay": ("n1", "n2"), "delay-clients": ("n1", CLIENTS)}
+"""The link on which each is tried."""
 _STYLE = {State.WORKS: "green", State.SUBSTITUTE: "yellow", State.NOT_AVAILABLE: "bold red"}
 
 
@@ -38,7 +41,8 @@ def examine(*, as_json: bool, port_offset: int) -> int:
         with tempfile.TemporaryDirectory(prefix="dkv-doctor-") as directory, view.progress() as say:
             target = build("dkv", Path(directory), NODES, kernel=kernel, port_offset=port_offset)
             findings = signals.run(Doctor(target, reason, say).examine(), uvloop.new_event_loop)
-            outside = [examine_fuse(), signals.run(examine_relay(kernel, reason))]
+            relayed = [signals.run(examine_relay(kernel, reason, kind, link)) for kind, link in RELAYED.items()]
+            outside = [examine_fuse(), *relayed, examine_faketime()]
     finally:
         if kernel is not None:
             kernel.close()
@@ -50,7 +54,7 @@ def examine(*, as_json: bool, port_offset: int) -> int:
         show(findings, counts, reason)
         for finding in outside:
             why = f": {clean(finding.why)}" if finding.why else ""
-            print(f"{finding.kind} for other systems, by {finding.by}: {finding.state}{why}")
+            print(f"{finding.kind} for any system, by {finding.by}: {finding.state}{why}")
     return DoctorExit.UNABLE if counts[State.NOT_AVAILABLE] else DoctorExit.ABLE
 
 

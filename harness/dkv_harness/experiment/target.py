@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 import shlex
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
@@ -16,14 +16,14 @@ from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.disk import mounts
 from dkv_harness.errors import UsageError
-from dkv_harness.faults.catalog import KINDS
+from dkv_harness.experiment.means import clocks_of
+from dkv_harness.faults.catalog import needs_disks
 from dkv_harness.faults.damaged import Damaged
-from dkv_harness.faults.fault import Family
 from dkv_harness.faults.links import Links
-from dkv_harness.faults.world import DataFiles, Disks, FaultHooks, World
+from dkv_harness.faults.world import Clocks, DataFiles, Disks, FaultHooks, World
 from dkv_harness.system import Ability, Backups, Certificates, Client, Gossip, Link, Members, Network, System
 from dkv_harness.systems import registry
-from dkv_harness.systems.adapted import AdaptedSystem, abilities_of, on_request_of
+from dkv_harness.systems.adapted import AdaptedSystem, abilities_of
 from dkv_harness.systems.adapted_lock import LockedRegisters
 from dkv_harness.systems.adapted_txn import TxnRegisters
 from dkv_harness.systems.adapted_watch import AdaptedWatches
@@ -68,6 +68,7 @@ class Target:
     shards: DkvSystem | None = None
     files: DataFiles | None = None
     disks: Disks | None = None
+    clocks: Clocks | None = None
     packet_effects: Callable[[Link], int] | None = None
     for_workload: Callable[[Client], Client] = lambda client: client
     """Makes the workload's client of one of the system's. ``client_at`` has done that already."""
@@ -96,6 +97,7 @@ class Target:
             files=self.files,
             damaged=Damaged(self.files is None or self.files.checks_files),
             disks=self.disks,
+            clocks=self.clocks,
             packet_effects=self.packet_effects,
         )
 
@@ -114,12 +116,15 @@ def build(
     tokens: bool = False,
     layout: Layout = ONE_GROUP,
     fuse: bool = False,
+    kinds: Collection[str] = (),
 ) -> Target:
     """A real one under ``path``, not started. ``kernel``: the network to live in, if any. Raises HarnessError.
 
     ``settings``: of dkv's nodes (``[raft_options]``), with names as theirs. ``workload``: what its clients are for.
-    ``fuse``: the nodes' data lie on the testbed's own disks.
+    ``fuse``: the nodes' data lie on the testbed's own disks. ``kinds``: of the faults that are planned, for which
+    another system's nodes get such disks too, and clocks that can be set.
     """
+    fuse = fuse or (system != "dkv" and needs_disks(kinds))
     if fuse:
         mounts.require()
     run_dir = RunDir(path)
@@ -150,6 +155,7 @@ def build(
         kernel=kernel,
         port_offset=port_offset,
         fuse=fuse,
+        clock=next(iter(clocks_of(kinds)), None),
     )
     return adapted_target(adapted, kernel, workload)
 
@@ -214,28 +220,10 @@ def abilities(system: str | type[Adapter], *, has_kernel: bool) -> frozenset[Abi
     return frozenset(Ability) if system == "dkv" else abilities_of(registry.find(system), has_kernel=has_kernel)
 
 
-def on_request(system: str | type[Adapter], *, has_relay: bool = False) -> frozenset[Ability]:
-    """What else can be done to it, if that is named. For disks ``build`` then needs ``fuse``."""
-    return frozenset() if system == "dkv" else on_request_of(registry.find(system), has_relay=has_relay)
-
-
 def _maker(workload: str) -> MakeClient:
     if workload == "lock":
         return partial(LockClient, FencedRegisters())
     return TxnClient if workload in ("store", *BY_TRANSACTIONS) else DkvClient
-
-
-def without_unasked_restarts(system: str | type[Adapter], kinds: Sequence[str], faults: str) -> tuple[str, ...]:
-    """Of a system that keeps nothing on disk, leave out the kinds that end a process, unless ``faults`` names them.
-
-    A family names its kinds only if all of them end one: some partitions come with a kill.
-    """
-    if system == "dkv" or registry.find(system).survives_restarts:
-        return tuple(kinds)
-    words = {word.strip() for word in faults.split(",")} - {Family.PARTITION, Family.MESSAGES}
-    ending = {name for name in kinds if Ability.PROCESS in KINDS[name].needs and KINDS[name].family is not Family.PAUSE}
-    ending |= {name for name in kinds if KINDS[name].family is Family.DISK}  # Healing restarts who met an error.
-    return tuple(name for name in kinds if name not in ending or not words.isdisjoint((name, KINDS[name].family)))
 
 
 def _configured(path: Path, command: str, settings: Mapping[str, int | str]) -> str:
@@ -269,6 +257,7 @@ def dkv_target(system: DkvSystem) -> Target:
         shards=system,
         files=system,
         disks=system if system.fuse else None,
+        packet_effects=system.kernel.effects if system.kernel else None,
     )
 
 
@@ -290,6 +279,7 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
         exact_terms=False,
         files=system,
         disks=system if system.fuse else None,
+        clocks=system.clocks,
         packet_effects=network.effects if network else None,
         log_indexes=adapter.log_indexes,
         ordered_tokens=adapter.ordered_tokens and workload not in ("lock", *BY_TRANSACTIONS),

@@ -6,7 +6,18 @@ from collections.abc import Collection, Iterable, Mapping
 
 from dkv_harness.cluster.layout import ONE_GROUP, REPLICAS, Layout
 from dkv_harness.errors import UsageError
-from dkv_harness.faults import clocks, corruption, disks, membership, partitions, power, process, shaping, shards
+from dkv_harness.faults import (
+    clients,
+    clocks,
+    corruption,
+    disks,
+    membership,
+    partitions,
+    power,
+    process,
+    shaping,
+    shards,
+)
 from dkv_harness.faults.fault import Family, Kind
 from dkv_harness.faults.schedules import (
     damaged_election,
@@ -56,6 +67,9 @@ _KINDS: tuple[type[Kind], ...] = (
     split_vote.SplitVote,
     late_answers.LateAnswers,
     second_life.SecondLife,
+    clients.CutClients,
+    clients.DropReplies,
+    clients.DelayClients,
     clocks.ClockJump,
     clocks.ClockRate,
     clocks.HastyLeader,
@@ -96,7 +110,7 @@ _KINDS: tuple[type[Kind], ...] = (
 KINDS: dict[str, Kind] = {kind.name: kind() for kind in _KINDS}
 ALL, EVERYTHING, NONE = "all", "everything", "none"
 """``all`` has what a system is usually given. ``everything`` also has what it gets only on request."""
-ON_REQUEST = frozenset({Family.LINKS, Family.DISK, Family.POWER})
+ON_REQUEST = frozenset({Family.LINKS, Family.CLIENTS, Family.CLOCK, Family.DISK, Family.POWER})
 """Only these families use the abilities that a system has on request, so the others mean the same with and without."""
 BY_NAME_ONLY = frozenset({process.KillFollower.name, process.KillLeader.name, shards.AddGroup.name})
 """Special cases of another kind, which a family has already, and one that can never be taken back."""
@@ -110,11 +124,13 @@ def asked(
     *,
     on_request: Collection[Ability] = (),
     reasons: Mapping[Ability, str] | None = None,
+    limits: Mapping[Ability, str] | None = None,
 ) -> tuple[str, ...]:
     """``--faults`` as it is typed → what a system of so many nodes can suffer of it. UsageError for a word of which it
     can suffer nothing: whoever wrote it would believe that it was done.
 
     ``on_request``: further abilities, which ``all`` does not use. ``reasons``: why this machine lacks an ability.
+    ``limits``: the same for those that ``everything`` does without.
     """
     able = {name: {*abilities, *(on_request if kind.family in ON_REQUEST else ())} for name, kind in KINDS.items()}
     words = [word for part in text.split(",") if (word := part.strip()) not in ("", NONE)]
@@ -128,9 +144,8 @@ def asked(
         if all(lacks := [_lack(kind, nodes, layout) for kind in kinds]):
             raise UsageError(f"this cluster does not support the fault {word!r}: {lacks[0]}")
         if not any(possible([kind], able[kind], nodes, layout) for kind in kinds):
-            raise UsageError(
-                f"this cluster does not support the fault {word!r}: {_why_not(kinds, able, reasons or {})}"
-            )
+            why = _why_not(kinds, able, {**(reasons or {}), **(limits or {})})
+            raise UsageError(f"this cluster does not support the fault {word!r}: {why}")
     usual = set(possible(chosen([ALL]), abilities, nodes, layout) if ALL in words else ())
     if Ability.DAMAGE not in abilities:
         usual.difference_update(chosen([Family.CORRUPTION]))
@@ -160,6 +175,8 @@ def chosen(words: Iterable[str]) -> tuple[str, ...]:
                 f"no fault is called {word!r}: families are {', '.join(Family)}, kinds {', '.join(KINDS)}, "
                 f"or {ALL} or {EVERYTHING}"
             )
+        if word == ALL:
+            found = {name for name in found if KINDS[name].family is not Family.CLIENTS}
         kinds |= found - (BY_NAME_ONLY - {word})
     return tuple(name for name in KINDS if name in kinds)
 

@@ -45,7 +45,7 @@ class ClockKind(Kind):
         facts = {}
         for name in nodes:
             facts[name] = await self._told(world, name)
-            await world.require(name, lambda n: world.ports.clock(n, {self.which: dict(fault.parameters)}))
+            await world.require(name, lambda n: world.node_clocks.clock(n, {self.which: dict(fault.parameters)}))
         return Injection(nodes, at_s=world.clock(), facts=facts)
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
@@ -58,7 +58,7 @@ class ClockKind(Kind):
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         for name in injection.nodes:
-            await world.tell(name, lambda n: world.ports.clock(n, self.cure(fault)))
+            await world.tell(name, lambda n: world.node_clocks.clock(n, self.cure(fault)))
 
     def cure(self, fault: Fault) -> Mapping[str, Any]:
         return {}
@@ -67,7 +67,7 @@ class ClockKind(Kind):
         states: list[Mapping[str, Any]] = []
 
         async def ask(node: str) -> None:
-            states.append(await world.ports.state(node))
+            states.append(await world.node_clocks.state(node))
 
         await world.require(name, ask)
         told: Mapping[str, float] = states[-1].get("clock", {}).get(self.which, {})
@@ -124,7 +124,7 @@ class HastyLeader(ClockRate):
 class WallJump(ClockJump):
     """The wall clock is set: minutes, either way; healing sets it back."""
 
-    name, which = "wall-jump", "wall"
+    name, which, needs = "wall-jump", "wall", frozenset({Ability.WALL_CLOCK})
 
     def value(self, rng: random.Random) -> float:
         return rng.choice((-1, 1)) * rng.uniform(1.0, 3600.0)
@@ -136,7 +136,7 @@ class WallJump(ClockJump):
 class WallRate(ClockKind):
     """The wall clock runs at another rate."""
 
-    name, which, setting = "wall-rate", "wall", "rate"
+    name, which, setting, needs = "wall-rate", "wall", "rate", WallJump.needs
 
     def value(self, rng: random.Random) -> float:
         return rng.choice((rng.uniform(0.1, 0.9), rng.uniform(1.1, 10.0)))

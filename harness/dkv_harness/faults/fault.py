@@ -32,6 +32,8 @@ class Family(StrEnum):
     LINKS = "links"
     MESSAGES = "messages"
     """Links that treat some of them badly and let the others pass."""
+    CLIENTS = "clients"
+    """Links between clients and nodes."""
     CLOCK = "clock"
     DISK = "disk"
     POWER = "power"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
@@ -37,16 +38,16 @@ class Shaping(Kind):
         """The shape that is seen soonest."""
         return {name: most for name, (_, most) in self.bounds.items()}
 
+    def links(self, node: str, nodes: Sequence[str]) -> list[Link]:
+        """Those of one target that get the shape."""
+        return [link for other in nodes if other != node for link in ((node, other), (other, node))]
+
     def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
         return 0
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         shape = msgspec.convert(fault.parameters["shape"], Shape)
-        links: dict[Link, Shape] = {}
-        for node in nodes:
-            for other in world.view.nodes:
-                if other != node:
-                    links[node, other] = links[other, node] = shape
+        links = {link: shape for node in nodes for link in self.links(node, world.view.nodes)}
         facts = await world.effects(links)
         await world.links.shape(fault.number, links)
         return Injection(nodes, tuple(sorted(links)), at_s=world.clock(), facts=facts)

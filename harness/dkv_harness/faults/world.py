@@ -18,7 +18,7 @@ from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.links import Links
 from dkv_harness.history.records import NodeSample
-from dkv_harness.system import Link, Members, System
+from dkv_harness.system import CLIENTS, Link, Members, System
 
 if TYPE_CHECKING:
     import random
@@ -96,20 +96,24 @@ ANSWER_S = 15.0
 POLL_S = 0.05
 
 
-class FaultHooks(Protocol):
-    """The nodes' fault ports. Each call replaces what the node was told before; raises HarnessError if it is silent."""
+class Clocks(Protocol):
+    """The nodes' clocks, in the words of the fault port. Each call replaces what the node was told before."""
 
     async def clock(self, name: str, state: Mapping[str, Any]) -> None: ...
+
+    async def state(self, name: str) -> Mapping[str, Any]:
+        """What the node has taken of what it was told."""
+        ...
+
+    async def heal(self, name: str) -> None: ...
+
+
+class FaultHooks(Clocks, Protocol):
+    """The nodes' fault ports, whose ``state`` also has the ``hits`` of points. A silent one raises HarnessError."""
 
     async def disk(self, name: str, state: Mapping[str, Any]) -> None: ...
 
     async def points(self, name: str, kill_at: Mapping[str, int]) -> None: ...
-
-    async def state(self, name: str) -> Mapping[str, Any]:
-        """What it was told, and ``hits`` of its points."""
-        ...
-
-    async def heal(self, name: str) -> None: ...
 
 
 class Disks(Protocol):
@@ -206,6 +210,8 @@ class World:
     damaged: Damaged = field(default_factory=Damaged)
     disks: Disks | None = None
     """Where there are such, faults of disks and power use them in place of the hooks."""
+    clocks: Clocks | None = None
+    """Of nodes without hooks."""
     packet_effects: Callable[[Link], int] | None = None
     """Where links are shaped from outside: how many packets of a link were late, lost or doubled so far."""
 
@@ -234,9 +240,9 @@ class World:
 
     async def shaped(self, links: Iterable[Link]) -> bool | None:
         """Whether the senders say that they are to do something to what they send; None: none of them answers."""
-        if self.packet_effects is not None:
-            return False  # There is only the count of effects to go by.
         pairs = list(links)
+        if self._are_relayed(pairs):
+            return False  # There is only the count of effects to go by.
         states = await self._states({source for source, _ in pairs})
         words = [
             bool(states[source].get("links", {}).get(target, {}).get("send"))
@@ -245,12 +251,16 @@ class World:
         ]
         return all(words) if words else None
 
-    async def effects(self, links: Iterable[Link]) -> dict[str, dict[str, float]]:
+    async def effects(self, links: Collection[Link]) -> dict[str, dict[str, float]]:
         """Sender → ``count`` of messages that its links did something to, since it started."""
-        if self.packet_effects is not None:
+        if self.packet_effects is not None and self._are_relayed(links):
             return {f"{a}>{b}": {"count": self.packet_effects((a, b))} for a, b in links}
         states = await self._states({source for source, _ in links})
         return {name: {"count": _total(state.get("effects", {}))} for name, state in states.items()}
+
+    def _are_relayed(self, links: Iterable[Link]) -> bool:
+        """A node's hook shapes only what the node sends to other nodes."""
+        return self.packet_effects is not None and (self.hooks is None or any(CLIENTS in link for link in links))
 
     async def _states(self, names: Collection[str]) -> dict[str, Mapping[str, Any]]:
         """Of those that answer."""
@@ -277,6 +287,11 @@ class World:
         """The nodes' fault hooks, for a fault that needs them."""
         assert self.hooks is not None, "a fault was planned for a system without fault ports"
         return self.hooks
+
+    @property
+    def node_clocks(self) -> Clocks:
+        """For a fault that sets them."""
+        return self.clocks or self.ports
 
     @property
     def changes(self) -> Members:
@@ -357,12 +372,10 @@ class World:
         samples = await self.system.observe()
         living = [sample.node for sample in samples if sample.process != "dead"]
         await self.system.resume(living)
-        if self.hooks is not None:
-            for name in living:
-                try:
-                    await self.hooks.heal(name)
-                except HarnessError:
-                    continue  # it ended meanwhile: what it was told went with it
+        if (told := self.clocks or self.hooks) is not None:
+            for name in [sample.node for sample in samples] if self.clocks else living:
+                with suppress(HarnessError):  # It ended meanwhile, and what it was told went with it.
+                    await told.heal(name)
         await self.launch([sample.node for sample in samples])
         self.claims.clear()
 

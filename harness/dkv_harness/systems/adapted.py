@@ -13,14 +13,15 @@ from pathlib import Path
 from dkv_harness.cluster import data_files, ports, roster, startup
 from dkv_harness.cluster.awake_clock import Patience
 from dkv_harness.cluster.damage import Aim
-from dkv_harness.cluster.roster import HERE, Places, Roster
+from dkv_harness.cluster.roster import HERE, Place, Places, Roster
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.errors import NodeDied, Undecided, in_words
+from dkv_harness.errors import NodeDied, Refused, Undecided, in_words
 from dkv_harness.history.records import NodeSample
 from dkv_harness.system import Ability, NotApplied, Unknown
 from dkv_harness.systems import crashes, registry
 from dkv_harness.systems.adapted_client import FAILURES, AdaptedClient, answer_of, status_of, why_silent
 from dkv_harness.systems.adapter import Adapter, Node, Role, Status
+from dkv_harness.systems.faketime import MONOTONIC, WALL, FakeClocks
 from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.systems.supervised import Supervised
 
@@ -35,6 +36,8 @@ POLL_S = 0.1
 LOG_LINES = 20
 PROBE_KEY = "dkv-harness-up"
 """It has no slash, so that it can stand in a URL or be a file's name."""
+UNDER_FAKETIME = "the nodes ran under libfaketime, which some programs do not bear: try without the family clock"
+CLOCKS = {WALL: Ability.WALL_CLOCK, MONOTONIC: Ability.CLOCK}
 
 
 def lay_out(
@@ -67,14 +70,16 @@ def abilities_of(adapter: type[Adapter], *, has_kernel: bool) -> frozenset[Abili
     return adapter.abilities if has_kernel else adapter.abilities - {Ability.CUT}
 
 
-def on_request_of(adapter: type[Adapter], *, has_relay: bool = False) -> frozenset[Ability]:
-    """What the testbed can do to it from outside. Disk faults end nodes, so it must be one that may be killed."""
+def on_request_of(adapter: type[Adapter]) -> frozenset[Ability]:
+    """What a machine with all means can do to it from outside. Disk faults end nodes, so it must bear a kill."""
     disks = {Ability.DISK} if Ability.PROCESS in adapter.abilities else set()
-    return frozenset(disks | ({Ability.SHAPE} if has_relay and Ability.CUT in adapter.abilities else set()))
+    links = {Ability.SHAPE, Ability.CLIENTS} if Ability.CUT in adapter.abilities else set()
+    clocks = {ability for which, ability in CLOCKS.items() if adapter.clocks is None or which in adapter.clocks}
+    return frozenset(disks | links | clocks)
 
 
 class AdaptedSystem(Supervised):
-    """See ``system.System``. Raises Refused if the system is not installed."""
+    """See ``system.System``. Raises Refused if the system is not installed. ``clock``: the one that faults will set."""
 
     checks_files = False
 
@@ -88,16 +93,17 @@ class AdaptedSystem(Supervised):
         kernel: KernelNetwork | None = None,
         port_offset: int = 0,
         fuse: bool = False,
+        clock: str | None = None,
     ) -> None:
         adapter.require()
         super().__init__(run_dir, adapter.crash, adapter.stop_exit_codes, fuse=fuse)
         self.name, self.adapter = name, adapter
         self.abilities = abilities_of(type(adapter), has_kernel=kernel is not None)
-        if fuse:
-            self.abilities |= on_request_of(type(adapter))
+        means = {Ability.DISK: fuse, Ability.SHAPE: kernel is not None}
+        self.abilities |= {ability for ability in on_request_of(type(adapter)) if means.get(ability)}
+        self.clocks = FakeClocks(clock) if clock else None
         self.layout: tuple[Node, ...] = ()
-        self._count, self._port_offset = count, port_offset
-        self._places: Places = lambda number: self._on_disk(number, kernel.place(number) if kernel else HERE)
+        self._count, self._port_offset, self._kernel = count, port_offset, kernel
         self._rng = random.Random()
         self._copies: dict[str, Path] = {}
         """The data directories of damaged nodes as they were before, for as long as these have not answered again."""
@@ -109,7 +115,7 @@ class AdaptedSystem(Supervised):
         """
         self._fresh()
         self.layout, members, held = lay_out(
-            self.name, self.adapter, self.run_dir, self._count, self._port_offset, self._places
+            self.name, self.adapter, self.run_dir, self._count, self._port_offset, self._place
         )
         launched_s = time.monotonic()
         self._launch(members, held)
@@ -120,9 +126,25 @@ class AdaptedSystem(Supervised):
             if stopwatch is not None:
                 await stopwatch(launched_s)
             await self._wait_complete(self._lacking, patience)
-        except BaseException:
+        except BaseException as error:
             await self.stop()
+            if self.clocks is not None and isinstance(error, Undecided | NodeDied):
+                raise Refused(f"{error}\n{UNDER_FAKETIME}") from error
             raise
+
+    def crashes(self) -> Sequence[str]:
+        is_untried = self.clocks is not None and self.adapter.clocks is None
+        return [f"{sentence} ({UNDER_FAKETIME})" if is_untried else sentence for sentence in super().crashes()]
+
+    async def stop(self) -> None:
+        await super().stop()
+        if self.clocks is not None:
+            self.clocks.close()
+
+    def _place(self, number: int) -> Place:
+        place, name = self._on_disk(number, self._kernel.place(number) if self._kernel else HERE), f"n{number}"
+        clock = self.clocks.entry(name, self.run_dir.data(name).with_name("clock")) if self.clocks else ()
+        return Place(place.host, (*place.entry, *clock))
 
     async def wait_serving(self, patience: Patience, *, is_new: bool) -> None:
         """The waits of ``start``, for nodes that another supervisor than this object's has launched by ``layout``."""

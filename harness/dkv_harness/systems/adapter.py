@@ -183,6 +183,9 @@ class Adapter(ABC, AdapterCode):
     """The most nodes that it can have, if there is a limit."""
     abilities: ClassVar[frozenset[Ability]] = frozenset({Ability.PROCESS, Ability.CUT})
     """What may be done to it. These two need no help from the system."""
+    clocks: ClassVar[Sequence[str] | None] = None
+    """Which of "wall" and "monotonic" libfaketime can set without hanging the program. None if nobody has tried: faults
+    of clocks then come only if they are named."""
     cas_creates: ClassVar[bool] = True
     """False if a cas cannot expect an absent key. The workloads then write such a key."""
     survives_restarts: ClassVar[bool] = True

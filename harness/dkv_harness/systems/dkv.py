@@ -37,7 +37,7 @@ from dkv_harness.cluster.survey import statuses
 from dkv_harness.disk.operations import Faults
 from dkv_harness.errors import Undecided, in_words
 from dkv_harness.history.records import NodeSample, ReplicaSample
-from dkv_harness.system import Ability, Change, Link, Network, NotApplied, Shape, Unknown
+from dkv_harness.system import CLIENTS, Ability, Change, Link, Network, NotApplied, Shape, Unknown
 from dkv_harness.systems import crashes, network_kernel
 from dkv_harness.systems.dkv_client import DkvClient, MakeClient
 from dkv_harness.systems.dkv_pipeline import DkvPipeliner
@@ -109,7 +109,7 @@ ASKED_S = 2.0
 
 
 class SplitNetwork:
-    """Cut by the kernel, shaped by the nodes' own hook: each does what it does best."""
+    """Cut by the kernel, shaped by the nodes' own hook: each does what it does best. The hook knows no clients."""
 
     def __init__(self, cutter: Network, shaper: Network) -> None:
         self.cutter, self.shaper = cutter, shaper
@@ -119,7 +119,8 @@ class SplitNetwork:
         await self.cutter.cut(links)
 
     async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        await self.shaper.shape(shapes)
+        await self.cutter.shape({link: shape for link, shape in shapes.items() if CLIENTS in link})
+        await self.shaper.shape({link: shape for link, shape in shapes.items() if CLIENTS not in link})
 
     async def heal(self) -> None:
         await asyncio.gather(self.cutter.heal(), self.shaper.heal())
@@ -154,7 +155,7 @@ class DkvSystem(Supervised):
     ) -> None:
         super().__init__(run_dir, crashes.dkv_sign, fuse=fuse)
         self._count, self._node_command, self.port_offset = count, node_command, port_offset
-        self._kernel, self._has_fault_ports = kernel, fault_ports
+        self.kernel, self._has_fault_ports = kernel, fault_ports
         self.first_write_s = 0.0
         """From the call of ``start`` to the first acknowledged write."""
         self.tls, self.tokens, self.layout = tls, tokens, layout
@@ -405,7 +406,7 @@ class DkvSystem(Supervised):
             await self._refresh()
 
     def _place(self, number: int) -> Place:
-        return self._on_disk(number, HERE if self._kernel is None else self._kernel.place(number))
+        return self._on_disk(number, HERE if self.kernel is None else self.kernel.place(number))
 
     def _expect_disk_errors(self, name: str, faults: Faults) -> None:
         """A node may end only in the ways in which it may under its own hook."""
@@ -416,7 +417,7 @@ class DkvSystem(Supervised):
 
     def _within(self, name: str, call: Call) -> Reply:
         """In the kernel's network each node has a loopback of its own."""
-        return call() if self._kernel is None else network_kernel.inside(self._kernel.network(name), call)
+        return call() if self.kernel is None else network_kernel.inside(self.kernel.network(name), call)
 
 
 def _sample(name: str, process: str, status: NodeStatus, digest: Digest | None) -> NodeSample:

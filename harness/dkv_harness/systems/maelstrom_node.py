@@ -36,6 +36,7 @@ INITIATOR = "c0"
 SERVICES = ("lin-kv", "seq-kv", "lww-kv", "lin-tso")
 DATA_DIR = "NODE_DATA_DIR"
 """The variable that tells a program where it may keep files."""
+PRELOAD, PROGRAMS_PRELOAD = "LD_PRELOAD", "DKV_HARNESS_PRELOAD"
 
 
 class ProtocolError(Exception):
@@ -192,6 +193,11 @@ def _end(what: str, code: int) -> NoReturn:
 
 def main() -> None:
     """The command line is that of ``maelstrom.Maelstrom``."""
+    if PRELOAD in os.environ:  # A clock that is set is the program's alone, and only the program may be seen to use it.
+        os.environ[PROGRAMS_PRELOAD] = os.environ.pop(PRELOAD)
+        os.execv(sys.executable, sys.orig_argv)
+    if PROGRAMS_PRELOAD in os.environ:
+        os.environ[PRELOAD] = os.environ.pop(PROGRAMS_PRELOAD)
     parser = argparse.ArgumentParser(prog="dkv_harness.systems.maelstrom_node")
     for flag in ("--name", "--clients", "--data-dir"):
         parser.add_argument(flag, required=True)

@@ -131,6 +131,7 @@ class Nats(Adapter):
 
     program = ("nats-server",)
     install_hint = "Debian has it in nats-server"
+    clocks = ()  # Go asks the kernel for the time, and not the C library.
     operations = ("read", "write", "cas", "delete")
     ordered_tokens = True
     recovery_s = 60.0  # An election waits for up to 9 s, and the streams' leaders are elected after the cluster's.

@@ -14,7 +14,8 @@ packets, as in a real network: when a → b is cut, b's data still reaches a, bu
 sends again and again and stalls when its congestion window is full (about 14 KB); no new connection is made either
 way. Clients and the harness speak from the hub, which is never cut.
 
-The packets of a link that is shaped are routed through ``relay``.
+The packets of a link that is shaped are routed through ``relay``. Of a link with CLIENTS these are only the packets of
+the node's port for clients, so the testbed still reaches its fault port.
 """
 
 from __future__ import annotations
@@ -31,9 +32,10 @@ from pathlib import Path
 from typing import NoReturn, TypeVar
 
 from dkv.runtime import linux
+from dkv_harness.cluster import ports
 from dkv_harness.cluster.roster import Place
 from dkv_harness.errors import Refused
-from dkv_harness.system import Link, Shape
+from dkv_harness.system import CLIENTS, Link, Shape
 from dkv_harness.systems.relay import INTERFACE, Pair, Relay
 
 # What the kernel's packet filter is told: scripts for ``nft``, as text.
@@ -150,6 +152,18 @@ def enter_namespace(command: Sequence[str]) -> NoReturn:
     os.execve(tool("unshare"), ["unshare", *flags, "--", *command], environ)
 
 
+def _leave_for_a_hub() -> None:
+    if (reason := available()) is not None:
+        raise Refused(reason)
+    try:
+        linux.unshare_network()
+    except OSError as error:
+        raise Refused(
+            f"this process may not make a network namespace ({error.strerror}). That needs no root if it is started "
+            "in a user namespace, as by `unshare -r pytest`"
+        ) from error
+
+
 def is_inside() -> bool:
     """Whether this process came through ``enter_namespace``: only then may it change what its network does."""
     return linux.has_networks() and os.environ.get(_OUTSIDE, "") not in ("", str(linux.network_number()))
@@ -199,6 +213,9 @@ LOOKS, LOOK_S = 30, 0.01
 TOKEN_BYTES = 8
 RELAY_TABLE = 100
 """The routing table that leads everything to the relay."""
+RELAY_PRIORITY, LOCAL_PRIORITY = 100, 1000
+"""Of routing rules. The hub's own addresses would otherwise come first, and what is for clients never be relayed."""
+CLIENT_PORTS = f"{ports.LOW.rest}-{ports.LOW.rest + ports.OFFSET_MAX + ports.OFFSET_STEP}"
 
 
 class KernelNetwork:
@@ -206,9 +223,14 @@ class KernelNetwork:
 
     name = "kernel"
 
-    def __init__(self) -> None:
-        """Makes this namespace the hub. Raises Refused outside of one: the machine's own network is never changed."""
-        if not is_inside():
+    def __init__(self, *, for_this_thread: bool = False) -> None:
+        """Makes this namespace the hub. Raises Refused outside of one: the machine's own network is never changed.
+
+        ``for_this_thread``: the hub is a new namespace, which this thread and those that it starts never leave.
+        """
+        if for_this_thread:
+            _leave_for_a_hub()
+        elif not is_inside():
             raise Refused("the kernel's network is changed inside a namespace only (enter_namespace)")
         self._networks: dict[str, int] = {}
         self._relay: Relay | None = None
@@ -270,17 +292,34 @@ class KernelNetwork:
             return
         if self._relay is None:
             self._relay = Relay()
-            for interface in ("all", INTERFACE):  # Its packets have the addresses of nodes that lie elsewhere.
-                Path(linux.IP_FORWARD).with_name("conf").joinpath(interface, "rp_filter").write_text("0")
-            lines = [f"link set {INTERFACE} up", f"route add default dev {INTERFACE} table {RELAY_TABLE}"]
+            settings = Path(linux.IP_FORWARD).with_name("conf")
+            for interface in ("all", INTERFACE):  # Its packets have the addresses of nodes, or the hub's own.
+                (settings / interface / "rp_filter").write_text("0")
+                (settings / interface / "accept_local").write_text("1")
+            # The kernel forwards no packet for which it has already found a socket of its own.
+            settings.with_name("ip_early_demux").write_text("0")
+            lines = [
+                f"link set {INTERFACE} up",
+                f"route add default dev {INTERFACE} table {RELAY_TABLE}",
+                f"rule add priority {LOCAL_PRIORITY} table local",
+                "rule del priority 0",
+            ]
             run("ip", "-batch", "-", script="\n".join(lines) + "\n")
         self._relay.shape({self._pair(link): shape for link, shape in shapes.items()})
         rules = [
-            f"rule {'add' if (a, b) in shapes else 'del'} iif hub-{a} to {self.addresses[b]} table {RELAY_TABLE}\n"
-            for a, b in sorted(self._relayed ^ shapes.keys())
+            f"rule {'add' if link in shapes else 'del'} priority {RELAY_PRIORITY} {self._selector(link)} "
+            f"table {RELAY_TABLE}\n"
+            for link in sorted(self._relayed ^ shapes.keys())
         ]
         run("ip", "-batch", "-", script="".join(rules))
         self._relayed = set(shapes)
+
+    def _selector(self, link: Link) -> str:
+        """The packets of this link, in the words of ``ip rule``."""
+        (source, target), (_, address) = link, self._pair(link)
+        if source == CLIENTS:
+            return f"iif lo to {address} ipproto tcp dport {CLIENT_PORTS}"
+        return f"iif hub-{source} to {address}" + (f" ipproto tcp sport {CLIENT_PORTS}" if target == CLIENTS else "")
 
     def effects(self, link: Link) -> int:
         """How many packets of this link were late, lost or doubled so far."""
@@ -323,7 +362,7 @@ class KernelNetwork:
         self._networks.clear()
 
     def _pair(self, link: Link) -> Pair:
-        addresses = self.addresses
+        addresses = {**self.addresses, CLIENTS: HUB}
         return addresses[link[0]], addresses[link[1]]
 
     async def _tell(self, script: str) -> None:

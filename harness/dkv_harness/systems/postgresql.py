@@ -109,6 +109,7 @@ class Postgresql(Adapter):
     install_hint = "Debian and conda-forge have it in postgresql"
     operations = ("read", "write", "cas", "delete", "transaction")
     nodes_max = 1
+    clocks = ("wall", "monotonic")
     # A deadlock would otherwise last for a second, which is longer than most clients wait.
     fault_settings: ClassVar[Mapping[str, int | str]] = {"isolation": "serializable", "deadlock_timeout": 20}
     stop_exit_codes = (1,)  # if it is stopped while it recovers

@@ -46,6 +46,7 @@ class PySyncObj(Adapter):
     """Settings are arguments of ``SyncObjConf``, with values as JSON writes them: 10, 0.5, false."""
 
     program = module_command("dkv_harness.systems.pysyncobj_node")
+    clocks = ("monotonic",)  # time.sleep fails when Debian 12's libfaketime has only the wall clock.
     operations = ("read", "write", "cas", "delete")
     recovery_s = 40.0  # It waits 5 s between attempts to connect, and each of the final reads takes 0.2 s.
     durability = "none against power loss: its journal is a memory map that it never flushes; it survives kill -9"

@@ -96,6 +96,7 @@ class ZooKeeper(Adapter):
 
     program = ("java", "-Xmx1000m")
     install_hint = "Debian has one in default-jre-headless"
+    clocks = ("wall",)  # It elects no leader when libfaketime has the monotonic clock.
     operations = ("read", "write", "cas", "delete")
     ordered_tokens = True
     fault_settings: ClassVar[Mapping[str, int]] = {"tickTime": 200, "initLimit": 25, "maxSessionTimeout": SESSION_MS}

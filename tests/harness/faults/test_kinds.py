@@ -284,7 +284,7 @@ def test_some_need_all_nodes(name: str) -> None:
 
 
 def test_words_become_kinds() -> None:
-    assert chosen(["all", "kill-leader", "kill-follower", "add-group"]) == tuple(KINDS)
+    assert chosen(["all", "kill-leader", "kill-follower", "add-group", "clients"]) == tuple(KINDS)
     assert not {"kill-leader", "kill-follower"} & set(chosen(["all", "kill"]))
     assert chosen(["kill"]) == ("kill", "stop", "restart-all", "kill-all", "slow-election", "leader-hunt")
     assert chosen(["pause", "delay"]) == ("pause", "pause-followers", "pause-blink", "delay")

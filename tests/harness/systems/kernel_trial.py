@@ -9,7 +9,8 @@ import sys
 import time
 from typing import Any
 
-from dkv_harness.system import Shape
+from dkv_harness.cluster import ports
+from dkv_harness.system import CLIENTS, Shape
 from dkv_harness.systems import network_kernel, relay
 from dkv_harness.systems.network_kernel import KernelNetwork, enter_namespace, is_inside
 
@@ -39,6 +40,30 @@ async def hears(end: socket.socket, timeout_s: float) -> str:
             return (await asyncio.get_running_loop().sock_recv(end, 100)).decode()
     except TimeoutError:
         return "silence"
+
+
+async def between_client_and_node(network: KernelNetwork, port: int) -> list[Any]:
+    """What each end hears while n1's replies are dropped, and then while both directions are slow."""
+    address = (network.addresses["n1"], port)
+    with (
+        network_kernel.inside(network.network("n1"), lambda: socket.create_server(address)) as listener,
+        socket.create_connection(address) as client,
+        listener.accept()[0] as node,
+    ):
+        client.setblocking(False)
+        node.setblocking(False)
+        await network.shape({("n1", CLIENTS): Shape(loss=1.0)})
+        client.send(b"write")
+        node.send(b"done")
+        heard: list[Any] = [await hears(node, HEALED_S), await hears(client, SILENCE_S)]
+        await network.shape(dict.fromkeys([("n1", CLIENTS), (CLIENTS, "n1")], Shape(delay_s=DELAY_S)))
+        heard += [await hears(client, HEALED_S)] if "silence" in heard else []
+        for sender, receiver in ((client, node), (node, client)) if "silence" in heard else ():
+            sent_s = time.monotonic()
+            sender.send(b"late")
+            heard += [await hears(receiver, HEALED_S), time.monotonic() - sent_s >= DELAY_S]
+        await network.shape({})
+        return heard
 
 
 async def trial() -> dict[str, Any]:
@@ -71,6 +96,8 @@ async def trial() -> dict[str, Any]:
         n1.send(b"late")
         seen["delayed"] = [await hears(n2, HEALED_S), time.monotonic() - sent_s >= DELAY_S]
         seen["effects"] = [f"{a}>{b}" for a, b in links if network.effects((a, b))]
+        seen["client"] = await between_client_and_node(network, ports.LOW.rest + 1)
+        seen["fault port"] = await between_client_and_node(network, ports.LOW.fault + 1)
         await network.shape({("n2", "n3"): Shape(loss=1.0)})
     await network.heal()
     seen["healed"] = silent(await network.passes(links))

@@ -9,9 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from dkv_harness.cluster.layout import ONE_GROUP
 from dkv_harness.errors import NodeDied, UsageError
-from dkv_harness.experiment.target import adapter_for, build, without_unasked_restarts
-from dkv_harness.faults.catalog import chosen
+from dkv_harness.experiment.means import means_of
+from dkv_harness.experiment.target import adapter_for, build
 from dkv_harness.systems import Mismatch, NotApplied, Unknown
 from dkv_harness.systems.maelstrom import Numbering, error_of
 from dkv_harness.systems.maelstrom_node import ProtocolError, client_name, destination
@@ -72,13 +73,12 @@ def test_what_is_no_message(written: bytes, told: str) -> None:
 
 @pytest.mark.parametrize(
     ("faults", "kept"),
-    [("all", set()), ("partition", set()), ("all, kill", {"kill", "stop"}), ("figure-eight", {"figure-eight"})],
+    [("all", set()), ("partition", set()), ("all, kill", {"kill", "stop"}), ("stop", {"stop"})],
 )
 def test_no_process_is_ended_unless_that_is_asked_for(faults: str, kept: set[str]) -> None:
-    kinds = chosen(["kill", "pause", "partition"])
-    left = set(without_unasked_restarts("maelstrom", kinds, faults))
+    left = set(means_of("maelstrom", None).kinds(f"{faults},pause,partition", 5, ONE_GROUP, seed=1))
     assert left & {"kill", "stop", "figure-eight", "pause", "isolate-leader"} == kept | {"pause", "isolate-leader"}
-    assert without_unasked_restarts("etcd", kinds, faults) == kinds
+    assert "kill" in means_of("etcd", None).kinds("all", 5, ONE_GROUP, seed=1)
 
 
 @pytest.mark.parametrize(

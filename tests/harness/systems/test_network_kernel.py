@@ -48,6 +48,7 @@ EXPECTED = {
 }
 if relay.available() is None:
     EXPECTED |= {"lossy": ["n1>n3", "n2>n3", "n3>n1"], "delayed": ["late", True], "effects": ["n1>n2", "n2>n3"]}
+    EXPECTED |= {"client": ["write", "silence", "done", "late", True, "late", True], "fault port": ["write", "done"]}
 
 
 @pytest.mark.slow

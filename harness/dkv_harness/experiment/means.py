@@ -1,0 +1,91 @@
+"""``Means`` says which faults a system can suffer on this machine, and why not the others, for chaos and pytest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+from dkv_harness.cluster.layout import Layout
+from dkv_harness.errors import UsageError
+from dkv_harness.faults.catalog import KINDS, asked
+from dkv_harness.faults.fault import Family
+from dkv_harness.system import Ability
+from dkv_harness.systems import faketime, registry, relay
+from dkv_harness.systems.adapted import CLOCKS, abilities_of, on_request_of
+from dkv_harness.systems.adapter import Adapter
+
+RELAYED = (Ability.SHAPE, Ability.CLIENTS)
+
+
+@dataclass(frozen=True)
+class Means:
+    """``adapter`` is None for dkv. ``usual`` are the abilities that ``--faults all`` uses, ``on_request`` the others.
+
+    ``reasons``: why this machine lacks an ability. ``limits``: the same for those that ``everything`` does without.
+    """
+
+    adapter: type[Adapter] | None
+    usual: frozenset[Ability]
+    on_request: frozenset[Ability]
+    reasons: Mapping[Ability, str]
+    limits: Mapping[Ability, str]
+
+    def kinds(self, faults: str, nodes: int, layout: Layout, seed: int) -> tuple[str, ...]:
+        """``--faults`` as it is typed → the kinds that a plan of this seed may have. Raises UsageError."""
+        kinds = asked(
+            faults, self.usual, nodes, layout, on_request=self.on_request, reasons=self.reasons, limits=self.limits
+        )
+        if self.adapter is None:
+            return kinds
+        words = {word.strip() for word in faults.split(",")}
+        if self.adapter.clocks is None and Family.CLOCK not in words:
+            kinds = tuple(kind for kind in kinds if kind in words or not clocks_of([kind]))
+        if len(clocks := clocks_of(kinds)) > 1:  # libfaketime cannot move them apart.
+            kinds = tuple(kind for kind in kinds if clocks_of([kind]) != [clocks[seed % 2]])
+        return kinds if self.adapter.survives_restarts else _without_unasked_restarts(kinds, words)
+
+    def require(self, kind: str, what: str) -> None:
+        """Raises UsageError, which begins with ``what``, unless the system can suffer this kind."""
+        if kind not in KINDS:
+            raise UsageError(what)
+        if missing := sorted(KINDS[kind].needs - self.usual - self.on_request):
+            why = {**self.reasons, **self.limits}.get(missing[0])
+            raise UsageError(f"{what}: {why}" if why else what)
+
+
+def means_of(system: str | type[Adapter], no_kernel: str | None) -> Means:
+    """``no_kernel``: why the nodes are not in the kernel's network, None if they are. Raises UsageError."""
+    no_relay = f"faults of links need the kernel's network, but {no_kernel}" if no_kernel else relay.available()
+    if system == "dkv":
+        lacks = {Ability.CLIENTS: no_relay} if no_relay else {}
+        return Means(None, frozenset(Ability).difference(lacks), frozenset(), lacks, {})
+    adapter = registry.find(system)
+    able = adapter.abilities | on_request_of(adapter)
+    why = dict.fromkeys(RELAYED, no_relay) | {Ability.CUT: no_kernel and no_relay}
+    reasons = {ability: reason for ability, reason in why.items() if reason and ability in able}
+    limits = {
+        ability: f"libfaketime cannot set the {which} clock of {registry.name_of(system)}"
+        for which, ability in CLOCKS.items()
+        if ability not in able
+    }
+    if (clocks := able.intersection(CLOCKS.values())) and (reason := faketime.available()):
+        (reasons if adapter.clocks else limits).update(dict.fromkeys(clocks, reason))
+    usual = abilities_of(adapter, has_kernel=no_kernel is None)
+    return Means(adapter, usual, on_request_of(adapter).difference(reasons, limits), reasons, limits)
+
+
+def clocks_of(kinds: Iterable[str]) -> list[str]:
+    """The clocks that these kinds set. A controller's own kinds set none."""
+    needs = {ability for kind in kinds if kind in KINDS for ability in KINDS[kind].needs}
+    return [which for which, ability in CLOCKS.items() if ability in needs]
+
+
+def _without_unasked_restarts(kinds: Sequence[str], named: set[str]) -> tuple[str, ...]:
+    """For a system that keeps nothing on disk: leave out the kinds that end a process, unless they are ``named``.
+
+    A family names its kinds only if all of them end one: some partitions come with a kill.
+    """
+    words = named - {Family.PARTITION, Family.MESSAGES}
+    ending = {name for name in kinds if Ability.PROCESS in KINDS[name].needs and KINDS[name].family is not Family.PAUSE}
+    ending |= {name for name in kinds if KINDS[name].family is Family.DISK}  # Healing restarts who met an error.
+    return tuple(name for name in kinds if name not in ending or not words.isdisjoint((name, KINDS[name].family)))

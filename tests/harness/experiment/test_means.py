@@ -1,0 +1,70 @@
+"""Which faults a system gets on a machine, and what a refusal says."""
+
+from __future__ import annotations
+
+import pytest
+from dkv_harness.cluster.layout import ONE_GROUP
+from dkv_harness.errors import UsageError
+from dkv_harness.experiment.means import clocks_of, means_of
+from dkv_harness.faults.catalog import KINDS
+from dkv_harness.systems import faketime, relay
+
+
+@pytest.fixture(autouse=True)
+def _a_machine_with_all_means(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (faketime, relay):
+        monkeypatch.setattr(module, "available", lambda: None)
+
+
+def families(system: str, faults: str, no_kernel: str | None = None) -> set[str]:
+    return {KINDS[kind].family for kind in means_of(system, no_kernel).kinds(faults, 3, ONE_GROUP, seed=1)}
+
+
+OUTSIDE = {"links", "clients", "disk", "power", "corruption"}
+
+
+@pytest.mark.parametrize(
+    ("system", "more"),
+    [("dkv", {"clients"}), ("etcd", OUTSIDE), ("nats", OUTSIDE), ("zookeeper", OUTSIDE | {"clock"})],
+)
+def test_what_everything_adds_to_all(system: str, more: set[str]) -> None:
+    assert families(system, "everything") - families(system, "all") == more
+
+
+def test_clocks_that_nobody_has_tried_are_set_only_by_name() -> None:
+    assert "clock" not in families("maelstrom", "everything")
+    assert "clock" in families("maelstrom", "everything,clock")
+    assert families("maelstrom", "wall-jump") == {"clock"}
+
+
+@pytest.mark.parametrize(
+    ("faults", "by_seed"),
+    [("clock", [["monotonic"], ["wall"]]), ("wall-jump", [["wall"]] * 2), ("clock-rate", [["monotonic"]] * 2)],
+)
+def test_a_run_sets_one_of_the_two_clocks(faults: str, by_seed: list[list[str]]) -> None:
+    means = means_of("maelstrom", None)
+    assert [clocks_of(means.kinds(faults, 3, ONE_GROUP, seed)) for seed in (0, 1)] == by_seed
+
+
+@pytest.mark.parametrize(
+    ("system", "faults", "no_kernel", "told"),
+    [
+        ("etcd", "clock", None, "libfaketime cannot set the monotonic clock of etcd"),
+        ("zookeeper", "clock-jump", None, "libfaketime cannot set the monotonic clock of zookeeper"),
+        ("etcd", "partition", "nft is missing", "need the kernel's network, but nft is missing"),
+        ("dkv", "clients", "nft is missing", "need the kernel's network, but nft is missing"),
+        ("dkv", "everything", "nft is missing", "name the other families"),
+    ],
+)
+def test_a_refusal_says_why(system: str, faults: str, no_kernel: str | None, told: str) -> None:
+    with pytest.raises(UsageError, match=told):
+        families(system, faults, no_kernel)
+
+
+def test_a_missing_library_refuses_only_what_needs_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(faketime, "available", lambda: "libfaketime is not installed")
+    assert families("etcd", "everything") >= OUTSIDE
+    assert "links" in families("maelstrom", "everything")
+    for system, faults in (("zookeeper", "everything"), ("maelstrom", "clock")):
+        with pytest.raises(UsageError, match="libfaketime is not installed"):
+            families(system, faults)
