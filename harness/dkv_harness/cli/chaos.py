@@ -109,7 +109,13 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     type=Interval(EVERY_S_MIN, LONGEST_S),
     help="One fault at this interval, such as 1s, or as soon as all nodes are back. Default: a drawn pace.",
 )
-@click.option("--faults", default="all", show_default=True, help="Families and kinds, with commas; see `doctor`.")
+@click.option(
+    "--faults",
+    default="all",
+    show_default=True,
+    help="Families and kinds, with commas; see `doctor`. `everything` adds the family `clients` to `all`, and for "
+    "another system its disks, links and clocks.",
+)
 @click.option(
     "--workload",
     type=click.Choice(WORKLOADS),

@@ -73,7 +73,7 @@ class Redis(Adapter):
 
     program = ("redis-server",)
     install_hint = "Debian and conda-forge have it in redis-server"
-    clocks = ()  # Its allocator and libfaketime wait for each other at the start.
+    clocks = ()  # It hangs at its start under libfaketime.
     operations = ("read", "write", "cas", "delete")
     fault_settings: ClassVar[Mapping[str, int]] = {"down_after_milliseconds": 500, "failover_timeout": 2000}
     # A Sentinel that was paused does nothing for 30 s (TILT), and demotes a former primary after 8 s.
