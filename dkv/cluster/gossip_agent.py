@@ -128,6 +128,10 @@ class GossipAgent:
                 if (seen := sighting(view)) and (host := _hosts([seen.member]).get(name)):
                     self._agent.call(GossipAddress(host, view.address.port))
 
+    def call_at(self, address: Address) -> None:
+        """The same for a member that gossip does not know."""
+        self._agent.call(GossipAddress(*address))
+
     async def leave(self) -> None:
         """So that the others see that we left, and do not miss us."""
         self._ended = True

@@ -38,6 +38,7 @@ from dkv.cluster import damage, set_aside
 from dkv.cluster import identity as identities
 from dkv.cluster.discovery import sightings
 from dkv.cluster.gossip_agent import GossipAgent
+from dkv.cluster.gossip_repair import repair_gossip
 from dkv.cluster.identity import Identity
 from dkv.cluster.precedence import Ours
 from dkv.cluster.set_aside import SetAside
@@ -248,6 +249,8 @@ class Node:
         settled = asyncio.Event()
         self._spawn(joiner.reside(components, settled, self.stop_for_good))
         self._spawn(components.pilot.run())
+        is_up = components.peers.is_up
+        self._spawn(repair_gossip(components.directory, is_up, gossip_agent, self._calls.call, self._clock))
         self._spawn(components.scrubber.run())
         self._spawn(components.comparer.run())
         self._spawn(apply_flags(self._config, components.sharding))

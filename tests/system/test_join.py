@@ -174,9 +174,8 @@ def test_all_are_killed_and_find_each_other(start: Start, tmp_path: Path, known_
     again = [node.wait_ready() for node in again]
     again[0].put("a", "1")
     assert [node.get("a") for node in again] == ["1"] * 3
-    if known_by == "gossip":
-        for node in again:
-            eventually(node.gossip, {"n1": "alive", "n2": "alive", "n3": "alive"})
+    for node in again:
+        eventually(node.gossip, {"n1": "alive", "n2": "alive", "n3": "alive"})
 
 
 def test_who_moved_all_its_ports_is_found_again(start: Start, tmp_path: Path) -> None:

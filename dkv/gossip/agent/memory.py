@@ -1,7 +1,8 @@
 """What a member remembers on disk: ``serf.snapshot`` (whom it knew, how late it was) and ``keyring.json``.
 
 Lines are appended as things happen, by a thread of its own and without fsync: a killed process loses nothing, and whom
-a power cut makes us forget the others tell us. A compacted snapshot, a keyring and our own leave are durable at once.
+a power cut makes us forget the others tell us, or else Raft's members do (``dkv.cluster.gossip_repair``). A compacted
+snapshot, a keyring and our own leave are durable at once.
 Invariant: a failing disk loses these files, never the membership; only an unreadable keyring stops the start.
 """
 

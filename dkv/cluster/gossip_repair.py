@@ -1,0 +1,51 @@
+"""Brings members back into gossip that Raft reaches and gossip has never heard of.
+
+Gossip remembers its members in a file that is not flushed. After a power loss of all nodes nobody may be left who
+remembers anybody, while the directory, which Raft keeps, still names them all.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from dkv.cluster.gossip_agent import GossipAgent
+from dkv.cluster.membership import Call
+from dkv.directory import Directory
+from dkv.errors import DkvError
+from dkv.protocol.addresses import parse_address
+from dkv.raft.contracts import NodeId
+from dkv.runtime.clock import Clock
+
+LOOK_S: Final = 5.0
+"""Between two looks. Gossip that remembers a member has found it long before the first."""
+CALL_S: Final = 3.0
+
+log = logging.getLogger(__name__)
+
+
+class _Gossip(msgspec.Struct):
+    address: str
+
+
+class _Status(msgspec.Struct):
+    gossip: _Gossip
+
+
+async def repair_gossip(
+    directory: Directory, is_up: Callable[[NodeId], bool], gossip: GossipAgent, call: Call, clock: Clock
+) -> None:
+    """For as long as the node runs. The directory has no gossip addresses, so each member is asked for its own."""
+    while True:
+        await asyncio.sleep(LOOK_S)
+        known = {view.name for view in gossip.members()}
+        for member in [each for each in directory.members() if each.name not in known and is_up(each.identity)]:
+            try:
+                status = await call(member.rest, "GET", "/status", None, clock.now() + CALL_S)
+                gossip.call_at(parse_address(msgspec.convert(status, _Status).gossip.address))
+            except (DkvError, ValueError) as error:
+                log.debug("%s does not say where it gossips: %s", member.name, error)
