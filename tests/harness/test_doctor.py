@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dkv_harness.doctor import CUTS, DEADLY, GENTLE, PARTS
-from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.catalog import KINDS, chosen
 from dkv_harness.faults.partitions import Partition
 
 
@@ -29,4 +29,5 @@ def test_what_is_put_together_is_made_of_what_is_tried() -> None:
 
 
 def test_no_kind_is_passed_over() -> None:
-    assert TRIED | set(PARTS) == set(KINDS)
+    by_the_relay = set(chosen(["clients"]))  # It is tried on a link of its own, below the table.
+    assert TRIED | set(PARTS) | by_the_relay == set(KINDS)
