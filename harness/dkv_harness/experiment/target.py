@@ -21,9 +21,9 @@ from dkv_harness.faults.catalog import needs_disks
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.links import Links
 from dkv_harness.faults.world import Clocks, DataFiles, Disks, FaultHooks, World
-from dkv_harness.system import Ability, Backups, Certificates, Client, Gossip, Link, Members, Network, System
+from dkv_harness.system import Backups, Certificates, Client, Gossip, Link, Members, Network, System
 from dkv_harness.systems import registry
-from dkv_harness.systems.adapted import AdaptedSystem, abilities_of
+from dkv_harness.systems.adapted import AdaptedSystem
 from dkv_harness.systems.adapted_lock import LockedRegisters
 from dkv_harness.systems.adapted_txn import TxnRegisters
 from dkv_harness.systems.adapted_watch import AdaptedWatches
@@ -213,11 +213,6 @@ def _refuse_misspelt(system: str, typed: set[str], names: set[str]) -> None:
         close = difflib.get_close_matches(strange, names)
         advice = f"did you mean {' or '.join(close)}?" if close else f"it has {', '.join(sorted(names)) or 'none'}"
         raise UsageError(f"{system} has no setting {strange}: {advice:.{ADVICE_CHARS_MAX}}")
-
-
-def abilities(system: str | type[Adapter], *, has_kernel: bool) -> frozenset[Ability]:
-    """What can be done to it, with or without the kernel's network. Raises UsageError for an unknown system."""
-    return frozenset(Ability) if system == "dkv" else abilities_of(registry.find(system), has_kernel=has_kernel)
 
 
 def _maker(workload: str) -> MakeClient:

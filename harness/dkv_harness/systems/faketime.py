@@ -101,7 +101,7 @@ class FakeClocks:
             f"FAKETIME_TIMESTAMP_FILE={self._files[name]}",
             "FAKETIME_NO_CACHE=1",
             f"FAKETIME_DONT_FAKE_MONOTONIC={int(self._which == WALL)}",
-            "FAKETIME_FORCE_MONOTONIC_FIX=0",  # With it, a Java machine's waits all end at once.
+            "FAKETIME_FORCE_MONOTONIC_FIX=0",  # Its manual warns that the fix ends timed waits too early or late.
             "NO_FAKE_STAT=1",
         )
 
