@@ -8,6 +8,7 @@ import os
 import re
 import signal
 import sys
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -77,6 +78,14 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """The fixture ``inside`` has a double for its replica."""
     if dkv.FORM == "compiled" and (item.get_closest_marker("plain") or "inside" in getattr(item, "fixturenames", ())):
         pytest.skip("needs the plain form")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def collect_garbage() -> Iterator[None]:
+    """A socket or file that was left open warns when it is collected. That is to fail the file that left it open, and
+    not whichever test runs much later."""
+    yield
+    gc.collect()
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -25,7 +25,7 @@ from dkv.client.dialling import Trust
 from dkv.client.forks import Forkable
 from dkv.client.history import History
 from dkv.client.locks import AsyncLock, Election, Holder, LockState, Revocation, Terms, revoke
-from dkv.client.pool_aio import CONNECTIONS_MAX, Pool
+from dkv.client.pool_aio import Pool
 from dkv.client.protocol import Answer, Value
 from dkv.client.retry import Retry
 from dkv.client.scans import CLOSING_S, PAGE_KEYS_MAX, AsyncScan, Item, Page, Paging, key_of
@@ -34,7 +34,7 @@ from dkv.client.steps import Done, Event, Raise, Send
 from dkv.client.sync import Client
 from dkv.client.tokens import Prefixes, TokenInfo
 from dkv.client.txn import Txn, TxnResult
-from dkv.client.watch_aio import AsyncWatch
+from dkv.client.watch_aio import AsyncWatch, http_session
 from dkv.errors import DkvError
 from dkv.protocol.auth import new_token
 
@@ -420,11 +420,7 @@ class _Lease:
     def streams(self) -> aiohttp.ClientSession:
         """For watches."""
         if self._streams is None:
-            connector = aiohttp.TCPConnector(
-                limit=CONNECTIONS_MAX, socket_factory=self._make_socket, ssl=self._tls or True
-            )
-            self._streams = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
-            self._streams._retry_connection = False  # Retrying is ours.
+            self._streams = http_session(self._tls, self._make_socket)
         return self._streams
 
     async def _closing_with_the_loop(self) -> AsyncGenerator[None, None]:

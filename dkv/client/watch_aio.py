@@ -7,15 +7,35 @@ import ssl
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from types import TracebackType
 
 import aiohttp
+from aiohttp.client_proto import ResponseHandler
 
 from dkv.client.dialling import url_of
+from dkv.client.pool_aio import CONNECTIONS_MAX
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply
 from dkv.client.steps import CONNECT_TIMEOUT_S, Raise, Wait
 from dkv.client.watching import BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
 from dkv.errors import DkvError, WrongCluster
+
+
+class _AbortingHandler(ResponseHandler):
+    """A connection that is closed at once. asyncio's orderly end of TLS waits up to 30 s for the node's answer, and
+    aiohttp forgets the connection meanwhile, so its socket would outlive the client and the loop."""
+
+    def close(self) -> None:
+        self.abort()
+
+
+def http_session(tls: ssl.SSLContext | None, make_socket: aiohttp.SocketFactoryType) -> aiohttp.ClientSession:
+    """The connections of the running loop's watches. aiohttp has no public way to either of the two settings."""
+    connector = aiohttp.TCPConnector(limit=CONNECTIONS_MAX, socket_factory=make_socket, ssl=tls or True)
+    connector._factory = partial(_AbortingHandler, loop=asyncio.get_running_loop())
+    session = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
+    session._retry_connection = False  # Retrying is ours.
+    return session
 
 
 class AsyncWatch:

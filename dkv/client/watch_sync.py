@@ -8,7 +8,7 @@ import ssl
 import threading
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from http.client import HTTPException, HTTPResponse
 from types import TracebackType
 
@@ -134,17 +134,19 @@ class Watch:
             self._sock = sock
             sock.settimeout(connect.timeout_s)
             sock.sendall(encoded(Target(connect.node), Request("GET", connect.path, headers=connect.headers)))
-            response = HTTPResponse(sock)
-            response.begin()
-            kind = response.headers.get_content_type()
-            headers = {name.lower(): value for name, value in response.getheaders()}
-            if response.status == 200 and kind == "text/event-stream":
-                self._response, self._reader = response, StreamReader()
-                with self._lock:
-                    self._watching.opened(self._clock(), headers)
-                sock.settimeout(self._watching.silence_s)
-                return
-            reply = Reply(response.status, headers, response.read(REPLY_BYTES_MAX))
+            with ExitStack() as unless_streaming:  # The socket stays open as long as its response does.
+                response = unless_streaming.enter_context(HTTPResponse(sock))
+                response.begin()
+                kind = response.headers.get_content_type()
+                headers = {name.lower(): value for name, value in response.getheaders()}
+                if response.status == 200 and kind == "text/event-stream":
+                    unless_streaming.pop_all()
+                    self._response, self._reader = response, StreamReader()
+                    with self._lock:
+                        self._watching.opened(self._clock(), headers)
+                    sock.settimeout(self._watching.silence_s)
+                    return
+                reply = Reply(response.status, headers, response.read(REPLY_BYTES_MAX))
         except (OSError, HTTPException, ValueError, WrongCluster) as error:
             self._break(error)
             return

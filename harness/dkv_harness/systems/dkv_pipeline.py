@@ -16,6 +16,7 @@ from dkv.client.protocol import Reply, Request, parse_answer, parse_refusal
 from dkv_harness.checker.pipelines import Step
 from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.history.events import EventType
+from dkv_harness.systems.connections import TcpConnection
 
 REQUEST_S, PIPELINE_S = 1.0, 3.0
 """For one request, at the node; and for all replies of a pipeline."""
@@ -34,7 +35,8 @@ class DkvPipeliner:
     async def pipeline(self, steps: Sequence[Step], rng: random.Random) -> None:
         """Mostly at the leader, which relays the keys of other groups. A step without a reply stays unknown."""
         nodes = self._addresses()
-        target = Target(nodes[self._leader if self._leader in nodes and rng.random() < 0.8 else rng.choice([*nodes])])
+        address = nodes[self._leader if self._leader in nodes and rng.random() < 0.8 else rng.choice([*nodes])]
+        target = Target(address)
         data = b"".join(encoded(target, self._request(step)) for step in steps)
         cut = rng.randrange(len(data))
         with suppress(OSError):  # A time-out is one, and so is a reply that is cut off.
@@ -42,7 +44,7 @@ class DkvPipeliner:
                 reader, writer = await asyncio.open_connection(
                     target.host, target.port, ssl=self._credentials.context()
                 )
-                with closing(writer), closing(ReplyStream()) as stream:
+                with TcpConnection(reader, writer, address), closing(ReplyStream()) as stream:
                     writer.write(data[:cut])
                     await asyncio.sleep(rng.choice((0, 0.001)))
                     writer.write(data[cut:])

@@ -5,10 +5,16 @@ from __future__ import annotations
 import asyncio
 import json
 import random
+import socket
+import ssl
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
 
 import pytest
 
 from dkv.client import AsyncClient, Client, ClusterReplaced, Compacted, Retry, Unreachable
+from dkv.client.dialling import dial
 from dkv.client.nodes import Nodes
 from dkv.client.protocol import Reply
 from dkv.client.steps import Raise, Wait
@@ -24,8 +30,9 @@ from dkv.client.watching import (
     WatchEvent,
     Watching,
 )
-from dkv.errors import BadArgument, BadRequest, WrongCluster
+from dkv.errors import BadArgument, BadRequest, DkvError, WrongCluster
 from tests.dkv.client.conftest import Answer, ScriptedNode
+from tests.pki import Pki
 
 STREAM = (
     b"retry: 500\n: alive\nid: t0\n\n"
@@ -231,3 +238,51 @@ def test_a_silent_connection_is_left(node: ScriptedNode, is_async: bool) -> None
         with Client(node.address) as client, client.watch() as events:
             assert next(events).key == "a"
     assert node.seen[1].path == "/v1/watch?from=t0"
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [
+        b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\nid: t0\n\n",
+        b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n",
+        b"",
+    ],
+    ids=["a stream", "no stream", "no reply"],
+)
+def test_no_socket_outlives_the_client_though_the_node_never_ends_its_tls(tmp_path, monkeypatch, reply: bytes) -> None:
+    pki, client_ended, sockets = Pki(tmp_path), threading.Event(), []
+    monkeypatch.setattr("dkv.client.aio._Lease._make_socket", lambda *_: sockets.append(socket.socket()) or sockets[-1])
+    monkeypatch.setattr("dkv.client.watch_aio.CONNECT_TIMEOUT_S", 60)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*pki.issue("n1")[:2])
+
+    def serve(on_request) -> None:
+        with context.wrap_socket(listener.accept()[0], server_side=True) as connection:
+            connection.recv(10_000)
+            connection.sendall(reply)
+            on_request()
+            client_ended.wait(60)
+
+    async def watch() -> None:
+        address, loop = f"127.0.0.1:{listener.getsockname()[1]}", asyncio.get_running_loop()
+        async with AsyncClient(address, 60, ca=pki.ca) as client, AsyncExitStack() as stack:
+            entering = asyncio.create_task(stack.enter_async_context(client.watch()))
+            node.submit(serve, lambda: reply or loop.call_soon_threadsafe(entering.cancel))
+            await asyncio.gather(entering, return_exceptions=True)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as node:
+        try:
+            asyncio.run(watch())
+            assert [made.fileno() for made in sockets] == [-1]
+        finally:
+            client_ended.set()
+
+
+def test_an_error_that_is_kept_does_not_keep_the_socket(node: ScriptedNode, monkeypatch) -> None:
+    sockets = []
+    monkeypatch.setattr("dkv.client.watch_sync.dial", lambda *given: sockets.append(dial(*given)) or sockets[-1])
+    node.script = [Answer(body=b"no stream", cut_to=-1)]
+    with Client(node.address) as client, pytest.raises(DkvError) as kept:
+        client.watch()
+    assert kept.tb is not None
+    assert [made.fileno() for made in sockets] == [-1]

@@ -1,0 +1,42 @@
+"""What ``conftest.py`` does for the suite: which worker runs a slow test, and which test a leak fails."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).parent.parent
+VARIABLES = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
+CONFTEST = "from tests.conftest import *\nloopback.can_be_had = lambda: False\n"
+TESTS = "import pytest\n@pytest.mark.slow\ndef test_slow(): pass\ndef test_quick(): pass\n"
+
+
+def test_slow_tests_of_all_files_go_to_one_worker(tmp_path: Path) -> None:
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    for number in range(4):
+        (tmp_path / f"test_{number}.py").write_text(TESTS)
+    command = [sys.executable, "-m", "pytest", "-p", "xdist.plugin", "-n", "2", "-v", "-o", "markers=slow"]
+    output = subprocess.check_output(command, cwd=tmp_path, env=os.environ | VARIABLES, text=True)
+    passed = re.findall(r"\[(gw\d)\].* PASSED \S+::test_(slow|quick)", output)
+    assert len(passed) == 8, output
+    assert len({worker for worker, _ in passed}) == 2, output
+    assert len({worker for worker, kind in passed if kind == "slow"}) == 1, output
+
+
+def test_a_socket_left_open_fails_its_own_file(tmp_path: Path) -> None:
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    (tmp_path / "test_1.py").write_text("import socket\ndef test_leak(): cycle = [socket.socket()]; cycle += [cycle]\n")
+    (tmp_path / "test_2.py").write_text("import gc\ndef test_innocent(): gc.collect()\n")
+    command = [sys.executable, "-m", "pytest", "-v", "-W", "error"]
+    output = subprocess.run(
+        command, cwd=tmp_path, env=os.environ | VARIABLES, text=True, capture_output=True, check=False
+    ).stdout
+    assert re.search("test_leak (ERROR|FAILED)", output), output
+    assert "test_innocent PASSED" in output
