@@ -47,15 +47,15 @@ Prove = Callable[[str, str, str], Awaitable[None]]
 log = logging.getLogger(__name__)
 
 
-class Elder(NamedTuple):
+class OlderCluster(NamedTuple):
     """The cluster to join: its id, and the gossip addresses of its members."""
 
     cluster: str
     gossip: tuple[str, ...]
 
 
-class Reunion:
-    """One node's part in it."""
+class OlderClusterFinder:
+    """Looks for a cluster that takes this node for a member, and is to be joined in place of the node's own."""
 
     def __init__(self, gossip: Gossip, call: Call, prove: Prove, clock: Clock) -> None:
         self._gossip, self._call, self._prove, self._clock = gossip, call, prove, clock
@@ -63,7 +63,9 @@ class Reunion:
         self._settled_until: dict[str, float] = {}
         self._proven: set[tuple[str, str, str]] = set()
 
-    async def before_founding(self, ours: Ours, callers: Callable[[], Awaitable[Mapping[str, str]]]) -> Elder | None:
+    async def before_founding(
+        self, ours: Ours, callers: Callable[[], Awaitable[Mapping[str, str]]]
+    ) -> OlderCluster | None:
         """None: found. Takes no time if nobody has called. ``callers``: who dialled us lately, identity → cluster."""
         heard = dict(await callers())
         if heard:
@@ -74,11 +76,11 @@ class Reunion:
         give_up = self._clock.now() + INTRODUCTION_S
         while True:
             judged = await self._judge_all(ours)
-            for elder, judgement in judged.items():
+            for older, judgement in judged.items():
                 if judgement.step is Step.JOIN:
-                    return elder
+                    return older
             if not any(judgement.step is Step.WAIT for judgement in judged.values()):
-                if set(heard.values()) <= {elder.cluster for elder in judged}:
+                if set(heard.values()) <= {older.cluster for older in judged}:
                     return None
                 if self._clock.now() > give_up:
                     log.warning("nobody of cluster %s can be asked: founding another", ", ".join({*heard.values()}))
@@ -86,16 +88,16 @@ class Reunion:
             await asyncio.sleep(LOOK_S if self._clock.now() < give_up else WATCH_S)
             heard |= await callers()
 
-    async def watch(self, ours: Callable[[], Ours]) -> Elder | None:
+    async def watch(self, ours: Callable[[], Ours]) -> OlderCluster | None:
         """Until this node's own cluster has to give way, or others have joined it: then it never has to (None)."""
         while ours().alone:
-            for elder, judgement in (await self._judge_all(ours())).items():
+            for older, judgement in (await self._judge_all(ours())).items():
                 if judgement.step is Step.JOIN:
-                    return elder
+                    return older
             await asyncio.sleep(WATCH_S)
         return None
 
-    async def _judge_all(self, ours: Ours) -> dict[Elder, Judgement]:
+    async def _judge_all(self, ours: Ours) -> dict[OlderCluster, Judgement]:
         """Of each other cluster in gossip that answers."""
         clusters: dict[str, list[tuple[Sighting, tuple[str, int]]]] = {}
         for view in self._gossip.members():
@@ -104,12 +106,12 @@ class Reunion:
                 continue
             if self._clock.now() >= self._settled_until.get(seen.cluster, 0.0):
                 clusters.setdefault(seen.cluster, []).append((seen, view.address))
-        judged: dict[Elder, Judgement] = {}
+        judged: dict[OlderCluster, Judgement] = {}
         for cluster, nodes in clusters.items():
             theirs = await self._ask(cluster, [seen.member.rest for seen, _ in nodes])
             if theirs is not None:
-                elder = Elder(cluster, tuple(str(Address(*address)) for _, address in nodes))
-                judged[elder] = judgement = judge(ours, theirs)
+                older = OlderCluster(cluster, tuple(str(Address(*address)) for _, address in nodes))
+                judged[older] = judgement = judge(ours, theirs)
                 if judgement.step is Step.STAY and ours.cluster:
                     self._settled_until[cluster] = self._clock.now() + SETTLED_S
                 if judgement.reason and self._reminders.is_due(judgement, self._clock.now()):

@@ -51,12 +51,12 @@ from dkv.net.door import LISTEN_BACKLOG
 from dkv.net.peers import Peers
 from dkv.net.strangers import callers, prove
 from dkv.node.credentials import Credentials
-from dkv.node.founding import Reunion
+from dkv.node.founding import OlderClusterFinder
 from dkv.node.group_flags import apply_flags
 from dkv.node.join import REMOVED, RETRY_S, Joiner
 from dkv.node.listeners import Listeners, listen
 from dkv.node.mending import Mending, former_self
-from dkv.node.replacement import Herald, Lookout
+from dkv.node.replacement import ReplacementNotifier, SuccessorDetector
 from dkv.node.status import DAMAGED, Components, NodeOperations
 from dkv.node.wiring import Wiring
 from dkv.protocol import cluster_header
@@ -220,10 +220,10 @@ class Node:
         me_identity = identity.identity if identity else identities.draw(config.id)
         me = MemberInfo(me_identity, config.id, str(listeners.rest), str(listeners.raft))
         gossip_agent = await self._gossip(me, identity, listeners, hints)
-        reunion = Reunion(gossip_agent, self._calls.call, partial(self._prove, me), self._clock)
+        finder = OlderClusterFinder(gossip_agent, self._calls.call, partial(self._prove, me), self._clock)
         returns = set_aside.was_member(config.data_dir)
         may_found = identity is None and not returns
-        founded = may_found and not config.join and await self._may_found(reunion, me, listeners.raft_socket)
+        founded = may_found and not config.join and await self._may_found(finder, me, listeners.raft_socket)
         joiner = Joiner(me, self._config.join, gossip_agent, self._calls.call, self._clock)
         if identity is None:
             founded = founded or (may_found and await joiner.is_to_found(config.initial_members))
@@ -234,16 +234,16 @@ class Node:
         if HOME not in storage.groups:
             storage.found_group(HOME, (identity.founder,))
         components = await self._wiring(gossip_agent).assemble(storage, identity, Directory(me, hints))
-        lookout = Lookout(components, gossip_agent, self._calls.call, self._prove, self._clock)
-        components.peers.on_caller = lookout.called_by
+        detector = SuccessorDetector(components, gossip_agent, self._calls.call, self._prove, self._clock)
+        components.peers.on_caller = detector.called_by
         gc.collect()
         gc.freeze()
         gc.set_threshold(GC_THRESHOLD, 20, 50)
         await components.peers.start(listeners.raft_socket)
         self._take_part(components)
-        self._spawn(self._give_up(storage, identity, lookout))
-        self._spawn(Herald(components, self._prove, self._clock).run())
-        if stored and not await lookout.may_serve():
+        self._spawn(self._give_up(storage, identity, detector))
+        self._spawn(ReplacementNotifier(components, self._prove, self._clock).run())
+        if stored and not await detector.may_serve():
             return
         self._open(components, cluster_header.label(identity.cluster, identity.origin))
         settled = asyncio.Event()
@@ -255,7 +255,7 @@ class Node:
         self._spawn(components.comparer.run())
         self._spawn(apply_flags(self._config, components.sharding))
         if identity.alone:
-            self._spawn(self._watch(reunion, components, founded))
+            self._spawn(self._watch(finder, components, founded))
         with suppress(TimeoutError):
             async with asyncio.timeout(READY_PATIENCE_S + (0 if stored else config.stabilization_s)):
                 await settled.wait()
@@ -272,14 +272,14 @@ class Node:
         targets = recall_targets(self._config.data_dir / "join.json", list(told), files_of(self._faults))
         return tuple(map(parse_address, targets))
 
-    async def _may_found(self, reunion: Reunion, me: MemberInfo, listener: socket.socket) -> bool:
+    async def _may_found(self, finder: OlderClusterFinder, me: MemberInfo, listener: socket.socket) -> bool:
         """Or else this node was a member of a cluster that lives, and is to join it."""
         listener.listen(LISTEN_BACKLOG)
-        elder = await reunion.before_founding(Ours(me), partial(callers, listener, me.identity, self._certificates))
-        if elder is not None:
-            log.warning("this node lost its data: it joins cluster %s again, and founds nothing", elder.cluster)
-            self._config = dataclasses.replace(self._config, join=self._targets(elder.gossip))
-        return elder is None
+        older = await finder.before_founding(Ours(me), partial(callers, listener, me.identity, self._certificates))
+        if older is not None:
+            log.warning("this node lost its data: it joins cluster %s again, and founds nothing", older.cluster)
+            self._config = dataclasses.replace(self._config, join=self._targets(older.gossip))
+        return older is None
 
     def _found(self, me: MemberInfo) -> Identity:
         identity = identities.founding(me.name, me.identity, self._wall_ms())
@@ -387,11 +387,11 @@ class Node:
         if self._components is not None:
             self._components.membership.hear()
 
-    async def _watch(self, reunion: Reunion, components: Components, new: bool) -> None:
+    async def _watch(self, finder: OlderClusterFinder, components: Components, new: bool) -> None:
         """As long as this node is alone in the cluster that it founded: is it a member of an older one?"""
         me, membership = components.directory.me, components.membership
-        elder = await reunion.watch(lambda: Ours(me, components.cluster, membership.is_alone, new))
-        if elder is None:
+        older = await finder.watch(lambda: Ours(me, components.cluster, membership.is_alone, new))
+        if older is None:
             return
         while not membership.give_way():  # somebody is about to be let in
             if not membership.is_alone:
@@ -402,13 +402,13 @@ class Node:
         plan = SetAside(
             node=me.name,
             cluster=components.cluster,
-            elder=elder.cluster,
+            elder=older.cluster,
             keys=sum(local.replica.machine.count for local in components.sharding.groups()),
             at=self._wall_text(),
         )
-        await self._plan(plan, elder.gossip)
+        await self._plan(plan, older.gossip)
         self._start_anew(
-            f"cluster {components.cluster} gives way to the older {elder.cluster}, of which this node is a member"
+            f"cluster {components.cluster} gives way to the older {older.cluster}, of which this node is a member"
         )
 
     async def _plan(self, plan: SetAside, targets: Iterable[str]) -> None:
@@ -426,9 +426,9 @@ class Node:
         self._starts_anew = not self._stopped.done()  # or else somebody wants it to end
         self.stop(why)
 
-    async def _give_up(self, storage: Storage, identity: Identity, lookout: Lookout) -> None:
+    async def _give_up(self, storage: Storage, identity: Identity, detector: SuccessorDetector) -> None:
         """Stop for good once another cluster has taken the place of ours: no client may meet both."""
-        replaced = msgspec.structs.replace(identity, replaced_by=await lookout.successor())
+        replaced = msgspec.structs.replace(identity, replaced_by=await detector.successor())
         log.error("%s", identities.why_replaced(replaced, self._config.data_dir))
         self.stop("its cluster was replaced")
         with suppress(DiskFull):  # Then the next start has to find it out again.

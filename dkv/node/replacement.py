@@ -1,12 +1,13 @@
 """Nodes that were given up as lost stop for good when they come back, before they serve a client.
 
 Either side may have moved, so each looks for the other. An old node asks at its members' addresses and looks into
-gossip (``Lookout``), and the recovered cluster dials the addresses of the lost (``Herald``). Only a handshake at a Raft
-address counts, so whoever stops a node has the cluster's secret and a certificate, where these exist:
+gossip (``SuccessorDetector``), and the recovered cluster dials the addresses of the lost (``ReplacementNotifier``).
+Only a handshake at a Raft address counts, so whoever stops a node has the cluster's secret and a certificate, where
+these exist:
 
 - The old node dials, and the other proves a cluster id that says whom it replaces (``dkv.cluster.identity``).
-- The herald dials with the old cluster's id, and proves itself as ``NAME.replaced-by.CLUSTER``. No node takes such a
-  name for another reason, so nobody can trick one into making this proof for them.
+- The notifier dials with the old cluster's id, and proves itself as ``NAME.replaced-by.CLUSTER``. No node takes such
+  a name for another reason, so nobody can trick one into making this proof for them.
 """
 
 from __future__ import annotations
@@ -33,12 +34,12 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.logs import Reminders
 
 DIAL_S: Final = 0.25
-"""Between two dials of a herald, as between those to any member that is down."""
+"""Between two dials of a notifier, as between those to any member that is down."""
 
 LOOK_S: Final = 0.025
 LOOKS: Final = 40
-"""A node that misses a member listens for a second before it serves, which is four dials of a herald. Looks are counted
-in place of time, because a node hears nothing while it applies a long log."""
+"""A node that misses a member listens for a second before it serves, which is four dials of a notifier. Looks are
+counted in place of time, because a node hears nothing while it applies a long log."""
 
 CALL_S: Final = 2.0
 """For one answer or one handshake. A healthy node takes milliseconds."""
@@ -50,7 +51,7 @@ CLAIMS_MAX: Final = 16
 """Of gossip's claims, so many are tried in one search, because anybody may make them."""
 
 ANSWERED_S: Final = 2.0
-"""A herald's pause after something answered at the address, or after its name was not found."""
+"""A notifier's pause after something answered at the address, or after its name was not found."""
 
 EAGER_MS: Final = 30 * 86_400_000
 LATE_S: Final = 10.0
@@ -64,7 +65,7 @@ Prove = Callable[[MemberInfo, str, str, str], Awaitable[None]]
 log = logging.getLogger(__name__)
 
 
-class Lookout:
+class SuccessorDetector:
     """Finds out whether another cluster has replaced this node's."""
 
     def __init__(self, components: Components, gossip: Gossip, call: Call, prove: Prove, clock: Clock) -> None:
@@ -142,7 +143,7 @@ class Lookout:
             self._find(own_part(cluster))
 
 
-class Herald:
+class ReplacementNotifier:
     """Tells the members that a recovery left behind, whenever one listens at its old address again."""
 
     def __init__(self, components: Components, prove: Prove, clock: Clock) -> None:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 from dkv_harness.chaos.commands import Setting, execute
-from dkv_harness.cluster.awake_clock import Patience
+from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.fault import Fault, Kind
 from dkv_harness.history.records import Validity, Verdict
@@ -155,7 +155,7 @@ class Watcher:
 
 async def _wait_empty(alerts: Callable[[], set[str]]) -> set[str]:
     """Returns those that are left after FIRING_S. Prometheus is asked in a thread, so that no client has to wait."""
-    patience = Patience(FIRING_S)
-    while (left := await asyncio.to_thread(alerts)) and not patience.is_over:  # noqa: ASYNC110
+    deadline = AwakeDeadline(FIRING_S)
+    while (left := await asyncio.to_thread(alerts)) and not deadline.is_over:  # noqa: ASYNC110
         await asyncio.sleep(POLL_S)
     return left

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from types import TracebackType
 
-from dkv_harness.cluster.awake_clock import Patience
+from dkv_harness.cluster.awake_clock import AwakeDeadline
 
 from dkv.client import CasMismatch, Client, DkvError, Event, EventType, Outcome
 
@@ -84,12 +84,12 @@ class Load:
         self, since_s: float, patience_s: float, not_by: str = "", *, by_all: bool = False
     ) -> list[Event]:
         """Until a write, or one of every writer, was acknowledged after ``since_s``; those writes."""
-        patience = Patience(patience_s)
+        deadline = AwakeDeadline(patience_s)
         while True:
             found = self.acknowledged(since_s, not_by)
             if len({self.writer(event.process) for event in found}) >= (self.writers if by_all else 1):
                 return found
-            assert not patience.is_over, f"no writes are acknowledged for {patience_s} s: {self.events[-5:]}"
+            assert not deadline.is_over, f"no writes are acknowledged for {patience_s} s: {self.events[-5:]}"
             time.sleep(0.002)
 
     def client(self, addresses: Sequence[str] | None = None, timeout_s: float = 5.0) -> Client:

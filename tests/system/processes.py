@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from dkv_harness.cluster.awake_clock import Patience
+from dkv_harness.cluster.awake_clock import AwakeDeadline
 
 PATIENCE_S = 60.0
 
@@ -129,9 +129,9 @@ Start = Callable[..., Process]
 
 def eventually(check: Callable[[], Any], wanted: Any) -> None:
     """Real processes have no other clock than the wall's, which runs on while this machine stands still."""
-    patience = Patience(PATIENCE_S)
+    deadline = AwakeDeadline(PATIENCE_S)
     while (seen := check()) != wanted:
-        assert not patience.is_over, f"wanted {wanted}, still {seen}"
+        assert not deadline.is_over, f"wanted {wanted}, still {seen}"
         time.sleep(0.05)
 
 

@@ -15,7 +15,7 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
-from dkv_harness.cluster.awake_clock import Patience
+from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.rundir import RunDir
@@ -86,7 +86,7 @@ class Testbed:
 
     def digests(self) -> list[Digest]:
         """``/hashkv`` of every node, once their indexes are level."""
-        patience = Patience(PATIENCE_S)
+        deadline = AwakeDeadline(PATIENCE_S)
         addresses = self.addresses
         with Client(addresses) as client:
             while True:
@@ -94,7 +94,7 @@ class Testbed:
                 found = [Digest(address, answer["index"], answer["digest"]) for address, answer in answers]
                 if len({digest.index for digest in found}) == 1:
                     return found
-                assert not patience.is_over, f"the nodes do not get level: {found}"
+                assert not deadline.is_over, f"the nodes do not get level: {found}"
                 time.sleep(0.05)
 
     def verdict(self, load: Load) -> Verdict:

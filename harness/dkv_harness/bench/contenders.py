@@ -27,7 +27,7 @@ from dkv_harness.bench.dialects import Dialect
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.traffic import Traffic, Values
-from dkv_harness.cluster.awake_clock import Patience
+from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.exchange import Unanswered, exchange
 from dkv_harness.errors import NodeDied, Refused, Undecided
 from dkv_harness.history.records import NodeSample
@@ -129,7 +129,7 @@ class Contender(ABC):
         Each node is tried ``every_s``, by ``workers`` threads in turn, on a new connection each time. So an attempt
         that waits for a dead leader does not hide the moment when another one would be answered.
         """
-        over, began_s, patience = threading.Event(), time.monotonic(), Patience(SERVE_S)
+        over, began_s, deadline = threading.Event(), time.monotonic(), AwakeDeadline(SERVE_S)
 
         def work(address: str, attempt_at_s: float) -> float:
             while not over.wait(max(0.0, attempt_at_s - time.monotonic())):
@@ -145,7 +145,7 @@ class Contender(ABC):
                 while not (await asyncio.to_thread(wait, attempts, CHECK_S, FIRST_COMPLETED)).done:
                     await self.system.observe()
                     self._raise_if_dead(names)
-                    if patience.is_over:
+                    if deadline.is_over:
                         logs = f"its logs are in {self.system.run_dir.path}"
                         raise Undecided(f"{self.name} acknowledged no write within {SERVE_S:g} s; {logs}")
             finally:

@@ -47,8 +47,8 @@ class AwakeClock:
             self()
 
 
-class Patience:
-    """So many seconds, from now on, in which the testbed was awake. For a loop that looks at it again and again."""
+class AwakeDeadline:
+    """A deadline by an ``AwakeClock``, so many seconds from now. For a loop that looks at it again and again."""
 
     def __init__(self, seconds: float) -> None:
         self._clock = AwakeClock()

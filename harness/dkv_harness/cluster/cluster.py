@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from dkv.slots import HOME
 from dkv_harness.cluster import observe, security
-from dkv_harness.cluster.awake_clock import Patience
+from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.control import ANSWER_S, ask
 from dkv_harness.cluster.exchange import Credentials, get_all
 from dkv_harness.cluster.rundir import RunDir
@@ -56,11 +56,11 @@ class Cluster:
     def survey_for(self, *selectors: str) -> Survey:
         """How everything stands, for choosing by these. If whom they mean depends on who leads, and an election is
         under way, that is a moment later; nobody leads in it if nobody can, or if nobody came to in time."""
-        patience, survey = Patience(self._election_s), self.survey()
+        deadline, survey = AwakeDeadline(self._election_s), self.survey()
         groups = [group for selector in selectors for group in groups_named(selector)]
         if any(asks_who_leads(selector, survey.names) for selector in selectors):
             groups.append(HOME)
-        while any(electing(survey.groups.get(group, survey)) for group in groups) and not patience.is_over:
+        while any(electing(survey.groups.get(group, survey)) for group in groups) and not deadline.is_over:
             self.say("nobody leads just now: waiting for the election")
             time.sleep(POLL_S)
             survey = self.survey()
@@ -144,13 +144,13 @@ class Cluster:
         watched: Iterable[str] = (),
     ) -> Survey:
         """Survey until ``condition``. NodeDied if one of ``watched`` ends first, Undecided when the time is up."""
-        patience, names = Patience(timeout_s), list(watched)
+        deadline, names = AwakeDeadline(timeout_s), list(watched)
         while True:
             survey = self.survey()
             if condition(survey):
                 return survey
             self.raise_if_dead(survey, names)
-            if patience.is_over:
+            if deadline.is_over:
                 raise Undecided(f"waited {timeout_s:g} s for {what}: not yet. `dkv-harness status` tells more")
             time.sleep(POLL_S)
 

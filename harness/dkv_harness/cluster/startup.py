@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 
 from dkv.runtime import linux
 from dkv_harness.cluster import damage_log, moves, observe, ports, roster, security
-from dkv_harness.cluster.awake_clock import Patience
+from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.exchange import Credentials, Reply, Unanswered, exchange
@@ -227,11 +227,11 @@ def launch(
 
 def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: float) -> Serving:
     """``began``: ``time.time()`` at the start of the command. NodeDied as soon as any node ends."""
-    patience = Patience(SERVE_S)
-    wait_supervisor(cluster.run_dir, supervisor, patience)
+    deadline = AwakeDeadline(SERVE_S)
+    wait_supervisor(cluster.run_dir, supervisor, deadline)
     cluster.say("waiting for the first write")
     try:
-        writer = _first_write(cluster, patience)
+        writer = _first_write(cluster, deadline)
     except Refused:
         if supervisor.poll() is not None:  # then nobody can be asked, which is no reason but a consequence
             raise Refused(_last_words(cluster.run_dir, "the supervisor ended")) from None
@@ -257,10 +257,10 @@ def _all_vote(survey: Survey, names: list[str]) -> bool:
     return set(names) <= set(survey.voters) and all(survey.member(name).status for name in names)
 
 
-def wait_supervisor(run_dir: RunDir, supervisor: subprocess.Popen[bytes], patience: Patience) -> None:
+def wait_supervisor(run_dir: RunDir, supervisor: subprocess.Popen[bytes], deadline: AwakeDeadline) -> None:
     """Until this supervisor answers. Refused, with the end of its log, if it does not."""
     while not _is_there(run_dir, supervisor.pid):
-        if supervisor.poll() is not None or patience.is_over:
+        if supervisor.poll() is not None or deadline.is_over:
             raise Refused(_last_words(run_dir, "the supervisor did not start"))
         time.sleep(ATTEMPT_PAUSE_S)
 
@@ -278,10 +278,10 @@ def _is_there(run_dir: RunDir, pid: int) -> bool:
         return False
 
 
-def _first_write(cluster: Cluster, patience: Patience) -> str:
+def _first_write(cluster: Cluster, deadline: AwakeDeadline) -> str:
     """The address that acknowledged it. Refused if a node says again and again why it takes none."""
     refusals, credentials = Refusals(), cluster.credentials
-    while not patience.is_over:
+    while not deadline.is_over:
         for node in ask(cluster.run_dir, "state")["nodes"]:
             if node["exit_code"] is not None:
                 cluster.raise_if_dead(observe.survey(cluster.run_dir), [node["name"]])
@@ -318,7 +318,7 @@ class Refusals:
 
     def __init__(self) -> None:
         self.last = ""
-        self._definite: dict[str, Patience] = {}
+        self._definite: dict[str, AwakeDeadline] = {}
 
     def hear(self, address: str, reply: Reply | None) -> None:
         """Raises Refused when this node has said something definite, and nothing else, for REFUSED_S."""
@@ -329,7 +329,7 @@ class Refusals:
         if told.get("code") != NO_SPACE and told.get("retryable") is not False:
             self._definite.pop(address, None)
         elif address not in self._definite:
-            self._definite[address] = Patience(REFUSED_S)
+            self._definite[address] = AwakeDeadline(REFUSED_S)
         elif self._definite[address].is_over:
             raise Refused(f"the node at {address} takes no writes: {reply.error}")
 

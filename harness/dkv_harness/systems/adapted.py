@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from dkv_harness.cluster import data_files, ports, roster, startup
-from dkv_harness.cluster.awake_clock import Patience
+from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.damage import Aim
 from dkv_harness.cluster.roster import HERE, Place, Places, Roster
 from dkv_harness.cluster.rundir import RunDir
@@ -119,13 +119,13 @@ class AdaptedSystem(Supervised):
         )
         launched_s = time.monotonic()
         self._launch(members, held)
-        patience = Patience(SERVE_S)
-        await self._serving(lambda supervisor: startup.wait_supervisor(self.run_dir, supervisor, patience))
+        deadline = AwakeDeadline(SERVE_S)
+        await self._serving(lambda supervisor: startup.wait_supervisor(self.run_dir, supervisor, deadline))
         try:
-            await self._wait_complete(self._lacking_setup, patience)
+            await self._wait_complete(self._lacking_setup, deadline)
             if stopwatch is not None:
                 await stopwatch(launched_s)
-            await self._wait_complete(self._lacking, patience)
+            await self._wait_complete(self._lacking, deadline)
         except BaseException as error:
             await self.stop()
             if self.clocks is not None and isinstance(error, Undecided | NodeDied):
@@ -146,11 +146,11 @@ class AdaptedSystem(Supervised):
         clock = self.clocks.entry(name, self.run_dir.data(name).with_name("clock")) if self.clocks else ()
         return Place(place.host, (*place.entry, *clock))
 
-    async def wait_serving(self, patience: Patience, *, is_new: bool) -> None:
+    async def wait_serving(self, deadline: AwakeDeadline, *, is_new: bool) -> None:
         """The waits of ``start``, for nodes that another supervisor than this object's has launched by ``layout``."""
         if is_new:
-            await self._wait_complete(self._lacking_setup, patience)
-        await self._wait_complete(self._lacking, patience)
+            await self._wait_complete(self._lacking_setup, deadline)
+        await self._wait_complete(self._lacking, deadline)
 
     def client(self, timeout_s: float) -> AdaptedClient:
         """One that talks to all nodes, in an order of its own."""
@@ -203,13 +203,13 @@ class AdaptedSystem(Supervised):
                 await self._start([name])
             return True
 
-    async def _wait_complete(self, lacking: Callable[[], Awaitable[str]], patience: Patience) -> None:
+    async def _wait_complete(self, lacking: Callable[[], Awaitable[str]], deadline: AwakeDeadline) -> None:
         """Until nothing is lacking. Raises Undecided, NodeDied."""
         while what := await lacking():
             for facts in await self._refresh():
                 if facts["exit_code"] is not None:
                     raise NodeDied(facts["name"], facts["exit_code"], self.run_dir.log_tail(facts["name"], LOG_LINES))
-            if patience.is_over:
+            if deadline.is_over:
                 logs = f"the logs are in {self.run_dir.path}"
                 raise Undecided(f"{self.name} did not serve within {SERVE_S:g} s: {what}; {logs}")
             await asyncio.sleep(POLL_S)

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from dkv_harness.cluster import observe, ports, startup
-from dkv_harness.cluster.awake_clock import Patience
+from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import READY_S, Cluster, Say
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.roster import Roster
@@ -93,12 +93,12 @@ class AdaptedCluster(Cluster):
 
     def wait_serving(self, supervisor: subprocess.Popen[bytes]) -> str:
         """Set a new cluster up, and wait for its first write. Returns the system's version. Raises HarnessError."""
-        patience = Patience(SERVE_S)
-        startup.wait_supervisor(self.run_dir, supervisor, patience)
+        deadline = AwakeDeadline(SERVE_S)
+        startup.wait_supervisor(self.run_dir, supervisor, deadline)
         self.say("waiting for the first write")
         system = AdaptedSystem(self._roster.system, self._adapter, self.run_dir, len(self._nodes))
         system.layout = tuple(self._nodes.values())
-        asyncio.run(system.wait_serving(patience, is_new=not self._roster.founded))
+        asyncio.run(system.wait_serving(deadline, is_new=not self._roster.founded))
         ask(self.run_dir, "founded")
         return self._adapter.version()
 

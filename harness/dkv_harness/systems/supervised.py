@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from typing import Any
 
 from dkv_harness.cluster import startup
-from dkv_harness.cluster.awake_clock import Patience
+from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.control import ANSWER_S, ask
 from dkv_harness.cluster.observe import is_paused
 from dkv_harness.cluster.ports import Held
@@ -85,8 +85,8 @@ class Supervised:
     async def pause(self, names: Sequence[str]) -> None:
         """SIGSTOP; returns when they stand still, which one in the middle of an fsync does a little later."""
         await self._signal(names, signal.SIGSTOP)
-        patience = Patience(STILL_S)
-        while not patience.is_over:
+        deadline = AwakeDeadline(STILL_S)
+        while not deadline.is_over:
             processes = await self._processes()
             if all(processes[name][1] != "running" for name in names if name in processes):
                 return

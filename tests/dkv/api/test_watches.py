@@ -297,7 +297,7 @@ PAGE = "https://app.example"
 
 
 @asynccontextmanager
-async def elder(watched: Watched, said: bytes) -> AsyncIterator[list[bytes]]:
+async def other_node(watched: Watched, said: bytes) -> AsyncIterator[list[bytes]]:
     """Another node, which answers with ``said`` and hangs up. It yields the heads of the requests that it gets."""
     heads: list[bytes] = []
 
@@ -339,7 +339,7 @@ async def test_who_cannot_follow_a_redirect_gets_old_changes_by_way_of_this_node
 ) -> None:
     blocks, first = await forget(watched, monkeypatch), watched.feed.token((Place(1),))
     async with (
-        elder(watched, b"HTTP/1.1 200 OK\r\n\r\n" + b"".join(blocks[:7]) + blocks[7][:20]) as heads,
+        other_node(watched, b"HTTP/1.1 200 OK\r\n\r\n" + b"".join(blocks[:7]) + blocks[7][:20]) as heads,
         start_edge(watched, watched.operations, on_follower=on_follower, cors_origins=[PAGE]) as edge,
         listening(edge, "?prefix=k", Last_Event_ID=first, Authorization="Bearer t", **headers) as listener,
     ):
@@ -361,7 +361,7 @@ async def test_a_relay_that_breaks_ends_behind_a_whole_event(
 ) -> None:
     blocks = await forget(watched, monkeypatch)
     async with (
-        elder(watched, b"HTTP/1.1 %d X\r\n\r\n%sevent: end\ndata: {}\n\n" % (status, blocks[0])),
+        other_node(watched, b"HTTP/1.1 %d X\r\n\r\n%sevent: end\ndata: {}\n\n" % (status, blocks[0])),
         start_edge(watched, watched.operations) as edge,
         listening(edge, f"?from={watched.feed.token((Place(1),))}", Accept=EVENTS) as listener,
     ):

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from dkv.cluster import gossip_agent as herald_module
+from dkv.cluster import gossip_agent as agent_module
 from dkv.cluster.gossip_agent import GossipAgent
 from dkv.config import Config
 from dkv.directory import MemberInfo
@@ -83,9 +83,9 @@ class Node:
 @pytest.fixture
 def agents(monkeypatch: pytest.MonkeyPatch) -> Agents:
     agents = Agents()
-    monkeypatch.setattr(herald_module, "Agent", agents)
-    monkeypatch.setattr(herald_module, "bind", lambda address: address.port)
-    monkeypatch.setattr(herald_module, "SILENCE_S", 0.0)
+    monkeypatch.setattr(agent_module, "Agent", agents)
+    monkeypatch.setattr(agent_module, "bind", lambda address: address.port)
+    monkeypatch.setattr(agent_module, "SILENCE_S", 0.0)
     return agents
 
 

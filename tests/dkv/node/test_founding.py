@@ -10,13 +10,13 @@ import pytest
 from dkv.cluster.precedence import Ours
 from dkv.errors import Unreachable
 from dkv.net.handshake import HandshakeRefused, Refusal
-from dkv.node import founding as reunion_module
-from dkv.node.founding import Elder, Reunion
+from dkv.node import founding
+from dkv.node.founding import OlderCluster, OlderClusterFinder
 from dkv.runtime.clock import MonotonicClock
 from tests.dkv.membership_stage import N1, N2, N3, N4, FakeGossip, member
 
 ME = member(1, "0000000b")
-ELDER = Elder("c1", ("127.0.0.1:40000", "127.0.0.1:40000"))
+OLDER = OlderCluster("c1", ("127.0.0.1:40000", "127.0.0.1:40000"))
 CALLER = {N2.identity: "c1"}
 
 
@@ -31,7 +31,7 @@ class Others:
         self.asked: list[str] = []
         self.impostors: set[str] = set()
         self.callers: list[Mapping[str, str]] = []
-        self.reunion = Reunion(self.gossip, self.call, self.prove, MonotonicClock())
+        self.finder = OlderClusterFinder(self.gossip, self.call, self.prove, MonotonicClock())
 
     def appear(self) -> None:
         for info in (N2, N3):
@@ -69,25 +69,25 @@ class Others:
             return {}
         return self.callers.pop(0)
 
-    async def before_founding(self) -> Elder | None:
-        return await self.reunion.before_founding(Ours(ME), self.hear)
+    async def before_founding(self) -> OlderCluster | None:
+        return await self.finder.before_founding(Ours(ME), self.hear)
 
 
 @pytest.fixture
 def others(monkeypatch: pytest.MonkeyPatch) -> Others:
     for pause in ("LOOK_S", "WATCH_S", "SETTLED_S"):
-        monkeypatch.setattr(reunion_module, pause, 0.0)
+        monkeypatch.setattr(founding, pause, 0.0)
     return Others()
 
 
 @pytest.mark.asyncio
 async def test_whom_nobody_calls_founds_at_once(others: Others, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reunion_module.asyncio, "sleep", None)  # to wait would fail
+    monkeypatch.setattr(founding.asyncio, "sleep", None)  # to wait would fail
 
     async def nobody() -> Mapping[str, str]:
         return {}
 
-    assert await others.reunion.before_founding(Ours(ME), nobody) is None
+    assert await others.finder.before_founding(Ours(ME), nobody) is None
     assert others.asked == []
 
 
@@ -95,14 +95,14 @@ async def test_whom_nobody_calls_founds_at_once(others: Others, monkeypatch: pyt
 async def test_who_is_called_by_the_living_asks_their_leader_and_joins(others: Others) -> None:
     others.callers = [CALLER]
     others.leader = "n3"
-    assert await others.before_founding() == ELDER
+    assert await others.before_founding() == OLDER
     assert others.asked == ["n2", "n3"]
 
 
 @pytest.mark.asyncio
 async def test_a_leader_that_is_gone_is_not_taken_for_silence(others: Others, monkeypatch: pytest.MonkeyPatch) -> None:
     """Our former self led: until they have elected another, they send us to ourselves."""
-    monkeypatch.setattr(reunion_module, "INTRODUCTION_S", 0.0)
+    monkeypatch.setattr(founding, "INTRODUCTION_S", 0.0)
     others.callers, others.leader = [CALLER, {}, {}], "n1"
     others.down = {"n1"}
     others.appear()
@@ -112,7 +112,7 @@ async def test_a_leader_that_is_gone_is_not_taken_for_silence(others: Others, mo
         others.leader = "n3" if not others.callers else "n1"
         return await hear()
 
-    assert await others.reunion.before_founding(Ours(ME), until_elected) == ELDER
+    assert await others.finder.before_founding(Ours(ME), until_elected) == OLDER
 
 
 @pytest.mark.asyncio
@@ -125,7 +125,7 @@ async def test_it_waits_for_them_to_have_a_leader(others: Others, caplog: pytest
             others.leader = "n2"
         return await hear()
 
-    assert await others.reunion.before_founding(Ours(ME), until_told) == ELDER
+    assert await others.finder.before_founding(Ours(ME), until_told) == OLDER
 
 
 @pytest.mark.parametrize(
@@ -145,7 +145,7 @@ async def test_others_do_not_keep_it_from_founding(
     told: str,
 ) -> None:
     caplog.set_level("INFO")
-    monkeypatch.setattr(reunion_module, "INTRODUCTION_S", 0.05)
+    monkeypatch.setattr(founding, "INTRODUCTION_S", 0.05)
     others.callers = [CALLER]
     for name, value in trouble.items():
         setattr(others, name, value)
@@ -165,14 +165,14 @@ async def test_a_founder_alone_gives_way_as_soon_as_the_others_lead_again(others
         others.leader = "n3" if looks > 10 else None
         return Ours(ME, "c2")
 
-    assert await others.reunion.watch(ours) == ELDER
+    assert await others.finder.watch(ours) == OLDER
     assert looks > 10
 
 
 @pytest.mark.asyncio
 async def test_who_is_not_alone_any_more_asks_nobody(others: Others) -> None:
     others.appear()
-    assert await others.reunion.watch(lambda: Ours(ME, "c2", alone=False)) is None
+    assert await others.finder.watch(lambda: Ours(ME, "c2", alone=False)) is None
     assert others.asked == []
 
 
@@ -183,5 +183,5 @@ async def test_gossip_alone_moves_nobody(others: Others, monkeypatch: pytest.Mon
         others.gossip.see(info, cluster="c0")
     others.callers = [{N4.identity: "c0"}]
     monkeypatch.setattr(others, "appear", lambda: None)
-    monkeypatch.setattr(reunion_module, "INTRODUCTION_S", 0.05)
+    monkeypatch.setattr(founding, "INTRODUCTION_S", 0.05)
     assert await others.before_founding() is None

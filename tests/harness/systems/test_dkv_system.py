@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.cluster import links, membership
-from dkv_harness.cluster.awake_clock import Patience
+from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.roster import Place, new_roster, with_new_node
 from dkv_harness.cluster.rundir import RunDir
@@ -31,9 +31,9 @@ Samples = Mapping[str, NodeSample]
 
 async def until(system: DkvSystem, condition: Callable[[Samples], bool]) -> Samples:
     """The first observation of which the condition holds."""
-    patience = Patience(ANSWER_S)
+    deadline = AwakeDeadline(ANSWER_S)
     while not condition(samples := {sample.node: sample for sample in await system.observe(digests=True)}):
-        assert not patience.is_over, samples
+        assert not deadline.is_over, samples
         await asyncio.sleep(0.05)
     return samples
 
