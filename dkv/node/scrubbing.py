@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -23,7 +23,7 @@ from dkv.raft.host import Host
 from dkv.raft.recovery import read_through
 from dkv.raft.storage import Storage
 from dkv.runtime.files import drop_cache
-from dkv.sharding.local_group import LocalGroup
+from dkv.sharding.routing import Routing
 
 PORTION_BYTES: Final = 1024 * 1024
 """Read by a thread at once, before the pause that keeps the pace."""
@@ -32,22 +32,21 @@ log = logging.getLogger(__name__)
 
 
 class Scrubber:
-    """``local``: the node's open replicas, as they come and go."""
+    """``routing`` has the node's open replicas, as they come and go."""
 
     def __init__(
         self,
         storage: Storage,
         directory: Path,
         cluster: str,
-        local: Mapping[GroupId, LocalGroup],
+        routing: Routing,
         host: Host,
         options: IntegrityOptions,
     ) -> None:
         self._storage, self._directory, self._cluster = storage, directory, cluster
-        self._local, self._host, self._options = local, host, options
+        self._routing, self._local, self._host, self._options = routing, routing.local, host, options
         self.scrubs = 0
         """How often all files were read."""
-        self._checkpoint_repairs: dict[GroupId, int] = {}
 
     @property
     def log_format(self) -> str:
@@ -57,9 +56,7 @@ class Scrubber:
     @property
     def repairs(self) -> int:
         """Files that this process has found bad and written anew."""
-        for group, local in self._local.items():
-            self._checkpoint_repairs[group] = max(local.replica.repairs, self._checkpoint_repairs.get(group, 0))
-        return self._storage.repairs + sum(self._checkpoint_repairs.values())
+        return self._storage.repairs + self._routing.repairs
 
     async def run(self) -> None:
         """For ever; the start has just read everything. Raises ``Damaged``."""

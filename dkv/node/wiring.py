@@ -124,7 +124,7 @@ class Wiring:
     ) -> tuple[Scrubber, Comparer]:
         options, routing = self.config.integrity, sharding.routing
         return (
-            Scrubber(storage, self.config.data_dir, identity.cluster, routing.local, host, options),
+            Scrubber(storage, self.config.data_dir, identity.cluster, routing, host, options),
             Comparer(routing, options.compare_interval_s),
         )
 

@@ -150,7 +150,7 @@ class Reconciler:
         routing = self._routing
         await routing.confirm(routing.clock.now() + STEP_S)
         if routing.me not in routing.table.groups[group].hosts:
-            routing.local.pop(group).send_away(elsewhere)
+            routing.remove(group).send_away(elsewhere)
             log.info("this node closes its replica of group %d", group)
             await self._host.remove(group, elsewhere())
 

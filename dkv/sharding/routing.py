@@ -55,7 +55,7 @@ class Routing:
         self.table_revision = 0
         self.owners = list(self.table.slots)
         self.on_table: list[Callable[[], None]] = []
-        self._frozen_epoch = 0
+        self._frozen_epoch = self._repairs_of_removed = 0
         self._guesses: dict[GroupId, NodeId] = {}
         rpc.serve(HasFrozen, self._has_frozen)
 
@@ -73,6 +73,17 @@ class Routing:
         """Afterwards the table is at least as new as this call."""
         await self.home.store.read((), Level.LINEARIZABLE, deadline=deadline)
         self.follow()
+
+    def remove(self, group: GroupId) -> LocalGroup:
+        """Take this node's replica of the group out of ``local``."""
+        removed = self.local.pop(group)
+        self._repairs_of_removed += removed.replica.repairs
+        return removed
+
+    @property
+    def repairs(self) -> int:
+        """Checkpoints that this node's replicas have written anew, those that were removed since included."""
+        return self._repairs_of_removed + sum([local.replica.repairs for local in self.local.values()])
 
     # ---- slots
 
