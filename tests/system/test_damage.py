@@ -6,6 +6,7 @@ import shutil
 import signal
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 
@@ -232,9 +233,10 @@ def test_a_leader_that_a_majority_contradicts_stops_and_mends_itself(start: Star
         eventually(lambda node=node: [each["code"] for each in status(node)["troubles"]], ["digests_differ"])
     assert wrong.get("answer") == "wrong"
     assert wrong.settled("POST", "/leader", {"target": "n2"}).status == 200
-    start("n3", "--join", second.ready["gossip"], *brisk)
-
-    assert "is not the majority's (n2, n3)" in wrong.wait_damaged().ready["what"]
+    with urlopen(f"http://{wrong.ready['rest']}/v1/watch", timeout=PATIENCE_S) as watch:
+        start("n3", "--join", second.ready["gossip"], *brisk)
+        assert "is not the majority's (n2, n3)" in wrong.wait_damaged().ready["what"]
+        assert b"event: end" in watch.read(), "a damaged node tells its watchers"
     assert wrong.wait_ready().ready["identity"] != former
     assert wrong.get("answer") == "right"
     eventually(lambda: status(second)["troubles"], [])

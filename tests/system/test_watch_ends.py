@@ -11,6 +11,7 @@ from contextlib import AsyncExitStack, ExitStack
 from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 
@@ -44,6 +45,14 @@ def test_watches_leave_a_leader_that_is_cut_off(testbed: Testbed) -> None:
         heard = [stack.enter_context(gathering(watcher, "k")) for _ in addresses]
         assert asyncio.run(listen(client)) == [["before", "behind"]] * 3
         eventually(lambda: [[event.val for event in each] for each in heard], [["before", "behind"]] * 3)
+
+
+def test_a_node_that_is_removed_tells_its_watchers(start: Start) -> None:
+    first, _, third = cluster(start, 3)
+    with urlopen(f"http://{third.ready['rest']}/v1/watch", timeout=PATIENCE_S) as watch:
+        with Client(rest(first), PATIENCE_S) as client:
+            client.remove(third.name, timeout=PATIENCE_S)
+        assert b"event: end" in watch.read()
 
 
 @pytest.mark.parametrize("is_restored", [True, False], ids=["restored", "founded anew"])
