@@ -32,7 +32,8 @@ class _AbortingHandler(ResponseHandler):
 def http_session(tls: ssl.SSLContext | None, make_socket: aiohttp.SocketFactoryType) -> aiohttp.ClientSession:
     """The connections of the running loop's watches. aiohttp has no public way to either of the two settings."""
     connector = aiohttp.TCPConnector(limit=CONNECTIONS_MAX, socket_factory=make_socket, ssl=tls or True)
-    connector._factory = partial(_AbortingHandler, loop=asyncio.get_running_loop())
+    handler: type[ResponseHandler] = _AbortingHandler
+    connector._factory = partial(handler, loop=asyncio.get_running_loop())
     session = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
     session._retry_connection = False  # Retrying is ours.
     return session

@@ -8,7 +8,7 @@ import json
 import random
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 
 from dkv.client import AsyncClient, DkvError, Outcome
 from dkv.client.http1 import ReplyStream, Target, encoded
@@ -16,7 +16,6 @@ from dkv.client.protocol import Reply, Request, parse_answer, parse_refusal
 from dkv_harness.checker.pipelines import Step
 from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.history.events import EventType
-from dkv_harness.systems.connections import TcpConnection
 
 REQUEST_S, PIPELINE_S = 1.0, 3.0
 """For one request, at the node; and for all replies of a pipeline."""
@@ -35,8 +34,7 @@ class DkvPipeliner:
     async def pipeline(self, steps: Sequence[Step], rng: random.Random) -> None:
         """Mostly at the leader, which relays the keys of other groups. A step without a reply stays unknown."""
         nodes = self._addresses()
-        address = nodes[self._leader if self._leader in nodes and rng.random() < 0.8 else rng.choice([*nodes])]
-        target = Target(address)
+        target = Target(nodes[self._leader if self._leader in nodes and rng.random() < 0.8 else rng.choice([*nodes])])
         data = b"".join(encoded(target, self._request(step)) for step in steps)
         cut = rng.randrange(len(data))
         with suppress(OSError):  # A time-out is one, and so is a reply that is cut off.
@@ -44,7 +42,8 @@ class DkvPipeliner:
                 reader, writer = await asyncio.open_connection(
                     target.host, target.port, ssl=self._credentials.context()
                 )
-                with TcpConnection(reader, writer, address), closing(ReplyStream()) as stream:
+                with ExitStack() as stack, closing(ReplyStream()) as stream:
+                    stack.callback(writer.transport.abort)  # An orderly end of TLS would wait for a paused node.
                     writer.write(data[:cut])
                     await asyncio.sleep(rng.choice((0, 0.001)))
                     writer.write(data[cut:])
