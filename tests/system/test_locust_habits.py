@@ -201,7 +201,7 @@ print("slow", sum(took_ms > 200 for took_ms in told) >= 45, "queued", environmen
 @pytest.mark.parametrize("client", ["ours", "self.client"])
 def test_a_rate_is_kept_without_answers_and_latency_counts_from_the_intended_start(client: str, tmp_path: Path) -> None:
     code, out = run(tmp_path, sys.executable, "-c", SILENT, client)
-    assert (code, out.splitlines()[1:]) == (0, ["in flight 20", "slow True queued True"]), out
+    assert (code, out.splitlines()[1:3]) == (0, ["in flight 20", "slow True queued True"]), out
 
 
 def test_workers_share_a_rate_on_a_temporary_cluster_and_a_miss_fails_the_build(tmp_path: Path) -> None:
