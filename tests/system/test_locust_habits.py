@@ -25,6 +25,8 @@ from tests.system.testbed import PATIENCE_S, Testbed
 pytestmark = pytest.mark.slow
 
 LOCUST = (sys.executable, "-m", "locust")
+LOCUSTS_DEPRECATIONS = re.compile(r"^.*/locust/[\w/]+\.py:\d+: DeprecationWarning: .*\n  .*\n", re.MULTILINE)
+"""Locust always shows these about its own code, whatever ``-W`` says. They come and go with its dependencies."""
 AFTER = """
 import gevent
 from locust import events
@@ -66,7 +68,7 @@ def run(folder: Path, *command: str, **environ: str) -> tuple[int, str]:
         command, cwd=folder, env=clean(**environ), input="", capture_output=True, text=True, timeout=2 * PATIENCE_S
     )
     assert "Traceback" not in done.stderr, done.stderr
-    return done.returncode, done.stdout + done.stderr
+    return done.returncode, done.stdout + LOCUSTS_DEPRECATIONS.sub("", done.stderr)
 
 
 def until(folder: Path, condition: str) -> str:
@@ -201,7 +203,7 @@ print("slow", sum(took_ms > 200 for took_ms in told) >= 45, "queued", environmen
 @pytest.mark.parametrize("client", ["ours", "self.client"])
 def test_a_rate_is_kept_without_answers_and_latency_counts_from_the_intended_start(client: str, tmp_path: Path) -> None:
     code, out = run(tmp_path, sys.executable, "-c", SILENT, client)
-    assert (code, out.splitlines()[1:3]) == (0, ["in flight 20", "slow True queued True"]), out
+    assert (code, out.splitlines()[1:]) == (0, ["in flight 20", "slow True queued True"]), out
 
 
 def test_workers_share_a_rate_on_a_temporary_cluster_and_a_miss_fails_the_build(tmp_path: Path) -> None:
