@@ -2,7 +2,7 @@
 
 from importlib.machinery import PathFinder
 
-__version__ = "0.7.0.dev0"
+__version__ = "0.8.0.dev0"
 """Stands here only: package metadata, gossip, ``/status``, metrics and the manifests of runs take it from here."""
 
 FORM = "plain" if PathFinder.find_spec("hot__mypyc", __path__) is None else "compiled"

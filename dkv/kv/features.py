@@ -13,8 +13,10 @@ Level 3: several groups. It is written only when a cluster below level 4 is shar
 Level 4: each node keeps its log in a journal and segments, in which damage is noticed (``dkv.raft.log_files``), and the
 members compare their digests. It includes level 3, whether the cluster is sharded or not.
 
-Level 5: idempotency ids belong to the token that sent them (``answered``); a lock can be revoked, and a waiter has to
+Level 5: idempotency ids belong to the token that sent them (``idempotency``); a lock can be revoked, and a waiter has to
 claim the lock that is passed on to it (``locks``); the table of slots may ask for a group for each node.
+
+Level 6: a write may carry a mark of when its call began (``idempotency``); segments of the log have a new layout.
 """
 
 from __future__ import annotations
@@ -35,13 +37,15 @@ JOURNAL: Final = 4
 SCOPED_IDS: Final = 5
 REVOCABLE_LOCKS: Final = 5
 GROUPS_PER_NODE: Final = 5
-LATEST: Final = 5
+MARKED_CALLS: Final = 6
+SEGMENT_INDEX: Final = 6
+LATEST: Final = 6
 """What this version speaks, and all levels below it."""
 
-AUTOMATIC: Final = (LATEST, JOURNAL, TRANSACTIONS)
+AUTOMATIC: Final = (LATEST, SCOPED_IDS, JOURNAL, TRANSACTIONS)
 """Where a cluster goes by itself, highest first."""
 
-_SPOKEN_SINCE: Final = (((0, 7), 5), ((0, 6), 4), ((0, 5), 3), ((0, 3), 2))
+_SPOKEN_SINCE: Final = (((0, 8), 6), ((0, 7), 5), ((0, 6), 4), ((0, 5), 3), ((0, 3), 2))
 """Version of dkv → the level that it speaks, newest first. Nodes tell their version in gossip and when they join."""
 
 _VERSION: Final = re.compile(r"(\d{1,6})\.(\d{1,6})")

@@ -19,7 +19,7 @@ from dkv.raft.contracts import Change, Entry, GroupId, GroupState
 
 MAGIC: Final = b"dkv-segm"
 FIRST_FORMAT: Final = 4
-FORMAT: Final = 5
+FORMAT: Final = 6
 """A log's format is its cluster's feature level. The files are laid out alike; the entries of 5 have more kinds."""
 _BODY_AT: Final = len(MAGIC) + 16
 
