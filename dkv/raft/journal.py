@@ -3,16 +3,19 @@
 ``log_files`` writes it, and empties it into a segment when it is full; that begins the next *generation*. Each record
 is written twice in one flush, at the same place of the file's two halves, and begins a block of its own. So a commit
 never touches a block of the commit before it, and damage to one half leaves every record readable. A record without
-any whole copy was therefore torn by a crash before anybody was told of it, unless a later one follows: that is damage.
+any whole copy is damage if a later one follows. At the end of the log it may be a torn write, of which nobody was told,
+or an acknowledged one that is lost: ``doubt_about_end`` decides.
 
 record = checksum:u64 generation:u64 serial:u32 offset:u32 length:u32 payload, padded to a block
 
-Invariant: the last record that was flushed is never overwritten, also not by the first one of the next generation.
+Invariant: the last record that was flushed has both copies before anything else is written, and is never overwritten,
+also not by the first one of the next generation. So a crash leaves both copies of that record.
 """
 
 from __future__ import annotations
 
 import struct
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -41,6 +44,13 @@ class Record(NamedTuple):
     offset: int
     payload: bytes
     copies: int
+    half: int = 0
+    """The first half of the file, 0 or 1, that has a whole copy."""
+
+    @property
+    def end(self) -> int:
+        """The offset behind its last block."""
+        return self.offset + _padded(len(self.payload))
 
 
 def encode(salt: int, generation: int, serial: int, offset: int, payload: bytes) -> bytes:
@@ -50,17 +60,82 @@ def encode(salt: int, generation: int, serial: int, offset: int, payload: bytes)
 
 
 def scan(data: bytes, salt: int) -> list[Record]:
-    """All records of which the file ``data`` has a whole copy, oldest first."""
+    """All records of which the file ``data`` has a whole copy, oldest first. Fillers are left out."""
     found: dict[tuple[int, int], Record] = {}
     for at in range(0, len(data) - _HEAD_BYTES, BLOCK_BYTES):
-        generation, serial, offset, length = _PLACE.unpack_from(data, at + _CHECKSUM.size)
-        if offset != at % (len(data) // 2) or at + _HEAD_BYTES + length > len(data):
-            continue
-        body = data[at + _CHECKSUM.size : at + _HEAD_BYTES + length]
-        if generation and xxh3_64_intdigest(body, salt) == _CHECKSUM.unpack_from(data, at)[0]:
-            copies = 2 if (generation, serial) in found else 1
-            found[generation, serial] = Record(generation, serial, offset, body[_PLACE.size :], copies)
+        record = _record_at(data, at, salt)
+        if record is not None and record.generation:
+            first = found.get((record.generation, record.serial))
+            found[record.generation, record.serial] = record if first is None else first._replace(copies=2)
     return sorted(found.values())
+
+
+def _record_at(data: bytes, at: int, salt: int) -> Record | None:
+    generation, serial, offset, length = _PLACE.unpack_from(data, at + _CHECKSUM.size)
+    half, offset_in_half = divmod(at, len(data) // 2)
+    if offset != offset_in_half or at + _HEAD_BYTES + length > len(data):
+        return None
+    body = data[at + _CHECKSUM.size : at + _HEAD_BYTES + length]
+    if xxh3_64_intdigest(body, salt) != _CHECKSUM.unpack_from(data, at)[0]:
+        return None
+    return Record(generation, serial, offset, body[_PLACE.size :], 1, half)
+
+
+def is_foreign(data: bytes, salt: int) -> bool:
+    """Whether ``data`` is the journal of another log, or the beginning of one: several blocks name their own offset as
+    records do, and none has a checksum with ``salt``. Zeros and random bytes name no offset."""
+    heads = 0
+    for at in range(0, len(data) - _HEAD_BYTES, BLOCK_BYTES):
+        _, _, offset, length = _PLACE.unpack_from(data, at + _CHECKSUM.size)
+        body = data[at + _CHECKSUM.size : at + _HEAD_BYTES + min(length, JOURNAL_BYTES)]
+        if offset in (at, at - len(data) // 2) and xxh3_64_intdigest(body, salt) == _CHECKSUM.unpack_from(data, at)[0]:
+            return False
+        heads += offset != 0 and offset in (at, at - len(data) // 2)
+    return heads > 1
+
+
+def doubt_about_end(
+    data: bytes,
+    unreadable: Collection[int],
+    salt: int,
+    records: Sequence[Record],
+    generation: int,
+    journaled: tuple[int, int],
+) -> str:
+    """Why a flushed record may have followed the last one that was found; empty if the end of the log is whole.
+
+    ``data`` is the whole file, with zeros in the blocks at the offsets ``unreadable``, and ``records`` its ``scan``.
+    The newest segment has the number ``generation``, and names the record ``journaled`` as the last one before it.
+
+    A flushed record has overwritten its place in both halves. So an older record or a filler that is still whole at
+    that place proves the end. Without this proof the end counts as whole only if a crash, or one bad block, explains
+    what is seen. Damage that takes both copies of the last records and nothing else looks like a crash, and is missed.
+    """
+    current = [record for record in records if record.generation == generation]
+    before = next((record for record in records if (record.generation, record.serial) == journaled), None)
+    half_bytes = len(data) // 2
+    if current:
+        next_at, next_key = current[-1].end, (generation, current[-1].serial + 1)
+    elif before is not None:
+        next_at, next_key = _first_offset(before.offset, before.end), (generation, 0)
+    else:
+        return "has lost the last record that a segment names"
+    places = (next_at, half_bytes + next_at)
+    if next_at == half_bytes or any([_record_at(data, at, salt) is not None for at in places]):
+        return ""
+    if not any([record is not None and record.copies == 2 for record in [before, *current][-2:]]):
+        return "has lost a copy of each of its last records"
+    if len({at // half_bytes for at in unreadable}) == 2:
+        return "has blocks in both halves that cannot be read"
+    is_damaged = bool(unreadable) or any([record.copies < 2 for record in current[:-1]])
+    if is_damaged and any([_PLACE.unpack_from(data, at + _CHECKSUM.size)[:2] == next_key for at in places]):
+        return "is damaged, and ends with a record that has no whole copy"
+    return ""
+
+
+def _first_offset(last_at: int, last_end: int) -> int:
+    """Where a generation begins, so that it spares the last record of the generation before."""
+    return 0 if last_at else last_end
 
 
 def _padded(payload_bytes: int) -> int:
@@ -68,11 +143,15 @@ def _padded(payload_bytes: int) -> int:
 
 
 def create(files: Files, path: Path, salt: int, generation: int, size_bytes: int) -> Record:
-    """Put a journal that has only begun ``generation`` at ``path``, in one step. Returns that first record."""
+    """Put a journal that has only begun ``generation`` at ``path``, in one step. Returns that first record.
+
+    Every other block has a *filler*, a record of generation 0, which shows that nothing was written there since.
+    """
     assert size_bytes % (2 * BLOCK_BYTES) == 0, f"a journal of {size_bytes} bytes has no two halves of whole blocks"
     assert size_bytes >= 4 * BLOCK_BYTES, f"a journal of {size_bytes} bytes has no room beside its last record"
     part = PartFile(path.with_suffix(".part"), files)
-    part.write(2 * encode(salt, generation, 0, 0, b"").ljust(size_bytes // 2, b"\0"))
+    fillers = [encode(salt, 0, 0, at, b"") for at in range(BLOCK_BYTES, size_bytes // 2, BLOCK_BYTES)]
+    part.write(2 * b"".join([encode(salt, generation, 0, 0, b""), *fillers]))
     part.sync()
     part.rename(path)
     return Record(generation, 0, 0, b"", 2)
@@ -85,7 +164,9 @@ class Journal:
         self._path, self._salt, self._half_bytes = path, salt, size_bytes // 2
         self.generation, self.serial = last.generation, last.serial
         """Of the last record that was flushed."""
-        self._last_at, self._end = last.offset, last.offset + _padded(len(last.payload))
+        self._last_at, self._end = last.offset, last.end
+        self._single = last if last.copies < 2 else None
+        """The last record, as long as it lacks a copy."""
         with disk_errors(path):
             self._file: Overwritable = files.overwrite(path)
 
@@ -100,7 +181,17 @@ class Journal:
     def begin(self, generation: int) -> None:
         """Start over, because a segment on disk has all that the records said."""
         assert generation > self.generation, f"generation {generation} of the journal after {self.generation}"
-        self._write(generation, 0, 0 if self._last_at else self._end, b"")
+        self._write(generation, 0, _first_offset(self._last_at, self._end), b"")
+
+    def complete_last(self) -> None:
+        """Write the copy that the last record lacks, if it lacks one. The other copy is not touched."""
+        last = self._single
+        if last is not None:
+            record = encode(self._salt, last.generation, last.serial, last.offset, last.payload)
+            with disk_errors(self._path):
+                self._file.write_at((1 - last.half) * self._half_bytes + last.offset, record)
+                self._file.sync()
+            self._single = None
 
     def sync(self) -> None:
         """Flush what an earlier process may have written and not flushed."""

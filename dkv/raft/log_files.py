@@ -23,9 +23,9 @@ import msgspec
 from dkv.raft import journal, segments
 from dkv.raft.contracts import Change, Damaged, DiskFull, Entry, GroupId, GroupState
 from dkv.raft.data_directory import UNREADABLE, PartFile, disk_errors, passing, unusable
-from dkv.raft.journal import JOURNAL_BYTES, Journal, Record
+from dkv.raft.journal import BLOCK_BYTES, JOURNAL_BYTES, Journal, Record
 from dkv.raft.segments import FIRST_FORMAT, Manifest, Run, Segment
-from dkv.runtime.files import Files
+from dkv.runtime.files import Files, Readable
 
 JOURNAL: Final = "journal"
 SEGMENT: Final = "segment-"
@@ -201,8 +201,8 @@ class LogFiles:
 
     def holds(self, file: Written) -> bool:
         """Whether the disk gives back what was written. From any thread, also while commits go on."""
-        data = _read(self._files, self._directory / file.name)
-        if data is None or len(data) != file.size_bytes:
+        data, unreadable = read_blocks(self._files, self._directory / file.name)
+        if data is None or unreadable or len(data) != file.size_bytes:
             return False
         if file.name != JOURNAL:
             return segments.checksum(data) == file.checksum
@@ -233,7 +233,10 @@ class LogFiles:
         """Whether it has rolled. A roll that can wait is left out on a full disk, where the journal still has room."""
         if not self._must_roll and not self._should_roll:
             return False
+        assert self._journal is not None, "a log rolls that was never opened"
         try:
+            if not self._is_journal_bad:
+                self._journal.complete_last()
             self._write_segment(self._to_rewrite())
             self._begin_generation()
         except DiskFull:
@@ -334,12 +337,14 @@ class LogFiles:
 
     def _replay(self, manifest: Manifest) -> None:
         path = self._directory / JOURNAL
-        data = _read(self._files, path)
+        data, unreadable = read_blocks(self._files, path)
         if data is None or len(data) != self._journal_bytes:
             what = _MISSING if data is None else f"has {len(data)} bytes instead of {self._journal_bytes}"
             raise Damaged(f"{path} {what}")
         records = journal.scan(data, self._salt)
         current = _following(manifest, records, path)
+        if doubt := journal.doubt_about_end(data, unreadable, self._salt, records, manifest.number, manifest.journaled):
+            raise Damaged(f"{path} {doubt}, so acknowledged writes may be missing at its end")
         for record in current[1:]:
             self._owed_bytes += len(record.payload)
             for change in segments.decode_changes(record.payload):
@@ -347,6 +352,8 @@ class LogFiles:
         # A record with one copy may have been acknowledged, so it must have two again before anything else is.
         self._must_roll = not current or any(record.copies < 2 for record in current)
         self.was_damaged = any(record.copies < 2 for record in current[:-1])
+        if unreadable:
+            self.was_damaged = self._is_journal_bad = self._must_roll = True
         self._journal = Journal(self._files, path, self._salt, self._journal_bytes, records[-1])
         try:
             self._journal.sync()
@@ -414,7 +421,7 @@ def _segment_numbers(directory: Path, files: Files) -> list[int]:
 
 def _segment(files: Files, directory: Path, number: int) -> tuple[Segment, Written]:
     path = directory / f"{SEGMENT}{number}"
-    data = _read(files, path)
+    data, _ = read_blocks(files, path)
     if data is None:
         raise Damaged(f"{path} {_MISSING}")
     segment = segments.decode(data)
@@ -427,12 +434,29 @@ def _written(number: int, data: bytes) -> Written:
     return Written(f"{SEGMENT}{number}", number, len(data), 0, segments.told_checksum(data))
 
 
-def _read(files: Files, path: Path) -> bytes | None:
-    """None: it is missing, or the disk cannot read it. ``DiskFull`` and ``StartupError`` are no fault of the file."""
+def read_blocks(files: Files, path: Path) -> tuple[bytes | None, list[int]]:
+    """A whole file, and the offsets of the blocks that the disk cannot read, which come as zeros. None: the file is
+    missing, or cannot be opened. Raises ``DiskFull`` or ``StartupError`` for what is no fault of the file."""
     try:
         with closing(files.open(path)) as file:
-            return file.read_at(0, file.size_bytes)
+            if (whole := _readable(file, 0, file.size_bytes)) is not None:
+                return whole, []
+            sizes = {at: min(BLOCK_BYTES, file.size_bytes - at) for at in range(0, file.size_bytes, BLOCK_BYTES)}
+            blocks = {at: _readable(file, at, size_bytes) for at, size_bytes in sizes.items()}
     except OSError as error:
         if isinstance(error, FileNotFoundError) or error.errno in UNREADABLE:
-            return None
+            return None, []
         raise (passing(path, error) or unusable(path, error)) from error
+    data = b"".join([block or bytes(sizes[at]) for at, block in blocks.items()])
+    return data, [at for at, block in blocks.items() if block is None]
+
+
+def _readable(file: Readable, offset: int, size_bytes: int) -> bytes | None:
+    """None if the disk fails. Linux tells that by an error, or by returning only the bytes before the bad block."""
+    try:
+        data = file.read_at(offset, size_bytes)
+    except OSError as error:
+        if error.errno in UNREADABLE:
+            return None
+        raise
+    return data if len(data) == size_bytes else None

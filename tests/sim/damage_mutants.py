@@ -139,7 +139,7 @@ RULES = (
     Rule("a segment names the journal's last record", _sweep(JOURNAL, "earlier generation"), LOST,
          (edit(log_files, "_following", ("manifest.journaled", "(0, 0)")),)),
     Rule("the next generation spares the last record", CRASHES, FALSE_ALARM,
-         (edit(Journal, "begin", ("0 if self._last_at else self._end", "0")),)),
+         (put(journal, "_first_offset", lambda last_at, last_end: 0),)),
     Rule("a record with one copy is made whole by the first commit", _sweep(JOURNAL, "zeros"), LOST,
          (edit(LogFiles, "_replay", ("not current or any(record.copies < 2 for record in current)", "not current")),)),
     Rule("garbage is deleted after the next generation began", _story(damage_stories.segment_lost_within_a_roll),
