@@ -290,6 +290,10 @@ class FatalError(Exception):
     """A broken invariant, or a disk that did not keep its word: the process ends rather than go on (never caught)."""
 
 
+class ForeignFiles(FatalError):
+    """The data directory of a running node, or a file in it, is no longer this node's. The text says what to do."""
+
+
 class StartupError(Exception):
     """The node cannot start: wrong flags, a port in use, somebody else's data directory. One line, exit code 2."""
 
@@ -415,6 +419,9 @@ def exit_codes(command: str) -> str:
 
 def die(error: BaseException) -> NoReturn:
     """End this node at once: it may send and answer nothing more. The diagnosis goes to stderr, past every queue."""
-    diagnosis = "".join(traceback.format_exception(error))
-    print(f"dkv: this node is broken and stops: {error}\n{diagnosis}", file=sys.stderr, flush=True)
+    if isinstance(error, ForeignFiles):
+        text = f"this node stops: {error}"
+    else:
+        text = f"this node is broken and stops: {error}\n{''.join(traceback.format_exception(error))}"
+    print(f"dkv: {text}", file=sys.stderr, flush=True)
     os._exit(NodeExit.BROKEN)

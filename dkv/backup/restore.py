@@ -23,7 +23,7 @@ from dkv.protocol import backup_format
 from dkv.protocol.backup_format import BadBackup
 from dkv.raft.checkpoint import FORMAT, FORMAT_OF_SEED, FileCheckpoints, OpenCheckpoint
 from dkv.raft.contracts import NO_OP, CheckpointHeader, Entry
-from dkv.raft.data_directory import open_directory
+from dkv.raft.directory_lock import open_directory
 from dkv.raft.log_database import INDEX_BITS
 from dkv.raft.storage import Storage
 from dkv.runtime.files import OS_FILES

@@ -9,6 +9,7 @@ Invariant: a directory with any trace of membership never counts as empty, so it
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Iterator
 from contextlib import suppress
@@ -17,9 +18,11 @@ from typing import Final
 
 import msgspec
 
+from dkv.cluster import identity as identities
 from dkv.faults.state import Faults
 from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import CheckpointCorrupt, Damaged, GroupId, LoggedState
+from dkv.raft.directory_lock import DirectoryLock
 from dkv.raft.log_database import DATABASE
 from dkv.raft.log_files import JOURNAL
 from dkv.raft.recovery import read_through, recovery_point
@@ -33,6 +36,8 @@ VERDICT: Final = "damaged.json"
 TRACES: Final = ("checkpoint-", "members.json")
 """How the names of files begin that only a member with a log writes."""
 
+log = logging.getLogger(__name__)
+
 
 class _Verdict(msgspec.Struct, frozen=True):
     what: str
@@ -43,15 +48,20 @@ def record(directory: Path, damage: Damaged, files: Files) -> None:
     replace_file(files, directory / VERDICT, msgspec.json.encode(_Verdict(damage.what)))
 
 
-def open_storage(directory: Path, faults: Faults | None) -> Storage:
-    """The log of a node that is whole, or new. Raises ``Damaged`` or another ``StartupError``."""
+def open_storage(directory: Path, faults: Faults | None, lock: DirectoryLock | None = None) -> Storage:
+    """The log of a node that is whole, or new. It shares ``lock``. Raises ``Damaged`` or another ``StartupError``."""
     names = os.listdir(directory) if os.path.isdir(directory) and os.access(directory, os.R_OK) else []
     if VERDICT in names:
         raise Damaged(_recorded(directory / VERDICT))
     trace = min((name for name in names if name.startswith(TRACES)), default=None)
     if trace is not None and DATABASE not in names and JOURNAL not in names:
         raise Damaged(f"{directory} has {trace}, so its node was a member, but its log is missing")
-    storage = Storage(directory, faults=faults)
+    storage = Storage(
+        directory,
+        faults=faults,
+        lock=lock and lock.share(),
+        cluster_of=lambda stored: identities.read(stored, directory).cluster,
+    )
     if trace is not None and (storage.identity is None or HOME not in storage.groups):
         storage.close()
         raise Damaged(f"{directory} has {trace}, so its node was a member, but its log is empty")
@@ -85,10 +95,13 @@ def _read_checkpoint(logged: LoggedState, checkpoints: FileCheckpoints, group: G
         raise Damaged(str(error)) from None
 
 
-def check_replicas(storage: Storage, directory: Path, cluster: str) -> None:
-    """Of all groups but home, which is loaded at once. The others are opened later, or never, and by then the node has
-    voted and counted as a healthy member. Blocking; raises as ``read_replica`` does."""
+def check_replicas(storage: Storage, cluster: str) -> None:
+    """Read the replicas that this node has, but home, which is loaded at once. The others are opened later, and by then
+    the node has voted and counted as a healthy member. Blocking; raises as ``read_replica`` does."""
     for group in storage.groups:
-        if group != HOME:
-            for _ in read_replica(storage, FileCheckpoints(directory, cluster, group, only_reads=True), group):
+        checkpoints = storage.checkpoints(cluster, group, only_reads=True)
+        for path in checkpoints.foreign():
+            log.warning("%s is a checkpoint of another cluster: this node neither loads nor deletes it", path)
+        if group != HOME and group not in storage.closed_replicas:
+            for _ in read_replica(storage, checkpoints, group):
                 pass

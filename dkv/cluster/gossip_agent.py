@@ -19,7 +19,7 @@ from dkv.cluster.discovery import IDENTITY_TAG, sighting, tags_of
 from dkv.config import Config
 from dkv.directory import MemberInfo
 from dkv.errors import StartupError
-from dkv.faults.state import Faults, files_of
+from dkv.faults.state import Faults
 from dkv.gossip.agent.agent import Agent
 from dkv.gossip.agent.names import NotFound, choose_own, ips_of
 from dkv.gossip.agent.options import Options
@@ -29,6 +29,7 @@ from dkv.gossip.memberlist.profiles import PROFILES
 from dkv.gossip.wire.particulars import Address as GossipAddress
 from dkv.protocol.addresses import Address, is_name, parse_address
 from dkv.runtime.clock import Clock
+from dkv.runtime.files import OS_FILES, Files
 
 if TYPE_CHECKING:
     import random
@@ -68,6 +69,7 @@ class GossipAgent:
         advertise: GossipAddress | None = None,
         known: Iterable[MemberInfo] = (),
         faults: Faults | None = None,
+        files: Files = OS_FILES,
     ) -> None:
         """``cluster``: where we belong, empty for a newcomer. ``address``: as bound.
         ``advertise``: as others are told. ``known``: the members of the last run. The call-backs are ``Agent``'s."""
@@ -79,7 +81,7 @@ class GossipAgent:
         self._restarting = asyncio.Lock()
         self._clock, self._rng = clock, rng
         self._spawn, self._on_change, self._on_departed = spawn, on_change, on_departed
-        self._faults = faults
+        self._faults, self._files = faults, files
         self._ended = False
         self._agent = self._new_agent()
 
@@ -161,7 +163,7 @@ class GossipAgent:
             on_departed=self._on_departed,
             on_name_lost=self._lose_name,
             faults=None if self._faults is None else self._faults.links,
-            files=files_of(self._faults),
+            files=self._files,
             version=dkv.__version__,
         )
 

@@ -21,7 +21,8 @@ import msgspec
 
 from dkv.cluster.damage import TRACES, VERDICT
 from dkv.errors import StartupError
-from dkv.raft.data_directory import DirectoryLock, default_reserve_bytes
+from dkv.raft.closed_replicas import MARK
+from dkv.raft.data_directory import default_reserve_bytes
 from dkv.raft.storage import LOG_NAMES
 from dkv.runtime.files import OS_FILES, Files, replace_file
 
@@ -31,7 +32,7 @@ RECORD: Final = "about.json"
 
 FOLDER: Final = "set-aside-"
 
-DATA: Final = (*LOG_NAMES, *TRACES, VERDICT)
+DATA: Final = (*LOG_NAMES, *TRACES, VERDICT, MARK)
 """How the names of a cluster's data begin. The rest is the node's, or somebody else's (``lost+found``). What gossip
 knows stays as well: without it, a node that is started on the folder, for a look, does not disturb the others."""
 
@@ -66,17 +67,10 @@ def begin(data_dir: Path, plan: SetAside, files: Files = OS_FILES) -> None:
 
 
 def finish(data_dir: Path, files: Files = OS_FILES) -> None:
-    """Do what was planned, if anything was, before the node opens its log. Raises ``StartupError``."""
+    """Do what was planned, if anything was, before the node opens its log. The caller holds the directory's lock.
+    Raises ``StartupError``."""
     if not os.path.exists(data_dir / PLAN):  # False also where this process may not look: the log says why
         return
-    lock = DirectoryLock(data_dir)
-    try:
-        _move(data_dir, files)
-    finally:
-        lock.release()
-
-
-def _move(data_dir: Path, files: Files) -> None:
     path = data_dir / PLAN
     try:
         plan = msgspec.json.decode(path.read_bytes(), type=SetAside)

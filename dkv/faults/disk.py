@@ -1,6 +1,6 @@
 """The node's disk as a fault: full, failing, slow, or one that loses what was not flushed when the power goes.
 
-Everything that the node writes passes here: SQLite's files by ``disk_sqlite``, all others by ``disk_files``.
+Everything that the node writes passes here: SQLite's files by ``disk_sqlite``, all others by ``FaultyFiles``.
 ``volatile`` keeps what is written in this process's memory until it is flushed, so that SIGKILL *is* the power loss: no
 byte that was not fsynced, and no rename whose directory was not, is on the disk that the next start finds. Only an
 orderly end (``flush``) writes the rest out, as an operating system would.
@@ -29,7 +29,7 @@ from typing import Annotated, Any, Protocol
 import msgspec
 
 from dkv.faults.points import Points
-from dkv.runtime.files import OS_FILES, Overwritable, Readable, Writable, write_all_at
+from dkv.runtime.files import OS_FILES, Overwritable, Readable, Writable, is_named, write_all_at
 from dkv.runtime.linux import sync_data
 
 # Renames that no fsync of their directory has made durable: a program sees them, a power loss undoes them.
@@ -280,16 +280,16 @@ class FaultyFiles:
             self._disk.check_io()
             self._settle(path)
             self._forget(path)
-            return self._track(os.open(path, os.O_CREAT | os.O_TRUNC | os.O_RDWR, 0o600))
+            return self._track(path, os.open(path, os.O_CREAT | os.O_TRUNC | os.O_RDWR, 0o600))
 
     def overwrite(self, path: Path) -> Overwritable:
         """As in ``Files``."""
         with self._disk.lock:
-            return self._track(os.open(self._on_disk(path), os.O_RDWR))
+            return self._track(path, os.open(self._on_disk(path), os.O_RDWR))
 
-    def _track(self, fd: int) -> _WrittenFile:
+    def _track(self, path: Path, fd: int) -> _WrittenFile:
         inode = _inode(os.fstat(fd))
-        file = self._written[inode] = _WrittenFile(self, inode, OsRawFile(fd), self._disk)
+        file = self._written[inode] = _WrittenFile(self, path, inode, OsRawFile(fd), self._disk)
         return file
 
     def open(self, path: Path) -> Readable:
@@ -352,6 +352,12 @@ class FaultyFiles:
             written = self._written.get(inode)
             return os.pread(fd, size_bytes, offset) if written is None else written.file.read_at(offset, size_bytes)
 
+    def is_named(self, path: Path, fd: int) -> bool:
+        """Whether a program finds the open file ``fd`` at ``path``."""
+        with self._disk.lock:
+            found = self._renames.on_disk(path)
+            return found is not None and is_named(str(found), os.fstat(fd))
+
     def released(self, inode: Inode) -> None:
         """Flushed, and closed by whoever wrote it."""
         self._written.pop(inode, None)
@@ -375,8 +381,8 @@ class FaultyFiles:
 class _WrittenFile:
     """A ``dkv.runtime.files.Writable`` and ``Overwritable``."""
 
-    def __init__(self, files: FaultyFiles, inode: Inode, raw: OsRawFile, disk: DiskFaults) -> None:
-        self.file = FaultyFile(raw, disk)
+    def __init__(self, files: FaultyFiles, path: Path, inode: Inode, raw: OsRawFile, disk: DiskFaults) -> None:
+        self.file, self._path = FaultyFile(raw, disk), path
         self._files, self._inode, self._fd, self._disk = files, inode, raw.fd, disk
         self._at = 0
         self._closed = False
@@ -387,6 +393,9 @@ class _WrittenFile:
 
     def write_at(self, offset: int, data: bytes) -> None:
         self.file.write_at(offset, data)
+
+    def holds(self, offset: int, data: bytes) -> bool:
+        return self._files.is_named(self._path, self._fd) and self.file.read_at(offset, len(data)) == data
 
     def sync(self) -> None:
         self.file.sync()

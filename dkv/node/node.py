@@ -20,8 +20,8 @@ import random
 import signal
 import socket
 import time
-from collections.abc import Callable, Coroutine, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Coroutine, Iterable, Mapping
+from contextlib import closing, suppress
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any
@@ -44,7 +44,7 @@ from dkv.cluster.precedence import Ours
 from dkv.cluster.set_aside import SetAside
 from dkv.config import Config
 from dkv.directory import Directory, MemberInfo, load_hints, name_in, recall_targets
-from dkv.errors import DkvError, FatalError, NodeExit, StartupError, die
+from dkv.errors import DkvError, FatalError, ForeignFiles, NodeExit, StartupError, die
 from dkv.faults.links import LinkFaults
 from dkv.faults.state import Faults, files_of
 from dkv.net.door import LISTEN_BACKLOG
@@ -63,10 +63,11 @@ from dkv.protocol import cluster_header
 from dkv.protocol.addresses import Address, loopback_source, parse_address
 from dkv.raft import messages
 from dkv.raft.contracts import Damaged, DiskFull
-from dkv.raft.data_directory import open_directory
+from dkv.raft.directory_lock import DirectoryLock, open_directory
 from dkv.raft.status import Role
 from dkv.raft.storage import Storage
 from dkv.runtime.clock import Clock, MonotonicClock
+from dkv.runtime.files import Files
 from dkv.runtime.metrics import Metrics
 from dkv.slots import HOME
 from dkv.store.store import NotReadyStore, Store
@@ -90,6 +91,9 @@ CLOSE_S = 3.0
 DISK_RETRY_S = 5.0
 """Between two attempts to write down that this node joins another cluster."""
 
+DIRECTORY_POLL_S = 0.25
+"""Between two checks that the data directory is still this node's. Each write checks too; this is for an idle node."""
+
 GC_THRESHOLD = 50_000
 """Allocations between two collections (the default is 700 to 2,000): what a request makes is freed by reference
 counting; what recovery made is frozen. Collections only have to find the rare cycle of an exception's traceback."""
@@ -100,10 +104,13 @@ log = logging.getLogger(__name__)
 class Node:
     """``run`` returns when the node was told to stop."""
 
-    def __init__(self, config: Config, raft: socket.socket | None = None, damage: Damaged | None = None) -> None:
-        """``raft``: its address, taken already; see ``dkv.node.process``. ``damage``: what the last life found."""
+    def __init__(self, config: Config, raft: socket.socket | None = None, before: Node | None = None) -> None:
+        """``raft``: its address, taken already; see ``dkv.node.process``. ``before``: the last life of this process,
+        which hands on the damage that it found, and the lock of the directory in which it found it."""
         self._config, self._raft_socket = config, raft
-        self.damage = damage
+        self.damage: Damaged | None = None if before is None else before.damage
+        self.lock: DirectoryLock | None = None if before is None else before.lock
+        self._files: Files
         self._hints = config.data_dir / "members.json"
         self._rng = random.Random()
         self._faults: Faults | None = None
@@ -168,6 +175,8 @@ class Node:
         try:
             await self._open_fault_port()
             await self._reside()
+        except* ForeignFiles as errors:  # of a start or a stop, which no task of the node's runs
+            die(errors.exceptions[0])
         finally:
             if self._fault_port is not None:
                 await self._fault_port.stop()
@@ -175,24 +184,29 @@ class Node:
         return self._starts_anew
 
     async def _reside(self) -> None:
-        set_aside.finish(self._config.data_dir, files_of(self._faults))
+        directory = self._config.data_dir
+        lock = self.lock = self.lock or open_directory(directory, files_of(self._faults))
+        self._files = lock.guard(files_of(self._faults))
+        lock.check()
+        set_aside.finish(directory, self._files)
         try:
             if self.damage is not None:
                 raise self.damage
-            storage = damage.open_storage(self._config.data_dir, self._faults)
+            storage = damage.open_storage(directory, self._faults, lock)
         except Damaged as found:
             if self._config.on_damage == "stop":
                 raise
             self.damage = found
-            lock = open_directory(self._config.data_dir, files_of(self._faults))
-            await self._run_until_stopped(self._mend(found), lock.release)
+            await self._run_until_stopped(self._mend(found), lock)
         else:
-            await self._run_until_stopped(self._live(storage), storage.close)
+            with closing(storage):
+                await self._run_until_stopped(self._live(storage), lock)
 
-    async def _run_until_stopped(self, life: Coroutine[Any, Any, None], release: Callable[[], None]) -> None:
+    async def _run_until_stopped(self, life: Coroutine[Any, Any, None], lock: DirectoryLock) -> None:
         try:
             async with asyncio.TaskGroup() as self._group:
                 self._spawn(self._credentials.follow())
+                self._spawn(_watch_directory(lock))
                 self._spawn(life)
                 await self._stopped
                 await self._end()
@@ -200,7 +214,6 @@ class Node:
             await self._calls.close()
             if self._raft_socket is not None:  # The links have closed it, if it came to any.
                 self._raft_socket.close()
-            release()
 
     # ---- start
 
@@ -263,13 +276,13 @@ class Node:
         await self._sample_round_trips(components.peers)
 
     async def _listen(self) -> Listeners:
-        listeners = await listen(self._config, self._server.start, self._raft_socket, files_of(self._faults))
+        listeners = await listen(self._config, self._server.start, self._raft_socket, self._files)
         self._raft_socket = listeners.raft_socket
         return listeners
 
     def _targets(self, told: Iterable[str]) -> tuple[Address, ...]:
         """Whom a newcomer joins: who it is ``told``, which is kept for later starts, or was told by an earlier one."""
-        targets = recall_targets(self._config.data_dir / "join.json", list(told), files_of(self._faults))
+        targets = recall_targets(self._config.data_dir / "join.json", list(told), self._files)
         return tuple(map(parse_address, targets))
 
     async def _may_found(self, finder: OlderClusterFinder, me: MemberInfo, listener: socket.socket) -> bool:
@@ -312,6 +325,7 @@ class Node:
             on_change=self._hear,
             on_departed=lambda: self._spawn(self._depart()),
             faults=self._faults,
+            files=self._files,
         )
         await gossip_agent.start(listeners.gossip_sockets)
         self._operations.hear(gossip_agent)
@@ -416,7 +430,7 @@ class Node:
         while True:
             try:
                 self._targets(targets)
-                set_aside.begin(self._config.data_dir, plan, files_of(self._faults))
+                set_aside.begin(self._config.data_dir, plan, self._files)
                 return
             except (StartupError, OSError) as error:
                 log.warning("this node cannot join cluster %s yet, and takes no writes: %s", plan.elder, error)
@@ -492,13 +506,15 @@ class Node:
             self._components.host.halt()
             self._components.host.channels.clear()
             try:
-                damage.record(self._config.data_dir, error, files_of(self._faults))
+                damage.record(self._config.data_dir, error, self._files)
+            except ForeignFiles as foreign:
+                die(foreign)
             except OSError as failure:
                 log.error("the damage cannot be written down, so a restart would forget it: %s", failure)
         self._start_anew(f"this node is damaged: {error.what}")
 
     async def _mend(self, found: Damaged) -> None:
-        config, files, hints = self._config, files_of(self._faults), load_hints(self._hints)
+        config, files, hints = self._config, self._files, load_hints(self._hints)
         former = former_self(config.id, config.data_dir, files)
         mending = Mending(found.what, former, hints, self._calls.call, self._clock)
         log.error("this node is damaged: %s. It joins anew once the other members can do without it", found.what)
@@ -573,6 +589,13 @@ class Node:
                 await components.host.transfer(HOME, None, self._clock.now() + TRANSFER_S)
             except DkvError as error:
                 log.warning("nobody took the leadership over: %s", error)
+
+
+async def _watch_directory(lock: DirectoryLock) -> None:
+    """Raises ``ForeignFiles``."""
+    while True:
+        await asyncio.sleep(DIRECTORY_POLL_S)
+        lock.check()
 
 
 def _tell(event: Mapping[str, Any]) -> None:

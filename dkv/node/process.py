@@ -79,7 +79,7 @@ async def _node(config: Config, raft: socket.socket | None) -> None:
     asyncio.get_running_loop().set_exception_handler(_unhandled)
     node = Node(config, raft)
     while await node.run():
-        node = Node(config, damage=node.damage)
+        node = Node(config, before=node)
         gc.unfreeze()  # what the node had until now is garbage
         gc.collect()
 

@@ -2,8 +2,7 @@
 
 A node reads its log and checkpoints only when it starts. Without a scrub, damage would pile up unseen on all nodes,
 and show on a majority at once after a power loss. While the node runs it has all that the files hold in memory, so it
-keeps its identity. Only the checkpoint of a closed replica cannot be written again: if that is bad, the node is
-``Damaged``.
+keeps its identity. The checkpoint of a closed replica is left out: nothing depends on it until it is opened and read.
 """
 
 from __future__ import annotations
@@ -11,14 +10,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Final
 
-from dkv.cluster.damage import read_replica
 from dkv.config import IntegrityOptions
 from dkv.errors import StartupError
-from dkv.raft.checkpoint import FileCheckpoints
-from dkv.raft.contracts import CheckpointCorrupt, Damaged, DiskFull, GroupId
+from dkv.raft.contracts import CheckpointCorrupt, DiskFull, GroupId
 from dkv.raft.host import Host
 from dkv.raft.recovery import read_through
 from dkv.raft.storage import Storage
@@ -37,13 +33,12 @@ class Scrubber:
     def __init__(
         self,
         storage: Storage,
-        directory: Path,
         cluster: str,
         routing: Routing,
         host: Host,
         options: IntegrityOptions,
     ) -> None:
-        self._storage, self._directory, self._cluster = storage, directory, cluster
+        self._storage, self._cluster = storage, cluster
         self._routing, self._local, self._host, self._options = routing, routing.local, host, options
         self.scrubs = 0
         """How often all files were read."""
@@ -59,13 +54,11 @@ class Scrubber:
         return self._storage.repairs + self._routing.repairs
 
     async def run(self) -> None:
-        """For ever; the start has just read everything. Raises ``Damaged``."""
+        """For ever; the start has just read everything. Raises ``ForeignFiles``."""
         while True:
             await asyncio.sleep(self._options.scrub_interval_s)
             try:
                 await self._scrub()
-            except Damaged:
-                raise
             except (DiskFull, StartupError, OSError) as error:
                 log.warning("the files are not read again this time: %s", error)
 
@@ -74,12 +67,14 @@ class Scrubber:
             await asyncio.to_thread(self._storage.scrub, file)
             self._host.wake()
             await self._pause(file.size_bytes)
+        await asyncio.to_thread(self._storage.scrub_marker)
         for group in self._storage.groups:
-            checkpoints = FileCheckpoints(self._directory, self._cluster, group, only_reads=True)
-            await (self._scrub_open if group in self._local else self._scrub_closed)(group, checkpoints)
+            if group in self._local:
+                await self._scrub_checkpoint(group)
         self.scrubs += 1
 
-    async def _scrub_open(self, group: GroupId, checkpoints: FileCheckpoints) -> None:
+    async def _scrub_checkpoint(self, group: GroupId) -> None:
+        checkpoints = self._storage.checkpoints(self._cluster, group, only_reads=True)
         replica = self._local[group].replica
         if not (index := replica.status().checkpoint_index):
             return
@@ -90,17 +85,6 @@ class Scrubber:
             await self._host.between_turns()
             replica.rewrite_checkpoint(index, error)
             self._host.wake(group)
-
-    async def _scrub_closed(self, group: GroupId, checkpoints: FileCheckpoints) -> None:
-        for path in self._directory.glob(f"checkpoint-{group}-*"):
-            await asyncio.to_thread(drop_cache, path)
-        await self._host.between_turns()
-        state = self._storage.group(group).state
-        try:
-            await self._read(read_replica(self._storage, checkpoints, group))
-        except Damaged:
-            if group not in self._local and self._storage.group(group).state is state:  # or else it was opened
-                raise
 
     async def _read(self, sizes: Iterator[int]) -> None:
         while size_bytes := await asyncio.to_thread(_portion, sizes):

@@ -24,7 +24,7 @@ from dkv.config import Config
 from dkv.directory import Directory, HintsFile
 from dkv.errors import NoSpace, die
 from dkv.faults.points import with_apply_points
-from dkv.faults.state import Faults, files_of
+from dkv.faults.state import Faults
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.state_machine import KeyValue
 from dkv.net.peers import Peers
@@ -33,7 +33,6 @@ from dkv.node.memory_watch import MemoryWatch
 from dkv.node.scrubbing import Scrubber
 from dkv.node.status import Components
 from dkv.placement.table import Table
-from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import CheckpointCorrupt, DiskFull, GroupId
 from dkv.raft.host import Host
 from dkv.raft.options import shared, staggered
@@ -78,7 +77,7 @@ class Wiring:
 
         host, peers = self._host_and_peers(storage, identity)
         # Recovery blocks: in a thread, so that /livez answers meanwhile.
-        await asyncio.to_thread(check_replicas, storage, self.config.data_dir, identity.cluster)
+        await asyncio.to_thread(check_replicas, storage, identity.cluster)
         replica = await asyncio.to_thread(self._recover, storage, identity, host)
         host.after_turn.append(FileFormat(lambda: replica.machine, storage.raise_format, host.background).follow)
         store = self._store(identity, host, replica, directory)
@@ -94,7 +93,7 @@ class Wiring:
             founder=identity.founder,
             clock=self.clock,
             call=self.call,
-            remember=HintsFile(self.hints, host.background, files=files_of(self.faults)).remember,
+            remember=HintsFile(self.hints, host.background, files=storage.files).remember,
             grow=grow if identity.alone else None,
             value_bytes_max=self.config.value_bytes_max or 0,
         )
@@ -124,7 +123,7 @@ class Wiring:
     ) -> tuple[Scrubber, Comparer]:
         options, routing = self.config.integrity, sharding.routing
         return (
-            Scrubber(storage, self.config.data_dir, identity.cluster, routing, host, options),
+            Scrubber(storage, identity.cluster, routing, host, options),
             Comparer(routing, options.compare_interval_s),
         )
 
@@ -156,6 +155,7 @@ class Wiring:
             try:
                 if group not in storage.groups:
                     storage.found_group(group, table.groups[group].founders)
+                storage.closed_replicas.discard(group)
                 replica = await asyncio.to_thread(self._recover, storage, identity, host, group, len(table.groups))
             except DiskFull as error:
                 raise NoSpace(f"No replica is opened now: {error}.") from None
@@ -172,6 +172,7 @@ class Wiring:
             clock=self.clock,
             wall_ms=self._wall_ms,
             recover=recover,
+            stored=storage,
             enable=membership.begin_sharding,
             die=self.fail,
             failed_after_s=self.config.replace_failed_after_s,
@@ -244,7 +245,7 @@ class Wiring:
             group=group,
             me=identity.identity,
             log=storage.group(group),
-            checkpoints=FileCheckpoints(self.config.data_dir, identity.cluster, group, faults=self.faults),
+            checkpoints=storage.checkpoints(identity.cluster, group),
             new_machine=machine,
             load_machine=load,
             clock=self.clock,

@@ -2,17 +2,21 @@
 
 A file is written under another name, fsynced, renamed, and the rename fsynced (``PartFile``): whatever
 bears the name is complete, or was damaged since. Which of the complete ones counts: ``recovery``.
+
+Invariant: a checkpoint of another cluster is never loaded, overwritten or deleted. It is ignored until its name is
+needed, and then renamed to ``foreign-checkpoint-…``.
 """
 
 from __future__ import annotations
 
 import hashlib
 import itertools
+import logging
 import re
 import struct
 import zlib
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import msgspec
@@ -21,8 +25,8 @@ from xxhash import xxh3_128
 from dkv.faults.points import Hit, pass_by
 from dkv.faults.state import Faults, files_of
 from dkv.raft.configuration import decode_change, is_change
-from dkv.raft.contracts import CheckpointCorrupt, CheckpointFile, CheckpointHeader, GroupId
-from dkv.raft.data_directory import UNREADABLE, PartFile, passing
+from dkv.raft.contracts import CheckpointCorrupt, CheckpointFile, CheckpointHeader, DiskFull, GroupId
+from dkv.raft.data_directory import UNREADABLE, PartFile, disk_errors, passing
 from dkv.runtime.files import OS_FILES, Files
 
 # The bytes of a checkpoint: prologue, header, blocks, footer.
@@ -51,6 +55,8 @@ _FOOTER_MARK = 0xFFFFFFFF
 FOOTER_BYTES = _FOOTER.size + 4
 
 _header_decoder = msgspec.msgpack.Decoder(CheckpointHeader)
+
+log = logging.getLogger(__name__)
 
 
 class Footer(msgspec.Struct, frozen=True):
@@ -212,9 +218,16 @@ class FileCheckpoints:
     """
 
     def __init__(
-        self, directory: Path, cluster: str, group: GroupId, *, faults: Faults | None = None, only_reads: bool = False
+        self,
+        directory: Path,
+        cluster: str,
+        group: GroupId,
+        *,
+        faults: Faults | None = None,
+        files: Files | None = None,
+        only_reads: bool = False,
     ) -> None:
-        self._files = files_of(faults)
+        self._files = files or files_of(faults)
         self._hit: Hit = pass_by if faults is None else faults.points.hit
         self._directory, self._cluster, self._group = directory, cluster, group
         self._complete_name = re.compile(rf"checkpoint-{group}-(\d+)")
@@ -244,12 +257,19 @@ class FileCheckpoints:
         if (file.header.group, file.header.last.index) != (self._group, index):
             file.close()
             raise CheckpointCorrupt(f"{self.path(index)} is of group {file.header.group}, at {file.header.last.index}")
+        if file.header.cluster != self._cluster:
+            file.close()
+            raise CheckpointCorrupt(f"{self.path(index)} is of another cluster ({file.header.cluster})")
         return file
+
+    def foreign(self) -> list[Path]:
+        """The files with the name of a checkpoint of this group that are of another cluster."""
+        return [self.path(index) for index in self._indexes() if self._is_foreign(index)]
 
     def create(self, header: CheckpointHeader, file_format: int = FORMAT) -> PartialCheckpoint:
         """Begin to write one. ``DiskFull``."""
         assert (header.cluster, header.group) == (self._cluster, self._group), f"not of this store: {header}"
-        return PartialCheckpoint(self._begin_part(), header, self.path(header.last.index), self._hit, file_format)
+        return PartialCheckpoint(self._begin_part(), header, self._admit, self._hit, file_format)
 
     def receive(self) -> ReceivedCheckpoint:
         """Begin to receive one. ``DiskFull``."""
@@ -259,6 +279,7 @@ class FileCheckpoints:
         """Delete these, and damaged ones that a newer one supersedes. Whoever has one open may go on reading."""
         named, whole = self._indexes(), [header.last.index for header in self.headers()]
         indexes = [*indexes, *(each for each in named if each < max(whole, default=0) and each not in whole)]
+        indexes = [each for each in indexes if not self._is_foreign(each)]
         if indexes:
             self._hit("checkpoint.before_discard")
         for index in indexes:
@@ -275,10 +296,34 @@ class FileCheckpoints:
     def _begin_part(self) -> PartFile:
         return PartFile(self._directory / f"checkpoint-{self._group}-part-{next(self._part_numbers)}", self._files)
 
+    def _is_foreign(self, index: int) -> bool:
+        """By its header alone, so also while it is still being copied."""
+        try:
+            with closing(self._files.open(self.path(index))) as file:
+                length, crc = decode_record_head(file.read_at(PROLOGUE.size, RECORD.size)) or (0, 0)
+                data = file.read_at(PROLOGUE.size + RECORD.size, length)
+            check_record(data, length, crc)
+            return decode_header(data).cluster != self._cluster
+        except CheckpointCorrupt:
+            return False
+        except OSError as error:
+            if (later := passing(self.path(index), error)) is not None:
+                raise later from error
+            return False
+
     def _admit(self, header: CheckpointHeader) -> Path:
+        """The path for a new checkpoint, with no file of another cluster at it."""
         if (header.cluster, header.group) != (self._cluster, self._group):
             raise CheckpointCorrupt(f"a snapshot of group {header.group} of cluster {header.cluster}, not of ours")
-        return self.path(header.last.index)
+        path = self.path(header.last.index)
+        if self._is_foreign(header.last.index):
+            with disk_errors(path):
+                taken, name = self._files.names(self._directory), f"foreign-{path.name}"
+                while name in taken:
+                    name = f"foreign-{name}"
+                self._files.rename(path, path.with_name(name))
+            log.warning("%s was a checkpoint of another cluster, and is kept as %s", path, name)
+        return path
 
 
 class OpenCheckpoint:
@@ -348,8 +393,15 @@ class OpenCheckpoint:
 class PartialCheckpoint:
     """A checkpoint in the making; a ``contracts.CheckpointWriter``. After any error it is aborted."""
 
-    def __init__(self, part: PartFile, header: CheckpointHeader, path: Path, hit: Hit, file_format: int) -> None:
-        self._part, self._path, self._hit = part, path, hit
+    def __init__(
+        self,
+        part: PartFile,
+        header: CheckpointHeader,
+        admit: Callable[[CheckpointHeader], Path],
+        hit: Hit,
+        file_format: int,
+    ) -> None:
+        self._part, self._header, self._admit, self._hit = part, header, admit, hit
         self._digest = Digest(file_format)
         start = encode_start(header, file_format)
         self._digest.add(start)
@@ -367,7 +419,11 @@ class PartialCheckpoint:
         self._part.write(encode_footer(self._digest.footer()))
         self._part.sync()
         self._hit("checkpoint.before_rename")
-        self._part.rename(self._path)
+        try:
+            self._part.rename(self._admit(self._header))
+        except DiskFull:
+            self.abort()
+            raise
         self._hit("checkpoint.after_rename")
 
     def abort(self) -> None:

@@ -1,4 +1,4 @@
-"""The node's data directory: one process at a time, and what a failed write means.
+"""Writing into the node's data directory, and what a failed write means.
 
 Invariant: a full disk is a state to live with (``DiskFull``: nothing happened, try again later), and so is a lack of
 file descriptors; any other failure of a write or an fsync leaves unknown bytes on the disk and ends the process
@@ -7,9 +7,7 @@ file descriptors; any other failure of a write or an fsync leaves unknown bytes 
 
 from __future__ import annotations
 
-import copy
 import errno
-import fcntl
 import os
 import pwd
 import stat
@@ -20,7 +18,7 @@ from pathlib import Path
 from dkv.errors import FatalError, StartupError
 from dkv.raft.contracts import DiskFull
 from dkv.runtime import linux
-from dkv.runtime.files import Files, make_directory, write_all
+from dkv.runtime.files import Files, write_all
 
 RESERVE_BYTES_MAX = 64 * 1024 * 1024
 RESERVE_SHARE = 0.05
@@ -168,17 +166,6 @@ def _user(number: int) -> str:
         return f"user {number}"
 
 
-def open_directory(directory: Path, files: Files) -> DirectoryLock:
-    """Make the data directory if it is missing, and lock it. Raises ``StartupError``."""
-    try:
-        make_directory(files, directory)
-    except OSError as error:
-        raise unusable(Path(error.filename or directory), error) from error
-    except ValueError as error:
-        raise StartupError(f"the data directory {str(directory)!r} cannot be one: {error}") from None
-    return DirectoryLock(directory)
-
-
 def check_access(directory: Path) -> None:
     """Whether this process may do in its data directory what it will do there, if there is one already. Raises
     ``StartupError``.
@@ -204,36 +191,3 @@ def _try_open(told: Path, path: Path, flags: int) -> None:
     except OSError as error:
         if error.errno not in NO_ROOM:  # a node with a full disk starts, and waits for room
             raise unusable(told, error) from error
-
-
-class DirectoryLock:
-    """Held from construction to ``release``, or to the end of the process however it ends (``flock``)."""
-
-    def __init__(self, directory: Path) -> None:
-        path = directory / "lock"
-        try:
-            self._fd = os.open(path, os.O_CREAT | os.O_RDWR, 0o600)
-        except OSError as error:
-            raise unusable(path if path.exists() else directory, error) from error
-        try:
-            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            owner = os.pread(self._fd, 32, 0).decode("ascii", "replace").strip() or "unknown"
-            os.close(self._fd)
-            raise StartupError(
-                f"the data directory {directory} is in use by another process (pid {owner}): "
-                "stop it first, or choose another --data-dir"
-            ) from error
-        os.ftruncate(self._fd, 0)
-        with suppress(OSError):  # The pid only makes the message above kinder.
-            os.pwrite(self._fd, f"{os.getpid()}\n".encode("ascii"), 0)
-
-    def share(self) -> DirectoryLock:
-        """The same lock for a second holder. The directory is free when both have released it."""
-        other = copy.copy(self)
-        other._fd = os.dup(self._fd)
-        return other
-
-    def release(self) -> None:
-        """Let another process in. The file stays: deleting it would open a race."""
-        os.close(self._fd)

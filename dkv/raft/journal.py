@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
-from dkv.raft.data_directory import PartFile, disk_error, disk_errors
+from dkv.raft.data_directory import UNREADABLE, PartFile, disk_error, disk_errors
 from dkv.runtime.files import Files, Overwritable
 
 BLOCK_BYTES: Final = 4096
@@ -121,14 +121,14 @@ def doubt_about_end(
     else:
         return "has lost the last record that a segment names"
     places = (next_at, half_bytes + next_at)
-    if next_at == half_bytes or any([_record_at(data, at, salt) is not None for at in places]):
+    if next_at == half_bytes or any(_record_at(data, at, salt) is not None for at in places):
         return ""
-    if not any([record is not None and record.copies == 2 for record in [before, *current][-2:]]):
+    if not any(record is not None and record.copies == 2 for record in [before, *current][-2:]):
         return "has lost a copy of each of its last records"
     if len({at // half_bytes for at in unreadable}) == 2:
         return "has blocks in both halves that cannot be read"
-    is_damaged = bool(unreadable) or any([record.copies < 2 for record in current[:-1]])
-    if is_damaged and any([_PLACE.unpack_from(data, at + _CHECKSUM.size)[:2] == next_key for at in places]):
+    is_damaged = bool(unreadable) or any(record.copies < 2 for record in current[:-1])
+    if is_damaged and any(_PLACE.unpack_from(data, at + _CHECKSUM.size)[:2] == next_key for at in places):
         return "is damaged, and ends with a record that has no whole copy"
     return ""
 
@@ -167,8 +167,20 @@ class Journal:
         self._last_at, self._end = last.offset, last.end
         self._single = last if last.copies < 2 else None
         """The last record, as long as it lacks a copy."""
+        self._head_at = last.half * self._half_bytes + last.offset
+        self._head = encode(salt, last.generation, last.serial, last.offset, last.payload)[:_HEAD_BYTES]
         with disk_errors(path):
             self._file: Overwritable = files.overwrite(path)
+
+    def is_unchanged(self) -> bool:
+        """Whether the file still has its name, and the head of the last record: another log's journal may have been
+        moved or copied over it. Raises ``DiskFull`` or ``FatalError``."""
+        try:
+            return self._file.holds(self._head_at, self._head)
+        except OSError as error:
+            if error.errno in UNREADABLE:
+                return False
+            raise disk_error(self._path, error) from error
 
     def has_room(self, payload_bytes: int) -> bool:
         return self._end + _padded(payload_bytes) <= self._half_bytes
@@ -210,3 +222,4 @@ class Journal:
         except OSError as error:
             raise disk_error(self._path, error) from error
         self.generation, self.serial, self._last_at, self._end = generation, serial, offset, offset + len(record)
+        self._head_at, self._head = offset, record[:_HEAD_BYTES]

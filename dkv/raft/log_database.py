@@ -199,8 +199,8 @@ SCHEMA: Final = (
 MARKER_BYTES_MAX: Final = 16 * 1024
 """A marker has three pages of 512 bytes, and more only with a very long identity."""
 
-_VERSION_AT, _APPLICATION_AT = 60, 68
-"""In SQLite's file header: ``user_version`` and ``application_id``."""
+_PAGE_BYTES_AT, _VERSION_AT, _APPLICATION_AT = 16, 60, 68
+"""In SQLite's file header: ``page_size``, ``user_version`` and ``application_id``."""
 
 
 def entry_crc(group: GroupId, entry: Entry) -> int:
@@ -228,6 +228,7 @@ class LogDatabase:
             self._db = Database(path, disk)
             try:
                 self._open()
+                self._inode = path.stat().st_ino
             except BaseException:
                 self._db.close()
                 raise
@@ -239,6 +240,13 @@ class LogDatabase:
     @property
     def has_work(self) -> bool:
         return self._littered(self.states) is not None
+
+    def is_replaced(self) -> bool:
+        """Whether another file has taken the database's name."""
+        try:
+            return self._path.stat().st_ino != self._inode
+        except OSError:
+            return False
 
     def be_sparing(self, sparing: bool) -> None:
         self._db.is_sparing = sparing
@@ -392,6 +400,12 @@ def is_marker(head: bytes) -> bool:
     """Whether a file that begins so is the marker of the format that follows SQLite's."""
     version, application = (int.from_bytes(head[at : at + 4]) for at in (_VERSION_AT, _APPLICATION_AT))
     return (version, application) == (FORMAT_MAX + 1, APPLICATION_ID)
+
+
+def is_log(head: bytes) -> bool:
+    """Whether a file that begins so is a log in SQLite, and no marker. One bad bit cannot make it so: the sizes of
+    their pages differ in two. The rest of a log's header may still be in its WAL."""
+    return head.startswith(b"SQLite format 3\0") and int.from_bytes(head[_PAGE_BYTES_AT:][:2]) == PAGE_BYTES
 
 
 def identity_in(data: bytes) -> bytes | None:

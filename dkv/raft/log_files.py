@@ -7,23 +7,28 @@ a file that is found bad while the node runs is written anew.
 
 Invariant: opening gives every commit that has returned, or raises ``Damaged``. The two kinds of file vouch for each
 other: the journal's records name the segment that they follow, and a segment names the journal's last record before it.
-What cannot be noticed is a journal that was put back to an earlier moment of its generation.
+What cannot be noticed is a journal that was put back to an earlier moment of its generation. Entries that a start
+cannot read are no damage if the log can do without them (``Repair``).
+
+Each file bears the log's *salt*. Invariant: a file with another salt is never loaded, overwritten or deleted.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
 
+from dkv.errors import ForeignFiles, StartupError
 from dkv.raft import journal, segments
-from dkv.raft.contracts import Change, Damaged, DiskFull, Entry, GroupId, GroupState
+from dkv.raft.contracts import Change, Damaged, DiskFull, Entry, GroupId, GroupState, LoggedState
 from dkv.raft.data_directory import UNREADABLE, PartFile, disk_errors, passing, unusable
 from dkv.raft.journal import BLOCK_BYTES, JOURNAL_BYTES, Journal, Record
+from dkv.raft.recovery import LOST_TERM
 from dkv.raft.segments import FIRST_FORMAT, Manifest, Run, Segment
 from dkv.runtime.files import Files, Readable
 
@@ -43,6 +48,10 @@ DELETES_MAX: Final = 4
 """Segments that one commit deletes. Each takes up to a millisecond, and a trim may free dozens."""
 
 
+Repair = Callable[[bytes, GroupId, LoggedState], LoggedState | None]
+"""``repair(identity, group, log)``: the log without its entries of ``LOST_TERM``, or None if it needs them."""
+
+
 class Written(NamedTuple):
     """What a file must hold. For the journal: ``size_bytes`` and both copies of all records up to ``serial`` of the
     generation ``number``. For a segment: its ``checksum``."""
@@ -52,6 +61,19 @@ class Written(NamedTuple):
     size_bytes: int
     serial: int = 0
     checksum: bytes = b""
+
+
+class _Found(NamedTuple):
+    """A segment as a start has read it. ``segment`` is what is whole of it, and ``problem`` is empty if all is."""
+
+    file: Written
+    segment: Segment | None
+    problem: str
+    whole_salt: int | None = None
+    """Of a file that is a whole segment, also one under another's name."""
+
+    def has_salt(self, salt: int) -> bool:
+        return self.segment is not None and self.segment.manifest.salt == salt
 
 
 class _Group:
@@ -125,8 +147,8 @@ class LogFiles:
         self._should_roll = False
         self._is_sparing = False
         self._owed_bytes = 0
-        self.was_damaged = False
-        """A record that was no torn write had lost a copy when the log was opened."""
+        self.repaired: list[str] = []
+        """The names of files that were found bad without a scrub, and are written anew. The caller takes them."""
 
     @property
     def identity(self) -> bytes:
@@ -155,6 +177,10 @@ class LogFiles:
             self._apply(change)
         payload = segments.encode_changes(changes)
         assert self._journal is not None, "a log is written that was never opened"
+        if not self._is_journal_bad and not self._journal.is_unchanged():
+            self._check_own(JOURNAL)
+            self._is_journal_bad = self._must_roll = True
+            self.repaired.append(JOURNAL)
         if len(payload) > RECORD_BYTES_MAX or not self._journal.has_room(len(payload)):
             self._must_roll = True
         if not self._try_to_roll() and changes:
@@ -210,7 +236,9 @@ class LogFiles:
         return sum([each.copies for each in records if each.serial <= file.serial]) == 2 * (file.serial + 1)
 
     def rewrite(self, file: Written) -> bool:
-        """Have the next commit write it anew. False: it was superseded meanwhile, so that ``holds`` meant nothing."""
+        """Have the next commit write it anew. False: it was superseded meanwhile, so that ``holds`` meant nothing.
+        Raises ``ForeignFiles``."""
+        self._check_own(file.name)
         if file.name == JOURNAL and self._journal is not None and self._journal.generation == file.number:
             self._is_journal_bad = self._must_roll = True
         elif file.name != JOURNAL and file.number in self._segments:
@@ -219,6 +247,12 @@ class LogFiles:
         else:
             return False
         return True
+
+    def _check_own(self, name: str) -> None:
+        """Before the file ``name`` is replaced or deleted. A missing or damaged one passes. Raises ``ForeignFiles``."""
+        path = self._directory / name
+        if _is_foreign(self._files, path, self._salt):
+            raise foreign_file(path)
 
     # ---- rolling
 
@@ -269,6 +303,7 @@ class LogFiles:
         journaled = (0, 0) if last is None else (last.generation, last.serial)
         manifest = Manifest(number, self._salt, self._journal_bytes, journaled, self._identity, self.states, runs)
         data = segments.encode(manifest, entries, self._format)
+        self._check_own(f"{SEGMENT}{number}")
         part = PartFile(self._directory / f"{SEGMENT}part", self._files)
         part.write(data)
         part.sync()
@@ -284,6 +319,7 @@ class LogFiles:
     def _begin_generation(self) -> None:
         assert self._journal is not None, "a log rolls that was never opened"
         if self._is_journal_bad:
+            self._check_own(JOURNAL)
             path = self._directory / JOURNAL
             first = journal.create(self._files, path, self._salt, self._number, self._journal_bytes)
             fresh = Journal(self._files, path, self._salt, self._journal_bytes, first)
@@ -297,6 +333,7 @@ class LogFiles:
     def _delete_garbage(self) -> None:
         for number in self._garbage[:DELETES_MAX]:
             path = self._directory / f"{SEGMENT}{number}"
+            self._check_own(path.name)
             with disk_errors(path), suppress(FileNotFoundError):
                 self._files.unlink(path)
         del self._garbage[:DELETES_MAX]
@@ -318,24 +355,37 @@ class LogFiles:
         self._write_segment(())
         return self._number
 
-    def load(self, newest: Segment, file: Written, numbers: Iterable[int]) -> None:
-        """Read what the manifest of ``newest`` names, and then the journal. ``numbers``: of all segments."""
-        manifest = newest.manifest
-        self._number, self._segments, found = manifest.number, {manifest.number: file}, {manifest.number: newest}
-        for number in sorted(_needed(manifest) - {manifest.number}):
-            found[number], self._segments[number] = _segment(self._files, self._directory, number)
-            if found[number].manifest.salt != self._salt:
-                raise Damaged(f"{self._directory / self._segments[number].name} is of another node's log")
+    def load(self, manifest: Manifest, found: dict[int, _Found], repair: Repair) -> None:
+        """Take the entries that ``manifest`` names from the segments ``found``, and then replay the journal."""
+        needed = _needed(manifest)
+        self._number, self._garbage = manifest.number, sorted(set(found) - needed)
+        problems = []
+        for number in sorted(needed):
+            each = found.get(number) or _read_segment(self._files, self._directory, number)
+            self._segments[number] = each.file
+            if each.problem:
+                self._bad.add(number)
+                self.repaired.append(each.file.name)
+                problems.append(each.problem)
+        usable = {number: each.segment for number, each in found.items() if each.has_salt(self._salt)}
         for group, state in manifest.states.items():
             runs = manifest.runs[group]
-            entries = [entry for run in runs for entry in _entries_of(found[run.segment], group, run)]
+            entries = [entry for run in runs for entry in _entries_of(usable.get(run.segment), group, run)]
             if [entry.index for entry in entries] != list(range(state.first_index, state.last_index + 1)):
                 raise Damaged(f"the segments in {self._directory} lack entries of group {group}")
             self._groups[group] = _Group(state, entries, runs)
-        self._garbage = sorted(set(numbers) - set(found))
-        self._replay(manifest)
+        last = self._replay(manifest)
+        self._drop_lost(repair, " and ".join(problems) or f"the segments in {self._directory} lack entries")
+        self._must_roll = self._must_roll or bool(problems)
+        self._journal = Journal(self._files, self._directory / JOURNAL, self._salt, self._journal_bytes, last)
+        try:
+            self._journal.sync()
+        except BaseException:
+            self._journal.close()
+            raise
 
-    def _replay(self, manifest: Manifest) -> None:
+    def _replay(self, manifest: Manifest) -> Record:
+        """Apply the records that follow the newest segment. Returns the journal's last one."""
         path = self._directory / JOURNAL
         data, unreadable = read_blocks(self._files, path)
         if data is None or len(data) != self._journal_bytes:
@@ -351,30 +401,80 @@ class LogFiles:
                 self._apply(change)
         # A record with one copy may have been acknowledged, so it must have two again before anything else is.
         self._must_roll = not current or any(record.copies < 2 for record in current)
-        self.was_damaged = any(record.copies < 2 for record in current[:-1])
         if unreadable:
-            self.was_damaged = self._is_journal_bad = self._must_roll = True
-        self._journal = Journal(self._files, path, self._salt, self._journal_bytes, records[-1])
-        try:
-            self._journal.sync()
-        except BaseException:
-            self._journal.close()
-            raise
+            self._is_journal_bad = self._must_roll = True
+        if unreadable or any(record.copies < 2 for record in current[:-1]):
+            self.repaired.append(JOURNAL)
+        return records[-1]
+
+    def _drop_lost(self, repair: Repair, problem: str) -> None:
+        """Raises ``Damaged`` with ``problem`` unless every group can do without the entries that were not read."""
+        for group, log in self._groups.items():
+            if any(entry.term == LOST_TERM for entry in log.entries):
+                state = log.state
+                logged = LoggedState(log.entries, state.term, state.vote, state.commit_index, state.base_voters)
+                if (kept := repair(self._identity, group, logged)) is None:
+                    raise Damaged(problem)
+                first, last = kept.entries[0].index, kept.entries[-1].index
+                state = GroupState(kept.term, kept.vote, kept.commit_index, kept.base_voters, first, last)
+                self._groups[group], self._must_roll = _Group(state, kept.entries, []), True
 
 
 _MISSING: Final = "is missing or cannot be read"
 
 
-def open_log(directory: Path, files: Files) -> LogFiles:
+def open_log(directory: Path, files: Files, repair: Repair) -> LogFiles:
     """Changes nothing. Raises ``Damaged``, another ``StartupError``, ``DiskFull`` or ``FatalError``."""
-    numbers = _segment_numbers(directory, files)
-    if not numbers:
+    found = {number: _read_segment(files, directory, number) for number in _segment_numbers(directory, files)}
+    if not found:
         raise Damaged(f"{directory} has a journal, and the segment that it follows is missing")
-    newest, file = _segment(files, directory, max(numbers))
-    manifest = newest.manifest
-    log = LogFiles(directory, files, manifest.identity, manifest.salt, manifest.journal_bytes, newest.format)
-    log.load(newest, file, numbers)
+    _refuse_mixture(directory, files, found.values())
+    newest = found[max(found)]
+    if newest.segment is None:
+        raise Damaged(newest.problem)
+    manifest = newest.segment.manifest
+    log = LogFiles(directory, files, manifest.identity, manifest.salt, manifest.journal_bytes, newest.segment.format)
+    log.load(manifest, found, repair)
     return log
+
+
+def _refuse_mixture(directory: Path, files: Files, found: Iterable[_Found]) -> None:
+    """Raises ``StartupError`` if whole files are of several logs. That is no damage: mending would move them all."""
+    salts = {each.file.name: each.whole_salt for each in found if each.whole_salt is not None}
+    data = read_blocks(files, directory / JOURNAL)[0] or b""
+    of_others = {salt for salt in set(salts.values()) if journal.is_foreign(data, salt)}
+    if of_others or len(set(salts.values())) > 1:
+        names = sorted([name for name, salt in salts.items() if salt in of_others or not of_others])
+        raise mixed_logs(directory, f"its {JOURNAL} does not belong to {', '.join(names)}")
+
+
+def foreign_file(path: Path) -> ForeignFiles:
+    """Why a running node stops rather than replace or delete ``path``."""
+    return ForeignFiles(
+        f"{path} is a file of another node's log, which was put there while this node ran. The file was not changed. "
+        "Move all files of that log away, and start this node again; if they took the place of its own, it mends "
+        "itself from the other nodes"
+    )
+
+
+def mixed_logs(directory: Path, how: str) -> StartupError:
+    """The refusal of a directory into which files of another node were copied."""
+    return StartupError(
+        f"{directory} has files of more than one node's log: {how}. Nothing was changed. Move away the files that "
+        "were put there, and start this node again"
+    )
+
+
+def discard_log(directory: Path, files: Files, identity: bytes | None) -> None:
+    """Delete what an unfinished ``create_log`` for ``identity`` has left. Raises ``OSError``, or ``StartupError`` if a
+    segment is of another node."""
+    for number in _segment_numbers(directory, files):
+        segment = _read_segment(files, directory, number).segment
+        if segment is not None and segment.manifest.identity != identity:
+            raise mixed_logs(directory, f"{SEGMENT}{number} is of another node")
+    for name in files.names(directory):
+        if name.startswith((JOURNAL, SEGMENT)):
+            files.unlink(directory / name)
 
 
 def create_log(
@@ -408,26 +508,52 @@ def _needed(manifest: Manifest) -> set[int]:
     return {manifest.number, *[run.segment for runs in manifest.runs.values() for run in runs]}
 
 
-def _entries_of(segment: Segment, group: GroupId, run: Run) -> list[Entry]:
-    for owner, entries in segment.entries:
-        if owner == group and entries[0].index <= run.first_index <= entries[-1].index:
-            return entries[run.first_index - entries[0].index : run.last_index - entries[0].index + 1]
-    return []
+def _entries_of(segment: Segment | None, group: GroupId, run: Run) -> list[Entry]:
+    """The entries of ``run``. Those that ``segment`` lacks have ``LOST_TERM``."""
+    found: list[Entry] = []
+    for owner, entries in segment.entries if segment is not None else []:
+        next_index = run.first_index + len(found)
+        if owner == group and entries[0].index <= run.last_index and next_index <= entries[-1].index:
+            found += _lost(next_index, entries[0].index)
+            found += entries[max(0, next_index - entries[0].index) : run.last_index - entries[0].index + 1]
+    return found + _lost(run.first_index + len(found), run.last_index + 1)
+
+
+def _lost(first_index: int, end_index: int) -> list[Entry]:
+    return [Entry(b"", index, LOST_TERM) for index in range(first_index, end_index)]
 
 
 def _segment_numbers(directory: Path, files: Files) -> list[int]:
     return [int(found[1]) for found in map(_SEGMENT_NAME.fullmatch, files.names(directory)) if found]
 
 
-def _segment(files: Files, directory: Path, number: int) -> tuple[Segment, Written]:
+def _read_segment(files: Files, directory: Path, number: int) -> _Found:
     path = directory / f"{SEGMENT}{number}"
     data, _ = read_blocks(files, path)
     if data is None:
-        raise Damaged(f"{path} {_MISSING}")
-    segment = segments.decode(data)
-    if segment is None or segment.manifest.number != number:
-        raise Damaged(f"{path} does not hold what was written to it")
-    return segment, _written(number, data)
+        return _Found(_written(number, b""), None, f"{path} {_MISSING}")
+    whole = segments.decode(data)
+    segment = whole or segments.decode_partly(data)
+    salt = None if whole is None else whole.manifest.salt
+    if segment is not None and segment.manifest.number != number:
+        whole = segment = None
+    problem = "" if whole else f"{path} does not hold what was written to it"
+    return _Found(_written(number, data), segment, problem, salt)
+
+
+def _is_foreign(files: Files, path: Path, salt: int) -> bool:
+    """Whether ``path`` is the journal, or a whole segment, of a log with another salt."""
+    if path.name != JOURNAL:
+        try:
+            with closing(files.open(path)) as file:
+                if segments.bears_salt(file.read_at(0, segments.HEAD_BYTES), salt):
+                    return False
+        except FileNotFoundError:
+            return False
+        except OSError:
+            pass  # Reading it as a whole tells what that means.
+    data = read_blocks(files, path)[0] or b""
+    return journal.is_foreign(data, salt) if path.name == JOURNAL else segments.checksum(data) is not None
 
 
 def _written(number: int, data: bytes) -> Written:

@@ -12,9 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Final
 
-from dkv.raft.contracts import GENESIS, CheckpointHeader, CheckpointStore, Damaged, Entry, LoggedState
+from dkv.raft.contracts import GENESIS, NO_OP, CheckpointHeader, CheckpointStore, Damaged, Entry, LoggedState
+
+LOST_TERM: Final = -1
+"""The term of what stands in for an entry that a start could not read, until ``without_lost`` has decided."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +51,32 @@ def recovery_point(logged: LoggedState, checkpoints: Sequence[CheckpointHeader])
     commit_index = max(logged.commit_index, chosen.last.index if chosen else GENESIS[-1].index)
     assert commit_index <= entries[-1].index, f"commit index {commit_index} beyond {entries[-1].index}"
     return RecoveryPoint(chosen, commit_index, tuple(discarded))
+
+
+def without_lost(logged: LoggedState, checkpoints: Sequence[CheckpointHeader]) -> LoggedState | None:
+    """The log trimmed to a checkpoint that covers all its lost entries; None if no checkpoint does.
+
+    The checkpoint must be shown to lie in this log, or it might be a snapshot that was never installed, behind which
+    the log's entries do not belong. It does if the log is committed that far, or has an entry of the checkpoint's term
+    at its index or right behind it (Raft §5.3, Log Matching).
+    """
+    entries = logged.entries
+    lost_index = max(entry.index for entry in entries if entry.term == LOST_TERM)
+    for header in sorted(checkpoints, key=lambda each: each.last.index, reverse=True):
+        last = header.last
+        if lost_index <= last.index <= entries[-1].index:
+            at, *behind = entries[last.index - entries[0].index :]
+            terms = [entry.term for entry in (at, *behind[:1]) if entry.term != LOST_TERM]
+            if last.index <= logged.commit_index or terms[:1] == [last.term]:
+                return replace(logged, entries=[header.previous, last, *behind], base_voters=header.voters)
+    return None
+
+
+def emptied(logged: LoggedState) -> LoggedState:
+    """What is kept of a closed replica's log that has lost entries: no checkpoint lies in it, so ``recovery_point``
+    raises ``Damaged`` if the replica is ever opened again, in every version."""
+    last_index = max(logged.entries[-1].index, len(GENESIS))
+    return replace(logged, entries=[Entry(NO_OP, last_index - 1, 0), Entry(NO_OP, last_index, 0)])
 
 
 def read_through(checkpoints: CheckpointStore, index: int) -> Iterator[int]:

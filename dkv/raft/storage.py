@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -23,6 +23,8 @@ from dkv.errors import FatalError, StartupError
 from dkv.faults.points import Hit, pass_by
 from dkv.faults.state import Faults, files_of
 from dkv.raft import log_database
+from dkv.raft.checkpoint import FileCheckpoints
+from dkv.raft.closed_replicas import ClosedReplicas
 from dkv.raft.contracts import (
     GENESIS,
     Change,
@@ -32,13 +34,26 @@ from dkv.raft.contracts import (
     Entry,
     GroupId,
     GroupState,
+    LoggedState,
     LogStore,
     NodeId,
 )
-from dkv.raft.data_directory import DirectoryLock, PartFile, default_reserve_bytes, disk_errors, open_directory
+from dkv.raft.data_directory import PartFile, default_reserve_bytes, disk_errors
+from dkv.raft.directory_lock import DirectoryLock, open_directory
 from dkv.raft.log_buffer import Deed, LogBuffer, genesis_state
 from dkv.raft.log_database import DATABASE, WAL, LogDatabase
-from dkv.raft.log_files import JOURNAL, SEGMENT, LogFiles, Written, create_log, open_log
+from dkv.raft.log_files import (
+    JOURNAL,
+    SEGMENT,
+    LogFiles,
+    Written,
+    create_log,
+    discard_log,
+    foreign_file,
+    mixed_logs,
+    open_log,
+)
+from dkv.raft.recovery import emptied, without_lost
 from dkv.raft.segments import FIRST_FORMAT, FORMAT
 from dkv.runtime.files import Files, drop_cache, replace_file
 
@@ -77,19 +92,23 @@ class Storage:
         reserve_bytes: int | None = None,
         faults: Faults | None = None,
         lock: DirectoryLock | None = None,
+        cluster_of: Callable[[bytes], str] | None = None,
     ) -> None:
-        """``faults``: the disk and the points of a node under test. ``lock``: the directory's, if it is taken."""
+        """``faults``: the disk and the points of a node under test. ``lock``: the directory's, if it is taken.
+        ``cluster_of`` reads an identity; without it no checkpoint can stand in for entries that are lost."""
         self._directory = directory
         self._faults = faults
-        self._files = files_of(faults)
+        self._cluster_of = cluster_of
         self._hit: Hit = pass_by if faults is None else faults.points.hit
-        self._lock = lock or open_directory(directory, self._files)
+        self._lock = lock or open_directory(directory, files_of(faults))
+        self._files = self._lock.guard(files_of(faults))
         self._one_at_a_time = RLock()
         self.repairs = 0
         """Files that were found bad and written anew, by this process."""
         self.reserve_bytes = default_reserve_bytes(directory) if reserve_bytes is None else reserve_bytes
         """When less is free, writes are refused, so that terms, votes and deletes can still be written."""
         try:
+            self.closed_replicas = ClosedReplicas(directory, self._files)
             self._store: LogStore = self._open()
         except DiskFull as error:
             self._lock.release()
@@ -111,9 +130,20 @@ class Storage:
         """Whether the log has left SQLite."""
         return isinstance(self._store, LogFiles)
 
+    @property
+    def files(self) -> Files:
+        """The way to all other files of the directory."""
+        return self._files
+
+    def checkpoints(self, cluster: str, group: GroupId, *, only_reads: bool = False) -> FileCheckpoints:
+        """The group's checkpoints, which lie beside the log."""
+        directory, faults, files = self._directory, self._faults, self._files
+        return FileCheckpoints(directory, cluster, group, faults=faults, files=files, only_reads=only_reads)
+
     def write_identity(self, identity: bytes) -> None:
         """Durable on return."""
         with self._one_at_a_time:
+            self._check_own()
             self._store.write_identity(identity)
             self._mend_marker()
 
@@ -151,7 +181,7 @@ class Storage:
         assert group not in self._logs, f"group {group} was founded before"
         state = genesis_state(base_voters)
         with self._one_at_a_time:
-            self._store.write([Change(group, state, list(GENESIS))])
+            self._write([Change(group, state, list(GENESIS))])
             self._logs[group] = self._buffer(group, state)
 
     def group(self, group: GroupId) -> LogBuffer:
@@ -183,12 +213,24 @@ class Storage:
             self._hit(BEFORE_COMMIT[deed])
         changes = [buffer.change() for buffer in due]
         with self._one_at_a_time:
-            self._store.write(changes)
+            self._write(changes)
         for buffer in due:
             buffer.written()
         for deed in deeds:
             self._hit(AFTER_COMMIT[deed])
         return sum([len(change.entries) for change in changes])
+
+    def _write(self, changes: Sequence[Change]) -> None:
+        self._check_own()
+        self._store.write(changes)
+        self._count_repairs()
+
+    def _check_own(self) -> None:
+        """Before a write. Raises ``ForeignFiles``. ``LogFiles`` checks each of its files by itself."""
+        self._lock.check()
+        store = self._store
+        if isinstance(store, LogDatabase) and store.is_replaced():
+            raise foreign_file(self._directory / DATABASE)
 
     def free_bytes(self) -> int:
         """Room left on the data directory's disk, less what the log will take for the commits so far."""
@@ -211,11 +253,11 @@ class Storage:
     def written(self) -> list[Written]:
         """The files to ``scrub``. There are none before the migration: SQLite's cannot be written anew."""
         with self._one_at_a_time:
-            self._mend_marker()
             return self._store.written() if isinstance(self._store, LogFiles) else []
 
     def scrub(self, file: Written) -> None:
-        """Read it from the disk again, while commits go on. If it is bad, the next commit writes it anew."""
+        """Read it from the disk again, while commits go on. If it is bad, the next commit writes it anew.
+        Raises ``ForeignFiles``."""
         drop_cache(self._directory / file.name)
         store = self._store
         if not isinstance(store, LogFiles) or store.holds(file):
@@ -223,6 +265,16 @@ class Storage:
         with self._one_at_a_time:
             if store.rewrite(file):
                 self._count_repair(file.name)
+
+    def scrub_marker(self) -> None:
+        """Write the marker anew if it is bad. Only after the other files have proven to be this node's."""
+        with self._one_at_a_time:
+            self._mend_marker()
+
+    def _count_repairs(self) -> None:
+        store = self._store
+        while isinstance(store, LogFiles) and store.repaired:
+            self._count_repair(store.repaired.pop(0))
 
     def _count_repair(self, name: str) -> None:
         self.repairs += 1
@@ -243,11 +295,20 @@ class Storage:
         with disk_errors(directory):  # Whoever named a file may have been killed before the name was durable.
             files.fsync_directory(directory)
         drop_cache(directory / JOURNAL)  # After a flush that failed, the cache has records that the disk has not.
-        self._store = opened = open_log(directory, files)
-        if opened.was_damaged:
-            self._count_repair(JOURNAL)
+        if log_database.is_log(_database_head(directory, files)):
+            raise mixed_logs(directory, f"{DATABASE} is a log of its own, and so is {JOURNAL}")
+        self._store = open_log(directory, files, self._repair)
+        self._count_repairs()
         self._mend_marker()
         return self._store
+
+    def _repair(self, identity: bytes, group: GroupId, logged: LoggedState) -> LoggedState | None:
+        """A ``log_files.Repair``. The start goes on to verify the checkpoint before anything is written."""
+        kept = None
+        if self._cluster_of is not None:
+            checkpoints = self.checkpoints(self._cluster_of(identity), group, only_reads=True)
+            kept = without_lost(logged, checkpoints.headers())
+        return emptied(logged) if kept is None and group in self.closed_replicas else kept
 
     def _open_database(self, names: Sequence[str]) -> LogDatabase:
         directory = self._directory
@@ -259,7 +320,7 @@ class Storage:
         try:
             if has_rest and database.identity is None:
                 raise Damaged(f"{directory / JOURNAL} is missing")
-            self._discard_migration()
+            self._discard_migration(database)
             with disk_errors(directory):  # Whoever made the file may have been killed before its name was durable.
                 self._files.fsync_directory(directory)
         except BaseException:
@@ -271,6 +332,9 @@ class Storage:
         directory, files, identity = self._directory, self._files, database.identity
         assert identity is not None, "a log is migrated before it has an identity"
         logs = [Change(group, state, database.read(group)) for group, state in database.states.items()]
+        self._check_own()
+        if JOURNAL in files.names(directory):
+            raise foreign_file(directory / JOURNAL)
         try:
             database.empty_wal()
             create_log(directory / NEW_JOURNAL, files, identity, logs, secrets.randbits(64), file_format=to)
@@ -278,7 +342,7 @@ class Storage:
             marker.write(log_database.marker(identity, FIRST_FORMAT))
             marker.sync()
         except DiskFull:
-            self._discard_migration()
+            self._discard_migration(database)
             raise
         database.close()
         try:
@@ -289,11 +353,9 @@ class Storage:
             raise FatalError(f"{directory}: the log's migration failed ({error}); the next start goes on") from error
         log.info("the log has format %d from now on, which versions before 0.6 refuse", to)
 
-    def _discard_migration(self) -> None:
+    def _discard_migration(self, database: LogDatabase) -> None:
         with disk_errors(self._directory):
-            for name in self._files.names(self._directory):
-                if name.startswith((JOURNAL, SEGMENT)):
-                    self._files.unlink(self._directory / name)
+            discard_log(self._directory, self._files, database.identity)
 
     def _delete_wal(self) -> None:
         """An older version would copy a WAL into the marker, and take the outcome for its log."""
@@ -304,7 +366,9 @@ class Storage:
     def _mend_marker(self) -> None:
         if isinstance(self._store, LogFiles):
             marker = log_database.marker(self._store.identity, FIRST_FORMAT)
-            if _database_head(self._directory, self._files) != marker:
+            if (head := _database_head(self._directory, self._files)) != marker:
+                if log_database.is_log(head):
+                    raise foreign_file(self._directory / DATABASE)
                 try:
                     self._delete_wal()
                     replace_file(self._files, self._directory / DATABASE, marker)

@@ -37,6 +37,10 @@ class Overwritable(Protocol):
 
     def write_at(self, offset: int, data: bytes) -> None: ...
 
+    def holds(self, offset: int, data: bytes) -> bool:
+        """Whether the file still bears the name by which it was opened, and has ``data`` at ``offset``."""
+        ...
+
     def sync(self) -> None:
         """Everything written is on disk on return."""
         ...
@@ -131,6 +135,15 @@ def write_all_at(fd: int, offset: int, data: bytes) -> None:
         done += os.pwrite(fd, data[done:], offset + done)
 
 
+def is_named(path: str, status: os.stat_result) -> bool:
+    """Whether ``path`` leads to the file or directory of ``status``. Raises ``OSError`` if that cannot be told."""
+    try:
+        found = os.stat(path)
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return found.st_ino == status.st_ino and found.st_dev == status.st_dev
+
+
 def drop_cache(path: Path) -> None:
     """Let the next read of ``path`` come from the disk and not from memory, where the system offers that."""
     with suppress(OSError), path.open("rb", buffering=0) as file:
@@ -198,7 +211,11 @@ class _NewFile:
 
 class _OldFile:
     def __init__(self, path: Path) -> None:
-        self._fd = os.open(path, os.O_WRONLY)
+        self._path, self._fd = str(path), os.open(path, os.O_RDWR)
+        self._status = os.fstat(self._fd)
+
+    def holds(self, offset: int, data: bytes) -> bool:
+        return is_named(self._path, self._status) and os.pread(self._fd, len(data), offset) == data
 
     def write_at(self, offset: int, data: bytes) -> None:
         write_all_at(self._fd, offset, data)

@@ -4,7 +4,8 @@ sends slots away, and ends the transactions that coordinators left. Each duty re
 there, so a new leader takes over at any point.
 
 Invariant: a replica is closed only when a table that home has confirmed does not name this node. Its files stay. A node
-that forgot its log could later vote for a candidate that lacks committed entries.
+that forgot its log could later vote for a candidate that lacks committed entries. The files are marked as closed, so
+that damage to them counts only if a confirmed table names this node again.
 """
 
 from __future__ import annotations
@@ -13,10 +14,10 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from dkv.cluster.autopilot import refusal_to_remove
-from dkv.errors import DkvError
+from dkv.errors import DkvError, NoSpace
 from dkv.kv.sharded.entries import (
     Arrive,
     Branch,
@@ -36,7 +37,8 @@ from dkv.kv.sharded.migration import Migration
 from dkv.placement.reports import GroupReport, NodeReport
 from dkv.placement.table import Move
 from dkv.protocol.levels import Level
-from dkv.raft.contracts import GroupId, NodeId
+from dkv.raft.closed_replicas import ClosedReplicas
+from dkv.raft.contracts import DiskFull, GroupId, NodeId
 from dkv.raft.host import Host
 from dkv.raft.space import Room
 from dkv.sharding.load import Load
@@ -72,6 +74,16 @@ class HandOver(GroupRequest, frozen=True):
     target: NodeId
 
 
+class StoredReplicas(Protocol):
+    """The groups of which this node has files, and which of them it has closed."""
+
+    @property
+    def groups(self) -> tuple[GroupId, ...]: ...
+
+    @property
+    def closed_replicas(self) -> ClosedReplicas: ...
+
+
 class Reconciler:
     """``open_group`` recovers a replica, or founds it as the table says, and takes it into the host's turn."""
 
@@ -83,10 +95,11 @@ class Reconciler:
         load: Load,
         tasks: Tasks,
         open_group: Callable[[GroupId], Awaitable[LocalGroup]],
+        stored: StoredReplicas | None,
         zone: str,
     ) -> None:
         self._routing, self._host, self._duties, self._load, self._tasks = routing, host, duties, load, tasks
-        self._open_group, self._zone = open_group, zone
+        self._open_group, self._stored, self._zone = open_group, stored, zone
         self._bell = Bell()
         self._running: set[tuple[GroupId, str]] = set()
         self._seen: dict[GroupId, dict[TxnId, float]] = {}
@@ -104,8 +117,10 @@ class Reconciler:
         routing = self._routing
         self._load.follow(now)
         for group, placement in routing.table.groups.items():
-            if group != HOME and (routing.me in placement.hosts) != (group in routing.local):
-                self._begin(group, "replica", partial(self._close if group in routing.local else self._open, group))
+            if group != HOME and routing.me in placement.hosts and group not in routing.local:
+                self._begin(group, "replica", partial(self._open, group))
+            elif group != HOME and routing.me not in placement.hosts and self._is_unclosed(group):
+                self._begin(group, "replica", partial(self._close, group))
         for local in routing.local.values():
             if local.replica.can_serve_reads:
                 self._lead(local, now)
@@ -142,17 +157,36 @@ class Reconciler:
             self._running.add((group, duty))
             self._tasks.spawn(carry_out())
 
+    def _is_unclosed(self, group: GroupId) -> bool:
+        """Whether the replica is open, or has files without a mark: it moved away while this node was down."""
+        stored = self._stored
+        has_files = stored is not None and group in stored.groups and group not in stored.closed_replicas
+        return has_files or group in self._routing.local
+
+    async def _is_confirmed_host(self, group: GroupId) -> bool:
+        routing = self._routing
+        await routing.confirm(routing.clock.now() + STEP_S)
+        return routing.me in routing.table.groups[group].hosts
+
     async def _open(self, group: GroupId) -> None:
+        is_closed = self._stored is not None and group in self._stored.closed_replicas
+        if is_closed and not await self._is_confirmed_host(group):  # A start replays tables that no longer hold.
+            return
         self._routing.local[group] = await self._open_group(group)
         log.info("this node has a replica of group %d", group)
 
     async def _close(self, group: GroupId) -> None:
-        routing = self._routing
-        await routing.confirm(routing.clock.now() + STEP_S)
-        if routing.me not in routing.table.groups[group].hosts:
-            routing.remove(group).send_away(elsewhere)
+        if await self._is_confirmed_host(group):
+            return
+        if group in self._routing.local:
+            self._routing.remove(group).send_away(elsewhere)
             log.info("this node closes its replica of group %d", group)
             await self._host.remove(group, elsewhere())
+        if self._stored is not None:
+            try:
+                self._stored.closed_replicas.add(group)
+            except DiskFull as error:
+                raise NoSpace(f"The replica is not marked as closed yet: {error}.") from None
 
     async def resign(self, deadline: float) -> None:
         """The node stops: all its leaderships but home's go to others."""

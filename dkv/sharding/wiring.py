@@ -18,7 +18,7 @@ from dkv.runtime.clock import Clock
 from dkv.sharding.balancer import Balancer, Enable
 from dkv.sharding.load import Load
 from dkv.sharding.local_group import LocalGroup
-from dkv.sharding.reconciler import LeaderDuties, Reconciler
+from dkv.sharding.reconciler import LeaderDuties, Reconciler, StoredReplicas
 from dkv.sharding.revocation import Revocation
 from dkv.sharding.routing import Routing
 from dkv.sharding.rpc import CHANNEL, Links, Rpc
@@ -50,6 +50,8 @@ class Dependencies:
     failed_after_s: float
     notice_s: float
     zone: str = ""
+    stored: StoredReplicas | None = None
+    """None for a node that has no files."""
 
 
 class Sharding:
@@ -70,9 +72,8 @@ class Sharding:
         self.store = ShardedStore(
             routing, writes, coordinator, snapshot_reads, pages, self.revocation, load, tasks, host.waiters
         )
-        self.reconciler = Reconciler(
-            routing, host, LeaderDuties(routing, host, writes, coordinator), load, tasks, self._open, around.zone
-        )
+        duties = LeaderDuties(routing, host, writes, coordinator)
+        self.reconciler = Reconciler(routing, host, duties, load, tasks, self._open, around.stored, around.zone)
         self.balancer = Balancer(routing, around.enable, around.wall_ms, around.failed_after_s)
         self._has_begun = False
         self._when_sharded: list[Callable[[], None]] = []

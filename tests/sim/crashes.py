@@ -1,7 +1,8 @@
 """A crash is no damage: one log over files in memory, through lives that end anywhere, beside a dumb twin.
 
 ``python -m tests.sim.crashes --seeds 2000`` tries many. A start must give the last commit that returned, or one that
-was begun after it. It may raise ``Damaged`` only if a file was damaged since that commit.
+was begun after it. It may raise ``Damaged`` only if a file was damaged since that commit. Files of another log that
+get into the directory stay as they are.
 """
 
 from __future__ import annotations
@@ -16,14 +17,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
-from dkv.errors import StartupError
+from dkv.errors import ForeignFiles, StartupError
+from dkv.raft.configuration import fold
 from dkv.raft.contracts import GENESIS, Damaged, DiskFull, Entry, GroupId, NodeId
 from dkv.raft.journal import BLOCK_BYTES
 from dkv.raft.log_database import DATABASE
-from dkv.raft.log_files import RECORD_BYTES_MAX
+from dkv.raft.log_files import JOURNAL, RECORD_BYTES_MAX, SEGMENT
+from dkv.raft.segments import FIRST_FORMAT, FORMAT
 from dkv.raft.storage import Storage
 from tests.sim import corruption
-from tests.sim.files import Crash, new_directory, storage_on
+from tests.sim.files import Crash, MemoryFiles, new_directory, storage_on
 from tests.sim.truth import Violation
 
 LIVES = 30
@@ -59,6 +62,18 @@ def twin_of(storage: Storage) -> Twin:
     return Twin(storage.identity, groups)
 
 
+def trimmed_like(expected: Twin, found: Twin) -> Twin:
+    """``expected``, with each log beginning where that of ``found`` does: a start may drop what a checkpoint covers."""
+    groups = dict(expected.groups)
+    for group in groups.keys() & found.groups.keys():
+        log, first = groups[group], found.groups[group].entries[0]
+        if first.index > log.entries[0].index:
+            kept = log.entries[first.index - log.entries[0].index :]
+            voters = fold(log.base_voters, log.entries[: len(log.entries) - len(kept) + 2])
+            groups[group] = log._replace(entries=kept, base_voters=voters)
+    return Twin(expected.identity, groups)
+
+
 def outline(twin: Twin) -> str:
     """For people."""
     logs = [
@@ -79,14 +94,20 @@ class Lives:
         self._begin()
 
     def _begin(self) -> None:
-        self._files = new_directory(b"0", self._rng.getrandbits(64), self._rng.choice(JOURNAL_BLOCKS) * BLOCK_BYTES)
-        storage_on(self._files)
+        self._files = self._new_directory()
         self._files.is_full = self._is_full
         self._twin = Twin(b"0", {})
         """With what is buffered."""
         self._allowed = [Twin(b"0", {})]
         """The last commit that returned, and those that were begun since."""
         self._damage = ""
+
+    def _new_directory(self) -> MemoryFiles:
+        rng = self._rng
+        journal_bytes = rng.choice(JOURNAL_BLOCKS) * BLOCK_BYTES
+        files = new_directory(b"0", rng.getrandbits(64), journal_bytes, rng.choice((FIRST_FORMAT, FORMAT)))
+        storage_on(files)
+        return files
 
     def run(self) -> Counter[str]:
         """Raises ``Violation``."""
@@ -133,23 +154,50 @@ class Lives:
         return is_full
 
     def _corrupt(self) -> None:
-        contents = self._files.contents()
-        del contents[DATABASE]  # A full disk leaves the marker unmended, and without it SQLite would be asked.
-        way, name, data = corruption.draw(contents, self._rng)
-        self._files.damage(name, data)
-        self._damage = f"{way} in {name}"
+        # A full disk leaves the marker unmended, and without it SQLite would be asked.
+        self._damage = " in ".join(corruption.corrupt(self._files, self._rng, spared=[DATABASE]))
+
+    # ---- files of another log
+
+    def _intrude(self) -> None:
+        """The running log's directory is swapped, or a file of another log is copied into it. The log goes on until it
+        stops by itself, and then a start is tried. At last the intrusion is undone."""
+        rng, files, other = self._rng, self._files, self._new_directory()
+        files.crash_after(None)
+        files.is_full, own = lambda: False, files.contents()
+        if is_swapped := rng.random() < 0.3:
+            files.swap(other)
+            foreign = files.contents()
+        else:
+            newest = max(int(name.removeprefix(SEGMENT)) for name in own if name[len(SEGMENT) :].isdigit())
+            name = rng.choice((JOURNAL, f"{SEGMENT}{rng.randint(max(1, newest - 1), newest + 1)}"))
+            foreign = {name: other.contents()[JOURNAL if name == JOURNAL else f"{SEGMENT}1"]}
+            files.damage(name, foreign[name])
+        self.counts["swapped directories" if is_swapped else "foreign files"] += 1
+        with suppress(ForeignFiles):
+            for _ in range(TURNS_MAX):
+                self._change()
+                self._write(self._storage.commit)
+                for file in self._storage.written() if rng.random() < 0.2 else ():
+                    self._storage.scrub(file)
+        if not is_swapped:
+            with suppress(StartupError):
+                storage_on(files).commit()
+        found = files.contents()
+        if (found if is_swapped else {name: found.get(name) for name in foreign}) != foreign:
+            raise Violation(f"a file of another log is CHANGED: one of {', '.join(foreign)}")
+        if is_swapped:
+            files.swap(other)
+            files.is_full = self._is_full
+        else:
+            self._begin()
 
     # ---- a turn
 
     def _turn(self) -> bool:
         """False: the life cannot go on."""
         rng, twin = self._rng, self._twin
-        for group in twin.groups:
-            for _ in range(rng.choice((0, 0, 1, 1, 3))):
-                (change,) = rng.choices(
-                    (self._append, self._vote, self._cut, self._trim, self._reset), (12, 3, 2, 2, 1)
-                )
-                twin.groups[group] = change(group, twin.groups[group])
+        self._change()
         self._storage.be_sparing(rng.random() < 0.1)
         if not self._write(self._storage.commit):
             return True
@@ -157,6 +205,9 @@ class Lives:
         self._damage = ""
         if self._damages and rng.random() < 0.05:
             self._scrub()
+        if self._damages and twin.groups and rng.random() < 0.02:
+            self._intrude()
+            return False
         if len(twin.groups) < GROUPS_MAX and rng.random() < 0.5:
             group = len(twin.groups) + 1
             twin.groups[group] = GroupTwin(GENESIS, 0, None, VOTERS)
@@ -165,6 +216,14 @@ class Lives:
             self._twin = Twin(identity := rng.randbytes(4), twin.groups)
             return self._write(lambda: self._storage.write_identity(identity))
         return True
+
+    def _change(self) -> None:
+        rng, groups = self._rng, self._twin.groups
+        changes = (self._append, self._vote, self._cut, self._trim, self._reset)
+        for group in groups:
+            for _ in range(rng.choice((0, 0, 1, 1, 3))):
+                (change,) = rng.choices(changes, (12, 3, 2, 2, 1))
+                groups[group] = change(group, groups[group])
 
     def _write(self, write: Callable[[], object]) -> bool:
         """Whether there was room."""

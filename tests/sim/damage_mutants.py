@@ -17,16 +17,20 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import pytest
 from xxhash import xxh3_64_intdigest
 
 from dkv.cluster import damage, readmission
-from dkv.raft import journal, log_files, segments
+from dkv.raft import directory_lock, journal, log_files, recovery, segments
+from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import Damaged, NodeId
+from dkv.raft.directory_lock import DirectoryLock, GuardedFiles
 from dkv.raft.guard import Guard
 from dkv.raft.journal import Journal
 from dkv.raft.log_files import JOURNAL, LogFiles
 from dkv.raft.storage import Storage
 from tests.dkv.cluster import test_readmission
+from tests.dkv.raft import test_journal_end, test_lost_entries, test_own_files
 from tests.dkv.sharding import test_digests
 from tests.sim import damage_stories, sweep
 from tests.sim.crashes import Lives
@@ -35,11 +39,12 @@ from tests.sim.file_disk import FileDisk
 from tests.sim.world import World
 from tests.zoo.mutant import Mutant, Patch, edit, put, wrap
 
-SEEDS = 300
+SEEDS = 500
 """At most. Each mutant is found within a quarter of them, which leaves room for changes of the worlds."""
 
 LOST = "LOST"
 FALSE_ALARM = "a crash was taken for damage"
+CHANGED = "CHANGED"
 OVERWRITTEN = "applied something else|a leader contradicts"
 
 
@@ -95,9 +100,25 @@ def _table(test: Any) -> Finder:
     return Finder("table", lambda: _failures((f"row {n}", partial(test, *row)) for n, row in enumerate(mark.args[1])))
 
 
+def _in_directory(test: Callable[..., object], *arguments: object) -> Finder:
+    """A test that takes an empty directory first."""
+
+    def trial() -> None:
+        with tempfile.TemporaryDirectory() as scratch:
+            try:
+                test(Path(scratch), *arguments)
+            except pytest.fail.Exception as error:
+                raise AssertionError(error) from error
+
+    return Finder("test", lambda: _failures([(test.__name__, trial)]))
+
+
 DIGESTS = _table(test_digests.test_only_a_majority_that_agrees_contradicts)
 READMISSION = _table(test_readmission.test_it_takes_a_leader_and_a_majority_in_each_of_its_groups)
 CRASHES = _seeded("crashes", lambda seed: Lives(seed, damages=False).run())
+INTRUSIONS = _seeded("crashes", lambda seed: Lives(seed, damages=True).run())
+ENDS = _table(test_journal_end.test_the_end_is_whole_only_if_that_is_proven)
+COVERS = _table(test_lost_entries.test_a_checkpoint_must_cover_them_and_lie_in_the_log)
 WORLDS = _seeded("worlds", lambda seed: World(seed, "damage").run())
 
 
@@ -105,8 +126,8 @@ def _making_a_journal(open_store: Callable[[Storage], object]) -> Callable[[Stor
     def opened(self: Storage) -> object:
         directory, files = self._directory, self._files
         if JOURNAL not in files.names(directory):
-            newest, _ = log_files._segment(files, directory, max(log_files._segment_numbers(directory, files)))
-            manifest = newest.manifest
+            number = max(log_files._segment_numbers(directory, files))
+            manifest = log_files._read_segment(files, directory, number).segment.manifest
             journal.create(files, directory / JOURNAL, manifest.salt, manifest.number, manifest.journal_bytes)
         return open_store(self)
 
@@ -117,6 +138,9 @@ def _go_on_with_an_empty_log(self: Damages, me: NodeId, error: Damaged) -> None:
     self._world.disks[me] = FileDisk(self._world.founders, random.Random(0))
     self._world.start(me)
 
+
+NO_DOUBT = put(journal, "doubt_about_end", lambda *arguments: "")
+"""That rule also catches much of what two older ones do, so their mutants switch it off too."""
 
 # fmt: off
 RULES = (
@@ -135,9 +159,9 @@ RULES = (
     Rule("a missing journal is damage", _sweep(JOURNAL, "missing"), LOST,
          (wrap(Storage, "_open", _making_a_journal),)),
     Rule("records of a later generation show a missing segment", _sweep("segment", "missing"), LOST,
-         (edit(log_files, "_following", ("records[-1].generation > manifest.number", "False")),)),
+         (edit(log_files, "_following", ("records[-1].generation > manifest.number", "False")), NO_DOUBT)),
     Rule("a segment names the journal's last record", _sweep(JOURNAL, "earlier generation"), LOST,
-         (edit(log_files, "_following", ("manifest.journaled", "(0, 0)")),)),
+         (edit(log_files, "_following", ("manifest.journaled", "(0, 0)")), NO_DOUBT)),
     Rule("the next generation spares the last record", CRASHES, FALSE_ALARM,
          (put(journal, "_first_offset", lambda last_at, last_end: 0),)),
     Rule("a record with one copy is made whole by the first commit", _sweep(JOURNAL, "zeros"), LOST,
@@ -150,13 +174,54 @@ RULES = (
     Rule("no record follows a segment that may have its name", CRASHES, LOST,
          (edit(LogFiles, "_write_segment", ("self._must_roll = True", "pass")),)),
     Rule("a start flushes the records that it has read", CRASHES, f"{LOST}|{FALSE_ALARM}",
-         (edit(LogFiles, "_replay", ("self._journal.sync()", "pass")),)),
+         (edit(LogFiles, "load", ("self._journal.sync()", "pass")),)),
     Rule("a segment has a checksum", _sweep("segment", "flipped"), LOST,
          (put(segments, "xxh3_128_digest", lambda body: bytes(16)),)),
     Rule("a trace of membership is no empty directory", _sweep("whole log", "missing"), "would found a cluster",
          (put(damage, "TRACES", ()),)),
     Rule("the checkpoints of all groups are read at the start", _sweep("checkpoint-2", "zeros"), "checkpoint",
          (edit(damage, "check_replicas", ("group != HOME", "False")),)),
+    Rule("the end of a damaged journal has to be proven", _sweep(JOURNAL, "run of zeros"), LOST,
+         (NO_DOUBT,)),
+    Rule("an older record at the next place proves the end", ENDS, "AssertionError",
+         (edit(journal, "doubt_about_end", ("_record_at(data, at, salt) is not None", "False")),)),
+    Rule("unreadable blocks in both halves prove no end", ENDS, "AssertionError",
+         (edit(journal, "doubt_about_end", ("for at in unreadable}) == 2", "for at in unreadable}) == 3")),)),
+    Rule("a torn record proves no end of a damaged journal", ENDS, "AssertionError",
+         (edit(journal, "doubt_about_end", ("if is_damaged and", "if False and")),)),
+    Rule("the last record gets its second copy before the next is written", CRASHES, FALSE_ALARM,
+         (put(Journal, "complete_last", lambda self: None),)),
+    Rule("an unreadable block costs one copy",
+         _in_directory(test_journal_end.test_an_unreadable_block_costs_one_copy, 0), "Damaged",
+         (edit(log_files, "read_blocks", ("block or bytes(sizes[at])", "bytes(sizes[at])")),)),
+    Rule("an entry of a damaged segment has a checksum", _sweep("segment", "flipped"), LOST,
+         (edit(segments, "decode_partly", ("xxh3_64_intdigest(command) != place.checksum", "False")),)),
+    Rule("a checkpoint has to cover every lost entry", COVERS, "Error",
+         (edit(recovery, "without_lost", ("lost_index <= last.index", "entries[0].index <= last.index")),)),
+    Rule("a checkpoint that covers lost entries has to lie in the log", COVERS, "AssertionError",
+         (edit(recovery, "without_lost", ("terms[:1] == [last.term]", "True")),)),
+    Rule("the files of a closed replica stop no start",
+         _in_directory(test_lost_entries.test_damage_to_a_closed_replica_counts_when_it_is_opened, "checkpoint"),
+         "Damaged", (edit(damage, "check_replicas", (" and group not in storage.closed_replicas", "")),)),
+    Rule("a commit looks whose journal it writes to", INTRUSIONS, CHANGED,
+         (put(Journal, "is_unchanged", lambda self: True),)),
+    Rule("a roll replaces no segment of another log", INTRUSIONS, CHANGED,
+         (edit(LogFiles, "_write_segment", ('self._check_own(f"{SEGMENT}{number}")', "pass")),)),
+    Rule("a segment of another log is no garbage", INTRUSIONS, CHANGED,
+         (edit(LogFiles, "_delete_garbage", ("self._check_own(path.name)", "pass")),)),
+    Rule("a checkpoint of another cluster is not loaded", _sweep("checkpoint", "foreign"), "another state",
+         (edit(FileCheckpoints, "open", ("file.header.cluster != self._cluster", "False")),)),
+    Rule("a checkpoint of another cluster is not deleted", WORLDS, CHANGED,
+         (put(FileCheckpoints, "_is_foreign", lambda self, index: False),)),
+    Rule("a node stops when its directory is swapped",
+         _in_directory(test_own_files.test_a_swapped_directory_is_not_changed, "renamed", "checkpoint", 6), "NOT RAISE",
+         (put(DirectoryLock, "check", lambda self: None),)),
+    Rule("files are reached through the directory that was locked",
+         _in_directory(test_own_files.test_a_swap_right_behind_the_check_changes_nothing_either), "AssertionError",
+         (put(DirectoryLock, "guard", lambda self, files: GuardedFiles(files, self, self.directory)),)),
+    Rule("the directory itself is locked",
+         _in_directory(test_own_files.test_a_deleted_lock_lets_no_second_process_in), "NOT RAISE",
+         (put(directory_lock, "_lock_directory", lambda fd: None),)),
     Rule("a damaged node does not go on under its identity", WORLDS, OVERWRITTEN,
          (put(Damages, "found", _go_on_with_an_empty_log),)),
     Rule("the leader remembers what a follower has acknowledged", _story(damage_stories.put_back), OVERWRITTEN,
@@ -184,7 +249,7 @@ def main() -> int:
         began, told = time.process_time(), rule.missed()
         survived += told is None
         seconds = time.process_time() - began
-        print(f"{rule.name:58} {rule.finder.name:8} {seconds:4.1f} s  {told or 'SURVIVED':.120}", flush=True)
+        print(f"{rule.name:66} {rule.finder.name:8} {seconds:4.1f} s  {told or 'SURVIVED':.120}", flush=True)
     return 1 if survived else 0
 
 

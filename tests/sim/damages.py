@@ -16,6 +16,7 @@ from tests.sim.clients import Reply
 from tests.sim.file_disk import FileDisk
 from tests.sim.files import MemoryFiles
 from tests.sim.misfortunes import burst, start_again
+from tests.sim.node import GROUP
 from tests.sim.truth import Violation
 
 if TYPE_CHECKING:
@@ -45,6 +46,16 @@ class Damages:
         if not self._world.calm:
             self._clock.after(self._rng.random() * PAUSE_S_MAX, self._strike)
             self._rng.choice((self._crash_within_files, self._damage_one, self._damage_beside_a_laggard))()
+            if self._rng.random() < 0.2:
+                self._add_foreign_checkpoint()
+
+    def _add_foreign_checkpoint(self) -> None:
+        """That is no damage, so it may hit any node."""
+        if (me := self._world.any_node()) is not None:
+            self._world.crash(me)
+            self._world.disks[me].directory.add_foreign_checkpoint(GROUP)
+            self._world.counts["foreign checkpoints"] += 1
+            self._start_soon(me)
 
     # ---- crashes
 

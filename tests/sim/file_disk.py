@@ -9,14 +9,15 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
+from dkv.kv.state_machine import KeyValue
 from dkv.raft.checkpoint import FileCheckpoints
-from dkv.raft.contracts import Entry, GroupId, LoggedState, NodeId
+from dkv.raft.contracts import NO_OP, CheckpointHeader, Entry, GroupId, LoggedState, NodeId
 from dkv.raft.journal import BLOCK_BYTES
 from dkv.raft.log_buffer import LogBuffer
 from tests.sim import corruption
-from tests.sim.crashes import GroupTwin, Twin, outline, twin_of
+from tests.sim.crashes import GroupTwin, Twin, outline, trimmed_like, twin_of
 from tests.sim.disk import Disk
-from tests.sim.files import DIRECTORY, Crash, faults_with, new_directory, storage_on
+from tests.sim.files import DIRECTORY, Crash, MemoryFiles, faults_with, new_directory, storage_on
 from tests.sim.node import CLUSTER, GROUP
 from tests.sim.truth import Violation
 
@@ -32,6 +33,8 @@ class DataDirectory:
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
+        self._foreign: set[bytes] = set()
+        """The checkpoints of another cluster that were put here."""
         self.files = new_directory(IDENTITY, rng.getrandbits(64), rng.choice(JOURNAL_BLOCKS) * BLOCK_BYTES)
         self.storage = storage_on(self.files)
         self.disks: dict[GroupId, GroupDisk] = {}
@@ -41,11 +44,13 @@ class DataDirectory:
 
     def open(self) -> None:
         """Raises ``Damaged``."""
-        self.storage = storage_on(self.files)
+        self.storage = storage_on(self.files, CLUSTER)
         found, expected = twin_of(self.storage), self._twin()
-        if found != expected and found not in self._undecided:
+        if found not in [trimmed_like(each, found) if self.damage else each for each in (expected, *self._undecided)]:
             raise Violation(f"LOST silently: a start gives {outline(found)}, not {outline(expected)}")
         self._undecided.append(expected)
+        if not self._foreign <= set(self.files.contents().values()):
+            raise Violation("a checkpoint of another cluster is CHANGED")
         for group, disk in self.disks.items():
             entries, disk.durable.term, disk.durable.vote, disk.durable.base_voters = found.groups[group]
             disk.durable.entries = list(entries)
@@ -73,10 +78,25 @@ class DataDirectory:
     def corrupt(self) -> str:
         """One file of a stopped node. Returns the way."""
         self.files.lose_power(self._rng)
-        way, name, data = corruption.draw(self.files.contents(), self._rng)
-        self.files.damage(name, data)
+        foreign = [name for name, data in self.files.contents().items() if data in self._foreign]
+        way, name = corruption.corrupt(self.files, self._rng, spared=foreign)
         self.damage = f"{way} in {name}"
         return way
+
+    def add_foreign_checkpoint(self, group: GroupId) -> None:
+        """Of a stopped node: an empty state of another cluster, at entries that this log has or will have."""
+        log, scratch = self.disks[group].durable, MemoryFiles()
+        last = log.entries[-1]._replace(command=NO_OP, index=log.entries[-1].index + self._rng.choice((0, 0, 5)))
+        header = CheckpointHeader("another", group, last._replace(index=last.index - 1), last, log.base_voters)
+        writer = FileCheckpoints(DIRECTORY, header.cluster, group, files=scratch).create(header)
+        for block in KeyValue().freeze():
+            writer.add(block)
+        writer.finish()
+        self.files.lose_power(self._rng)
+        ((name, data),) = scratch.contents().items()
+        if name not in self.files.contents():
+            self.files.damage(name, data)
+            self._foreign.add(data)
 
 
 class GroupDisk(Disk):

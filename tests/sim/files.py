@@ -16,9 +16,12 @@ from typing import NamedTuple
 
 from dkv.faults.disk import SECTOR_BYTES
 from dkv.faults.state import Faults
-from dkv.raft.data_directory import DirectoryLock
+from dkv.raft.directory_lock import DirectoryLock
+from dkv.raft.journal import BLOCK_BYTES
 from dkv.raft.log_files import JOURNAL, create_log
+from dkv.raft.segments import FORMAT
 from dkv.raft.storage import Storage
+from dkv.runtime.files import Files
 
 DIRECTORY = Path("/dev/null/data")
 """No real file can lie there."""
@@ -40,6 +43,8 @@ class _Inode:
     def __init__(self, data: bytes = b"") -> None:
         self.data, self.flushed = bytearray(data), bytearray(data)
         self.unflushed: list[tuple[int, bytes]] = []
+        self.unreadable: set[int] = set()
+        """The offsets of blocks that cannot be read until they are written again."""
 
     def lose_power(self, rng: random.Random) -> None:
         if not self.unflushed:
@@ -93,14 +98,14 @@ class MemoryFiles:
         self.begin_operation()
         inode = _Inode()
         self._name(_Naming("", path.name, inode))
-        return _File(self, inode)
+        return _File(self, path.name, inode)
 
     def overwrite(self, path: Path) -> _File:
         self.begin_operation()
         return self.open(path)
 
     def open(self, path: Path) -> _File:
-        return _File(self, self._inode(path))
+        return _File(self, path.name, self._inode(path))
 
     def names(self, directory: Path) -> list[str]:
         return sorted(self._names)
@@ -164,15 +169,28 @@ class MemoryFiles:
             del self._names[name]
             self._flushed.pop(name, None)
         else:
-            inode = self._names[name]
+            inode = self._flushed[name] = self._names.setdefault(name, _Inode())
             inode.data, inode.flushed, inode.unflushed = bytearray(data), bytearray(data), []
+
+    def make_unreadable(self, name: str, at: int) -> None:
+        self._names[name].unreadable.add(at)
+
+    def swap(self, other: MemoryFiles) -> None:
+        """The directory's path leads to the files of ``other`` from now on. What is open stays what it was."""
+        for field in ("_names", "_flushed", "_unflushed"):
+            mine, theirs = getattr(self, field), getattr(other, field)
+            setattr(self, field, theirs)
+            setattr(other, field, mine)
+
+    def leads_to(self, name: str, inode: _Inode) -> bool:
+        return self._names.get(name) is inode
 
 
 class _File:
     """``Writable``, ``Overwritable`` and ``Readable``."""
 
-    def __init__(self, files: MemoryFiles, inode: _Inode) -> None:
-        self._files, self._inode = files, inode
+    def __init__(self, files: MemoryFiles, name: str, inode: _Inode) -> None:
+        self._files, self._name, self._inode = files, name, inode
         self.size_bytes = len(inode.data)
 
     def write(self, data: bytes) -> None:
@@ -189,6 +207,7 @@ class _File:
     def _add(self, offset: int, data: bytes) -> None:
         _put(self._inode.data, offset, data)
         self._inode.unflushed.append((offset, bytes(data)))
+        self._inode.unreadable = {at for at in self._inode.unreadable if not offset <= at < offset + len(data)}
 
     def sync(self) -> None:
         self._files.begin_operation()
@@ -196,7 +215,16 @@ class _File:
             _put(self._inode.flushed, offset, data)
         self._inode.unflushed = []
 
+    def holds(self, offset: int, data: bytes) -> bool:
+        return self._files.leads_to(self._name, self._inode) and self.read_at(offset, len(data)) == data
+
     def read_at(self, offset: int, size_bytes: int) -> bytes:
+        """As in Linux, a read that meets an unreadable block gives the bytes before it, or fails if there are none."""
+        for at in sorted(self._inode.unreadable):
+            if at <= offset < at + BLOCK_BYTES:
+                raise OSError(errno.EIO, os.strerror(errno.EIO))
+            if offset < at:
+                size_bytes = min(size_bytes, at - offset)
         return bytes(memoryview(self._inode.data)[offset : offset + size_bytes])
 
     def close(self) -> None:
@@ -205,6 +233,12 @@ class _File:
 
 class _NoLock(DirectoryLock):
     def __init__(self) -> None:
+        pass
+
+    def guard(self, files: Files) -> Files:
+        return files
+
+    def check(self) -> None:
         pass
 
     def release(self) -> None:
@@ -218,13 +252,13 @@ def faults_with(files: MemoryFiles) -> Faults:
     return faults
 
 
-def new_directory(identity: bytes, salt: int, journal_bytes: int) -> MemoryFiles:
-    """With a log of feature level 4 that has no group yet."""
+def new_directory(identity: bytes, salt: int, journal_bytes: int, file_format: int = FORMAT) -> MemoryFiles:
+    """With a journal and a segment, and no group yet."""
     files = MemoryFiles()
-    create_log(DIRECTORY / JOURNAL, files, identity, [], salt, journal_bytes)
+    create_log(DIRECTORY / JOURNAL, files, identity, [], salt, journal_bytes, file_format)
     return files
 
 
-def storage_on(files: MemoryFiles) -> Storage:
-    """Raises as ``Storage`` does. It needs no ``close``."""
-    return Storage(DIRECTORY, reserve_bytes=0, faults=faults_with(files), lock=_NoLock())
+def storage_on(files: MemoryFiles, cluster: str = "") -> Storage:
+    """Raises as ``Storage`` does. It needs no ``close``. ``cluster``: whose checkpoints may cover lost entries."""
+    return Storage(DIRECTORY, reserve_bytes=0, faults=faults_with(files), lock=_NoLock(), cluster_of=lambda _: cluster)

@@ -16,6 +16,7 @@ from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import GENESIS, CheckpointHeader, Entry, GroupId, NodeId
 from dkv.raft.journal import BLOCK_BYTES
 from dkv.raft.log_files import JOURNAL, create_log
+from dkv.raft.segments import FORMAT
 from dkv.raft.storage import Storage
 from dkv.runtime.files import OS_FILES
 from dkv.slots import HOME
@@ -76,7 +77,7 @@ class _Writer:
         self._cluster = f"{number:020x}"
         identity = identities.Identity(cluster=self._cluster, name=me.name, identity=me.identity, founder=VOTERS[0])
         self._identity = identities.encode(identity)
-        create_log(directory / JOURNAL, OS_FILES, self._identity, [], self._rng.getrandbits(64), JOURNAL_BYTES)
+        create_log(directory / JOURNAL, OS_FILES, self._identity, [], self._rng.getrandbits(64), JOURNAL_BYTES, FORMAT)
         self._storage = Storage(directory)
         for group in GROUPS:
             self._storage.found_group(group, VOTERS)

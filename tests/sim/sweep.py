@@ -2,12 +2,14 @@
 
 ``python -m tests.sim.sweep`` prints the counts by file, way and outcome. *Harmless*: all that was acknowledged is
 there, and after the first commit the log bears another damage. *Mended*: ``Damaged`` is raised, on which a node joins
-anew. *Refused*: another ``StartupError``. Anything else is a failure, and so is a start that fails and changes a file.
+anew. *Refused*: another ``StartupError``. Anything else is a failure, and so is a start that fails and changes a file,
+or one that changes a file of another node.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import os
 import random
@@ -15,13 +17,14 @@ import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
 from typing import NamedTuple
 from unittest import mock
 
 from dkv.cluster import damage
 from dkv.cluster import identity as identities
+from dkv.cluster.set_aside import DATA
 from dkv.directory import load_hints, recall_targets
 from dkv.errors import StartupError
 from dkv.gossip.agent.memory import KEYRING, SNAPSHOT, Memory
@@ -36,12 +39,14 @@ from dkv.raft.storage import LOG_NAMES, Storage, marked_identity
 from dkv.runtime import files
 from dkv.runtime.files import OS_FILES
 from dkv.slots import HOME
-from tests.sim.corruption import with_bit_flipped, with_block
-from tests.sim.crashes import outline, twin_of
+from tests.sim.corruption import with_bit_flipped, with_block, with_zeros
+from tests.sim.crashes import outline, trimmed_like, twin_of
 from tests.sim.images import MEMBERS, Contents, Image, contents_of, images
 from tests.sim.truth import Violation
 
 OUTCOMES = HARMLESS, MENDED, REFUSED, FAILED = "harmless", "mended", "refused", "FAILED"
+
+UNREADABLE, FOREIGN = "unreadable block", "foreign file"
 
 HEAD_BYTES = 28
 """Of a record of the journal. The heads of segments and checkpoints are shorter."""
@@ -52,7 +57,8 @@ FLIPS = 4
 
 
 class Case(NamedTuple):
-    """``changes``: what files hold after the damage; None for one that is gone."""
+    """``changes``: what files hold after the damage; None for one that is gone. For the way ``UNREADABLE`` the
+    block ``at`` of the file cannot be read."""
 
     file: str
     way: str
@@ -82,7 +88,10 @@ def cases(image: Image, other: Image) -> Iterator[Case]:
             if damaged != data and (way, damaged) not in seen:
                 seen.add((way, damaged))
                 yield Case(name, way, at, {name: damaged})
+        for at in range(0, len(data), BLOCK_BYTES) if name.startswith(DATA) else ():
+            yield Case(name, UNREADABLE, at, {})
     yield from _larger_cases(image)
+    yield from _foreign_cases(image, other)
 
 
 def _damages(
@@ -104,6 +113,8 @@ def _damages(
             yield "earlier block", at, with_block(data, at, former[at:])
         for place in (at, rng.randrange(at, end), end - 1):
             yield "cut", place, data[:place]
+        for run_end in range(at + 2 * BLOCK_BYTES, len(data) + BLOCK_BYTES, BLOCK_BYTES):
+            yield "run of zeros", at, with_zeros(data, at, run_end)
 
 
 def _larger_cases(image: Image) -> Iterator[Case]:
@@ -120,6 +131,34 @@ def _larger_cases(image: Image) -> Iterator[Case]:
         yield Case(JOURNAL, "earlier generation", number, {JOURNAL: former})
 
 
+def _foreign_cases(image: Image, other: Image) -> Iterator[Case]:
+    """A file of another node and cluster, in the place of this node's or beside it."""
+    earlier = {name: data for contents in other.earlier for name, data in contents.items()}
+    for name, data in (earlier | other.contents).items():
+        if name.startswith((JOURNAL, SEGMENT, "checkpoint-")):
+            yield Case(name, FOREIGN, 0, {name: data})
+    for name, data in other.contents.items():
+        if name.startswith((SEGMENT, "checkpoint-")):
+            later = f"{name.rstrip('0123456789')}99"
+            yield Case(later, FOREIGN, 1, {later: data})
+
+
+@contextmanager
+def _unreadable(path: Path, at: int) -> Iterator[None]:
+    """The block ``at`` of the file that is at ``path`` now. It stays open, so that no other gets its inode."""
+    pread = os.pread
+
+    def failing(fd: int, size_bytes: int, offset: int) -> bytes:
+        if offset < at + BLOCK_BYTES and at < offset + size_bytes and os.path.sameopenfile(fd, bad.fileno()):
+            if offset >= at:
+                raise OSError(errno.EIO, os.strerror(errno.EIO))
+            size_bytes = at - offset
+        return pread(fd, size_bytes, offset)
+
+    with path.open("rb") as bad, mock.patch.object(os, "pread", failing):
+        yield
+
+
 # ---- a start
 
 
@@ -131,7 +170,7 @@ def _start(directory: Path, name: str) -> Storage:
             raise Violation("it would found a cluster, or join as a newcomer")
         cluster = identities.decode(storage.identity, MEMBERS[0].name, directory).cluster
         _load(directory, name)
-        damage.check_replicas(storage, directory, cluster)
+        damage.check_replicas(storage, cluster)
         list(damage.read_replica(storage, FileCheckpoints(directory, cluster, HOME), HOME))
     except BaseException:
         storage.close()
@@ -159,7 +198,8 @@ async def _recall(directory: Path) -> None:
 
 
 def _check_whole(storage: Storage, directory: Path, image: Image) -> None:
-    if (found := twin_of(storage)) != image.log:
+    found = twin_of(storage)
+    if found != trimmed_like(image.log, found):
         raise Violation(f"LOST silently: the log is {outline(found)}, not {outline(image.log)}")
     for group, commands in image.commands.items():
         if _commands(storage, directory, group) != commands:
@@ -180,6 +220,18 @@ def _outcome(directory: Path, image: Image, case: Case) -> str:
     """Raises whatever is none of the three."""
     damaged = {name: data for name, data in (image.contents | case.changes).items() if data is not None}
     _lay(directory, damaged)
+    with _unreadable(directory / case.file, case.at) if case.way == UNREADABLE else nullcontext():
+        outcome = _started(directory, image, case, damaged)
+    if case.way == FOREIGN and not set(case.changes.values()) <= set(contents_of(directory).values()):
+        raise Violation("a file of another node is CHANGED")
+    if case.file == JOURNAL and outcome == HARMLESS:
+        _damage_the_other_copy(directory, case.at)
+        with closing(Storage(directory)) as storage:
+            _check_whole(storage, directory, image)
+    return outcome
+
+
+def _started(directory: Path, image: Image, case: Case, damaged: Contents) -> str:
     try:
         storage = _start(directory, case.file)
     except StartupError as error:
@@ -189,12 +241,10 @@ def _outcome(directory: Path, image: Image, case: Case) -> str:
     with closing(storage):
         _check_whole(storage, directory, image)
         storage.commit()
+        for group in storage.groups:  # as a replica does with all but its newest
+            storage.checkpoints(identities.read(storage.identity, directory).cluster, group).discard([])
         if marked_identity(directory, OS_FILES) != image.log.identity:
             raise Violation("the marker is not written anew")
-    if case.file == JOURNAL:
-        _damage_the_other_copy(directory, case.at)
-        with closing(Storage(directory)) as storage:
-            _check_whole(storage, directory, image)
     return HARMLESS
 
 

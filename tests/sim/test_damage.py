@@ -20,7 +20,7 @@ from tests.sim.truth import Violation
 from tests.sim.world import World
 
 SEEDS = 15
-EXERCISED = (*WAYS, "harmless", "mended", "starts beside a laggard", "crashes within the files")
+EXERCISED = (*WAYS, "harmless", "mended", "starts beside a laggard", "crashes within the files", "foreign checkpoints")
 
 
 @pytest.fixture(autouse=True)

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 
 from dkv.raft import journal, log_database, log_files
 from dkv.raft.checkpoint import PartialCheckpoint
-from dkv.raft.contracts import Damaged, LoggedState, LogStore
+from dkv.raft.contracts import LoggedState, LogStore
 from dkv.raft.host import Host
 from dkv.raft.journal import Journal
 from dkv.raft.log_buffer import LogBuffer
@@ -28,8 +27,7 @@ def _unsynced(pragmas: tuple[str, ...]) -> tuple[str, ...]:
 
 def _ending_at_damage(open_store: Callable[[Storage], LogStore]) -> Callable[[Storage], LogStore]:
     def opened(self: Storage) -> LogStore:
-        with suppress(Damaged):  # of the segments, which it still notices
-            _cut_journal(self._directory, self._files)
+        _cut_journal(self._directory, self._files)
         return open_store(self)
 
     return opened
@@ -40,7 +38,9 @@ def _cut_journal(directory: Path, files: Files) -> None:
     path, numbers = directory / log_files.JOURNAL, log_files._segment_numbers(directory, files)
     if not numbers or not marked_identity(directory, files) or (directory / NEW_JOURNAL).exists():
         return
-    manifest = log_files._segment(files, directory, max(numbers))[0].manifest
+    if (newest := log_files._read_segment(files, directory, max(numbers)).segment) is None:
+        return
+    manifest = newest.manifest
     half_bytes, salt = manifest.journal_bytes // 2, manifest.salt
     data = (path.read_bytes() if path.exists() else b"")[:half_bytes].ljust(2 * half_bytes, b"\0")
     records = [record for record in journal.scan(data, salt) if record.generation == manifest.number]

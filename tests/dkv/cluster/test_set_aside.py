@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from dkv.cluster import set_aside
 from dkv.cluster.set_aside import PLAN, RECORD, SetAside
 from dkv.errors import StartupError
-from dkv.raft.data_directory import DirectoryLock
 from dkv.runtime.files import OsFiles
 
 PLANNED = SetAside(node="n1", cluster="c2", elder="c1", keys=3, at="2026-01-01T00:00:00+00:00")
@@ -66,20 +65,12 @@ def test_killed_at_every_operation(data_dir: Path) -> None:
     assert lives > len(DATA)
     folder = data_dir / "set-aside-c2"
     assert names(folder) == {*DATA, RECORD}
-    assert names(data_dir) == {*NODE, "lock", "set-aside-c0", folder.name}
+    assert names(data_dir) == {*NODE, "set-aside-c0", folder.name}
     assert all((folder / name).read_text() == name for name in DATA)
     assert set_aside.list_all(data_dir) == [(folder, PLANNED)]
     set_aside.finish(data_dir)
     set_aside.finish(folder)
     assert names(folder) == {*DATA, RECORD}, "whoever looks into it finds it as it was"
-
-
-def test_a_directory_in_use_is_left_alone(data_dir: Path) -> None:
-    lock = DirectoryLock(data_dir)
-    with pytest.raises(StartupError, match="in use by another process"):
-        set_aside.finish(data_dir)
-    lock.release()
-    assert names(data_dir) >= {*DATA, PLAN}
 
 
 def damaged(data_dir: Path) -> None:

@@ -4,7 +4,7 @@ from collections import defaultdict
 
 import pytest
 
-from tests.sim.sweep import FAILED, HARMLESS, MENDED, REFUSED, sweep
+from tests.sim.sweep import FAILED, FOREIGN, HARMLESS, MENDED, REFUSED, sweep
 
 FLIPS = 23
 """One in so many. A prime, so that other bytes of each block's head have their turn."""
@@ -12,13 +12,13 @@ FLIPS = 23
 OUTCOMES = {
     "checkpoint": {HARMLESS, MENDED},
     "join.json": {HARMLESS, REFUSED},
-    "journal": {HARMLESS, MENDED},
+    "journal": {HARMLESS, MENDED, REFUSED},
     "keyring.json": {HARMLESS, REFUSED},
     "lock": {HARMLESS},
     "log.db": {HARMLESS},
     "members.json": {HARMLESS},
     "ports.json": {HARMLESS},
-    "segment": {MENDED},
+    "segment": {HARMLESS, MENDED, REFUSED},
     "serf.snapshot": {HARMLESS},
     "whole log": {MENDED},
 }
@@ -36,4 +36,7 @@ def test_every_block_of_every_file_in_each_way(tmp_path):
         outcomes[result.kind].add(result.outcome)
     assert outcomes == OUTCOMES
     costly = {result.way for result in results if (result.kind, result.outcome) == ("journal", MENDED)}
-    assert costly == {"cut", "missing", "both copies", "earlier generation"}, "one bad block of the journal is harmless"
+    assert costly == {"cut", "missing", "both copies", "earlier generation", "run of zeros"}, "one block is harmless"
+    of_log = [result for result in results if result.kind in ("journal", "segment")]
+    assert {result.outcome for result in of_log if result.way == FOREIGN} == {REFUSED}
+    assert {result.way for result in of_log if result.outcome == REFUSED} == {FOREIGN}

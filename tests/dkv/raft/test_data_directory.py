@@ -24,7 +24,7 @@ class Notes(OsFiles):
 
     def fsync_directory(self, directory: Path) -> None:
         super().fsync_directory(directory)
-        if directory.is_relative_to(self.top):
+        if (directory := directory.resolve()).is_relative_to(self.top):
             self.synced.append(
                 (str(directory.relative_to(self.top)), sorted(each.name for each in directory.iterdir()))
             )

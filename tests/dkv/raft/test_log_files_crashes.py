@@ -21,4 +21,5 @@ def test_a_start_gives_the_last_commit_or_one_in_flight():
 
 
 def test_one_damage_is_harmless_or_found():
-    assert set(crashes.run(SEEDS, damages=True)) == {*EXERCISED, "damages found", "harmless damages", "repairs"}
+    damages = {"damages found", "harmless damages", "repairs", "foreign files", "swapped directories"}
+    assert set(crashes.run(SEEDS, damages=True)) == EXERCISED | damages

@@ -1,0 +1,204 @@
+"""Binds a process to its data directory: no second process gets in, and no write goes to another directory.
+
+A path can come to mean another directory while a node runs: a volume is mounted late, a folder is moved, a link is
+changed. So the lock keeps the directory open, and ``GuardedFiles`` reaches the files through that descriptor.
+
+Invariant: once the path leads elsewhere, or another process holds the file ``lock``, no commit returns and no file is
+made, renamed or deleted. ``ForeignFiles`` is raised instead, which ends the node.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from dkv.errors import ForeignFiles, StartupError
+from dkv.raft.data_directory import unusable
+from dkv.runtime.files import Files, Overwritable, Readable, Writable, is_named, make_directory
+
+LOCK: Final = "lock"
+
+
+def open_directory(directory: Path, files: Files) -> DirectoryLock:
+    """Make the data directory if it is missing, and lock it. Raises ``StartupError``."""
+    try:
+        make_directory(files, directory)
+    except OSError as error:
+        raise unusable(Path(error.filename or directory), error) from error
+    except ValueError as error:
+        raise StartupError(f"the data directory {str(directory)!r} cannot be one: {error}") from None
+    return DirectoryLock(directory)
+
+
+class DirectoryLock:
+    """Two ``flock``s, held from construction to ``release``, or to the end of the process however it ends.
+
+    One is on the directory itself, which nobody can delete as stale. The other is on the file ``lock``, because
+    versions before 0.8 know only that one, and because a network file system may not lock directories.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        """Raises ``StartupError``."""
+        self.directory = directory
+        self._paths = str(directory), str(directory / LOCK)
+        self._holders, self._one_at_a_time = 1, threading.Lock()
+        try:
+            self._directory_fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+        except OSError as error:
+            raise unusable(directory, error) from error
+        try:
+            self._directory_status = os.fstat(self._directory_fd)
+            _lock_directory(self._directory_fd)
+            self._file_fd, self._file_status = self._lock_file()
+        except OSError as error:
+            os.close(self._directory_fd)
+            if not isinstance(error, BlockingIOError):
+                raise unusable(directory / LOCK if os.path.exists(directory / LOCK) else directory, error) from error
+            raise StartupError(
+                f"the data directory {directory} is in use by another process (pid {self._owner()}): "
+                "stop it first, or choose another --data-dir"
+            ) from error
+
+    def share(self) -> DirectoryLock:
+        """The same lock for one more holder. The directory is free when all have released it."""
+        with self._one_at_a_time:
+            self._holders += 1
+        return self
+
+    def release(self) -> None:
+        """Let another process in. The file stays: deleting it would open a race."""
+        with self._one_at_a_time:
+            self._holders -= 1
+            if not self._holders:
+                os.close(self._file_fd)
+                os.close(self._directory_fd)
+
+    def guard(self, files: Files) -> Files:
+        """``files``, for use in this directory while the lock is held."""
+        by_descriptor = f"/proc/self/fd/{self._directory_fd}"
+        with suppress(OSError):
+            if is_named(by_descriptor, self._directory_status):
+                return GuardedFiles(files, self, Path(by_descriptor))
+        return GuardedFiles(files, self, self.directory)
+
+    def check(self) -> None:
+        """Raises ``ForeignFiles`` unless the directory is still this process's. From any thread.
+
+        A ``lock`` that was only deleted is taken again. An error of the system proves nothing, and the write that
+        follows meets it too.
+        """
+        directory, file = self._paths
+        try:
+            if not is_named(directory, self._directory_status):
+                raise ForeignFiles(
+                    f"the data directory {directory} was covered by a mount, moved, deleted or swapped while this node "
+                    "ran. Nothing was changed in what is at that path now; all that this node has acknowledged is in "
+                    "the directory that was there at its start. Put the right one in place, and start the node again"
+                )
+            if not is_named(file, self._file_status):
+                self._lock_file_again()
+        except BlockingIOError:
+            raise ForeignFiles(
+                f"{file} was deleted or replaced, and another process (pid {self._owner()}) has taken it. Two "
+                "processes in one directory would destroy its log, so this one writes nothing more. Let only one run"
+            ) from None
+        except OSError:
+            return
+
+    def _lock_file_again(self) -> None:
+        with self._one_at_a_time:
+            if self._holders and not is_named(self._paths[1], self._file_status):
+                former_fd, (self._file_fd, self._file_status) = self._file_fd, self._lock_file()
+                os.close(former_fd)
+
+    def _lock_file(self) -> tuple[int, os.stat_result]:
+        """Raises ``BlockingIOError`` if another process holds it, or another ``OSError``."""
+        fd = os.open(LOCK, os.O_CREAT | os.O_RDWR, 0o600, dir_fd=self._directory_fd)
+        try:
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            with suppress(OSError):  # The pid only makes a refusal kinder.
+                os.ftruncate(fd, 0)
+                os.pwrite(fd, f"{os.getpid()}\n".encode("ascii"), 0)
+            return fd, os.fstat(fd)
+        except OSError:
+            os.close(fd)
+            raise
+
+    def _owner(self) -> str:
+        with suppress(OSError), open(self._paths[1], "rb") as file:
+            return file.read(32).decode("ascii", "replace").strip() or "unknown"
+        return "unknown"
+
+
+def _lock_directory(fd: int) -> None:
+    """Raises ``BlockingIOError``. Where directories cannot be locked, the file ``lock`` has to do."""
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise
+    except OSError:
+        return
+
+
+class GuardedFiles:
+    """``Files`` that check the lock before each change, and stay in the directory that was locked.
+
+    ``base`` leads to that directory through its descriptor, so a mount between the check and the change does no harm.
+    On a system without ``/proc`` it is the directory's path, and the check is all there is.
+    """
+
+    def __init__(self, files: Files, lock: DirectoryLock, base: Path) -> None:
+        self._files, self._lock, self._base = files, lock, base
+
+    def create(self, path: Path) -> Writable:
+        self._lock.check()
+        with self._reaching(path) as reached:
+            return self._files.create(reached)
+
+    def overwrite(self, path: Path) -> Overwritable:
+        self._lock.check()
+        with self._reaching(path) as reached:
+            return self._files.overwrite(reached)
+
+    def open(self, path: Path) -> Readable:
+        with self._reaching(path) as reached:
+            return self._files.open(reached)
+
+    def names(self, directory: Path) -> list[str]:
+        with self._reaching(directory) as reached:
+            return self._files.names(reached)
+
+    def rename(self, old: Path, new: Path) -> None:
+        self._lock.check()
+        with self._reaching(old) as reached_old, self._reaching(new) as reached_new:
+            self._files.rename(reached_old, reached_new)
+
+    def unlink(self, path: Path) -> None:
+        self._lock.check()
+        with self._reaching(path) as reached:
+            self._files.unlink(reached)
+
+    def fsync_directory(self, directory: Path) -> None:
+        with self._reaching(directory) as reached:
+            self._files.fsync_directory(reached)
+
+    def free_bytes(self, directory: Path) -> int:
+        with self._reaching(directory) as reached:
+            return self._files.free_bytes(reached)
+
+    @contextmanager
+    def _reaching(self, path: Path) -> Iterator[Path]:
+        """``path`` below ``base``. An error names it as the user knows it."""
+        reached = self._base / path.relative_to(self._lock.directory)
+        try:
+            yield reached
+        except OSError as error:
+            for field in ("filename", "filename2"):
+                if getattr(error, field) in (reached, str(reached)):
+                    setattr(error, field, str(path))
+            raise
