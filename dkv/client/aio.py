@@ -13,13 +13,14 @@ import ssl
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import Any, TypeVar
 from weakref import WeakSet
 
 import aiohttp
 
-from dkv.client import calls, tokens
+from dkv.client import calls, cleanup, tokens
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.dialling import Trust
 from dkv.client.forks import Forkable
@@ -318,10 +319,12 @@ class AsyncClient(Forkable):
 
     async def close(self) -> None:
         """Close the connections of the running event loop; those of others end with their loop. Idempotent."""
-        await self._close_scans(only_dropped=len(self._leases) > 1)  # Another loop may still be reading.
-        lease = self._leases.pop(asyncio.get_running_loop(), None)
-        if lease is not None:
-            await lease.end.aclose()
+        loop = asyncio.get_running_loop()
+        try:
+            await self._close_scans(only_dropped=len(self._leases) > 1)  # Another loop may still be reading.
+        finally:
+            if (lease := self._leases.pop(loop, None)) is not None:
+                await lease.end.aclose()
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -335,10 +338,15 @@ class AsyncClient(Forkable):
         return await self._run(call, None, patience_s)
 
     def _blocking(self) -> tuple[Callable[[Call[Any], float], Any], Callable[[], None]]:
+        client = self._blocking_client()
+        return client._ask, client.close
+
+    def _blocking_client(self) -> Client:
+        """A client of the same cluster, for work in a thread."""
         session = self._session
         client = Client(session.nodes.known, token=session.token, ca=session.tls)
         client._session.nodes.cluster = session.nodes.cluster
-        return client._ask, client.close
+        return client
 
     def _scan(self, paging: Paging[T]) -> AsyncScan[T]:
         scan, session = AsyncScan(paging, self._page), self._session
@@ -351,9 +359,14 @@ class AsyncClient(Forkable):
         session = self._session
         with self._lock:
             ended = session.scans.take(only_dropped=only_dropped)
-        for paging in ended:
-            with suppress(DkvError):
-                await self._drive(session, paging.closing(), paging.node, CLOSING_S)
+        try:
+            while ended:
+                with suppress(DkvError):
+                    await self._drive(session, ended[0].closing(), ended[0].node, CLOSING_S)
+                del ended[0]
+        except asyncio.CancelledError:
+            await cleanup.detach_and_wait(partial(_end_scans, self._blocking_client(), ended))
+            raise
 
     async def _page(self, paging: Paging[Any]) -> Done[Page]:
         if paging.snapshot and paging.token is None:
@@ -406,6 +419,11 @@ class AsyncClient(Forkable):
         self._leases = {}
 
 
+def _end_scans(client: Client, ended: list[Paging[Any]]) -> None:
+    with client:
+        client._end_scans(ended)
+
+
 class _Lease:
     """One event loop's connections. ``end``: begun in the loop, it closes them when the loop ends."""
 
@@ -429,9 +447,15 @@ class _Lease:
             yield
         finally:
             if self._is_ours:
-                await self.pool.close()
-                if self._streams is not None:
-                    await self._streams.close()
+                await self._close()
+
+    async def _close(self) -> None:
+        """Both close their sockets before they first wait, so a cancellation leaves none open."""
+        try:
+            await self.pool.close()
+        finally:
+            if self._streams is not None:
+                await self._streams.close()
 
     def _make_socket(self, address: aiohttp.AddrInfoType) -> socket.socket:
         made = socket.socket(*address[:3])

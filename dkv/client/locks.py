@@ -18,13 +18,14 @@ import time
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from urllib.parse import quote, urlencode
 
 import msgspec
 
-from dkv.client import arguments
+from dkv.client import arguments, cleanup
 from dkv.client.calls import Call
 from dkv.client.protocol import Garbage, Reply, Request
 from dkv.errors import BadArgument, DkvError, Locked, LockLost, UnknownOutcome, WrongCluster
@@ -232,6 +233,8 @@ class Tenure:
         self.pid = os.getpid()
         self._renewed_at = self._ends_at = float("-inf")
         self._is_over = False
+        self.is_release_pending = False
+        """``giving_back`` has begun and not ended. If its driver has returned, it was interrupted."""
 
     @property
     def is_held(self) -> bool:
@@ -301,10 +304,10 @@ class Tenure:
         """Tells the cluster, if it can be reached; else the lock ends by itself."""
         self.end()
         if self.pid == os.getpid():
-            try:
+            self.is_release_pending = True
+            with suppress(DkvError):
                 yield give_back(self.terms.name, self.id), LEAVING_S
-            except DkvError:
-                return
+            self.is_release_pending = False
 
     def _hold(self, told: Told, asked_at: float) -> None:
         self.token, self._renewed_at = told.token, asked_at + told.waited
@@ -445,7 +448,7 @@ class Lock(Claim):
         """Raises ``Locked`` if it is not to be had in time."""
         tenure = self._begin()
         try:
-            drive(tenure.taking(), self._run)
+            self._drive(tenure, tenure.taking())
         except BaseException:
             self._tenure = None
             raise
@@ -457,8 +460,16 @@ class Lock(Claim):
     ) -> None:
         """Raises ``LockLost`` if it was lost, unless the block ends by an error of its own, which gets a note."""
         tenure, lost = self._finish(self._keeper)
-        drive(tenure.giving_back(), self._run)
+        self._drive(tenure, tenure.giving_back())
         _tell(lost, error)
+
+    def _drive(self, tenure: Tenure, steps: Steps) -> None:
+        """A release that is interrupted, by Ctrl-C or by gevent's timeout, goes on in a thread."""
+        try:
+            drive(steps, self._run)
+        finally:
+            if tenure.is_release_pending:
+                cleanup.detach(lambda: drive(tenure.giving_back(), self._run))
 
 
 class AsyncLock(Claim):
@@ -483,7 +494,7 @@ class AsyncLock(Claim):
 
         tenure = self._begin()
         try:
-            await drive_async(tenure.taking(), self._run)
+            await self._drive(tenure, tenure.taking())
         except BaseException:
             self._tenure = None
             raise
@@ -496,9 +507,27 @@ class AsyncLock(Claim):
     ) -> None:
         """As ``Lock.__exit__``."""
         tenure, lost = self._finish(self._keeper)
-        await drive_async(tenure.giving_back(), self._run)
         self._close()
+        await self._drive(tenure, tenure.giving_back())
         _tell(lost, error)
+
+    async def _drive(self, tenure: Tenure, steps: Steps) -> None:
+        """A release whose task is cancelled goes on in a thread."""
+        import asyncio
+
+        try:
+            await drive_async(steps, self._run)
+        except asyncio.CancelledError:
+            if tenure.is_release_pending:
+                await cleanup.detach_and_wait(partial(_give_back, tenure, *self._blocking()))
+            raise
+
+
+def _give_back(tenure: Tenure, run: Callable[[Call[Any], float], Any], close: Callable[[], None]) -> None:
+    try:
+        drive(tenure.giving_back(), run)
+    finally:
+        close()
 
 
 def _ignore() -> None:

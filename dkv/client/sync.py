@@ -12,7 +12,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, TypeVar
 
-from dkv.client import calls, tokens
+from dkv.client import calls, cleanup, tokens
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.dialling import Trust
 from dkv.client.forks import Forkable
@@ -317,8 +317,10 @@ class Client(Forkable):
 
     def close(self) -> None:
         """Close the connections, and end the scans of one state that are unfinished. Idempotent."""
-        self._close_scans(only_dropped=False)
-        self._pool.close()
+        try:
+            self._close_scans(only_dropped=False)
+        finally:
+            self._pool.close()
 
     def __enter__(self) -> Client:
         return self
@@ -345,9 +347,18 @@ class Client(Forkable):
         session = self._session
         with self._lock:
             ended = session.scans.take(only_dropped=only_dropped)
-        for paging in ended:
+        try:
+            self._end_scans(ended)
+        finally:
+            if ended:
+                cleanup.detach(lambda: self._end_scans(ended))
+
+    def _end_scans(self, ended: list[Paging[Any]]) -> None:
+        """Tell each scan's node. If this is interrupted, ``ended`` keeps the scans that are still to do."""
+        while ended:
             with suppress(DkvError):
-                self._drive(session, paging.closing(), paging.node, CLOSING_S)
+                self._drive(self._session, ended[0].closing(), ended[0].node, CLOSING_S)
+            del ended[0]
 
     def _page(self, paging: Paging[Any]) -> Done[Page]:
         if paging.snapshot and paging.token is None:

@@ -89,7 +89,11 @@ class AsyncWatch:
         self._drop()
 
     async def __aenter__(self) -> AsyncWatch:
-        await self._connect()
+        try:
+            await self._connect()
+        except BaseException:  # No ``__aexit__`` follows.
+            self._drop()
+            raise
         return self
 
     async def __aexit__(
@@ -108,6 +112,8 @@ class AsyncWatch:
                 await asyncio.sleep(step.seconds)
             else:
                 await self._ask(step)
+            if self._is_closed:  # by another task, while this one connected
+                self._drop()
             # A watch has begun only once it has a place. Without one it would come back "from now on", behind a gap.
             while self._response is not None and not self.token and not self._told:
                 await self._read(self._response)

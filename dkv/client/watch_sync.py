@@ -43,7 +43,11 @@ class Watch:
         self._response: HTTPResponse | None = None
         self._reader = StreamReader()
         self._told: deque[tuple[str, WatchEvent | None]] = deque()
-        self._connect()
+        try:
+            self._connect()
+        except BaseException:  # The caller gets no object to close.
+            self._drop()
+            raise
 
     @property
     def token(self) -> str:

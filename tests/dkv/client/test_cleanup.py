@@ -1,0 +1,167 @@
+"""What a client owes the cluster when it leaves is done, whenever its task is cancelled or its thread interrupted."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from dkv.client import AsyncClient, Client
+
+from .conftest import Answer
+
+HELD = Answer(body={"name": "jobs", "token": 7, "ttl": 60.0, "waited": 0.0})
+GONE = Answer(body={"name": "jobs", "found": True})
+PAGE = Answer(body={"items": [{"key": "k", "val": "v", "revision": 1}], "next": "more", "token": "w"})
+SILENT = Answer(silent=True)
+STREAM_WITHOUT_TOKEN = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n"
+
+
+def finish_cleanups() -> None:
+    for thread in threading.enumerate():
+        if thread.name == "dkv-cleanup":
+            thread.join(30)
+
+
+@pytest.fixture(autouse=True)
+def no_thread_outlives_its_node(node: Any) -> Iterator[None]:
+    yield
+    finish_cleanups()
+
+
+async def cancel(task: asyncio.Task[Any], *, again: bool) -> None:
+    """``again``: in every pass of the loop until the task has ended, as anyio's cancel scopes do."""
+    task.cancel()
+    while again and not task.done():
+        await asyncio.sleep(0)
+        task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+def interrupt_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The client's next request gets Ctrl-C before it is sent."""
+
+    def interrupted(send: Any) -> None:
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(type(client._pool), "exchange", lambda pool, send: interrupted(send))
+
+
+@pytest.mark.parametrize("again", [False, True], ids=["once", "again and again"])
+def test_a_release_that_is_cancelled_is_sent_again(node: Any, again: bool) -> None:
+    node.script = [HELD, SILENT, GONE]
+
+    async def hold() -> None:
+        async with AsyncClient(node.address) as client, client.lock("jobs", ttl=60, timeout=0):
+            pass
+
+    async def work() -> None:
+        task = asyncio.create_task(hold())
+        await asyncio.to_thread(node.wait_for_requests, 2)
+        await cancel(task, again=again)
+        assert again or len(node.seen) == 3, "a task that is cancelled once ends after its release"
+
+    asyncio.run(work())
+    finish_cleanups()
+    assert [each.method for each in node.seen] == ["PUT", "DELETE", "DELETE"]
+    assert node.seen[1].path == node.seen[2].path
+
+
+def test_a_release_outlasts_its_event_loop(node: Any) -> None:
+    node.script = [HELD, SILENT, GONE]
+
+    async def hold() -> None:
+        async with AsyncClient(node.address).lock("jobs", ttl=60, timeout=0):
+            pass
+
+    async def work() -> asyncio.Task[None]:
+        task = asyncio.create_task(hold())
+        await asyncio.to_thread(node.wait_for_requests, 2)
+        return task
+
+    assert asyncio.run(work()).cancelled()
+    assert [each.method for each in node.seen] == ["PUT", "DELETE", "DELETE"]
+
+
+def test_a_waiter_that_is_cancelled_again_and_again_leaves_the_queue(node: Any) -> None:
+    node.script = [SILENT, GONE]
+
+    async def work() -> None:
+        async with AsyncClient(node.address) as client:
+            task = asyncio.create_task(client.lock("jobs").__aenter__())
+            await asyncio.to_thread(node.wait_for_requests, 1)
+            await cancel(task, again=True)
+
+    asyncio.run(work())
+    finish_cleanups()
+    assert node.seen[-1].method == "DELETE"
+
+
+def test_a_release_survives_ctrl_c(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    node.script = [HELD, GONE]
+    with pytest.raises(KeyboardInterrupt), Client(node.address) as client, client.lock("jobs", ttl=60, timeout=0):
+        interrupt_once(client, monkeypatch)
+    finish_cleanups()
+    assert [each.method for each in node.seen] == ["PUT", "DELETE"]
+
+
+@pytest.mark.parametrize("again", [False, True], ids=["once", "again and again"])
+def test_a_close_that_is_cancelled_ends_all_scans_and_connections(node: Any, again: bool) -> None:
+    node.script = [PAGE, PAGE, SILENT, PAGE]
+
+    async def work() -> None:
+        client = AsyncClient(node.address)
+        scans = [client.scan(snapshot=True) for _ in range(2)]
+        for scan in scans:
+            await anext(scan)
+        lease = await client._lease()
+        streams = lease.streams()
+        task = asyncio.create_task(client.close())
+        await asyncio.to_thread(node.wait_for_requests, 3)
+        await cancel(task, again=again)
+        assert (lease.pool.is_closed, streams.closed) == (True, True)
+
+    asyncio.run(work())
+    finish_cleanups()
+    assert ["last=1" in each.path for each in node.seen] == [False, False, True, True, True]
+
+
+def test_a_close_survives_ctrl_c(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    node.script = [PAGE]
+    client = Client(node.address)
+    next(client.scan(snapshot=True))
+    interrupt_once(client, monkeypatch)
+    with pytest.raises(KeyboardInterrupt):
+        client.close()
+    finish_cleanups()
+    assert ["last=1" in each.path for each in node.seen] == [False, True]
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("ended_by", ["cancellation", "aclose"])
+async def test_a_watch_that_ends_while_it_connects_hangs_up(ended_by: str) -> None:
+    callers: asyncio.Queue[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.Queue()
+    server = await asyncio.start_server(lambda *ends: callers.put_nowait(ends), "127.0.0.1", 0)
+    async with server, AsyncClient(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as client, asyncio.timeout(30):
+        watch = client.watch()
+        task = asyncio.create_task(watch.__aenter__())
+        reader, writer = await callers.get()
+        try:
+            await reader.readuntil(b"\r\n\r\n")
+            if ended_by == "aclose":
+                await watch.aclose()
+                writer.write(STREAM_WITHOUT_TOKEN + b"id: t\n\n")
+                await task
+            else:
+                writer.write(STREAM_WITHOUT_TOKEN)
+                while watch._response is None:  # noqa: ASYNC110 - the watch has no event for this
+                    await asyncio.sleep(0.001)
+                await cancel(task, again=False)
+            assert await reader.read() == b""
+        finally:
+            writer.close()
