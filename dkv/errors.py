@@ -336,7 +336,7 @@ class ClientExit(ExitCode):
     REFUSED = 1, "not found or refused"
     USAGE = 2, "wrong usage"
     UNKNOWN = 3, "outcome unknown"
-    UNREACHABLE = 4, "nobody answered"
+    UNREACHABLE = 4, "no node could serve"
     UNWRITTEN = 5, "answer not written"
     INTERRUPTED = 130, "interrupted, nothing changed"
 

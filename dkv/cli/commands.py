@@ -32,7 +32,7 @@ from dkv.client.dialling import tls_for
 from dkv.client.nodes import parse_addresses
 from dkv.client.retry import Retry
 from dkv.client.sync import Client
-from dkv.errors import ClientExit, DkvError, Timeout, UnknownOutcome, Unreachable, exit_codes
+from dkv.errors import ClientExit, DkvError, InternalError, MembershipRefused, NoSpace, UnknownOutcome, exit_codes
 from dkv.protocol.auth import first_token_in
 from dkv.runtime.certificates import explain
 
@@ -399,8 +399,13 @@ _COMMON = (
 )
 
 
-def client_command(name: str) -> Callable[[Callable[Concatenate[Options, P], None]], click.Command]:
-    """A command with the common options; errors of the client end it with their sentence and exit code."""
+def client_command(
+    name: str, *, answers_no: bool = False
+) -> Callable[[Callable[Concatenate[Options, P], None]], click.Command]:
+    """A command with the common options; errors of the client end it with their sentence and exit code.
+
+    ``answers_no``: see ``exit_code``.
+    """
 
     def decorate(function: Callable[Concatenate[Options, P], None]) -> click.Command:
         def run(
@@ -418,7 +423,7 @@ def client_command(name: str) -> Callable[[Callable[Concatenate[Options, P], Non
             except ValueError as error:
                 raise click.BadParameter(str(error), param_hint="'--tls-ca'") from error
             options = Options(parse_addresses(addresses), timeout, output == "json", not no_color, access_token, tls)
-            with explained():
+            with explained(answers_no=answers_no):
                 function(options, *args, **more)
 
         command: Any = update_wrapper(run, function)
@@ -433,14 +438,14 @@ def client_command(name: str) -> Callable[[Callable[Concatenate[Options, P], Non
 
 
 @contextmanager
-def explained() -> Iterator[None]:
+def explained(*, answers_no: bool = False) -> Iterator[None]:
     """Errors of the client, and of standard output, end the command with their sentence and exit code."""
     try:
         yield
     except DkvError as error:
         at = f" (node {error.node})" if error.node and error.node not in error.message else ""
         complain(f"{error.message}{at} [{error.code}, {error.outcome}]")
-        raise click.exceptions.Exit(exit_code(error)) from error
+        raise click.exceptions.Exit(exit_code(error, answers_no=answers_no)) from error
     except Unwritten as error:
         if not error.reader_left:
             complain(f"done, but the answer could not be written whole to standard output: {error}")
@@ -452,10 +457,18 @@ def complain(sentence: str) -> None:
         click.echo(f"dkv: {visible(sentence)}", err=True)
 
 
-def exit_code(error: DkvError) -> ClientExit:
+def exit_code(error: DkvError, *, answers_no: bool = False) -> ClientExit:
+    """The code for an error that ends a command. An outage never gets 1, which a script takes for "not there".
+
+    An outage is what the same request may get past later, or a reply that is not dkv's, as a proxy's 502 is. A full
+    disk or store is a refusal, unless ``answers_no``: the command's 1 is an answer about the data, such as "no value".
+    """
     if isinstance(error, UnknownOutcome):
         return ClientExit.UNKNOWN
-    return ClientExit.UNREACHABLE if isinstance(error, Unreachable | Timeout) else ClientExit.REFUSED
+    if isinstance(error, MembershipRefused) or (isinstance(error, NoSpace) and not answers_no):
+        return ClientExit.REFUSED
+    is_outage = error.retryable or isinstance(error, InternalError | NoSpace)
+    return ClientExit.UNREACHABLE if is_outage else ClientExit.REFUSED
 
 
 level_option = click.option(
@@ -474,12 +487,12 @@ _cas = click.option(
 )
 
 
-@client_command("get")
+@client_command("get", answers_no=True)
 @click.argument("key")
 @level_option
 @click.option("--meta", is_flag=True, help="With -o json: also when the key was created, and how long it has to live.")
 def _get(options: Options, key: str, level: str, meta: bool) -> None:
-    """Print the value of KEY. Exit code 1 if it has none.
+    """Print the value of KEY. Exit code 1 if it has none, and 4 if the cluster cannot tell.
 
     A file or a pipe gets the value and nothing else; in a terminal a line end follows, and control characters are shown
     as \\x1b.
@@ -545,7 +558,7 @@ def _from_stdin() -> str | bytes:
         return data
 
 
-@client_command("renew")
+@client_command("renew", answers_no=True)
 @click.argument("key")
 @click.option("--ttl", type=_Seconds(arguments.TTL_S_MAX), required=True, metavar="SECONDS", help="From now on.")
 @_cas

@@ -52,7 +52,7 @@ TOKEN, NAME = "DKV_LOCK_TOKEN", "DKV_LOCK_NAME"
 """In the environment of the command."""
 
 
-@client_command("lock")
+@client_command("lock", answers_no=True)
 @click.argument("name")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @click.option(

@@ -90,7 +90,7 @@ def _row(token: TokenInfo) -> dict[str, Any]:
     return {"name": token.name, "admin": token.admin, "write": write, "read": read, "fingerprint": token.fingerprint}
 
 
-@client_command("update")
+@client_command("update", answers_no=True)
 @_with_rights
 def _update(options: Options, name: str, read: Sequence[str], write: Sequence[str], admin: bool) -> None:
     """Give a token these rights in place of all that it had.
@@ -104,7 +104,7 @@ def _update(options: Options, name: str, read: Sequence[str], write: Sequence[st
     options.say(f"ok, {name} has its new rights", {"name": name, "read": read, "write": write, "admin": admin})
 
 
-@client_command("revoke")
+@client_command("revoke", answers_no=True)
 @click.argument("name")
 def _revoke(options: Options, name: str) -> None:
     """Take a token back, and end its watches. Exit code 1 if there is none of this name.

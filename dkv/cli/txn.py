@@ -86,7 +86,7 @@ def _json_at_start(text: str) -> str:
     return "" if text[end : end + 1].strip(_BLANKS) else text[:end]
 
 
-@client_command("txn")
+@client_command("txn", answers_no=True)
 @click.option("--if", "conditions", multiple=True, metavar="CONDITION", help=f"Repeatable; all must hold. {CONDITIONS}")
 @click.option("--then", "then", multiple=True, metavar="COMMAND", help=f"Repeatable. {ACTIONS}")
 @click.option("--else", "otherwise", multiple=True, metavar="COMMAND", help="Repeatable: what is done if one does not.")

@@ -84,6 +84,8 @@ def test_missing_key(node: Any) -> None:
         (413, "TOO_LARGE", "not_applied", 1),
         (500, "INTERNAL", "unknown", 3),
         (503, "LEADERSHIP_LOST", "unknown", 3),
+        (503, "NO_LEADER", "not_applied", 4),
+        (507, "NO_SPACE", "not_applied", 1),
     ],
 )
 def test_exit_codes(node: Any, status: int, code: str, outcome: str, exit_code: int) -> None:

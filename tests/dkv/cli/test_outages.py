@@ -1,0 +1,64 @@
+"""A script can tell "not there" from "the cluster could not say" by the exit code."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from dkv.cli.commands import exit_code
+from dkv.cli.main import program
+from dkv.client.protocol import ERRORS
+from dkv.errors import ClusterReplaced, MembershipRefused
+from tests.dkv.client.conftest import Answer
+
+OUTAGES = {
+    *("BUSY", "HISTORY_ELSEWHERE", "INTERNAL", "LEADERSHIP_LOST", "MISDIRECTED", "NOT_LEADER", "NOT_READY"),
+    *("NO_LEADER", "OVERLOADED", "REQUEST_TIMEOUT", "SHUTTING_DOWN", "SLOT_MOVED", "TIMEOUT", "UNREACHABLE"),
+    "WRONG_CLUSTER",
+}
+ANSWERING = [
+    ["get", "k"],
+    ["renew", "k", "--ttl", "5"],
+    ["txn", "--if", "k exists", "--then", "delete k"],
+    ["token", "revoke", "app"],
+    ["token", "update", "app", "--read", "a/"],
+]
+OTHERS = [["set", "k", "v", "--cas", "3"], ["delete", "k"], ["leave", "n4"], ["unlock", "jobs"], ["scan"], ["leader"]]
+
+
+def code_of(node: Any, arguments: list[str], answer: Answer) -> int:
+    node.script = [answer]
+    result = CliRunner().invoke(program, [*arguments, "-n", node.address])
+    assert isinstance(result.exception, SystemExit), result.exception
+    return result.exit_code
+
+
+def refusal(status: int, code: str) -> Answer:
+    """It asks for a longer pause than the client has, so the client gives up at once."""
+    return Answer(status, {"error": "No.", "code": code, "outcome": "not_applied", "retry_after_s": 30})
+
+
+def test_each_error_has_its_code() -> None:
+    codes = {code: exit_code(kind("")) for code, kind in ERRORS.items()}
+    assert codes == dict.fromkeys(ERRORS, 1) | dict.fromkeys(OUTAGES, 4) | {"UNKNOWN_OUTCOME": 3}
+    assert exit_code(ClusterReplaced("")) == exit_code(MembershipRefused("", retryable=True)) == 1
+
+
+@pytest.mark.parametrize("arguments", ANSWERING + OTHERS, ids=" ".join)
+def test_no_leader_is_no_answer(node: Any, arguments: list[str]) -> None:
+    assert code_of(node, arguments, refusal(503, "NO_LEADER")) == 4
+    assert code_of(node, arguments, refusal(507, "NO_SPACE")) == (4 if arguments in ANSWERING else 1)
+    assert code_of(node, arguments, refusal(403, "FORBIDDEN")) == 1
+
+
+def test_a_lock_that_cannot_be_asked_for_is_not_somebody_elses(node: Any) -> None:
+    arguments = ["lock", "jobs", "--wait", "0"]
+    assert code_of(node, arguments, refusal(503, "NO_LEADER")) == 4
+    assert code_of(node, arguments, refusal(507, "NO_SPACE")) == 4
+    assert code_of(node, arguments, refusal(409, "LOCKED")) == 1
+
+
+def test_a_proxy_without_a_node_behind_it_is_an_outage(node: Any) -> None:
+    assert code_of(node, ["get", "k", "--timeout", "0.3"], Answer(502, b"<html>Bad Gateway</html>")) == 4
