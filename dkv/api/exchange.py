@@ -11,7 +11,8 @@ from multidict import CIMultiDict, CIMultiDictProxy, istr
 
 from dkv.api.limits import Admission, Limits
 from dkv.api.parameters import Parameters, parse_flag, parse_integer, parse_query, parse_timeout
-from dkv.errors import BadRequest, SlowRequest, TooLarge
+from dkv.errors import BadRequest, SlowRequest
+from dkv.kv.commands import BeyondCeiling
 from dkv.protocol import auth, cluster_header, pipelining
 from dkv.runtime.counters import RouteMeter
 
@@ -272,7 +273,7 @@ class StreamedExchange(Exchange):
     def _check_size(self, size_bytes: int) -> None:
         limit = self._limits.body_bytes_max
         if size_bytes > limit:
-            raise TooLarge(f"The body has more than {limit} bytes, which is the limit. Nothing was done.")
+            raise BeyondCeiling(f"The body has more than the {limit} bytes that a request may have. Nothing was done.")
         if size_bytes > SMALL_BODY_BYTES and size_bytes > self.reserved_bytes:
             self._admission.reserve(size_bytes - self.reserved_bytes)
             self.reserved_bytes = size_bytes

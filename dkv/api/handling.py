@@ -31,6 +31,7 @@ from dkv.errors import (
     Unauthorized,
     WrongCluster,
 )
+from dkv.kv.commands import BeyondCeiling
 from dkv.runtime.clock import Clock
 
 # The request log: only what somebody should look at (slow requests, 5xx, denials), and only so much of it a second.
@@ -88,6 +89,7 @@ class Handling:
         on_fatal: Callable[[BaseException], None],
         on_follower: OnFollower,
         cors: Cors,
+        value_bytes_max: Callable[[], int],
     ) -> None:
         self.admission = Admission(limits)
         self.drained = asyncio.Event()
@@ -97,6 +99,7 @@ class Handling:
         self._on_fatal = on_fatal
         self._on_follower = on_follower
         self._cors = cors
+        self._value_bytes_max = value_bytes_max
         self._complaints = Complaints()
         self._request_count = 0
         self._request_prefix = f"{secrets.token_hex(4)}-"
@@ -135,6 +138,8 @@ class Handling:
         """The border where whatever was raised becomes a reply."""
         if isinstance(error, Unauthorized | Forbidden | TlsRequired | WrongCluster):
             self._note_refusal(exchange, error)
+        if isinstance(error, BeyondCeiling):
+            return self._envelope.error(exchange, error.with_limit(self._value_bytes_max()))
         if isinstance(error, DkvError):
             return self._envelope.error(exchange, error)
         if isinstance(error, FatalError | AssertionError):

@@ -66,6 +66,7 @@ from dkv.errors import (
     Unimplemented,
 )
 from dkv.kv.commands import KEY_BYTES_MAX
+from dkv.kv.settings import value_bytes_max
 from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import Clock, MonotonicClock
 from dkv.runtime.metrics import Metrics
@@ -171,7 +172,13 @@ class ApiServer:
         self._envelope = Envelope(store)
         self._cors = Cors(cors_origins, allowed_hosts)
         self._handling = Handling(
-            self._envelope, self._limits, self._clock, on_fatal=on_fatal, on_follower=on_follower, cors=self._cors
+            self._envelope,
+            self._limits,
+            self._clock,
+            on_fatal=on_fatal,
+            on_follower=on_follower,
+            cors=self._cors,
+            value_bytes_max=lambda: value_bytes_max(store.keys.system()),
         )
         self._admission = self._handling.admission
         self._forwarder = Forwarder(self._clock, egress or Egress())

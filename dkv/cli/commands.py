@@ -537,13 +537,13 @@ def _set(options: Options, key: str, value: str, cas: int | None, ttl: float | N
       dkv set config - < config.json
       dkv set logo - < logo.png
     """
-    text = _from_stdin() if value == "-" else value
+    text = _from_stdin(options) if value == "-" else value
     with options.changing() as client:
         revision = client.set(key, text, cas=cas, ttl=ttl)
     options.say(f"ok, revision {revision}", {"key": key, "revision": revision})
 
 
-def _from_stdin() -> str | bytes:
+def _from_stdin(options: Options) -> str | bytes:
     if sys.stdin is None:
         raise click.UsageError("standard input is closed; nothing was sent")
     try:
@@ -551,11 +551,20 @@ def _from_stdin() -> str | bytes:
     except OSError as error:  # a folder, say
         raise click.UsageError(f"standard input cannot be read: {error.strerror}; nothing was sent") from error
     if len(data) > STDIN_BYTES_MAX:
-        raise click.UsageError(f"standard input has more than {STDIN_BYTES_MAX} bytes; nothing was sent")
+        with options.client() as client:
+            raise click.UsageError(f"standard input is too large: {value_limit(client)}; nothing was sent")
     try:
         return data.decode()
     except UnicodeDecodeError:
         return data
+
+
+def value_limit(client: Client) -> str:
+    """A clause that names the cluster's limit for a value, for input that is too large even to be sent."""
+    with suppress(DkvError):
+        if limit := client.status().get("value_bytes_max"):
+            return f"for a value the limit is {limit} bytes"
+    return "a value may have 1 MiB, unless the nodes' --value-bytes-max allows more"
 
 
 @client_command("renew", answers_no=True)

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from dkv.errors import TooLarge
-from dkv.kv.commands import COMMAND_OVERHEAD_BYTES, Command, Op, utf8_bytes, value_too_large
+from dkv.kv.commands import COMMAND_OVERHEAD_BYTES, BeyondCeiling, Command, Op, utf8_bytes, value_too_large
 from dkv.kv.transactions import commands_in, keys_written
 
 BATCH_BYTES_MAX: Final = 2 * 1024 * 1024
@@ -62,7 +62,7 @@ def validate_request(request: Sequence[Command]) -> int:
         # A step wraps what fits an entry, and the log has a megabyte to spare for that.
         if request[0].op is Op.SHARD and BATCH_OVERHEAD_BYTES + request_bytes <= BATCH_BYTES_MAX + 1024 * 1024:
             return BATCH_BYTES_MAX - BATCH_OVERHEAD_BYTES
-        raise TooLarge(f"The batch has about {request_bytes} bytes; the limit is {BATCH_BYTES_MAX} bytes.")
+        raise BeyondCeiling(f"The batch has about {request_bytes} bytes; the limit is {BATCH_BYTES_MAX} bytes.")
     return request_bytes
 
 

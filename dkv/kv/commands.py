@@ -198,7 +198,7 @@ def validate(command: Command) -> None:
     validate_key(command.key)
     value_bytes = _utf8_size("value", command.value)
     if value_bytes > VALUE_BYTES_MOST:
-        raise value_too_large(value_bytes, VALUE_BYTES_MOST)
+        raise BeyondCeiling(value_too_large(value_bytes, VALUE_BYTES_MOST).message, value_bytes)
     if not ANY_REVISION <= command.cas <= REVISION_MAX:
         raise BadRequest(
             f"cas is {command.cas}; it is a revision (0: only if the key is absent), at most {REVISION_MAX}."
@@ -218,6 +218,23 @@ def validate_id(id: str) -> None:
 def value_too_large(value_bytes: int, limit: int) -> TooLarge:
     """For a value beyond ``limit``."""
     return TooLarge(f"The value has {value_bytes} bytes; the limit is {limit} bytes, of text in UTF-8.")
+
+
+class BeyondCeiling(TooLarge):
+    """A value, batch or body that no cluster takes, whatever its settings.
+
+    It is refused before the cluster's own limit for a value is looked at, which may be lower. The HTTP edge adds that
+    limit, so that a user who cuts the value down is not refused again. ``value_bytes``: 0 unless one value is at fault.
+    """
+
+    def __init__(self, message: str, value_bytes: int = 0) -> None:
+        super().__init__(message)
+        self.value_bytes = value_bytes
+
+    def with_limit(self, value_bytes_max: int) -> TooLarge:
+        if self.value_bytes:
+            return value_too_large(self.value_bytes, value_bytes_max)
+        return TooLarge(f"{self.message} For one value the limit is {value_bytes_max} bytes.")
 
 
 def _is_plain(command: Command) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -9,6 +10,7 @@ from yarl import URL
 
 from dkv.errors import LeaderHint, NotLeader
 from dkv.kv.commands import Command, Op
+from dkv.kv.settings import VALUE_BYTES_MAX_KEY
 from dkv.protocol.levels import Level
 
 pytestmark = pytest.mark.asyncio
@@ -410,6 +412,28 @@ async def test_a_key_of_4096_bytes_fits_into_a_url(start_edge: Any, letter: str,
                 assert answer["code"] == "TOO_LARGE"
                 assert "key" in answer["error"].lower()
         assert [command.key for (command,) in edge.store.writes] == [letter * count]
+
+
+@pytest.mark.parametrize("limit", [2**20, 1_500_000])
+async def test_a_refusal_for_size_names_the_limit_in_force(start_edge: Any, limit: int) -> None:
+    def put(size: int) -> dict[str, str]:
+        return {"cmd": "set", "key": f"k{size}", "val": "v" * size}
+
+    async with start_edge() as edge:
+        await edge.store.write([Command(Op.SET, VALUE_BYTES_MAX_KEY, str(limit))], deadline=0)
+        for method, target, body in (
+            ("POST", "/", put(limit + 1)),
+            ("POST", "/", put(3_000_000)),
+            ("POST", "/", put(13_000_000)),
+            ("PUT", "/v1/kv/a", "v" * 3_000_000),
+            ("POST", "/", [put(1), put(3_000_000)]),
+            ("POST", "/", [put(1_600_000), put(1_600_001)]),
+            ("POST", "/v1/txn", {"then": [put(3_000_000)]}),
+        ):
+            answer = await edge.ask(method, target, body)
+            assert (answer.status, answer.body["code"]) == (413, "TOO_LARGE")
+            assert re.findall(r"limit is (\d+)", answer.body["error"])[-1] == str(limit)
+        assert (await edge.ask("POST", "/", put(limit))).status == 200
 
 
 async def test_keys_values_and_batches_have_limits(start_edge: Any) -> None:

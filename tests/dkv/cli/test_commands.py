@@ -63,9 +63,11 @@ def test_leave_asks_the_node_itself(node: Any) -> None:
 def test_value_from_standard_input(node: Any) -> None:
     assert run("set", "k", "-", "-n", node.address, input="two\nlines\n").exit_code == 0
     assert node.seen[0].command["val"] == "two\nlines\n"
+    script(node, value_bytes_max=1500000)
     huge = run("set", "k", "-", "-n", node.address, input=b"x" * (4 * 1024 * 1024 + 1))
     assert huge.exit_code == 2
-    assert len(node.seen) == 1
+    assert "the limit is 1500000 bytes" in huge.stderr
+    assert [seen.path for seen in node.seen[1:]] == ["/status"]
 
 
 def test_missing_key(node: Any) -> None:
