@@ -10,16 +10,18 @@ import secrets
 import sys
 import threading
 from base64 import b64decode
+from codecs import BOM_UTF8
 from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import Future, wait
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import islice
 from typing import Annotated, BinaryIO, Final
 
 import msgspec
 
+from dkv.cli.commands import value_limit
+from dkv.cli.import_files import LINE_BYTES_MAX, foreign_format, lines_of
 from dkv.client import arguments, calls
 from dkv.client.calls import Command
 from dkv.client.protocol import Answer
@@ -30,9 +32,6 @@ from dkv.kv.commands import KEY_BYTES_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX
 BATCH_LINES_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 1024 * 1024
 """Of lines sent at once: what a node takes, with room for what JSON adds."""
-
-LINE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""The largest value is 6 MiB of JSON where each of its characters is an escape; whatever is longer is no export."""
 
 IN_FLIGHT_MAX: Final = 4
 """One that is being sent, one on its way to the followers, one that is applied, and one to spare."""
@@ -112,15 +111,16 @@ class Importer:
     def _batch(self, first: int, raws: list[bytes]) -> _Batch:
         """Raises ``BadRequest`` for a line that is none, when those before it are stored."""
         batch = _Batch()
-        for number, raw in enumerate(raws, first):
-            if raw.isspace():
+        for number, marked in enumerate(raws, first):
+            raw = marked.removeprefix(BOM_UTF8)  # on any line, since files may have been joined
+            if not raw or raw.isspace():
                 continue
             try:
                 command = self._command(raw)
             except ValueError as error:
                 self._send(batch)
                 self._finish()
-                raise BadRequest(f"Line {number} is no key of an export: {error}. {self.where_it_stands()}") from None
+                raise self._unreadable(number, error, b"".join(raws[number - first :])) from None
             key = command["key"]
             batch.numbers.append(number)
             batch.commands.append(command)
@@ -130,10 +130,16 @@ class Importer:
             )
         return batch
 
+    def _unreadable(self, number: int, error: ValueError, rest: bytes) -> BadRequest:
+        """The refusal of line ``number``. ``rest``: that line, and those behind it that were read."""
+        if not (self.stored or self.kept) and (what := foreign_format(rest)):
+            return BadRequest(f"Nothing was stored. The file is no export of dkv, but {what}")
+        return BadRequest(f"Line {number} is no key of an export: {error}. {self.where_it_stands()}")
+
     def _command(self, raw: bytes) -> Command:
         """Raises ``ValueError``."""
         if len(raw) > LINE_BYTES_MAX:
-            raise ValueError(f"it has more than {LINE_BYTES_MAX} bytes")
+            raise ValueError(f"it is too long; {value_limit(self._client)}")
         try:
             line = _decode(raw)
             command: Command = {"cmd": "set", "key": line.key, "val": line.val}
@@ -144,8 +150,9 @@ class Importer:
             if line.ttl is not None:
                 command["ttl"] = arguments.ttl("ttl", line.ttl)
         except (ValueError, DkvError) as error:  # msgspec's errors, and UnicodeDecodeError
+            why = str(error).rstrip(".") if _is_utf8(raw) else "its encoding is neither UTF-8 nor UTF-16"
             cut = "" if raw.endswith(b"\n") else "; it has no end, as if the file had been cut off there"
-            raise ValueError(f"{str(error).rstrip('.')}{cut}") from None
+            raise ValueError(f"{why}{cut}") from None
         if self._keep:
             command["cas"] = 0
         return command
@@ -234,6 +241,10 @@ class Importer:
         return f"The lines before {self.next_line} are stored{doubt}; go on with --from-line {self.next_line}."
 
 
+def _is_utf8(raw: bytes) -> bool:
+    return raw.decode(errors="ignore").encode() == raw
+
+
 def _new_id() -> str:
     return secrets.token_urlsafe(12)
 
@@ -242,7 +253,7 @@ def _portions(file: BinaryIO, first: int) -> Iterator[tuple[int, list[bytes]]]:
     """The lines from ``first`` on, as many at a time as make a batch, with the number of the first of them."""
     raws: list[bytes] = []
     size_bytes = 0
-    for raw in islice(iter(partial(file.readline, LINE_BYTES_MAX + 1), b""), min(first - 1, sys.maxsize), None):
+    for raw in islice(lines_of(file), min(first - 1, sys.maxsize), None):
         size_bytes += len(raw)
         if raws and (size_bytes > BATCH_BYTES_MAX or len(raws) == BATCH_LINES_MAX):
             yield first, raws

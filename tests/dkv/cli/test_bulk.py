@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import gzip
 import json
+import shutil
 import signal
 import subprocess
 import sys
@@ -164,3 +166,89 @@ def test_ctrl_c_cuts_no_line_in_two(node: Any, tmp_path: Path) -> None:
     lines = (tmp_path / "out").read_bytes().split(b"\n")
     assert lines.pop() == b""
     assert {len(json.loads(line)["val"]) for line in lines} == {1000}
+
+
+def imported(node: Any, data: bytes, *flags: str) -> tuple[Result, list[tuple[str, str]]]:
+    """The result, and the keys and values that were sent."""
+    result = run("import", "-n", node.address, *flags, input=data)
+    return result, [(each["key"], each["val"]) for seen in node.seen if seen.body for each in seen.command]
+
+
+TWO_LINES = '{"key":"é","val":"\u0a0a 😀\u2028"}\r\n{"key":"b","val":"\ufeff2"}\r\n'
+TWO_KEYS = [("é", "\u0a0a 😀\u2028"), ("b", "\ufeff2")]
+
+
+@pytest.mark.parametrize("mark", ["", "\ufeff"], ids=["bare", "marked"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le"])
+def test_a_file_is_read_as_windows_saves_it(node: Any, encoding: str, mark: str) -> None:
+    node.script = [stored(node, 2), stored(node, 1)]
+    data = (mark + TWO_LINES).encode(encoding)
+    result, sent = imported(node, data)
+    assert (result.exit_code, sent) == (0, TWO_KEYS)
+    assert imported(node, data, "--from-line", "2")[1] == [*TWO_KEYS, TWO_KEYS[1]]
+    assert imported(node, mark.encode(encoding))[0].stdout == "ok, 0 keys\n"
+
+
+def test_files_with_byte_order_marks_can_be_joined(node: Any) -> None:
+    node.script = [stored(node, 4)]
+    result, sent = imported(node, TWO_LINES.encode("utf-8-sig") * 2)
+    assert (result.exit_code, sent) == (0, TWO_KEYS * 2)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        (line("a") + '{"key":"b","val":"é"}\n').encode("cp1252"),
+        (line("a") + '{"key":"b","val":"\ud83d"}\n').encode("utf-16", "surrogatepass"),
+        (line("a") + line("b")).encode("utf-16")[:-1],
+    ],
+    ids=["a code page", "half a character", "cut within a character"],
+)
+def test_a_line_that_cannot_be_decoded_is_never_stored_altered(node: Any, data: bytes) -> None:
+    node.script = [stored(node, 1)]
+    result, sent = imported(node, data)
+    assert (result.exit_code, [key for key, _ in sent]) == (1, ["a"])
+    assert "Line 2 is no key of an export: its encoding is neither UTF-8 nor UTF-16" in result.stderr
+
+
+def test_a_line_that_is_too_long_names_the_limit_in_force(node: Any) -> None:
+    node.script = [type(node.script[0])(200, {"value_bytes_max": 1500000})]
+    assert "the limit is 1500000 bytes" in imported(node, line("a", val="v" * 2**24).encode())[0].stderr
+
+
+KVS = [{"key": "YS9i", "create_revision": 2, "value": "w6k="}, {"key": "Yw==", "create_revision": 3}]
+ETCD = {"header": {"cluster_id": 1, "revision": 3}, "kvs": KVS, "count": 2}
+CONSUL = [{"key": "a/b", "flags": 0, "value": "w6k="}, {"key": "c", "flags": 0, "value": ""}]
+
+
+@pytest.mark.parametrize(
+    ("data", "named"),
+    [
+        (json.dumps(ETCD).encode(), "an export of etcd"),
+        (json.dumps(ETCD, indent=2).encode("utf-16"), "an export of etcd"),
+        (json.dumps(KVS[0]).encode(), "an export of etcd"),
+        (bytes(8) + b"\4" + bytes(7) + b"\xed\xda\x0c\xed\2" + bytes(99), "a snapshot of etcd"),
+        (json.dumps(CONSUL, indent="\t").encode(), "an export of Consul"),
+        (b'[{"LockIndex":0,"Key":"a","Flags":0,"Value":"w6k="}]', "an answer of Consul's HTTP API"),
+        (gzip.compress(TWO_LINES.encode(), mtime=0), "compressed by gzip"),
+    ],
+    ids=["etcd", "etcd, indented", "one key of etcd", "snapshot", "Consul", "Consul's API", "gzip"],
+)
+def test_another_format_is_named(node: Any, data: bytes, named: str) -> None:
+    result, sent = imported(node, data)
+    assert (result.exit_code, sent) == (1, [])
+    assert f"Nothing was stored. The file is no export of dkv, but {named}." in result.stderr
+
+
+def test_a_value_that_holds_another_format_is_not_taken_for_it(node: Any) -> None:
+    result, _ = imported(node, line("a", val=json.dumps([ETCD, CONSUL]), ttl=-1).encode())
+    assert "Line 1 is no key of an export" in result.stderr
+
+
+@pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed")
+@pytest.mark.parametrize("export", [ETCD, CONSUL], ids=["etcd", "Consul"])
+def test_the_conversion_that_is_advised_works(node: Any, export: Any) -> None:
+    data, node.script = json.dumps(export).encode(), [stored(node, 2)]
+    program = imported(node, data)[0].stderr.split("'")[1]
+    lines = subprocess.run(["jq", "-c", program], input=data, capture_output=True, check=True).stdout
+    assert imported(node, lines)[1] == [("a/b", "é"), ("c", "")]

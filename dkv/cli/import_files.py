@@ -1,0 +1,78 @@
+"""Reads the input of ``dkv import`` as people save it, in UTF-8 or UTF-16, and recognises other formats."""
+
+from __future__ import annotations
+
+import codecs
+import io
+import json
+import re
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, BinaryIO, Final
+
+LINE_BYTES_MAX: Final = 16 * 1024 * 1024
+"""The largest value is 12 MiB of JSON where each of its characters is an escape; whatever is longer is no export."""
+
+SAMPLE_BYTES: Final = 64 * 1024
+"""How much of a file is searched for the marks of another format. They stand before its first value."""
+
+_TO_LINE: Final = 'val: (.value // ""), encoding: "base64", type: "text"'
+FROM_ETCD: Final = f".kvs[] | {{key: (.key | @base64d), {_TO_LINE}}}"
+FROM_CONSUL: Final = f".[] | {{key, {_TO_LINE}}}"
+"""Programs for jq that make lines for ``dkv import``."""
+
+_BY_ETCDCTL: Final = f"etcdctl get '' --prefix -w json | jq -c '{FROM_ETCD}' | dkv import"
+_BY_CONSUL: Final = f"consul kv export | jq -c '{FROM_CONSUL}' | dkv import"
+
+_FOREIGN: Final = (
+    (rb"\A\x1f\x8b", "compressed by gzip. Unpack it: gunzip < FILE | dkv import"),
+    (rb"(?s)\A.{16}\xed\xda\x0c\xed", f"a snapshot of etcd. Restore it to an etcd, and then run: {_BY_ETCDCTL}"),
+    (
+        rb'"header"\s*:\s*\{\s*"cluster_id"|"kvs"\s*:\s*\[',
+        f"an export of etcd. Convert it: jq -c '{FROM_ETCD}' FILE | dkv import",
+    ),
+    (rb'"(create|mod)_revision"\s*:|"action"\s*:\s*"get"', f"an export of etcd. Take its keys by: {_BY_ETCDCTL}"),
+    (rb'"LockIndex"\s*:', f"an answer of Consul's HTTP API. Take its keys by: {_BY_CONSUL}"),
+    (
+        rb'"flags"\s*:\s*\d+\s*,\s*"value"\s*:',
+        f"an export of Consul. Convert it: jq -c '{FROM_CONSUL}' FILE | dkv import",
+    ),
+)
+"""What marks a format, and what the file then is. A value that holds such text cannot match: its quotes are escaped."""
+
+
+def foreign_format(sample: bytes) -> str:
+    """What a file that begins with ``sample`` is, and how to import it; empty if the format is not known."""
+    return next((what for mark, what in _FOREIGN if re.search(mark, sample[:SAMPLE_BYTES])), "")
+
+
+def lines_of(file: BinaryIO) -> Iterator[bytes]:
+    """The lines in UTF-8, each cut off beyond ``LINE_BYTES_MAX``. The first bytes tell the encoding, as in JSON.
+
+    What cannot be decoded comes out as invalid UTF-8, so that its line is refused, and is never stored altered.
+    """
+    head = file.read(4)
+    encoding, whole = json.detect_encoding(head), io.BufferedReader(_Rejoined(head, file), SAMPLE_BYTES)
+    if encoding.startswith("utf-8") or not any(head):  # Four zeros begin a binary file.
+        return iter(partial(whole.readline, LINE_BYTES_MAX + 1), b"")
+    text = io.TextIOWrapper(whole, encoding, errors=_AS_SURROGATE)
+    return (line.encode(errors="surrogatepass") for line in iter(partial(text.readline, LINE_BYTES_MAX + 1), ""))
+
+
+_AS_SURROGATE: Final = "dkv-as-surrogate"
+codecs.register_error(_AS_SURROGATE, lambda error: ("\udc00", getattr(error, "end", 0)))
+
+
+class _Rejoined(io.RawIOBase):
+    """A stream with the bytes put back that were read from its start. A pipe cannot seek."""
+
+    def __init__(self, head: bytes, rest: BinaryIO) -> None:
+        self._head, self._read = head, getattr(rest, "read1", rest.read)
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        data, self._head = self._head or self._read(len(buffer)), b""
+        buffer[: len(data)] = data
+        return len(data)
