@@ -15,11 +15,20 @@ import re
 import tomllib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import combinations
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
-from dkv.config_files import decode_cursor, decode_text, read_bytes, read_keyring, read_secret, typography_hint
+from dkv.config_files import (
+    data_directory,
+    decode_cursor,
+    decode_text,
+    read_bytes,
+    read_keyring,
+    read_secret,
+    typography_hint,
+)
 from dkv.errors import StartupError
 from dkv.gossip.memberlist.profiles import PROFILES
 from dkv.gossip.wire.encryption import Keyring
@@ -37,6 +46,7 @@ from dkv.protocol.addresses import (
 )
 from dkv.raft.options import PROPOSAL_BYTES_MAX, Options
 from dkv.runtime.memory import format_size, parse_size, share_of_memory
+from dkv.runtime.user_files import expand_home
 
 T = TypeVar("T")
 
@@ -254,6 +264,11 @@ class Config:
                 f"--secret-file {self.secret_file} begins with a byte order mark, which is part of the secret: the "
                 "other nodes must have the same file, byte for byte"
             )
+        if "~" in self.data_dir.parts:
+            found.append(
+                f"the data are in {self.data_dir}, in a folder that is really called '~'. Give that full path as "
+                "--data-dir: a start from another working directory may not find them"
+            )
         if self.gossip_label != self.gossip_label.strip():
             found.append(f"--gossip-label {self.gossip_label!r} begins or ends with white space, which is part of it")
         if "*" in self.cors_origin:
@@ -361,11 +376,13 @@ def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
         name: (variable, environ[variable]) for name, variable in variables.items() if environ.get(variable)
     }
     file = {**from_environ, **given}.get("config")
-    settings = {**(_read(_path(*file)) if file else {}), **from_environ, **given}
+    config_file = _path(*file) if file else None
+    settings = {**(_read(config_file) if config_file else {}), **from_environ, **given}
     settings.pop("config", None)
     if missing := [name for name in ("id", "data_dir") if name not in settings]:
         raise StartupError(f"--{missing[0].replace('_', '-')} is needed: dkv serve --id n1 --data-dir DIR")
-    parsed = {name: _PARSE[name](where, value) for name, (where, value) in settings.items()}
+    parsers = _PARSE | {"data_dir": partial(_directory, config_file=config_file)}
+    parsed = {name: parsers[name](where, value) for name, (where, value) in settings.items()}
     if secret_file := parsed.get("secret_file"):
         parsed["secret"] = read_secret(secret_file)
     if key_file := parsed.get("gossip_key"):
@@ -516,16 +533,19 @@ def _state_bytes_max(where: str, value: Any) -> int:
 
 
 def _path(where: str, value: Any) -> Path:
+    return expand_home(_path_text(where, value))
+
+
+def _path_text(where: str, value: Any) -> str:
     """Line ends of Windows cling to variables that a script sets; what there is under the very name is meant all the
     same, for it may be a node's data."""
     if not isinstance(value, str | Path) or "\0" in str(value):
         raise StartupError(f"{where} {value!r}: expected a path.")
-    path = Path(value)
-    return path if os.path.exists(path) else Path(str(value).strip())
+    return str(value) if os.path.exists(expand_home(str(value))) else str(value).strip()
 
 
-def _directory(where: str, value: Any) -> Path:
-    path = _path(where, value)
+def _directory(where: str, value: Any, config_file: Path | None = None) -> Path:
+    path = data_directory(where, _path_text(where, value), config_file)
     if os.path.exists(path) and not path.is_dir():
         raise StartupError(f"{where} {path}: this is no directory.")
     return path

@@ -3,14 +3,55 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from pathlib import Path
 
 from dkv.errors import StartupError
 from dkv.gossip.wire.encryption import Keyring, KeyringError, key_from_text, keyring_from_json
+from dkv.runtime.user_files import expand_home
 
 SECRET_BYTES_MIN = 16
 """A shared secret shorter than this is a password, and passwords get guessed."""
+
+
+def data_directory(where: str, text: str, config_file: Path | None = None) -> Path:
+    """The directory that ``text`` names, with ``~`` for the home directory. ``where``: the setting, for messages.
+
+    Versions before 0.8 made a folder called ``~`` in the working directory. Invariant: data in such a folder never
+    give way to an empty store. In this working directory they are opened, as before. In another likely one (that of
+    ``config_file``, the home directory, or ``/`` as under systemd) they are named in a refusal.
+    """
+    if not text.startswith("~"):
+        return expand_home(text)
+    meant, literal = Path(os.path.expanduser(text)).absolute(), Path(text).absolute()
+    if _holds_files(literal):
+        if _holds_files(meant) and os.path.realpath(meant) != os.path.realpath(literal):
+            raise StartupError(
+                f"{where} {text}: both {meant} and {literal} hold files. Earlier versions took '~' for a folder's "
+                "name, and used the second. Nothing was changed; give the full path of the one that is meant."
+            )
+        return literal
+    if meant == literal:
+        raise StartupError(f"{where} {text}: no home directory is known for {Path(text).parts[0]}. Give the full path.")
+    if not _holds_files(meant):
+        beside = [] if config_file is None else [config_file.absolute().parent]
+        for start in (*beside, Path(os.path.expanduser("~")), Path("/")):
+            if _holds_files(start / text):
+                raise StartupError(
+                    f"{where} {text}: {meant} has no data, but {start / text} has, since earlier versions took '~' for "
+                    "a folder's name. Nothing was changed; move the data, or give the full path of the one that is "
+                    "meant."
+                )
+    return meant
+
+
+def _holds_files(directory: Path) -> bool:
+    """A directory that cannot be listed may hold some. A start that was refused leaves only ``lock``."""
+    try:
+        return not {"lock", "lost+found"}.issuperset(os.listdir(directory))
+    except OSError:
+        return os.path.isdir(directory)
 
 
 def read_secret(path: Path) -> bytes:

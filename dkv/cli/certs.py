@@ -17,6 +17,7 @@ from dkv.cli.commands import complain, explained, print_line, print_rows
 from dkv.errors import ClientExit, StartupError, exit_codes
 from dkv.runtime import linux
 from dkv.runtime.certificates import Certificates, Unfit
+from dkv.runtime.user_files import pem_encoding_hint
 
 if TYPE_CHECKING:
     from dkv.cli.authority import Pair
@@ -102,7 +103,7 @@ def _issue(directory: Path, nodes: Mapping[str, list[str]], days: float) -> dict
         pairs = {name: authority.issue(name, hosts, now, days) for name, hosts in nodes.items()}
         _try_out(pairs, files[0])
     except (OSError, StartupError, ValueError) as error:
-        why = error.why if isinstance(error, Unfit) else str(error).rstrip(".")
+        why = error.why if isinstance(error, Unfit) else pem_encoding_hint(*files) or str(error).rstrip(".")
         raise ValueError(f"ca.pem and ca-key.pem cannot sign, so nothing was written: {why}") from None
     for name, pair in pairs.items():
         write_pair(directory, name, pair)

@@ -35,6 +35,7 @@ from dkv.client.sync import Client
 from dkv.errors import ClientExit, DkvError, InternalError, MembershipRefused, NoSpace, UnknownOutcome, exit_codes
 from dkv.protocol.auth import first_token_in
 from dkv.runtime.certificates import explain
+from dkv.runtime.user_files import expand_home
 
 # What the commands print: answers of nodes as text for people, in tables that line up whatever fields a node of
 # another version adds; values as they are.
@@ -334,7 +335,7 @@ def _read_token(path: str | None) -> str | None:
     if path is None:
         return None
     try:
-        with open(path, "rb") as file:
+        with expand_home(path).open("rb") as file:
             token = first_token_in(file.read(STDIN_BYTES_MAX))
         arguments.credentials(token)
     except (OSError, ValueError) as error:

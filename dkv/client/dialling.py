@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from dkv.client.http1 import Target
 from dkv.errors import BadArgument
 from dkv.runtime.certificates import explain, trusting
+from dkv.runtime.user_files import expand_home, pem_encoding_hint
 
 Trust = str | os.PathLike[str] | ssl.SSLContext | None
 """A PEM file of authorities, or a context that is ready."""
@@ -22,10 +23,12 @@ def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
         return ca
     if ca is None and not any("https://" in address.lower() for address in addresses):
         return None
+    file = expand_home(ca) if isinstance(ca, str) and ca else ca
     try:
-        return trusting(ca)
+        return trusting(file)
     except (OSError, TypeError, ValueError) as error:
-        raise BadArgument(f"{ca} is no PEM file of authorities ({explain(error)}). Nothing was sent.") from None
+        why = (pem_encoding_hint(file) if file and isinstance(error, ssl.SSLError) else "") or explain(error)
+        raise BadArgument(f"{ca} is no PEM file of authorities ({why}). Nothing was sent.") from None
 
 
 def dial(node: str, timeout_s: float, tls: ssl.SSLContext | None) -> socket.socket:

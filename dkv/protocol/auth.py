@@ -5,6 +5,7 @@ The cluster keeps only the SHA-256 of a token. Tokens are drawn at random, so a 
 
 from __future__ import annotations
 
+import json
 import re
 import secrets
 from collections.abc import Iterable
@@ -101,7 +102,7 @@ def bearer(header: str) -> str:
 
 def tokens_in(content: bytes) -> list[str]:
     """Those of a file, one a line, as any editor or shell saves it."""
-    text = content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "replace")
+    text = content.decode(json.detect_encoding(content), "replace")
     return [token for line in text.splitlines() if (token := line.strip())]
 
 

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn, cast
 
 from dkv.errors import StartupError
+from dkv.runtime.user_files import pem_encoding_hint
 
 _EXPIRED, _NOT_YET_VALID = 10, 9
 _UNKNOWN_ISSUER: Final = frozenset({2, 7, 18, 19, 20, 21})
@@ -149,15 +150,16 @@ class Certificates:
         context.minimum_version = ssl.TLSVersion.TLSv1_3 if asks else ssl.TLSVersion.TLSv1_2
         context.options |= ssl.OP_NO_RENEGOTIATION
         context.check_hostname = False
-        reading = f"--tls-cert {cert} with --tls-key {key}"
+        reading, files = f"--tls-cert {cert} with --tls-key {key}", [cert, key]
         try:
             context.load_cert_chain(cert, key, password=_no_password)
             if asks:
-                reading = f"--tls-ca {ca}"
+                reading, files = f"--tls-ca {ca}", [ca]
                 context.load_verify_locations(ca)
                 context.verify_mode = ssl.CERT_REQUIRED
         except OSError as error:
-            raise StartupError(f"{reading}: {explain(error)}. Expected PEM files, as `dkv certs` makes them.") from None
+            why = pem_encoding_hint(*files) or explain(error)
+            raise StartupError(f"{reading}: {why}. Expected PEM files, as `dkv certs` makes them.") from None
         return context
 
 
