@@ -153,16 +153,18 @@ def serve(**flags: Any) -> None:
     if sys.flags.optimize:
         sys.exit(_refuse("python -O removes the assertions that keep the data safe: start dkv without it."))
     gc.disable()  # what is imported stays: to look for garbage in it is a tenth of a start; lifecycle enables it
+    from dkv.cluster.set_aside import with_room_advice
     from dkv.config import load
     from dkv.node.process import serve_node
 
-    refusal = ""
+    config, refusal = None, ""
     try:
-        serve_node(load(flags, os.environ))
+        config = load(flags, os.environ)
+        serve_node(config)
     except* StartupError as group:
         refusal = str(_first(group))
     if refusal:
-        sys.exit(_refuse(refusal))
+        sys.exit(_refuse(refusal if config is None else with_room_advice(refusal, config.data_dir)))
 
 
 def main() -> None:

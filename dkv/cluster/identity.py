@@ -141,8 +141,10 @@ def decode(stored: bytes, name: str, directory: object) -> Identity:
     identity = read(stored, directory)
     if identity.name != name:
         raise StartupError(
-            f"{directory} belongs to node {identity.name}, not to {name}: "
-            f"use --id {identity.name}, or another --data-dir."
+            f"{directory} belongs to node {identity.name}, not to {name}; nothing was changed. For a new node {name}, "
+            f"give an empty --data-dir and --join. Never start a copy of this directory as {identity.name}: it would "
+            f"vote in that node's place with old data. Only if this is the directory that {identity.name} itself used "
+            "last, correct --id."
         )
     if identity.replaced_by:
         raise StartupError(why_replaced(identity, directory))

@@ -15,10 +15,14 @@ import msgspec
 from dkv.cluster.identity import replaces
 from dkv.cluster.precedence import Listed, Nodes
 
-WAY_ON: Final = (
-    "This node serves nothing and deletes nothing meanwhile. Start the other nodes. If a majority is lost for good, "
-    "writes that only the lost nodes had acknowledged are gone: stop the healthy nodes and run dkv recover --data-dir "
-    "DIR on their data, or, if there are none, dkv restore BACKUP --data-dir NEW_DIR"
+_MEANWHILE: Final = "This node serves nothing and deletes nothing meanwhile."
+_RESTORE: Final = (
+    "dkv restore DIR --data-dir NEW_DIR saves what a damaged directory still holds, and dkv restore BACKUP --data-dir "
+    "NEW_DIR goes back to a backup"
+)
+_RECOVER: Final = (
+    "If a majority is damaged or lost for good, writes that only those nodes had may be gone: stop all nodes, and run "
+    f"dkv recover --data-dir DIR on the data of the healthy ones. If none is healthy, {_RESTORE}"
 )
 
 
@@ -28,6 +32,15 @@ class Former(NamedTuple):
     name: str
     identity: str = ""
     cluster: str = ""
+
+
+class Others(NamedTuple):
+    """The other members that this node knows of, by name, and what became of asking them."""
+
+    serving: Collection[str] = ()
+    refusing: Collection[str] = ()
+    """Their process answers, but is damaged, still starts, or does not accept this node's token."""
+    silent: Collection[str] = ()
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -56,7 +69,26 @@ class Readmission(NamedTuple):
     identity: str = ""
 
 
-UNANSWERED: Final = Readmission(Step.WAIT, f"no other member answers. {WAY_ON}")
+def unanswered(others: Others) -> Readmission:
+    """No member has told this node the state of the cluster."""
+    if not any(others):
+        text = "it knows of no other member, so its directory may hold the only copy of the data"
+        return Readmission(Step.WAIT, f"{text}. {_MEANWHILE} Stop it; {_RESTORE}")
+    return _wait(f"no other member {'serves' if others.refusing else 'answers'}", others)
+
+
+def _wait(why: str, others: Others) -> Readmission:
+    """``why`` is a clause. Only nodes that are silent are said to need a start."""
+    advice = "All other members run, so none needs a start."
+    if others.silent:
+        advice = f"No answer comes from {_names(others.silent)}: start what is down."
+    if others.refusing:
+        advice += f" Running, but damaged or not ready: {_names(others.refusing)}; see dkv status."
+    return Readmission(Step.WAIT, f"{why}. {_MEANWHILE} {advice} {_RECOVER}")
+
+
+def _names(names: Collection[str]) -> str:
+    return ", ".join(sorted(names))
 
 
 def concerns(former: Former, nodes: Nodes) -> bool:
@@ -71,13 +103,13 @@ def _listed(former: Former, nodes: Nodes) -> Listed | None:
     return next((each for each in named if former.identity in ("", each.identity)), None)
 
 
-def judge(former: Former, nodes: Nodes, groups: Sequence[Group]) -> Readmission:
+def judge(former: Former, nodes: Nodes, groups: Sequence[Group], others: Others) -> Readmission:
     """``nodes``: an answer that ``concerns`` this node. ``groups``: the leader's; none if its version has only one."""
     if former.cluster not in ("", nodes.cluster):
         text = f"dkv recover has replaced its cluster by {nodes.cluster}"
         return Readmission(Step.WAIT, f"{text}. To join that one, start it with --join and an empty --data-dir")
     if not nodes.is_leaders:
-        return Readmission(Step.WAIT, f"{nodes.node} answers, but no leader does. {WAY_ON}")
+        return _wait(f"{nodes.node} answers, but no leader does", others)
     member = _listed(former, nodes)
     if member is None:
         return Readmission(Step.STOP, "it is no member any more")
@@ -85,7 +117,7 @@ def judge(former: Former, nodes: Nodes, groups: Sequence[Group]) -> Readmission:
     lost = [group.id for group in groups if not _lives(group, former.name, healthy)]
     if lost or not _has_majority([each.id for each in nodes.members if each.voter], healthy):
         which = f"group {', '.join(map(str, lost))}" if lost else "the cluster"
-        return Readmission(Step.WAIT, f"{which} has no healthy majority without this node. {WAY_ON}")
+        return _wait(f"{which} has no healthy majority without this node", others)
     if member.reachable:
         return Readmission(Step.WAIT, f"the leader still has a link to {member.identity}")
     return Readmission(Step.JOIN, identity=member.identity)

@@ -14,6 +14,7 @@ import logging
 import os
 import shutil
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -114,11 +115,28 @@ def _prune(data_dir: Path, newest: Path, files: Files) -> None:
     while older and (len(older) >= DAMAGED_KEPT or files.free_bytes(data_dir) < needed_bytes):
         log.warning("deleting %s: damaged data that were set aside before", older[0])
         shutil.rmtree(older.pop(0), ignore_errors=True)
+    if files.free_bytes(data_dir) < needed_bytes:
+        log.warning("the disk may lack room for a new copy of the data. %s", room_advice(data_dir))
 
 
 def damaged(data_dir: Path) -> Sequence[tuple[Path, SetAside]]:
     """Those of ``list_all`` that were set aside for damage, oldest first."""
     return sorted((each for each in list_all(data_dir) if each[1].damage), key=lambda each: each[1].at)
+
+
+def room_advice(data_dir: Path) -> str:
+    """For a message about a full disk: a sentence that names the damaged data that were set aside, which may go. Empty
+    if there are none. Data that gave way to an older cluster are not named, since no other node has them."""
+    folders = ", ".join(str(folder) for folder, _ in damaged(data_dir))
+    return folders and f"To make room, move or delete {folders}: damaged data, which the cluster does not need"
+
+
+def with_room_advice(failure: str, data_dir: Path) -> str:
+    """The message ``failure``, and behind it ``room_advice`` if the disk is full."""
+    with suppress(OSError):
+        if OS_FILES.free_bytes(data_dir) < default_reserve_bytes(data_dir) and (advice := room_advice(data_dir)):
+            return f"{failure.rstrip('.')}. {advice}."
+    return failure
 
 
 def was_member(data_dir: Path) -> bool:

@@ -84,6 +84,8 @@ class Condition:
 
     name: str
     room: Room = Room.ALL
+    room_advice: str = ""
+    """A sentence that names files which may be deleted, if there are any."""
     role: Role = Role.FOLLOWER
     has_leader: bool = True
     is_receiving: bool = False
@@ -114,7 +116,8 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         yield Trouble("digests_differ", f"{node.name} has another state at the same index than {whose}")
     if node.room is not Room.ALL:
         code = "disk_full" if node.room is Room.NONE else "disk_nearly_full"
-        yield Trouble(code, f"{node.name}'s {REFUSALS[node.room]}", "disk")
+        advice = node.room_advice and f". {node.room_advice}"
+        yield Trouble(code, f"{node.name}'s {REFUSALS[node.room]}{advice}", "disk")
     if not node.has_leader:
         text = "hears of no leader: an election is running, or a majority is out of its reach"
         yield Trouble("no_leader", f"{node.name} {text}", "leader")

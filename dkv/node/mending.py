@@ -21,9 +21,9 @@ from dkv.cluster import readmission
 from dkv.cluster.discovery import Gossip, sightings
 from dkv.cluster.membership import Call
 from dkv.cluster.precedence import Nodes
-from dkv.cluster.readmission import Former, Group, Step
+from dkv.cluster.readmission import Former, Group, Others, Step
 from dkv.directory import MemberInfo
-from dkv.errors import DkvError, RouteNotFound
+from dkv.errors import DkvError, RouteNotFound, Timeout, UnknownOutcome, Unreachable
 from dkv.raft.storage import marked_identity
 from dkv.runtime.clock import Clock
 from dkv.runtime.files import Files
@@ -71,10 +71,11 @@ class Mending:
     async def wait_permit(self, gossip: Gossip) -> Permit | None:
         """Until each of this node's groups has a healthy majority. None: the node is no member any more."""
         while True:
-            nodes, found = await self._ask_around(gossip), readmission.UNANSWERED
+            nodes, others = await self._ask_around(gossip)
+            found = readmission.unanswered(others)
             if nodes is not None:
                 with suppress(DkvError, msgspec.ValidationError):
-                    found = readmission.judge(self.former, nodes, await self._groups(nodes))
+                    found = readmission.judge(self.former, nodes, await self._groups(nodes), others)
                 if found.step is Step.JOIN:
                     places = tuple(each.gossip.address for each in nodes.members if each.reachable and each.gossip)
                     return Permit(nodes.cluster, found.identity, places)
@@ -85,18 +86,29 @@ class Mending:
                 log.error("this node cannot mend itself yet: %s", found.reason)
             await asyncio.sleep(LOOK_S)
 
-    async def _ask_around(self, gossip: Gossip) -> Nodes | None:
-        """The leader's answer, or else that of any member. Whoever else may be at their addresses is left out."""
+    async def _ask_around(self, gossip: Gossip) -> tuple[Nodes | None, Others]:
+        """The leader's answer, or else that of any member; and which members answered. A node of another cluster at a
+        member's address counts as no answer."""
         members = [*self._hints, *(seen.member for seen in sightings(gossip.members()) if seen.is_alive)]
-        places = sorted({member.rest for member in members if member.name != self.former.name})
-        answers = await asyncio.gather(*map(self._nodes, places))
-        ours = [nodes for nodes in answers if nodes is not None and readmission.concerns(self.former, nodes)]
-        return max(ours, key=lambda nodes: nodes.is_leaders, default=None)
+        names = {member.rest: member.name for member in members if member.name != self.former.name}
+        answers = dict(zip(names, await asyncio.gather(*map(self._nodes, names)), strict=True))
+        ours = [
+            each for each in answers.values() if isinstance(each, Nodes) and readmission.concerns(self.former, each)
+        ]
+        serving = {nodes.node for nodes in ours}
+        refusing = {names[rest] for rest, each in answers.items() if isinstance(each, DkvError)} - serving
+        best = max(ours, key=lambda nodes: nodes.is_leaders, default=None)
+        known = {*names.values()} if best is None else {member.id for member in best.members} - {self.former.name}
+        return best, Others(serving, refusing & known, known - serving - refusing)
 
-    async def _nodes(self, rest: str) -> Nodes | None:
-        with suppress(DkvError, msgspec.ValidationError):
+    async def _nodes(self, rest: str) -> Nodes | DkvError | None:
+        """The node's answer or its refusal; None if neither came."""
+        try:
             return msgspec.convert(await self._call(rest, "GET", "/nodes", None, self._clock.now() + CALL_S), Nodes)
-        return None
+        except (Unreachable, Timeout, UnknownOutcome, msgspec.ValidationError):
+            return None
+        except DkvError as refusal:
+            return refusal
 
     async def _groups(self, nodes: Nodes) -> list[Group]:
         if nodes.leader is None or not nodes.is_leaders:

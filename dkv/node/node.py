@@ -419,7 +419,8 @@ class Node:
                 set_aside.begin(self._config.data_dir, plan, files_of(self._faults))
                 return
             except (StartupError, OSError) as error:
-                log.warning("this node cannot join cluster %s yet, and takes no writes: %s", plan.elder, error)
+                why = set_aside.with_room_advice(str(error), self._config.data_dir)
+                log.warning("this node cannot join cluster %s yet, and takes no writes: %s", plan.elder, why)
                 await asyncio.sleep(DISK_RETRY_S)
 
     def _start_anew(self, why: str) -> None:

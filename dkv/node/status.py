@@ -40,7 +40,7 @@ from dkv.protocol.levels import Level
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
 from dkv.raft.replica import Replica
-from dkv.raft.space import Disk
+from dkv.raft.space import Disk, Room
 from dkv.raft.status import ReplicaStatus
 from dkv.runtime import logs
 from dkv.runtime.certificates import Certificates
@@ -231,10 +231,12 @@ class NodeOperations:
         self, components: Components, status: ReplicaStatus, groups: Sequence[GroupFigures] = ()
     ) -> list[Trouble]:
         files, files_max = open_files()
+        room = components.host.space.room()
         return troubles(
             Condition(
                 name=self._config.id,
-                room=components.host.space.room(),
+                room=room,
+                room_advice="" if room is Room.ALL else set_aside.room_advice(self._config.data_dir),
                 role=status.role,
                 has_leader=components.directory.hint(status.leader) is not None,
                 is_receiving=status.is_receiving or any(group.is_receiving for group in groups),

@@ -137,7 +137,8 @@ class Guard:
         if index <= commit_index:
             raise FatalError(
                 f"{self._me}: a leader contradicts entry {index}, which is committed here (up to {commit_index}); "
-                "the process stops so that nothing acknowledged is overwritten"
+                "the process stops so that nothing acknowledged is overwritten. This node may hold the only copy of "
+                "acknowledged writes, so keep its data directory: dkv restore DIR --data-dir NEW_DIR reads them"
             )
 
     # ---- replies to appends

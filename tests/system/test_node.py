@@ -111,6 +111,7 @@ def test_somebody_elses_directory_is_refused(start: Start, tmp_path: Path) -> No
     thief = start("n2", "--data-dir", str(tmp_path / "n1"), wait=False)
     assert thief.wait() == 2
     assert "belongs to node n1, not to n2" in thief.output()
+    assert "Never start a copy of this directory as n1" in thief.output()
 
 
 def test_optimised_python_is_refused() -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from dkv.cluster.identity import recovering
 from dkv.cluster.precedence import Listed, Nodes
-from dkv.cluster.readmission import Former, Group, Step, concerns, judge
+from dkv.cluster.readmission import Former, Group, Others, Step, concerns, judge
 
 CLUSTER = "01a291341640ff78e9d7"
 ME = Former("n1", "n1.00000001", CLUSTER)
@@ -48,17 +48,17 @@ def group(replicas, adding="", removing="", keys=0):
 )
 def test_it_takes_a_leader_and_a_majority_in_each_of_its_groups(told, groups, step, says):
     assert concerns(ME, told)
-    found = judge(ME, told, groups)
+    found = judge(ME, told, groups, Others())
     assert (found.step, found.identity) == (step, ME.identity if step is Step.JOIN else "")
     assert says in found.reason
 
 
 def test_a_later_incarnation_of_its_name_is_somebody_else():
-    assert judge(Former("n1", "n1.ffffffff", CLUSTER), nodes(), []).step is Step.STOP
+    assert judge(Former("n1", "n1.ffffffff", CLUSTER), nodes(), [], Others()).step is Step.STOP
 
 
 def test_a_node_that_has_lost_its_identity_goes_by_its_name():
-    assert judge(Former("n1"), nodes(), []).identity == ME.identity
+    assert judge(Former("n1"), nodes(), [], Others()).identity == ME.identity
     assert concerns(Former("n1"), nodes())
     assert not concerns(Former("n1"), nodes("234"))
     assert not concerns(ME, nodes(cluster="another"))

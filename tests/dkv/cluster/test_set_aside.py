@@ -122,3 +122,17 @@ def test_damaged_data_take_bounded_space_and_others_are_never_deleted(data_dir: 
         "set-aside-c2",
         "set-aside-n1.00000005",
     }
+
+
+def test_a_full_disk_names_damaged_data_and_never_the_only_copy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for plan in (PLANNED, replace(PLANNED, identity="n1.00000001", damage="a bad block")):
+        assert set_aside.room_advice(tmp_path) == ""
+        set_aside.begin(tmp_path, plan)
+        set_aside.finish(tmp_path)
+    monkeypatch.setattr(OsFiles, "free_bytes", lambda files, directory: 2**40)
+    assert set_aside.with_room_advice("It failed.", tmp_path) == "It failed."
+    monkeypatch.setattr(OsFiles, "free_bytes", lambda files, directory: 0)
+    told = set_aside.with_room_advice("It failed.", tmp_path)
+    assert told.startswith(f"It failed. To make room, move or delete {tmp_path / 'set-aside-n1.00000001'}: ")

@@ -129,3 +129,8 @@ def test_open_files_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
         assert before + 3 <= found < most
     monkeypatch.setattr(os, "open", mock.Mock(side_effect=OSError(errno.EMFILE, "Too many open files")))
     assert open_files() == (most, most)
+
+
+def test_a_full_disk_names_what_may_be_deleted() -> None:
+    (trouble,) = troubles(Condition(name="n1", room=Room.NONE, room_advice="Delete x"))
+    assert trouble.message.endswith("until there is room. Delete x")

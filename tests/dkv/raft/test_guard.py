@@ -86,7 +86,7 @@ def test_a_mismatch_is_shown_as_it_is_and_proves_nothing(log, message):
     ],
 )
 def test_a_contradiction_of_what_is_committed_ends_the_process(log, message, index):
-    with pytest.raises(FatalError, match=f"contradicts entry {index}, which is committed here"):
+    with pytest.raises(FatalError, match=f"contradicts entry {index}, which is committed here.*only copy.*dkv restore"):
         Guard(A).judge_append(message, log, OURS[log])
 
 
