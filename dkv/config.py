@@ -381,7 +381,7 @@ def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
     settings.pop("config", None)
     if missing := [name for name in ("id", "data_dir") if name not in settings]:
         raise StartupError(f"--{missing[0].replace('_', '-')} is needed: dkv serve --id n1 --data-dir DIR")
-    parsers = _PARSE | {"data_dir": partial(_directory, config_file=config_file)}
+    parsers: dict[str, Callable[[str, Any], Any]] = _PARSE | {"data_dir": partial(_directory, config_file=config_file)}
     parsed = {name: parsers[name](where, value) for name, (where, value) in settings.items()}
     if secret_file := parsed.get("secret_file"):
         parsed["secret"] = read_secret(secret_file)
