@@ -13,6 +13,7 @@ import sys
 import sysconfig
 import tempfile
 import traceback
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -32,12 +33,22 @@ extensions = mypycify(
 )
 for each in extensions:
     each.extra_compile_args = [*each.extra_compile_args, *{flags!r}]
-setup(script_args=["--quiet", "build_ext", "--inplace"], packages=[], ext_modules=extensions)
+library = extensions[0]
+assert library.name == "{package}.hot__mypyc", library.name
+if parallel_flags := {parallel_flags!r}:
+    library.extra_compile_args += parallel_flags
+    library.extra_link_args = [*library.extra_compile_args, "-w"]
+setup(script_args=["--quiet", "build_ext", "--inplace", "--parallel={cores}"], packages=[], ext_modules=extensions)
 """
-"""Assertions stay, since they guard the data. One library for a package lets its modules call each other directly."""
+"""Assertions stay, since they guard the data. One library for a package lets its modules call each other directly. The
+other extensions are a stub for each module, which loads the library."""
 
 FLAGS: Final = ["-fvisibility=hidden", "-fno-plt"] if sys.platform == "linux" else []
 """Without them each call goes through the linker's table, and none is inlined."""
+
+PARALLEL_FLAGS: Final = ["-flto=auto", "-flto-partition=balanced"]
+"""A library is one C file, which a compiler translates on one core. With these flags GCC still decides what to inline
+for the whole library, and then generates the code in parts, on all cores if ``make`` is installed."""
 
 
 class Compile(BuildHookInterface):
@@ -60,12 +71,13 @@ class Compile(BuildHookInterface):
         scratch = Path(self._scratch.name)
         packages = [Path(self.root, each) for each in self.build_config.packages]
         for package in packages:
-            shutil.copytree(package, scratch / package.name)
+            shutil.copytree(package, scratch / package.name, ignore=shutil.ignore_patterns("__pycache__"))
         files = [f"{module.replace('.', '/')}.py" for module in self.config["modules"]]
         self.app.display_waiting(f"Compiling {len(files)} modules, which takes some minutes.")
+        options = {"flags": FLAGS, "parallel_flags": _parallel_flags(scratch), "cores": os.cpu_count() or 1}
         compilers = [
             subprocess.Popen(
-                [sys.executable, "-c", SETUP.format(package=package.name, files=own, flags=FLAGS)], cwd=scratch
+                [sys.executable, "-c", SETUP.format(package=package.name, files=own, **options)], cwd=scratch
             )
             for package in packages
             if (own := [file for file in files if file.startswith(f"{package.name}/")])
@@ -81,5 +93,18 @@ class Compile(BuildHookInterface):
 def _is_wanted() -> bool:
     if told := os.environ.get("DKV_COMPILE"):
         return told != "0"
-    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")[0]
-    return shutil.which(compiler) is not None and Path(sysconfig.get_path("include"), "Python.h").exists()
+    return shutil.which(_compiler()[0]) is not None and Path(sysconfig.get_path("include"), "Python.h").exists()
+
+
+def _compiler() -> list[str]:
+    return shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
+
+
+def _parallel_flags(scratch: Path) -> list[str]:
+    """``PARALLEL_FLAGS`` if a trial library can be built with them, else none: Clang and GCC before 10 refuse them."""
+    (scratch / "trial.c").write_text("int trial(void) { return 0; }\n")
+    command = [*_compiler(), *PARALLEL_FLAGS, "-Werror", "-fPIC", "-shared", "trial.c", "-o", "trial"]
+    with suppress(OSError, subprocess.CalledProcessError):
+        subprocess.run(command, cwd=scratch, capture_output=True, check=True)
+        return PARALLEL_FLAGS
+    return []
