@@ -69,10 +69,14 @@ def has_variable(tree: ast.Module, name: str) -> bool:
     return name in stored or any(isinstance(each, ast.arg) and each.arg == name for each in ast.walk(tree))
 
 
-@pytest.mark.parametrize("module", MODULES)
-def test_a_hot_module_means_the_same_in_both_forms(module: str) -> None:
-    assert list(traps(tree_of(module))) == []
-    assert importlib.import_module(module).__file__.endswith(".so") == (dkv.FORM == "compiled")
+def test_each_hot_module_means_the_same_in_both_forms() -> None:
+    found = [f"{module}: {trap}" for module in MODULES for trap in traps(tree_of(module))]
+    found += [
+        f"{module}: it is not {dkv.FORM}"
+        for module in MODULES
+        if importlib.import_module(module).__file__.endswith(".so") != (dkv.FORM == "compiled")
+    ]
+    assert not found, "\n".join(found)
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import re
 import subprocess
 import sys
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -52,16 +52,28 @@ def test_imports_point_downwards() -> None:
     assert f"{len(contracts)} kept, 0 broken" in done.stdout, done.stdout[-4000:]
 
 
-@pytest.mark.parametrize("path", sources(*PACKAGES, "tests"), ids=lambda path: str(path.relative_to(ROOT)))
-def test_a_room_is_small_and_says_what_it_is(path: Path) -> None:
-    text = path.read_text()
-    assert len(text.splitlines()) <= FILE_LINES_MAX, "does it have two jobs by now? Then split it"
+def findings(check: Callable[[str, str], Iterator[str]], *roots: str) -> str:
+    """What ``check`` finds, given each source's name and text: one line a finding, with the file's name in front."""
+    texts = {str(path.relative_to(ROOT)): path.read_text() for path in sources(*roots)}
+    assert texts, roots
+    return "\n".join(f"{name}: {finding}" for name, text in texts.items() for finding in check(name, text))
+
+
+def too_long_or_unexplained(name: str, text: str) -> Iterator[str]:
+    if (lines := len(text.splitlines())) > FILE_LINES_MAX:
+        yield f"{lines} lines: does it have two jobs by now? Then split it"
     tree = ast.parse(text)
-    assert not text.strip() or ast.get_docstring(tree) or path.name.startswith("test_"), "a module says what it is"
+    if text.strip() and not ast.get_docstring(tree) and not Path(name).name.startswith("test_"):
+        yield "a module says what it is"
     for function in functions(tree):
         lines = (function.end_lineno or 0) - function.lineno + 1
-        limit = LONG_FUNCTIONS.get(f"{path.relative_to(ROOT)}:{function.name}", FUNCTION_LINES_MAX)
-        assert lines <= limit, f"{function.name} has {lines} lines"
+        if lines > LONG_FUNCTIONS.get(f"{name}:{function.name}", FUNCTION_LINES_MAX):
+            yield f"{function.name} has {lines} lines"
+
+
+def test_each_file_is_small_and_says_what_it_is() -> None:
+    found = findings(too_long_or_unexplained, *PACKAGES, "tests")
+    assert not found, found
 
 
 def functions(tree: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
@@ -83,18 +95,33 @@ BROAD_EXCEPT = {
 """File → why it may catch everything."""
 
 
-@pytest.mark.parametrize("path", sources("dkv", "harness"), ids=lambda path: str(path.relative_to(ROOT)))
-def test_nothing_swallows_errors_or_unpickles(path: Path) -> None:
-    tree = ast.parse(path.read_text())
-    name = str(path.relative_to(ROOT))
-    for node in ast.walk(tree):
+def swallows_or_unpickles(name: str, text: str) -> Iterator[str]:
+    for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.ExceptHandler) and name not in BROAD_EXCEPT:
             caught = ast.unparse(node.type) if node.type else ""
             raises = any(isinstance(inner, ast.Raise) for inner in ast.walk(node))
-            assert caught not in ("", "Exception", "BaseException") or raises, f"line {node.lineno}"
+            if caught in ("", "Exception", "BaseException") and not raises:
+                yield f"line {node.lineno} swallows every error"
         if isinstance(node, ast.Import | ast.ImportFrom):
             names = [alias.name for alias in node.names] + [getattr(node, "module", None) or ""]
-            assert not any(module.split(".")[0] == "pickle" for module in names), f"line {node.lineno}"
+            if any(module.split(".")[0] == "pickle" for module in names):
+                yield f"line {node.lineno} imports pickle"
+
+
+def test_nothing_swallows_errors_or_unpickles() -> None:
+    found = findings(swallows_or_unpickles, "dkv", "harness")
+    assert not found, found
+
+
+def test_the_checks_of_each_file_can_fail() -> None:
+    text = "import pickle\ndef long():\n    try: pass\n    except Exception: pass\n" + "    pass\n" * FILE_LINES_MAX
+    assert [*too_long_or_unexplained("bad.py", text), *swallows_or_unpickles("bad.py", text)] == [
+        "704 lines: does it have two jobs by now? Then split it",
+        "a module says what it is",
+        "long has 703 lines",
+        "line 1 imports pickle",
+        "line 4 swallows every error",
+    ]
 
 
 LINUX_ONLY = re.compile(

@@ -104,8 +104,7 @@ def double_stops(node: ast.expr) -> list[str]:
     ]
 
 
-@pytest.mark.parametrize("path", sorted(ROOT.rglob("*.py")), ids=lambda path: str(path.relative_to(ROOT)))
-def test_what_messages_advise_exists_and_they_end_once(path: Path) -> None:
+def flaws(path: Path) -> list[str]:
     place = path.relative_to(ROOT)
     readers = VERBS.get(place.as_posix()) or VERBS.get(place.parent.as_posix()) or VERBS.get(place.parts[0], CLUSTERS)
     wrong = []
@@ -114,7 +113,12 @@ def test_what_messages_advise_exists_and_they_end_once(path: Path) -> None:
         wrong += [f"line {node.lineno}: {value}." for value in double_stops(node)]
         if re.search(r"(?<!\.)\.\.$", text):
             wrong.append(f"line {node.lineno}: {text[-40:]}")
-    assert wrong == []
+    return wrong
+
+
+def test_what_messages_advise_exists_and_they_end_once() -> None:
+    found = [f"{path.relative_to(ROOT)}: {flaw}" for path in sorted(ROOT.rglob("*.py")) for flaw in flaws(path)]
+    assert not found, "\n".join(found)
 
 
 @pytest.mark.parametrize(
