@@ -23,6 +23,8 @@ jobs:
         python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0  # The tests of upgrades take the released versions from the history.
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}

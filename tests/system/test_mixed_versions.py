@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-import zipfile
 from pathlib import Path
 from typing import Any
 
@@ -14,21 +13,20 @@ from dkv.client.calls import put
 from dkv.kv.features import LATEST
 from tests.system.kept_data import settle
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
+from tests.system.releases import unpacked
 
-RELEASED = Path(__file__).parents[3] / "shared" / "released"
 TXN = {"compare": [], "then": [{"cmd": "set", "key": "by", "val": "txn"}]}
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not RELEASED.exists(), reason=f"no released wheels in {RELEASED}")]
+pytestmark = pytest.mark.slow
 
 
 def released(version: str, start: Start, directory: Path) -> Start:
     """Starts nodes of that version."""
-    with zipfile.ZipFile(RELEASED / f"dkv-{version}-py3-none-any.whl") as wheel:
-        wheel.extractall(directory / version)
+    folder = unpacked(version, directory)
 
     def begin(name: str, *flags: str, **more: Any) -> Process:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("PYTHONPATH", str(directory / version))
+            patch.setenv("PYTHONPATH", str(folder))
             patch.setenv("PYTHONSAFEPATH", "1")  # Otherwise the checkout in the working directory comes first.
             return start(name, *flags, **more)
 

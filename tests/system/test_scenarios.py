@@ -10,10 +10,9 @@ import pytest
 import dkv
 from dkv.kv.features import LATEST
 from tests.harness.command import Harness
+from tests.system.releases import archive
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-
-RELEASED = Path(__file__).parents[3] / "shared" / "released" / "dkv-0.1.0-py3-none-any.whl"
 
 
 def valid(path: Path, *arguments: str) -> dict[str, Any]:
@@ -27,9 +26,8 @@ def valid(path: Path, *arguments: str) -> dict[str, Any]:
     return {check["name"]: check.get("detail") for check in done.last["checks"]}
 
 
-@pytest.mark.skipif(not RELEASED.exists(), reason="the released wheel is not in ../shared/released")
 def test_clients_do_not_notice_an_upgrade_from_the_released_version(tmp_path: Path) -> None:
-    checks = valid(tmp_path / "run", "upgrade", "--from", str(RELEASED))
+    checks = valid(tmp_path / "run", "upgrade", "--from", str(archive("0.1.0", tmp_path)))
     assert {"linearizability", "no client saw an error", "progress", "equal digests"} <= checks.keys()
     assert checks["feature level"]["before"] == {"version": "0.1.0", "feature_level": 1}
     assert checks["feature level"]["after"]["version"] == dkv.__version__
@@ -39,9 +37,8 @@ def test_clients_do_not_notice_an_upgrade_from_the_released_version(tmp_path: Pa
     assert "a follower" in second
 
 
-@pytest.mark.skipif(not RELEASED.exists(), reason="the released wheel is not in ../shared/released")
 def test_a_cluster_with_tokens_gets_its_journals_and_its_groups_under_load(tmp_path: Path) -> None:
-    older = RELEASED.with_name("dkv-0.5.0.dev0-py3-none-any.whl")
+    older = archive("0.5.0.dev0", tmp_path)
     checks = valid(tmp_path / "run", "upgrade", "--from", str(older), "--groups", "3", "--tokens")
     assert [checks["feature level"][when]["feature_level"] for when in ("before", "after")] == [2, LATEST]
     assert "no client saw an error" in checks

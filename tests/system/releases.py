@@ -1,0 +1,45 @@
+"""The released versions of dkv, taken from this repository's history, for the tests of upgrades."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import zipfile
+from pathlib import Path
+
+import pytest
+
+COMMITS = {
+    "0.1.0": "d1bcc129bbc41b0a34daefa689c3e612f47f6dbc",
+    "0.5.0.dev0": "dddc0b23be1ea70b1ddd573919584272ab4a7bc2",
+    "0.7.0.dev0": "1f781ab0a839e8c46788fbc544dfda754147dae8",
+}
+
+
+def archive(version: str, directory: Path) -> Path:
+    """A zip file in ``directory`` with the package ``dkv`` of that version, laid out as in its plain wheel.
+
+    Skips the test where the history is missing. ``DKV_CHECKOUT`` names the repository for tests that run in a copy of
+    the tree, as those of ``.ci/compiled`` do.
+    """
+    commit, checkout = COMMITS[version], os.environ.get("DKV_CHECKOUT") or Path(__file__).parents[2]
+    if shutil.which("git") is None:
+        pytest.skip(f"dkv {version} is taken from the repository's history, and git is not installed")
+    git = ["git", "-C", str(checkout)]
+    found = subprocess.run([*git, "cat-file", "-t", commit], capture_output=True, text=True)
+    if found.returncode:
+        pytest.skip(
+            f"dkv {version} is commit {commit[:7]}, which {checkout} lacks. A shallow clone gets it by "
+            f"`git fetch --unshallow`. Git says: {found.stderr.strip()}"
+        )
+    path = directory.absolute() / f"dkv-{version}-py3-none-any.whl"
+    subprocess.run([*git, "archive", "--format=zip", "-0", f"--output={path}", commit, "dkv"], check=True)
+    return path
+
+
+def unpacked(version: str, directory: Path) -> Path:
+    """A folder in ``directory`` from which Python imports that version. Skips the test as ``archive`` does."""
+    with zipfile.ZipFile(archive(version, directory)) as package:
+        package.extractall(directory / version)
+    return directory / version
