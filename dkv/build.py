@@ -46,6 +46,10 @@ other extensions are a stub for each module, which loads the library."""
 FLAGS: Final = ["-fvisibility=hidden", "-fno-plt"] if sys.platform == "linux" else []
 """Without them each call goes through the linker's table, and none is inlined."""
 
+QUICK_PARSE_FLAG: Final = "-Wno-misleading-indentation"
+"""For this warning GCC looks lines up in the source, which takes two minutes in a file of half a million lines. Without
+it the file is parsed in five seconds, and the code is the same."""
+
 PARALLEL_FLAGS: Final = ["-flto=auto", "-flto-partition=balanced"]
 """A library is one C file, which a compiler translates on one core. With these flags GCC still decides what to inline
 for the whole library, and then generates the code in parts, on all cores if ``make`` is installed."""
@@ -74,7 +78,8 @@ class Compile(BuildHookInterface):
             shutil.copytree(package, scratch / package.name, ignore=shutil.ignore_patterns("__pycache__"))
         files = [f"{module.replace('.', '/')}.py" for module in self.config["modules"]]
         self.app.display_waiting(f"Compiling {len(files)} modules, which takes some minutes.")
-        options = {"flags": FLAGS, "parallel_flags": _parallel_flags(scratch), "cores": os.cpu_count() or 1}
+        flags, cores = [*FLAGS, QUICK_PARSE_FLAG], os.cpu_count() or 1
+        options = {"flags": flags, "parallel_flags": _parallel_flags(scratch), "cores": cores}
         compilers = [
             subprocess.Popen(
                 [sys.executable, "-c", SETUP.format(package=package.name, files=own, **options)], cwd=scratch
