@@ -33,7 +33,19 @@ def offline_commands() -> list[click.Command]:
     return [_restore, _recover]
 
 
-_DIRECTORY = click.Path(file_okay=False, path_type=Path)
+class _DataDirectory(click.Path):
+    """``~`` means what it means to ``dkv serve``. A shell leaves it as it is in ``--data-dir=~/n1``."""
+
+    def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> Any:
+        from dkv.config_files import data_directory
+
+        try:
+            return super().convert(data_directory("--data-dir", str(value)), parameter, context)
+        except StartupError as error:
+            raise click.UsageError(str(error), context) from None
+
+
+_DIRECTORY = _DataDirectory(file_okay=False, path_type=Path)
 _output = click.option(
     "--output", "-o", type=click.Choice(["text", "json"]), default="text", help="How to print [text]."
 )

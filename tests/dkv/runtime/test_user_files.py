@@ -14,6 +14,7 @@ from dkv.config import load
 from dkv.errors import BadArgument, StartupError
 from dkv.protocol.auth import tokens_in
 from dkv.runtime.certificates import Certificates
+from tests.dkv.cli.test_restore import NEWEST
 from tests.system.commands import dkv
 
 FILES = ("gossip_key", "gossip_rpc_auth", "secret_file", "tls_ca", "tls_cert", "tls_key", "token_file")
@@ -62,6 +63,11 @@ def test_so_may_those_of_clients(home: Path) -> None:
     dkv("certs", home, "n1")
     assert _read_token("~/token") == KEY
     assert len(tls_for([], "~/ca.pem").get_ca_certs()) == 1
+
+
+def test_restore_writes_where_the_node_will_look(home: Path) -> None:
+    dkv("restore", NEWEST, "--data-dir=~/data")
+    assert (data_dir("~/data") / "log.db").samefile(home / "data/log.db")
 
 
 def test_data_in_a_folder_called_tilde_are_opened_with_a_warning(home: Path) -> None:
