@@ -63,9 +63,11 @@ def test_leave_asks_the_node_itself(node: Any) -> None:
 def test_value_from_standard_input(node: Any) -> None:
     assert run("set", "k", "-", "-n", node.address, input="two\nlines\n").exit_code == 0
     assert node.seen[0].command["val"] == "two\nlines\n"
+    script(node, value_bytes_max=1500000)
     huge = run("set", "k", "-", "-n", node.address, input=b"x" * (4 * 1024 * 1024 + 1))
     assert huge.exit_code == 2
-    assert len(node.seen) == 1
+    assert "the limit is 1500000 bytes" in huge.stderr
+    assert [seen.path for seen in node.seen[1:]] == ["/status"]
 
 
 def test_missing_key(node: Any) -> None:
@@ -84,6 +86,8 @@ def test_missing_key(node: Any) -> None:
         (413, "TOO_LARGE", "not_applied", 1),
         (500, "INTERNAL", "unknown", 3),
         (503, "LEADERSHIP_LOST", "unknown", 3),
+        (503, "NO_LEADER", "not_applied", 4),
+        (507, "NO_SPACE", "not_applied", 1),
     ],
 )
 def test_exit_codes(node: Any, status: int, code: str, outcome: str, exit_code: int) -> None:
