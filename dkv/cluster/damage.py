@@ -90,9 +90,9 @@ def _read_checkpoint(logged: LoggedState, checkpoints: FileCheckpoints, group: G
         if start.checkpoint is not None:
             yield from read_through(checkpoints, start.applied_index)
     except Damaged as error:
-        raise Damaged(f"in group {group}, {error.what}") from None
+        raise Damaged(f"in group {group}, {error.what}", group) from None
     except CheckpointCorrupt as error:
-        raise Damaged(str(error)) from None
+        raise Damaged(str(error), group) from None
 
 
 def check_replicas(storage: Storage, cluster: str) -> None:

@@ -14,6 +14,7 @@ import msgspec
 
 from dkv.cluster.identity import replaces
 from dkv.cluster.precedence import Listed, Nodes
+from dkv.slots import HOME
 
 _MEANWHILE: Final = "This node serves nothing and deletes nothing meanwhile."
 _RESTORE: Final = (
@@ -32,6 +33,8 @@ class Former(NamedTuple):
     name: str
     identity: str = ""
     cluster: str = ""
+    damaged_group: int | None = None
+    """As in ``Damaged``."""
 
 
 class Others(NamedTuple):
@@ -52,13 +55,19 @@ class Group(msgspec.Struct, frozen=True):
     removing: list[str] = []
     keys: int | None = None
 
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        return (*self.replicas, *self.removing)
+
 
 class Step(StrEnum):
-    """``STOP``: the cluster has removed this node, which a healthy one would not undo either."""
+    """``STOP``: the cluster has removed this node, which a healthy one would not undo either. ``GO_ON``: only a
+    replica is damaged that has moved to other nodes, so this node keeps its identity."""
 
     JOIN = "join"
     WAIT = "wait"
     STOP = "stop"
+    GO_ON = "go on"
 
 
 class Readmission(NamedTuple):
@@ -113,6 +122,8 @@ def judge(former: Former, nodes: Nodes, groups: Sequence[Group], others: Others)
     member = _listed(former, nodes)
     if member is None:
         return Readmission(Step.STOP, "it is no member any more")
+    if any(group.id == former.damaged_group != HOME and former.name not in group.hosts for group in groups):
+        return Readmission(Step.GO_ON)
     healthy = {each.id for each in nodes.members if each.reachable and each.id != former.name}
     lost = [group.id for group in groups if not _lives(group, former.name, healthy)]
     if lost or not _has_majority([each.id for each in nodes.members if each.voter], healthy):
@@ -125,8 +136,8 @@ def judge(former: Former, nodes: Nodes, groups: Sequence[Group], others: Others)
 
 def _lives(group: Group, name: str, healthy: Collection[str]) -> bool:
     """While its voters change, its leader goes by those of before or those of afterwards."""
-    before = [node for node in (*group.replicas, *group.removing) if node not in group.adding]
-    if name not in (*group.replicas, *group.removing):
+    before = [node for node in group.hosts if node not in group.adding]
+    if name not in group.hosts:
         return True
     return group.keys is not None and (_has_majority(before, healthy) or _has_majority(group.replicas, healthy))
 

@@ -68,8 +68,8 @@ class Mending:
         self._hints, self._call, self._clock = hints, call, clock
         self._reminders = Reminders()
 
-    async def wait_permit(self, gossip: Gossip) -> Permit | None:
-        """Until each of this node's groups has a healthy majority. None: the node is no member any more."""
+    async def wait_permit(self, gossip: Gossip) -> Permit | Step:
+        """Until each of this node's groups has a healthy majority, or the step is ``STOP`` or ``GO_ON``."""
         while True:
             nodes, others = await self._ask_around(gossip)
             found = readmission.unanswered(others)
@@ -79,8 +79,8 @@ class Mending:
                 if found.step is Step.JOIN:
                     places = tuple(each.gossip.address for each in nodes.members if each.reachable and each.gossip)
                     return Permit(nodes.cluster, found.identity, places)
-                if found.step is Step.STOP:
-                    return None
+                if found.step is not Step.WAIT:
+                    return found.step
             self.waiting_for = found.reason
             if self._reminders.is_due(found.reason, self._clock.now()):
                 log.error("this node cannot mend itself yet: %s", found.reason)

@@ -41,6 +41,7 @@ from dkv.cluster.gossip_agent import GossipAgent
 from dkv.cluster.gossip_repair import repair_gossip
 from dkv.cluster.identity import Identity
 from dkv.cluster.precedence import Ours
+from dkv.cluster.readmission import Step
 from dkv.cluster.set_aside import SetAside
 from dkv.config import Config
 from dkv.directory import Directory, MemberInfo, load_hints, name_in, recall_targets
@@ -62,6 +63,7 @@ from dkv.node.wiring import Wiring
 from dkv.protocol import cluster_header
 from dkv.protocol.addresses import Address, loopback_source, parse_address
 from dkv.raft import messages
+from dkv.raft.closed_replicas import ClosedReplicas
 from dkv.raft.contracts import Damaged, DiskFull
 from dkv.raft.directory_lock import DirectoryLock, open_directory
 from dkv.raft.status import Role
@@ -501,7 +503,7 @@ class Node:
             die(error)
         if self.damage is not None:
             return
-        self.damage = Damaged(error.what)  # without its traceback, which holds on to the whole state
+        self.damage = Damaged(error.what, error.group)  # without its traceback, which holds on to the whole state
         self._store.close(DAMAGED)
         if self._components is not None:  # Before that, the files show it again at every start.
             self._components.host.halt()
@@ -516,7 +518,7 @@ class Node:
 
     async def _mend(self, found: Damaged) -> None:
         config, files, hints = self._config, self._files, load_hints(self._hints)
-        former = former_self(config.id, config.data_dir, files)
+        former = former_self(config.id, config.data_dir, files)._replace(damaged_group=found.group)
         mending = Mending(found.what, former, hints, self._calls.call, self._clock)
         log.error("this node is damaged: %s. It joins anew once the other members can do without it", found.what)
         self._store.close(DAMAGED)
@@ -526,7 +528,12 @@ class Node:
         gossip_agent = await self._gossip(me, None, listeners, hints)
         _tell({"event": "damaged", "id": me.name, "rest": me.rest, "pid": os.getpid(), "what": found.what})
         permit = await mending.wait_permit(gossip_agent)
-        if permit is None:
+        if permit is Step.GO_ON and found.group is not None:
+            ClosedReplicas(config.data_dir, files).add(found.group)
+            self.damage = None
+            self._start_anew(f"its damaged replica of group {found.group} has moved to other nodes, and is not needed")
+            return
+        if isinstance(permit, Step):
             self.stop_for_good(REMOVED)
             return
         plan = SetAside(

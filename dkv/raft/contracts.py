@@ -249,15 +249,19 @@ class DiskFull(Exception):
 
 class Damaged(StartupError):
     """This node has lost something that it had flushed, or holds a wrong state. It may have forgotten a vote or an
-    acknowledged entry, so it must never take part under its identity again (``dkv.node.mending``)."""
+    acknowledged entry, so it must never take part under its identity again (``dkv.node.mending``).
 
-    def __init__(self, what: str) -> None:
+    ``group`` is given where a start has lost entries or the checkpoint of that group, but no term and no vote. If the
+    group has moved to other nodes meanwhile, the node may go on.
+    """
+
+    def __init__(self, what: str, group: GroupId | None = None) -> None:
         super().__init__(
             f"this node's data are damaged: {what}. Nothing was changed; if the other nodes of the cluster are well, "
             "start it with --on-damage mend, or move its whole data directory away and start it with --join: it comes "
             "back under a new identity and fetches everything from them"
         )
-        self.what = what
+        self.what, self.group = what, group
 
 
 class CheckpointCorrupt(Exception):

@@ -45,7 +45,7 @@ class DirectoryLock:
     def __init__(self, directory: Path) -> None:
         """Raises ``StartupError``."""
         self.directory = directory
-        self._paths = str(directory), str(directory / LOCK)
+        self._path = str(directory)
         self._holders, self._one_at_a_time = 1, threading.Lock()
         try:
             self._directory_fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
@@ -92,7 +92,7 @@ class DirectoryLock:
         A ``lock`` that was only deleted is taken again. An error of the system proves nothing, and the write that
         follows meets it too.
         """
-        directory, file = self._paths
+        directory = self._path
         try:
             if not is_named(directory, self._directory_status):
                 raise ForeignFiles(
@@ -100,19 +100,20 @@ class DirectoryLock:
                     "ran. Nothing was changed in what is at that path now; all that this node has acknowledged is in "
                     "the directory that was there at its start. Put the right one in place, and start the node again"
                 )
-            if not is_named(file, self._file_status):
+            if not is_named(LOCK, self._file_status, self._directory_fd):
                 self._lock_file_again()
         except BlockingIOError:
             raise ForeignFiles(
-                f"{file} was deleted or replaced, and another process (pid {self._owner()}) has taken it. Two "
-                "processes in one directory would destroy its log, so this one writes nothing more. Let only one run"
+                f"{self.directory / LOCK} was deleted or replaced, and another process (pid {self._owner()}) has taken "
+                "it. Two processes in one directory would destroy its log, so this one writes nothing more. Let only "
+                "one run"
             ) from None
         except OSError:
             return
 
     def _lock_file_again(self) -> None:
         with self._one_at_a_time:
-            if self._holders and not is_named(self._paths[1], self._file_status):
+            if self._holders and not is_named(LOCK, self._file_status, self._directory_fd):
                 former_fd, (self._file_fd, self._file_status) = self._file_fd, self._lock_file()
                 os.close(former_fd)
 
@@ -130,7 +131,7 @@ class DirectoryLock:
             raise
 
     def _owner(self) -> str:
-        with suppress(OSError), open(self._paths[1], "rb") as file:
+        with suppress(OSError), open(self.directory / LOCK, "rb") as file:
             return file.read(32).decode("ascii", "replace").strip() or "unknown"
         return "unknown"
 

@@ -414,7 +414,7 @@ class LogFiles:
                 state = log.state
                 logged = LoggedState(log.entries, state.term, state.vote, state.commit_index, state.base_voters)
                 if (kept := repair(self._identity, group, logged)) is None:
-                    raise Damaged(problem)
+                    raise Damaged(problem, group)
                 first, last = kept.entries[0].index, kept.entries[-1].index
                 state = GroupState(kept.term, kept.vote, kept.commit_index, kept.base_voters, first, last)
                 self._groups[group], self._must_roll = _Group(state, kept.entries, []), True

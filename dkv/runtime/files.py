@@ -135,10 +135,10 @@ def write_all_at(fd: int, offset: int, data: bytes) -> None:
         done += os.pwrite(fd, data[done:], offset + done)
 
 
-def is_named(path: str, status: os.stat_result) -> bool:
+def is_named(path: str, status: os.stat_result, directory_fd: int | None = None) -> bool:
     """Whether ``path`` leads to the file or directory of ``status``. Raises ``OSError`` if that cannot be told."""
     try:
-        found = os.stat(path)
+        found = os.stat(path, dir_fd=directory_fd)
     except (FileNotFoundError, NotADirectoryError):
         return False
     return found.st_ino == status.st_ino and found.st_dev == status.st_dev

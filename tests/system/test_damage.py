@@ -11,7 +11,10 @@ from urllib.request import urlopen
 import pytest
 
 from dkv.client import Client, Set
+from dkv.errors import NodeExit
+from dkv.raft.log_files import RECORD_BYTES_MAX
 from tests.pki import Pki
+from tests.sim.images import contents_of
 from tests.system.commands import dkv
 from tests.system.kept_data import settle
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
@@ -119,6 +122,99 @@ def test_a_lone_voter_serves_nothing_and_deletes_nothing(start: Start, tmp_path:
 
     flip_checkpoints(tmp_path / "n1")
     assert_whole(start("n1"))
+
+
+def test_a_lone_voter_does_without_a_bad_entry_that_its_checkpoint_covers(start: Start, tmp_path: Path):
+    settings = tmp_path / "dkv.toml"
+    settings.write_text("[raft_options]\ncheckpoint_entries = 20\ncheckpoint_lag = 0\n")
+    node = start("n1", "--config", str(settings))
+    node.put("first", "covered")
+    fill(node)
+    node.put("large", "x" * RECORD_BYTES_MAX)  # It takes the entries before it into a segment.
+    eventually(lambda: status(node)["checkpoint_index"] > 0, True)
+    node.end()
+    (path,) = (path for path in (tmp_path / "n1").glob("segment-*") if b"covered" in path.read_bytes())
+    path.write_bytes(path.read_bytes().replace(b"covered", b"covesed"))
+    again = start("n1")
+    assert (again.get("first"), again.ready["identity"]) == ("covered", node.ready["identity"])
+    assert_whole(again)
+
+
+def test_a_node_whose_journal_ends_in_zeros_elects_no_laggard(start: Start, tmp_path: Path):
+    nodes = cluster(start, 3)
+    leader = leading(nodes)
+    laggard, victim = (node for node in nodes if node is not leader)
+    laggard.end(signal.SIGKILL)
+    fill(leader)
+    for node in (victim, leader):
+        node.end(signal.SIGKILL)
+    journal = tmp_path / victim.name / "journal"
+    data = journal.read_bytes()
+    journal.write_bytes(data[: data.index(b"value 20")].ljust(len(data), b"\0"))
+
+    damaged = start(victim.name, wait=False).wait_damaged()
+    assert "journal" in damaged.ready["what"]
+    assert start(laggard.name).leader() is None
+    start(leader.name)
+    assert_whole(damaged.wait_ready())
+
+
+def test_an_idle_node_whose_directory_is_swapped_stops_and_changes_nothing(start: Start, tmp_path: Path, brisk):
+    """As when a volume is mounted over the empty directory in which the node has founded a cluster."""
+    directory, volume, link = tmp_path / "n1", tmp_path / "volume", tmp_path / "link"
+    node = start("n1", *brisk)
+    fill(node)
+    node.end()
+    directory.rename(volume)
+    before = contents_of(volume)
+    (tmp_path / "mount point").mkdir()
+    directory.symlink_to(tmp_path / "mount point")
+    early = start("n1", *brisk)
+    link.symlink_to(volume)
+    link.rename(directory)
+    assert early.wait() == NodeExit.BROKEN
+    assert "was covered by a mount" in early.output().splitlines()[-1]
+    assert contents_of(volume) == before
+    assert_whole(start("n1"))
+
+
+def test_a_second_node_is_refused_also_without_the_file_lock(start: Start, tmp_path: Path):
+    node = start("n1")
+    (tmp_path / "n1" / "lock").unlink()
+    assert start("n1", wait=False).wait() == NodeExit.REFUSED
+    assert "in use by another process" in node.output()
+    fill(node)
+    assert (tmp_path / "n1" / "lock").read_text() == f"{node.ready['pid']}\n"
+
+
+@pytest.mark.parametrize("knows", [True, False], ids=["marked", "moved while it was down"])
+def test_a_replica_that_has_moved_away_does_not_stop_its_node(start: Start, tmp_path: Path, brisk, knows: bool):
+    nodes = cluster(start, 3, *brisk)
+    with Client([node.ready["rest"] for node in nodes], timeout=PATIENCE_S) as client:
+        client.set_shards(groups=2, replicas=3)
+        settle(client)
+        for key, value in KEYS.items():
+            client.batch([Set(key, value)])
+        eventually(lambda: all(any((tmp_path / node.name).glob("checkpoint-2-[0-9]*")) for node in nodes), True)
+        client.set_shards(replicas=1)
+        settle(client)
+        client.set_shards(balance=False)  # or else the group may come back to the node
+        settle(client)
+        (group,) = (each for each in client.shards()["groups"] if each["id"] == 2)
+    node = next(node for node in nodes if node.name not in group["replicas"])
+    mark = tmp_path / node.name / "closed-2"
+    eventually(mark.exists, True)
+    node.end()
+    assert flip_checkpoints(tmp_path / node.name, 2)
+    if not knows:
+        mark.unlink()
+
+    again = start(node.name, *brisk, wait=False)
+    if not knows:
+        again.wait_damaged()
+    assert again.wait_ready().ready["identity"] == node.ready["identity"]
+    eventually(lambda: status(again)["integrity"]["scrubs"] > 1, True)
+    assert_whole(again)
 
 
 def test_a_node_that_has_set_its_data_aside_founds_nothing(start: Start, tmp_path: Path):

@@ -53,6 +53,20 @@ def test_it_takes_a_leader_and_a_majority_in_each_of_its_groups(told, groups, st
     assert says in found.reason
 
 
+@pytest.mark.parametrize(
+    ("damaged_group", "told", "step"),
+    [
+        (2, group("234"), Step.GO_ON),
+        (2, group("123"), Step.JOIN),
+        (2, group("234", removing="1"), Step.JOIN),
+        (3, group("234"), Step.JOIN),
+        (None, group("234"), Step.JOIN),
+    ],
+)
+def test_a_replica_that_has_moved_away_costs_no_identity(damaged_group, told, step):
+    assert judge(ME._replace(damaged_group=damaged_group), nodes(), [told], Others()).step is step
+
+
 def test_a_later_incarnation_of_its_name_is_somebody_else():
     assert judge(Former("n1", "n1.ffffffff", CLUSTER), nodes(), [], Others()).step is Step.STOP
 
