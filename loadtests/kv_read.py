@@ -1,5 +1,5 @@
 """Nineteen reads to a write: caches, configuration."""
 
-from dkv_harness.bench.load.dkv_users import KvUser, ReadHeavyUser, install
+from dkv_harness.load.dkv_users import KvUser, ReadHeavyUser, install
 
 __all__ = ["KvUser", "ReadHeavyUser", "install"]

@@ -1,5 +1,5 @@
 """Pages of keys and transactions beside reads and writes: ``locust -f loadtests/ WideUser``."""
 
-from dkv_harness.bench.load.dkv_users import KvUser, WideUser, install
+from dkv_harness.load.dkv_users import KvUser, WideUser, install
 
 __all__ = ["KvUser", "WideUser", "install"]

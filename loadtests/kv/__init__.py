@@ -1,11 +1,12 @@
-"""The modules of ``dkv_harness.bench.load`` under their earlier names, for load tests of your own.
+"""The modules of ``dkv_harness.load`` under their earlier names, for load tests of your own.
 
 They are the same modules and not copies: Locust takes each flag once.
 """
 
 import sys
 
-from dkv_harness.bench.load import latency, replies, run, targets, user, zipf
+from dkv_harness.load import latency, replies, run, targets, user
+from dkv_harness.workloads import zipf
 
 __all__ = ["latency", "replies", "run", "targets", "user", "zipf"]
 

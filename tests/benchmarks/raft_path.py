@@ -20,10 +20,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from dkv_harness.bench import recording, summary
-from dkv_harness.bench.measurements import Figure
-from dkv_harness.bench.recording import RunFiles
+from dkv_harness.bench import summary
 from dkv_harness.cluster.builds import part
+from dkv_harness.measures import recording
+from dkv_harness.measures.measurements import Figure
+from dkv_harness.measures.recording import RunFiles
 
 HERE = Path(__file__).resolve()
 ELECTION_S = 10.0

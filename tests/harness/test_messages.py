@@ -21,7 +21,8 @@ OPTION = re.compile(r"(?<![\w-])--[a-z][a-z-]*")
 COMMAND = re.compile(r"`(?:dkv-harness )?([a-z]+)((?: [^`]*)?)`")
 VERBS = {
     "bench": ("bench", "compare"),
-    "bench/load": ("loadtests",),
+    "measures": ("bench", "compare"),
+    "load": ("loadtests",),
     "cli/bench.py": ("bench", "compare", "loadtests"),
     "cluster/builds.py": ("bench",),
     "chaos": ("chaos",),
@@ -57,7 +58,7 @@ BARE = re.compile(r"strerror|explained\(|rstrip\('\.'\)")
 def options_of(names: tuple[str, ...]) -> set[str]:
     group = {option for parameter in verbs.params for option in parameter.opts}
     if "loadtests" in names:
-        group |= LOCUST | set(re.findall(r'"(--dkv-[a-z-]+)"', (ROOT / "bench/load/flags.py").read_text("utf-8")))
+        group |= LOCUST | set(re.findall(r'"(--dkv-[a-z-]+)"', (ROOT / "load/flags.py").read_text("utf-8")))
     return group.union(
         option
         for name in names

@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 
 import pytest
-from dkv_harness.bench.load import connection
-from dkv_harness.bench.load.connection import Connection
-from dkv_harness.bench.load.replies import failure
+from dkv_harness.load import connection
+from dkv_harness.load.connection import Connection
+from dkv_harness.load.replies import failure
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}"
 PATIENCE_S = 30.0

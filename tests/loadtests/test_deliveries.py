@@ -1,7 +1,7 @@
 """Which events a watch owes, and what their coming or not coming is reported as."""
 
 import pytest
-from dkv_harness.bench.load.deliveries import LATE, MISSED, REPEATED, Deliveries
+from dkv_harness.load.deliveries import LATE, MISSED, REPEATED, Deliveries
 
 
 @pytest.fixture

@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 
 import pytest
-from dkv_harness.bench.load.flags import Plan, add_flags, completed, plan_of
-from dkv_harness.bench.ycsb import WORKLOADS
+from dkv_harness.load.flags import Plan, add_flags, completed, plan_of
+from dkv_harness.workloads.ycsb import WORKLOADS
 
 
 def plan(flags: str) -> Plan:

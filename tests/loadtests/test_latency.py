@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from dkv_harness.bench.load.latency import LATENCY_MICROS_MAX, Latencies
+from dkv_harness.load.latency import LATENCY_MICROS_MAX, Latencies
 
 
 def measured() -> Latencies:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import pytest
-from dkv_harness.bench.load import limit
-from dkv_harness.bench.load.flags import Plan
-from dkv_harness.bench.load.limit import Step
-from dkv_harness.bench.load.requirement import parse_requirement
-from dkv_harness.bench.load.schedule import RATE_PER_S_MAX
-from dkv_harness.bench.load.verdict import Verdict
-from dkv_harness.bench.load.window import Window
+from dkv_harness.load import limit
+from dkv_harness.load.flags import Plan
+from dkv_harness.load.limit import Step
+from dkv_harness.load.requirement import parse_requirement
+from dkv_harness.load.schedule import RATE_PER_S_MAX
+from dkv_harness.load.verdict import Verdict
+from dkv_harness.load.window import Window
 
 TERMS = parse_requirement("p99<20ms")
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 import pytest
-from dkv_harness.bench.load.records import BATCH_BYTES_MAX, Records, batches, key
-from dkv_harness.bench.ycsb import WORKLOADS
+from dkv_harness.load.records import BATCH_BYTES_MAX, Records, batches, key
+from dkv_harness.workloads.ycsb import WORKLOADS
 
 
 @pytest.mark.parametrize(("keys", "size"), [(1, 0), (1_001, 100), (40, 100_000)])

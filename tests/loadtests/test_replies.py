@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from dkv_harness.bench.load.replies import document, failure, usual_reply
+from dkv_harness.load.replies import document, failure, usual_reply
 from hypothesis import example, given
 from hypothesis import strategies as st
 

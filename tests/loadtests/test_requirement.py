@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from dkv_harness.bench.load.flags import Plan
-from dkv_harness.bench.load.latency import Latencies
-from dkv_harness.bench.load.requirement import judge, parse_requirement, verdict_lines
-from dkv_harness.bench.load.verdict import Verdict
-from dkv_harness.bench.load.window import Window
+from dkv_harness.load.flags import Plan
+from dkv_harness.load.latency import Latencies
+from dkv_harness.load.requirement import judge, parse_requirement, verdict_lines
+from dkv_harness.load.verdict import Verdict
+from dkv_harness.load.window import Window
 
 
 def measured() -> Window:

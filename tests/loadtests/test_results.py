@@ -7,10 +7,11 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from dkv_harness.bench import comparison, index, recording
-from dkv_harness.bench.load import flags, results
-from dkv_harness.bench.load.timeline import Condition, Timeline, Usage
-from dkv_harness.bench.load.window import Window
+from dkv_harness.bench import comparison, index
+from dkv_harness.load import flags, results
+from dkv_harness.load.timeline import Condition, Timeline, Usage
+from dkv_harness.load.window import Window
+from dkv_harness.measures import recording
 
 HOST = {"system": "Linux", "processors": 2, "load_average_before": 0.1}
 

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from dkv_harness.bench.load.targets import OPEN, Target
+from dkv_harness.load.targets import OPEN, Target
 from gevent import GreenletExit
 
 Make = Callable[[], Any]
@@ -31,7 +31,7 @@ OPTIONS = {
 def make(monkeypatch: pytest.MonkeyPatch) -> Make:
     """A ``Run`` of two nodes, which nobody asks for others; ``environment.told``: failures."""
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")  # else its import replaces sockets and threads of all tests
-    from dkv_harness.bench.load.run import Run
+    from dkv_harness.load.run import Run
 
     def new() -> Any:
         told = list[str]()
@@ -107,7 +107,7 @@ def test_a_cluster_is_started_for_a_person_or_by_its_flag(
         counts.append(count)
         return SimpleNamespace(target=Target(("127.0.0.1:7",), OPEN, "a temporary cluster"))
 
-    monkeypatch.setattr("dkv_harness.bench.load.under_load.Temporary", temporary)
+    monkeypatch.setattr("dkv_harness.load.under_load.Temporary", temporary)
     monkeypatch.setattr("atexit.register", lambda _: None)
     monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: is_terminal))
     for name, value in (("CI", ci), ("DKV_NODES", ""), ("DKV_RUN_DIR", str(tmp_path))):
@@ -128,7 +128,7 @@ def test_a_cluster_is_started_for_a_person_or_by_its_flag(
     ],
 )
 def test_some_users_run_only_on_request(make: Make, options: dict[str, Any], names: list[str]) -> None:
-    from dkv_harness.bench.load.choices import drop_unnamed_users
+    from dkv_harness.load.choices import drop_unnamed_users
 
     users = [type("Usual", (), {}), type("Rare", (), {"only_by_name_or_file": "rare.py"})]
     drop_unnamed_users(SimpleNamespace(user_classes=users), SimpleNamespace(**options))

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 import pytest
-from dkv_harness.bench.load.schedule import Schedule
-from dkv_harness.bench.load.window import Window
+from dkv_harness.load.schedule import Schedule
+from dkv_harness.load.window import Window
 
 
 def test_a_late_caller_gets_the_times_that_were_intended() -> None:

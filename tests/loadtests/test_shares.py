@@ -1,6 +1,6 @@
 """The share of each node in a run."""
 
-from dkv_harness.bench.load.shares import Shares
+from dkv_harness.load.shares import Shares
 
 
 def test_the_master_shows_how_the_load_has_moved() -> None:

@@ -1,7 +1,7 @@
 """How many users a ramp wants at each time."""
 
 import pytest
-from dkv_harness.bench.load.stages import parse_stages, users_at
+from dkv_harness.load.stages import parse_stages, users_at
 
 
 @pytest.mark.parametrize(

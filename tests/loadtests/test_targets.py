@@ -8,7 +8,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from dkv_harness.bench.load.targets import (
+from dkv_harness.cluster import roster
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.load.targets import (
     Access,
     NoCluster,
     NoneNamed,
@@ -18,8 +20,6 @@ from dkv_harness.bench.load.targets import (
     find_target,
     of_master,
 )
-from dkv_harness.cluster import roster
-from dkv_harness.cluster.rundir import RunDir
 
 
 def test_several_hosts_are_taken_as_they_are() -> None:

@@ -4,8 +4,8 @@ from collections import Counter
 from xml.etree import ElementTree
 
 import pytest
-from dkv_harness.bench.load.chart import LEFT, RIGHT, with_timeline
-from dkv_harness.bench.load.timeline import Condition, Second, Span, Timeline, Usage
+from dkv_harness.load.chart import LEFT, RIGHT, with_timeline
+from dkv_harness.load.timeline import Condition, Second, Span, Timeline, Usage
 
 KILLED = Condition("<n1> killed")
 REPORT = "<body><script>'</body>'</script></body>"

@@ -6,7 +6,7 @@ import random
 from collections import Counter
 
 import pytest
-from dkv_harness.bench.load.zipf import Zipf
+from dkv_harness.workloads.zipf import Zipf
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -15,8 +15,8 @@ from urllib.parse import urlencode
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
-from dkv_harness.bench import recording
 from dkv_harness.cli.bench import LOADTESTS
+from dkv_harness.measures import recording
 
 from dkv.client import Client
 from tests.free_ports import free_pair
@@ -81,7 +81,7 @@ import sys
 import gevent
 from locust import task
 from locust.env import Environment
-from dkv_harness.bench.load.dkv_users import KvUser, MixedUser
+from dkv_harness.load.dkv_users import KvUser, MixedUser
 
 class Own(KvUser):
     def context(self):
@@ -166,8 +166,8 @@ from argparse import Namespace
 import gevent, gevent.event, gevent.pywsgi
 from locust import task
 from locust.env import Environment
-from dkv_harness.bench.load import pacer
-from dkv_harness.bench.load.dkv_users import KvUser
+from dkv_harness.load import pacer
+from dkv_harness.load.dkv_users import KvUser
 
 pacer.USERS_MAX, held, opened, told = 20, [], gevent.event.Event(), []
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 
-from dkv_harness.bench import control_groups, machine, statistics, wording
+from dkv_harness.bench import control_groups, machine
 from dkv_harness.bench.machine import PAUSES
-from dkv_harness.bench.measurements import Cell, Loop, Sample
-from dkv_harness.bench.recording import Recording
-from dkv_harness.bench.statistics import ROUNDS_WANTED, Spread, confidence_max, spread
-from dkv_harness.bench.wording import count, number, place
+from dkv_harness.measures import statistics, wording
+from dkv_harness.measures.measurements import Cell, Loop, Sample
+from dkv_harness.measures.recording import Recording
+from dkv_harness.measures.statistics import ROUNDS_WANTED, Spread, confidence_max, spread
+from dkv_harness.measures.wording import count, number, place
 
 GENERATOR_BUSY_CORES = 0.8
 """Of the one core that a generator with one thread has: above, what is measured may be the generator."""

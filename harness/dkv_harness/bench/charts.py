@@ -11,12 +11,13 @@ from typing import TypeVar
 
 import msgspec
 
-from dkv_harness.bench import control_groups, statistics, targets, wording
-from dkv_harness.bench.measurements import Cell, Figure, Loop, Sample
-from dkv_harness.bench.plots import Chart, Curves, Forest, Line, Point, RatioRow, Strip
-from dkv_harness.bench.recording import Recording
-from dkv_harness.bench.statistics import Interval, of_median, spread
-from dkv_harness.bench.wording import OURS, number
+from dkv_harness.bench import control_groups, targets
+from dkv_harness.measures import statistics, wording
+from dkv_harness.measures.measurements import Cell, Figure, Loop, Sample
+from dkv_harness.measures.plots import Chart, Curves, Forest, Line, Point, RatioRow, Strip
+from dkv_harness.measures.recording import Recording
+from dkv_harness.measures.statistics import Interval, of_median, spread
+from dkv_harness.measures.wording import OURS, number
 
 T = TypeVar("T")
 

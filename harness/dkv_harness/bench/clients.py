@@ -21,12 +21,12 @@ from dkv_harness.bench.contenders import Leader, counted_at
 from dkv_harness.bench.dialects import LINEARIZABLE
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.matrix import BUSY, KEYS
-from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.run import WARM_UP, load_settled
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
-from dkv_harness.bench.wording import OURS, is_other_build
 from dkv_harness.errors import HarnessError
+from dkv_harness.measures.measurements import Cell
+from dkv_harness.measures.wording import OURS, is_other_build
 
 NODES = 3
 VALUE_BYTES = 16

@@ -27,24 +27,9 @@ import uvloop
 import dkv
 from dkv.errors import BenchExit
 from dkv_harness import signals
-from dkv_harness.bench import (
-    clients,
-    costs,
-    failovers,
-    machine,
-    matrix,
-    recording,
-    run,
-    scaling,
-    sharding,
-    watches,
-    wording,
-    wrk,
-)
+from dkv_harness.bench import clients, costs, failovers, machine, matrix, run, scaling, sharding, watches, wrk
 from dkv_harness.bench.contenders import Contender
-from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.progress import Progress, showing_progress
-from dkv_harness.bench.recording import RunFiles
 from dkv_harness.bench.run import MatrixRun, MatrixStage
 from dkv_harness.bench.runner import Runner
 from dkv_harness.bench.systems import lineup
@@ -53,6 +38,9 @@ from dkv_harness.bench.systems.sharded_nodes import ShardedNodes
 from dkv_harness.cluster.builds import builds, part, this_build
 from dkv_harness.cluster.layout import ONE_GROUP
 from dkv_harness.errors import HarnessError, Refused, UsageError, how_to_install
+from dkv_harness.measures import recording, wording
+from dkv_harness.measures.measurements import Cell
+from dkv_harness.measures.recording import RunFiles
 
 PACKAGES = ("dkv", "dkv_harness")
 

@@ -14,12 +14,13 @@ from random import Random
 from typing import Any
 
 from dkv.errors import CompareExit
-from dkv_harness.bench import machine, statistics, wording
-from dkv_harness.bench.measurements import Cell, Figure, Loop, Sample
-from dkv_harness.bench.recording import Recording
-from dkv_harness.bench.statistics import ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
+from dkv_harness.bench import machine
 from dkv_harness.bench.summary import figure_label
-from dkv_harness.bench.wording import OURS
+from dkv_harness.measures import statistics, wording
+from dkv_harness.measures.measurements import Cell, Figure, Loop, Sample
+from dkv_harness.measures.recording import Recording
+from dkv_harness.measures.statistics import ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
+from dkv_harness.measures.wording import OURS
 from dkv_harness.terminal import table
 
 MATTERS = 0.05

@@ -20,10 +20,10 @@ from functools import partial
 from dkv_harness.bench import machine, traffic
 from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.matrix import BUSY, KEYS
-from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.run import measure as measure_load
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.errors import Refused, Undecided
+from dkv_harness.measures.measurements import Cell
 
 # Bytes that nodes have sent to each other over TCP, socket by socket, as ``ss -tinH`` tells them.
 

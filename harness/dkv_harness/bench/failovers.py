@@ -16,13 +16,13 @@ from functools import partial
 from dkv_harness.bench import traffic
 from dkv_harness.bench.contenders import Contender, Leader
 from dkv_harness.bench.matrix import BUSY
-from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.run import measure as load
 from dkv_harness.bench.runner import Runner, in_turn
-from dkv_harness.bench.statistics import p99_ms
-from dkv_harness.bench.wording import OURS
 from dkv_harness.cluster import membership
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.measures.measurements import Cell
+from dkv_harness.measures.statistics import p99_ms
+from dkv_harness.measures.wording import OURS
 
 # Start of N nodes, from nothing → the first acknowledged write, start by start, the systems in turn.
 #

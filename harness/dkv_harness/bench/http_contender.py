@@ -11,12 +11,12 @@ from dkv_harness.bench import closed_loop, openloop, wrk
 from dkv_harness.bench.contenders import STATUS_S, Contender, Unmeasurable
 from dkv_harness.bench.dialects import NONE, Request
 from dkv_harness.bench.generator_process import LoadResult
-from dkv_harness.bench.measurements import Cell, Loop
 from dkv_harness.bench.traffic import Traffic, Values, key
 from dkv_harness.bench.wires.http1 import Http1Wire
 from dkv_harness.cluster.exchange import Reply, Unanswered, exchange
 from dkv_harness.cluster.startup import PROBE_KEY
 from dkv_harness.errors import HarnessError
+from dkv_harness.measures.measurements import Cell, Loop
 
 TRIED_AMONG = 100
 """Of an order: what comes later may depend on what goes before it."""

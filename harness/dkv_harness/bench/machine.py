@@ -23,11 +23,11 @@ from dkv.runtime import linux
 from dkv_harness.bench import traffic, wrk
 from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.matrix import BUSY
-from dkv_harness.bench.measurements import Cell
-from dkv_harness.bench.recording import Recording, RunFiles
-from dkv_harness.bench.statistics import Spread, spread
 from dkv_harness.cluster.process import die_with_parent, module_command
 from dkv_harness.errors import HarnessError
+from dkv_harness.measures.measurements import Cell
+from dkv_harness.measures.recording import Recording, RunFiles
+from dkv_harness.measures.statistics import Spread, spread
 
 # To detect stalls, a thread wakes four times a second and flushes a byte to the disk.
 #

@@ -9,10 +9,10 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from fnmatch import fnmatchcase
 
-from dkv_harness.bench import ycsb
 from dkv_harness.bench.dialects import LINEARIZABLE, NONE
-from dkv_harness.bench.measurements import Cell, Loop
 from dkv_harness.errors import UsageError
+from dkv_harness.measures.measurements import Cell, Loop
+from dkv_harness.workloads import ycsb
 
 IN_FLIGHT = (1, 64, 256, 1_024)
 BUSY = 64

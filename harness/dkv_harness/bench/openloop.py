@@ -20,8 +20,8 @@ import msgspec
 from dkv.runtime import linux
 from dkv_harness.bench import generator_process
 from dkv_harness.bench.generator_process import LoadResult, cpu_s
-from dkv_harness.bench.statistics import p99_ms
 from dkv_harness.bench.traffic import Traffic
+from dkv_harness.measures.statistics import p99_ms
 
 # A tick at a constant rate by timerfd(2), to some ten microseconds: uvloop's own timers know milliseconds only.
 

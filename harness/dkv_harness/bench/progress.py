@@ -11,9 +11,10 @@ from typing import Any, Protocol
 
 import msgspec
 
-from dkv_harness.bench import matrix, statistics
-from dkv_harness.bench.measurements import Figure, Sample
-from dkv_harness.bench.wording import order
+from dkv_harness.bench import matrix
+from dkv_harness.measures import statistics
+from dkv_harness.measures.measurements import Figure, Sample
+from dkv_harness.measures.wording import order
 
 
 class Progress(Protocol):

@@ -21,8 +21,8 @@ from dkv.slots import SLOTS, slot_of
 from dkv_harness.bench import openloop
 from dkv_harness.bench.closed_loop import CONNECT_S, DIALLING_MAX
 from dkv_harness.bench.dialects import NONE, DkvDialect
-from dkv_harness.bench.load.zipf import Zipf
 from dkv_harness.bench.traffic import key
+from dkv_harness.workloads.zipf import Zipf
 
 KEYS = 100 * SLOTS
 VALUE = "v" * 16

@@ -21,10 +21,10 @@ from dkv_harness.bench import fairness, machine, matrix, traffic
 from dkv_harness.bench.contenders import Contender, Leader, Unmeasurable
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.machine import Cores
-from dkv_harness.bench.measurements import Cell, Loop, Sample
 from dkv_harness.bench.runner import Runner, in_turn
-from dkv_harness.bench.statistics import US_PER_MS, histogram
 from dkv_harness.errors import HarnessError
+from dkv_harness.measures.measurements import Cell, Loop, Sample
+from dkv_harness.measures.statistics import US_PER_MS, histogram
 
 PERCENTILES = (50, 90, 99, 99.9, 100)
 

@@ -17,10 +17,10 @@ from typing import Any, TypeVar
 
 from dkv_harness.bench.contenders import Contender, Unmeasurable
 from dkv_harness.bench.machine import PAUSES, StallDetector
-from dkv_harness.bench.measurements import Figure, Sample
 from dkv_harness.bench.progress import Progress
-from dkv_harness.bench.recording import RunFiles
 from dkv_harness.errors import HarnessError
+from dkv_harness.measures.measurements import Figure, Sample
+from dkv_harness.measures.recording import RunFiles
 
 Item = TypeVar("Item")
 

@@ -16,12 +16,12 @@ import msgspec
 from dkv_harness.bench import matrix, traffic
 from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.matrix import BUSY, KEYS, MANY_KEYS
-from dkv_harness.bench.measurements import Cell, Loop
 from dkv_harness.bench.openloop import LATE_MS_MAX
 from dkv_harness.bench.run import load_settled, sample
 from dkv_harness.bench.runner import Runner, in_turn
-from dkv_harness.bench.statistics import p99_ms
 from dkv_harness.errors import Undecided
+from dkv_harness.measures.measurements import Cell, Loop
+from dkv_harness.measures.statistics import p99_ms
 
 NODES = (3, 5, 7)
 SIZES = (KEYS, 100_000, MANY_KEYS)

@@ -14,15 +14,16 @@ from typing import Any
 
 import msgspec
 
-from dkv_harness.bench import caveats, plots, recording, statistics, targets, wording
+from dkv_harness.bench import caveats, targets
 from dkv_harness.bench.charts import charts_of
-from dkv_harness.bench.measurements import Cell, Loop, Sample
-from dkv_harness.bench.plots import Chart
-from dkv_harness.bench.recording import Recording, write_atomically
-from dkv_harness.bench.statistics import FigureKey, Spread, of_median, of_ratio_of_medians, spread
 from dkv_harness.bench.targets import TargetOutcome, TargetResult, judge, measured
-from dkv_harness.bench.wording import OURS
 from dkv_harness.errors import how_to_install
+from dkv_harness.measures import plots, recording, statistics, wording
+from dkv_harness.measures.measurements import Cell, Loop, Sample
+from dkv_harness.measures.plots import Chart
+from dkv_harness.measures.recording import Recording, write_atomically
+from dkv_harness.measures.statistics import FigureKey, Spread, of_median, of_ratio_of_medians, spread
+from dkv_harness.measures.wording import OURS
 
 MARKS = {
     TargetOutcome.MET: "✅ met",

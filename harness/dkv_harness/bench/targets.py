@@ -12,11 +12,11 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from random import Random
 
-from dkv_harness.bench import statistics
 from dkv_harness.bench.matrix import IN_FLIGHT
-from dkv_harness.bench.measurements import Cell, Figure, Sample
-from dkv_harness.bench.recording import Recording
-from dkv_harness.bench.statistics import (
+from dkv_harness.measures import statistics
+from dkv_harness.measures.measurements import Cell, Figure, Sample
+from dkv_harness.measures.recording import Recording
+from dkv_harness.measures.statistics import (
     Interval,
     Pair,
     Spread,
@@ -24,7 +24,7 @@ from dkv_harness.bench.statistics import (
     of_paired_ratio,
     of_ratio_of_medians,
 )
-from dkv_harness.bench.wording import (
+from dkv_harness.measures.wording import (
     BEFORE,
     ETCD_GRPC,
     NOTHING,

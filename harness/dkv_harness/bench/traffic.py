@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
-from dkv_harness.bench import ycsb
 from dkv_harness.bench.dialects import Dialect, FullDialect, Request
-from dkv_harness.bench.load.zipf import Zipf
 from dkv_harness.bench.matrix import BATCH, PAGE, READS_PER_CENT, TXN_KEYS, kind
-from dkv_harness.bench.measurements import Cell
-from dkv_harness.bench.ycsb import Operation
+from dkv_harness.measures.measurements import Cell
+from dkv_harness.workloads import ycsb
+from dkv_harness.workloads.ycsb import Operation
+from dkv_harness.workloads.zipf import Zipf
 
 if TYPE_CHECKING:
     import random

@@ -17,7 +17,7 @@ from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json
 
 MATRICES = ("quick", "ycsb", "full", "shards", "none")
-LOADTESTS = Path(__file__).parent.parent / "bench" / "load" / "dkv_users.py"
+LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
 _OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
 
 

@@ -13,11 +13,11 @@ import pytest
 from dkv_harness.bench import closed_loop, openloop
 from dkv_harness.bench.dialects import LINEARIZABLE, DkvDialect
 from dkv_harness.bench.http_contender import fill, refusal
-from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.traffic import Traffic, generate
 from dkv_harness.bench.wires.http1 import Http1Wire
 from dkv_harness.bench.wires.zookeeper import ZooKeeperDialect, ZooKeeperWire
 from dkv_harness.errors import HarnessError
+from dkv_harness.measures.measurements import Cell
 
 from tests.harness.bench.test_wrk import Server, served
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 from dkv_harness.bench import matrix, targets
-from dkv_harness.bench.measurements import Cell, Loop
 from dkv_harness.errors import UsageError
+from dkv_harness.measures.measurements import Cell, Loop
 
 
 @pytest.mark.parametrize("make", matrix.MATRICES.values(), ids=matrix.MATRICES)

@@ -8,11 +8,11 @@ import xml.etree.ElementTree as ElementTree
 from random import Random
 
 import pytest
-from dkv_harness.bench import plots, wording
 from dkv_harness.bench.charts import charts_of
-from dkv_harness.bench.measurements import Figure, Loop
-from dkv_harness.bench.plots import Chart, Curves, Forest, Strip
-from dkv_harness.bench.recording import Recording
+from dkv_harness.measures import plots, wording
+from dkv_harness.measures.measurements import Figure, Loop
+from dkv_harness.measures.plots import Chart, Curves, Forest, Strip
+from dkv_harness.measures.recording import Recording
 
 from tests.harness.bench import synthetic
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from dkv_harness.bench import recording, scaling
-from dkv_harness.bench.measurements import Loop
+from dkv_harness.bench import scaling
 from dkv_harness.bench.scaling import APART, SHARES, rates
+from dkv_harness.measures import recording
+from dkv_harness.measures.measurements import Loop
 from hypothesis import given
 from hypothesis import strategies as st
 

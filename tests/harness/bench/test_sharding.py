@@ -7,13 +7,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from dkv_harness.bench import index, recording, summary
-from dkv_harness.bench.measurements import Figure
+from dkv_harness.bench import index, summary
 from dkv_harness.bench.routed_load import RoutedLoad
 from dkv_harness.bench.sharding import percentile_ms
 from dkv_harness.bench.systems import sharded_nodes
-from dkv_harness.bench.wording import ONE_GROUP, SIX_OF_3
 from dkv_harness.cluster.builds import part
+from dkv_harness.measures import recording
+from dkv_harness.measures.measurements import Figure
+from dkv_harness.measures.wording import ONE_GROUP, SIX_OF_3
 
 from tests.dkv.client.conftest import Answer, ScriptedNode
 

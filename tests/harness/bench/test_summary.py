@@ -10,12 +10,13 @@ from typing import Any
 
 import msgspec
 import pytest
-from dkv_harness.bench import plots, recording, summary, targets, wording
-from dkv_harness.bench.measurements import Loop
-from dkv_harness.bench.statistics import Interval, spread
+from dkv_harness.bench import summary, targets
 from dkv_harness.bench.summary import markdown_table
 from dkv_harness.bench.targets import judge
 from dkv_harness.errors import Refused
+from dkv_harness.measures import plots, recording, wording
+from dkv_harness.measures.measurements import Loop
+from dkv_harness.measures.statistics import Interval, spread
 
 from tests.harness.bench import synthetic
 

@@ -8,9 +8,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from dkv_harness.bench import matrix, summary, targets, wording
-from dkv_harness.bench.measurements import Cell, Figure, Sample
-from dkv_harness.bench.recording import Recording
+from dkv_harness.bench import matrix, summary, targets
 from dkv_harness.bench.targets import (
     CellRatio,
     FigureValue,
@@ -22,6 +20,9 @@ from dkv_harness.bench.targets import (
     judge,
     measured,
 )
+from dkv_harness.measures import wording
+from dkv_harness.measures.measurements import Cell, Figure, Sample
+from dkv_harness.measures.recording import Recording
 
 from tests.harness.bench import synthetic
 

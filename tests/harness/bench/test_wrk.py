@@ -12,9 +12,9 @@ import pytest
 from dkv_harness.bench import wrk
 from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.generator_process import divided
-from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.traffic import Traffic, generate
 from dkv_harness.errors import HarnessError, Refused
+from dkv_harness.measures.measurements import Cell
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -6,7 +6,7 @@ import random
 from collections import Counter
 
 import pytest
-from dkv_harness.bench.ycsb import WORKLOADS, scan_keys
+from dkv_harness.workloads.ycsb import WORKLOADS, scan_keys
 
 DRAWS = 10_000
 

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.bench import fairness, matrix, run
-from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.systems import lineup
 from dkv_harness.bench.systems.lineup import Programs
 from dkv_harness.bench.traffic import Values
 from dkv_harness.errors import Refused
+from dkv_harness.measures.measurements import Cell
 from dkv_harness.systems import registry
 from dkv_harness.systems.nats import Nats
 

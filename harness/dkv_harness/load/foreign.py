@@ -17,10 +17,10 @@ from typing import Any, TypeVar
 
 from gevent import spawn
 
-from dkv_harness.bench.load.targets import NoCluster
-from dkv_harness.bench.load.timeline import Condition, Look
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
+from dkv_harness.load.targets import NoCluster
+from dkv_harness.load.timeline import Condition, Look
 from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem

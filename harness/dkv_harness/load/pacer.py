@@ -20,8 +20,8 @@ from gevent.pool import Group
 from locust.exception import StopUser
 
 from dkv.runtime import linux
-from dkv_harness.bench.load.schedule import Schedule
-from dkv_harness.bench.load.window import Window
+from dkv_harness.load.schedule import Schedule
+from dkv_harness.load.window import Window
 
 USERS_MAX = 1_000
 """Of one process. Each has a connection to each node, and Locust provides for 10,000 open files."""

@@ -15,8 +15,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from dkv_harness.bench.measurements import Figure, Sample
 from dkv_harness.errors import Refused
+from dkv_harness.measures.measurements import Figure, Sample
 
 CONTINUED = "continued"
 """Field of a manifest: what each part after the first says of itself."""

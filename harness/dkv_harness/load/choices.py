@@ -9,7 +9,7 @@ from typing import Any
 from locust import LoadTestShape
 from locust.runners import WorkerRunner
 
-from dkv_harness.bench.load.stages import Stage, parse_stages, users_at
+from dkv_harness.load.stages import Stage, parse_stages, users_at
 
 
 class Ramp(LoadTestShape):

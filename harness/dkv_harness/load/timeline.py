@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any, NamedTuple
 
-from dkv_harness.bench.load.latency import LATENCY_MICROS_MAX, rounded
-from dkv_harness.bench.load.shares import Shares
+from dkv_harness.load.latency import LATENCY_MICROS_MAX, rounded
+from dkv_harness.load.shares import Shares
 
 BITS = 7
 """Kept of a latency: right to within 1 %, in some hundred kinds a second."""

@@ -18,13 +18,13 @@ from locust.runners import WorkerRunner
 
 from dkv.client import Client, DkvError, routes
 from dkv.client.nodes import Nodes
-from dkv_harness.bench import wording
-from dkv_harness.bench.load import choices, conditions, flags, records, targets
-from dkv_harness.bench.load.foreign import Foreign
-from dkv_harness.bench.load.targets import ASK_S, OPEN, NoCluster, NoneNamed, Target
-from dkv_harness.bench.load.temporary import Temporary
-from dkv_harness.bench.load.timeline import Look, Usage
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.load import choices, conditions, flags, records, targets
+from dkv_harness.load.foreign import Foreign
+from dkv_harness.load.targets import ASK_S, OPEN, NoCluster, NoneNamed, Target
+from dkv_harness.load.temporary import Temporary
+from dkv_harness.load.timeline import Look, Usage
+from dkv_harness.measures import wording
 
 FOLLOW_S = 1.0
 """Between two questions for the members. As long as a node that failed is left alone."""

@@ -6,8 +6,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any
 
-from dkv_harness.bench import statistics, wording
-from dkv_harness.bench.load.latency import Latencies, rounded
+from dkv_harness.load.latency import Latencies, rounded
+from dkv_harness.measures import statistics, wording
 
 GENERATOR_SHARE_MAX = 0.8
 """Of a core: above it a request waits for the generator, and the generator's own queue is in the figures."""

@@ -13,7 +13,7 @@ from random import Random
 from statistics import median
 from typing import Any, TypeVar
 
-from dkv_harness.bench.measurements import Cell, Figure, Sample
+from dkv_harness.measures.measurements import Cell, Figure, Sample
 from dkv_harness.report.statistics import percentile
 
 ROUNDS_WANTED = 5

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import count
 from typing import Any
 
-from dkv_harness.bench.ycsb import Workload
+from dkv_harness.workloads.ycsb import Workload
 
 PREFIX = "load:"
 BATCH_COMMANDS_MAX, BATCH_BYTES_MAX = 500, 512 * 1024

@@ -18,24 +18,25 @@ from gevent.pool import Group
 from locust.runners import MasterRunner, WorkerRunner
 
 from dkv.client.nodes import Nodes
-from dkv_harness.bench import wording, ycsb
-from dkv_harness.bench.load import choices, flags, limit, results
-from dkv_harness.bench.load.chart import with_timeline
-from dkv_harness.bench.load.foreign import Foreign
-from dkv_harness.bench.load.latency import Latencies
-from dkv_harness.bench.load.limit import Step
-from dkv_harness.bench.load.pacer import Pacer
-from dkv_harness.bench.load.rates import Rates
-from dkv_harness.bench.load.records import Records
-from dkv_harness.bench.load.targets import Access, NoCluster
-from dkv_harness.bench.load.timeline import Timeline
-from dkv_harness.bench.load.under_load import UnderLoad
-from dkv_harness.bench.load.verdict import Verdict
-from dkv_harness.bench.load.window import Window
-from dkv_harness.bench.load.workers import Master, Workers
-from dkv_harness.bench.load.zipf import Zipf
 from dkv_harness.cluster import builds
 from dkv_harness.errors import HarnessError
+from dkv_harness.load import choices, flags, limit, results
+from dkv_harness.load.chart import with_timeline
+from dkv_harness.load.foreign import Foreign
+from dkv_harness.load.latency import Latencies
+from dkv_harness.load.limit import Step
+from dkv_harness.load.pacer import Pacer
+from dkv_harness.load.rates import Rates
+from dkv_harness.load.records import Records
+from dkv_harness.load.targets import Access, NoCluster
+from dkv_harness.load.timeline import Timeline
+from dkv_harness.load.under_load import UnderLoad
+from dkv_harness.load.verdict import Verdict
+from dkv_harness.load.window import Window
+from dkv_harness.load.workers import Master, Workers
+from dkv_harness.measures import wording
+from dkv_harness.workloads import ycsb
+from dkv_harness.workloads.zipf import Zipf
 
 events: Any = locust.events
 """Its hooks have no types."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from dkv_harness.bench.load import limit
-from dkv_harness.bench.load.flags import Plan
-from dkv_harness.bench.load.limit import Step
-from dkv_harness.bench.load.requirement import FAILURES, Finding, judge, verdict_lines
-from dkv_harness.bench.load.window import Window
+from dkv_harness.load import limit
+from dkv_harness.load.flags import Plan
+from dkv_harness.load.limit import Step
+from dkv_harness.load.requirement import FAILURES, Finding, judge, verdict_lines
+from dkv_harness.load.window import Window
 
 
 @dataclass(frozen=True, slots=True)

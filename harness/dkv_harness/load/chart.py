@@ -9,8 +9,8 @@ from datetime import UTC, datetime
 from html import escape
 from itertools import cycle
 
-from dkv_harness.bench import wording
-from dkv_harness.bench.load.timeline import Span, Timeline
+from dkv_harness.load.timeline import Span, Timeline
+from dkv_harness.measures import wording
 
 MARK = 'id="dkv-timeline"'
 WIDTH, LEFT, RIGHT = 1150, 250, 1130

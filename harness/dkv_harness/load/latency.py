@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from typing import Any
 
-from dkv_harness.bench import statistics
+from dkv_harness.measures import statistics
 
 LATENCY_MICROS_MAX = statistics.HIGHEST_US
 """Two minutes: longer than any deadline; a longer one counts as this."""

@@ -7,10 +7,10 @@ import math
 from dataclasses import dataclass
 from typing import Any
 
-from dkv_harness.bench import ycsb
-from dkv_harness.bench.load import limit
-from dkv_harness.bench.load.requirement import RATE, Term, parse_requirement
-from dkv_harness.bench.load.schedule import RATE_PER_S_MAX, RATE_PER_S_MIN
+from dkv_harness.load import limit
+from dkv_harness.load.requirement import RATE, Term, parse_requirement
+from dkv_harness.load.schedule import RATE_PER_S_MAX, RATE_PER_S_MIN
+from dkv_harness.workloads import ycsb
 
 NODES = 3
 """Of a cluster that is started here, unless ``--dkv-nodes`` says otherwise."""

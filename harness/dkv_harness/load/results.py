@@ -18,17 +18,18 @@ from typing import Any
 
 import msgspec
 
-from dkv_harness.bench import plots, statistics, wording, ycsb
-from dkv_harness.bench.load import chart, limit
-from dkv_harness.bench.load.flags import Plan
-from dkv_harness.bench.load.limit import Step
-from dkv_harness.bench.load.requirement import Term
-from dkv_harness.bench.load.timeline import Timeline
-from dkv_harness.bench.load.window import Window
-from dkv_harness.bench.measurements import Cell, Figure, Loop, Sample
-from dkv_harness.bench.plots import Curves, Line, Point
-from dkv_harness.bench.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
 from dkv_harness.errors import how_to_install
+from dkv_harness.load import chart, limit
+from dkv_harness.load.flags import Plan
+from dkv_harness.load.limit import Step
+from dkv_harness.load.requirement import Term
+from dkv_harness.load.timeline import Timeline
+from dkv_harness.load.window import Window
+from dkv_harness.measures import plots, statistics, wording
+from dkv_harness.measures.measurements import Cell, Figure, Loop, Sample
+from dkv_harness.measures.plots import Curves, Line, Point
+from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
+from dkv_harness.workloads import ycsb
 
 PAGE, SUMMARY, SECONDS, PLOTS = "report.html", "summary.md", "seconds.jsonl", "plots"
 ROUNDS_MAX = 10

@@ -15,7 +15,7 @@ from gevent.monkey import get_original
 
 from dkv.client.dialling import dial
 from dkv.client.http1 import ReplyReader, Target
-from dkv_harness.bench.load.replies import Response, usual_reply
+from dkv_harness.load.replies import Response, usual_reply
 
 READ_BYTES = 64 * 1024
 IDLE_S = 0.1

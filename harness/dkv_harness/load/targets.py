@@ -15,9 +15,9 @@ from dkv.client.arguments import credentials
 from dkv.client.dialling import tls_for
 from dkv.client.nodes import Nodes, parse_address, parse_addresses
 from dkv.protocol.auth import first_token_in
-from dkv_harness.bench.load.replies import document
 from dkv_harness.cluster.rundir import RunDir, find
 from dkv_harness.errors import HarnessError
+from dkv_harness.load.replies import document
 
 ASK_S = 3.0
 VARIABLE = "DKV_NODES"

@@ -9,11 +9,11 @@ import tempfile
 import time
 from pathlib import Path
 
-from dkv_harness.bench.load.targets import OPEN, NoCluster, Target
 from dkv_harness.cluster import startup
 from dkv_harness.cluster.cluster import GRACE_S, Cluster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
+from dkv_harness.load.targets import OPEN, NoCluster, Target
 
 PORT_OFFSET = 4_000
 """The first that is tried. The usual ports stay free for ``dkv-harness up``."""

@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from dkv_harness.bench import wording
-from dkv_harness.bench.load.latency import Latencies
+from dkv_harness.load.latency import Latencies
+from dkv_harness.measures import wording
 
 EXAMPLE = "p99<20ms,failures<0.1%,rate>2000"
 REQUESTS = ("get", "set", "delete", "scan", "txn", "watch", "event")

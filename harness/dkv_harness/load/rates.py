@@ -8,10 +8,10 @@ from typing import Any
 
 from gevent import sleep
 
-from dkv_harness.bench.load import limit
-from dkv_harness.bench.load.limit import Step
-from dkv_harness.bench.load.requirement import Term
-from dkv_harness.bench.load.window import Window
+from dkv_harness.load import limit
+from dkv_harness.load.limit import Step
+from dkv_harness.load.requirement import Term
+from dkv_harness.load.window import Window
 
 SHARE_S = 0.02
 """Between two looks at who is at work."""

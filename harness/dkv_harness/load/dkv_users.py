@@ -5,9 +5,9 @@ Locust imports it under its bare name, with this folder on the path, so the name
 
 from typing import Any
 
-from dkv_harness.bench.load.run import install
-from dkv_harness.bench.load.user import KvUser
-from dkv_harness.bench.load.watching_user import WatchingUser
+from dkv_harness.load.run import install
+from dkv_harness.load.user import KvUser
+from dkv_harness.load.watching_user import WatchingUser
 
 install()
 

@@ -19,12 +19,12 @@ from dkv.client.arguments import credentials
 from dkv.client.core import HOPS_MAX
 from dkv.client.nodes import Nodes
 from dkv.errors import LeaderHint
-from dkv_harness.bench import ycsb
-from dkv_harness.bench.load import records
-from dkv_harness.bench.load.connection import Connection
-from dkv_harness.bench.load.pacer import PacedEvent
-from dkv_harness.bench.load.replies import UNANSWERED, Response, document, failure
-from dkv_harness.bench.load.run import SEED, run_of
+from dkv_harness.load import records
+from dkv_harness.load.connection import Connection
+from dkv_harness.load.pacer import PacedEvent
+from dkv_harness.load.replies import UNANSWERED, Response, document, failure
+from dkv_harness.load.run import SEED, run_of
+from dkv_harness.workloads import ycsb
 
 PAGE = 100
 """Keys of a page."""

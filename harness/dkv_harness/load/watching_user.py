@@ -12,8 +12,8 @@ from locust import tag
 
 from dkv.client import Client, DkvError
 from dkv.client.watch_sync import Watch
-from dkv_harness.bench.load.deliveries import Deliveries, Delivery
-from dkv_harness.bench.load.user import KvUser
+from dkv_harness.load.deliveries import Deliveries, Delivery
+from dkv_harness.load.user import KvUser
 
 TTL_S = 600
 """Each run has new keys, which should not stay in the store."""

@@ -6,8 +6,8 @@ import math
 from dataclasses import dataclass
 
 from dkv_harness import terminal
-from dkv_harness.bench.measurements import Cell, Loop
-from dkv_harness.bench.statistics import Interval, Spread
+from dkv_harness.measures.measurements import Cell, Loop
+from dkv_harness.measures.statistics import Interval, Spread
 
 NOTHING = "–"
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dkv_harness.bench import wording
-from dkv_harness.bench.load.requirement import RATE, Finding, Term, judge
-from dkv_harness.bench.load.schedule import RATE_PER_S_MAX
-from dkv_harness.bench.load.window import GENERATOR_SHARE_MAX, Window
+from dkv_harness.load.requirement import RATE, Finding, Term, judge
+from dkv_harness.load.schedule import RATE_PER_S_MAX
+from dkv_harness.load.window import GENERATOR_SHARE_MAX, Window
+from dkv_harness.measures import wording
 
 FIRST_PER_S = 500
 USUAL_REQUIREMENT = "p99<100ms,failures<0.1%"

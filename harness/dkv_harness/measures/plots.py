@@ -14,9 +14,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from dkv_harness.bench import wording
-from dkv_harness.bench.statistics import Interval, Spread
-from dkv_harness.bench.wording import short
+from dkv_harness.measures import wording
+from dkv_harness.measures.statistics import Interval, Spread
+from dkv_harness.measures.wording import short
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

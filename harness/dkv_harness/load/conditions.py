@@ -11,14 +11,14 @@ from typing import Any
 
 import psutil
 
-from dkv_harness.bench.load.targets import Access
-from dkv_harness.bench.load.timeline import Condition, Look, Usage
 from dkv_harness.cluster import observe, partitions
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.status import NO_LEADER
 from dkv_harness.cluster.survey import State
 from dkv_harness.errors import HarnessError
+from dkv_harness.load.targets import Access
+from dkv_harness.load.timeline import Condition, Look, Usage
 
 STATUS_S = 1.0
 """A node that takes longer is shown as silent; the others would soon elect without it."""

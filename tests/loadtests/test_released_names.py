@@ -1,0 +1,24 @@
+"""Locustfiles that import the users by their released names get the very same modules."""
+
+import subprocess
+import sys
+
+SCRIPT = """
+import importlib.util, sys
+from dkv_harness.bench.load.zipf import Zipf
+assert "locust" not in sys.modules
+from dkv_harness.bench.load.dkv_users import KvUser
+from dkv_harness.bench.load import pacer
+import dkv_harness.bench.load.run
+from loadtests.kv import user, zipf
+from dkv_harness import load
+assert (KvUser, Zipf) == (user.KvUser, zipf.Zipf)
+assert (pacer, user, dkv_harness.bench.load.run) == (load.pacer, load.user, load.run)
+assert pacer.__spec__.name == "dkv_harness.load.pacer"
+assert importlib.util.find_spec("dkv_harness.bench.load.nothing") is None
+"""
+
+
+def test_the_released_names_are_the_same_modules() -> None:
+    done = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
