@@ -15,7 +15,7 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
@@ -45,6 +45,8 @@ STEADY_S = 0.3
 POLL_S = 0.02
 ATTEMPT_S = 0.25
 """Before the stopwatch gives up one attempt to write."""
+OPEN_S_MAX = 4 * ATTEMPT_S
+"""The stopwatch may start threads for attempts that are open so long: some wait ATTEMPT_S for each of their steps."""
 STATUS_S = 1.0
 """A node that runs answers within milliseconds."""
 LOG_LINES = 20
@@ -123,26 +125,36 @@ class Contender(ABC):
     def generator(self, cell: Cell, connections: int) -> str:
         """The name of the generator that makes this cell's load."""
 
-    async def first_acknowledged(self, names: Sequence[str], every_s: float, workers: int = 1) -> float:
+    async def first_acknowledged(self, names: Sequence[str], every_s: float) -> float:
         """The ``time.monotonic()`` at which one of these nodes first acknowledged a write that began from now on.
 
-        Each node is tried ``every_s``, by ``workers`` threads in turn, on a new connection each time. So an attempt
-        that waits for a dead leader does not hide the moment when another one would be answered.
+        Each node is tried ``every_s`` on a new connection, however many attempts are still open. So attempts that wait
+        for a dead leader do not hide the moment when another one would be answered.
         """
-        over, began_s, deadline = threading.Event(), time.monotonic(), AwakeDeadline(SERVE_S)
+        over, deadline, addresses = threading.Event(), AwakeDeadline(SERVE_S), [*map(self.address, names)]
+        attempts: list[Future[float]] = []
 
-        def work(address: str, attempt_at_s: float) -> float:
-            while not over.wait(max(0.0, attempt_at_s - time.monotonic())):
-                if self.acknowledges(address, ATTEMPT_S):
-                    return time.monotonic()
-                attempt_at_s = max(attempt_at_s + workers * every_s, time.monotonic())
-            return math.inf
-
-        with ThreadPoolExecutor(workers * len(names)) as pool:
-            starts = [(self.address(name), began_s + turn * every_s) for name in names for turn in range(workers)]
-            attempts = [pool.submit(work, *start) for start in starts]
+        def attempt(address: str) -> float:
             try:
-                while not (await asyncio.to_thread(wait, attempts, CHECK_S, FIRST_COMPLETED)).done:
+                if over.is_set() or not self.acknowledges(address, ATTEMPT_S):
+                    return math.inf
+            except BaseException:
+                over.set()
+                raise
+            acknowledged_s = time.monotonic()
+            over.set()
+            return acknowledged_s
+
+        def begin_attempts() -> None:
+            at_s = time.monotonic()
+            while not over.wait(max(0.0, at_s - time.monotonic())):
+                attempts.extend(pool.submit(attempt, address) for address in addresses)
+                at_s = max(at_s + every_s, time.monotonic())
+
+        with ThreadPoolExecutor(1 + len(names) * math.ceil(OPEN_S_MAX / every_s)) as pool:
+            beginning = pool.submit(begin_attempts)
+            try:
+                while not await asyncio.to_thread(over.wait, CHECK_S):
                     await self.system.observe()
                     self._raise_if_dead(names)
                     if deadline.is_over:
@@ -150,7 +162,8 @@ class Contender(ABC):
                         raise Undecided(f"{self.name} acknowledged no write within {SERVE_S:g} s; {logs}")
             finally:
                 over.set()
-        return min(attempt.result() for attempt in attempts)
+                beginning.result()
+        return min(each.result() for each in attempts)
 
     async def pause_all(self) -> None:
         await self.system.pause(self.system.nodes)

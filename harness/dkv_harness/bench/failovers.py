@@ -49,8 +49,6 @@ async def first_writes(runner: Runner, systems: Sequence[str], starts: int) -> N
 
 
 NODES = 3
-WORKERS = 4
-"""Threads that try one node."""
 ATTEMPT_EVERY_S = 0.01
 """At one node: the error is up to this. Shorter, and attempts would compete with the election for cores."""
 
@@ -70,7 +68,7 @@ async def _kill(contender: Contender) -> float:
     others = [name for name in contender.system.nodes if name != leader.name]
     began = time.monotonic()
     await contender.system.kill([leader.name])
-    acknowledged = await contender.first_acknowledged(others, ATTEMPT_EVERY_S, WORKERS)
+    acknowledged = await contender.first_acknowledged(others, ATTEMPT_EVERY_S)
     await contender.system.launch([leader.name])
     await contender.wait_settled()
     await contender.pause_all()

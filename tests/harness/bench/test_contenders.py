@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+import threading
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -72,17 +74,41 @@ async def test_the_stopwatch_stops_at_the_first_acknowledgement_and_polls_nobody
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(contenders, "CHECK_S", 60.0)
-    nodes, attempts_s = contender(tmp_path, "dead follower follower"), list[float]()
+    nodes, acknowledged_s = contender(tmp_path, "dead follower follower"), list[float]()
+    attempts = itertools.count(1)
 
     def acknowledges(address: str, timeout_s: float) -> bool:
-        if address == "n3":
-            attempts_s.append(time.monotonic())
-        return address == "n3" and len(attempts_s) == 3
+        if is_served := address == "n3" and next(attempts) == 3:
+            acknowledged_s.append(time.monotonic())
+        return is_served
 
     nodes.acknowledges = acknowledges
     stopped_s = await nodes.first_acknowledged(["n2", "n3"], 0.001)
-    assert attempts_s[-1] <= stopped_s <= time.monotonic()
-    assert (len(attempts_s), nodes.system.observed) == (3, 0)
+    assert acknowledged_s[0] <= stopped_s <= time.monotonic()
+    assert nodes.system.observed == 0
+
+
+async def test_the_stopwatch_begins_attempts_however_many_are_open(tmp_path: Path) -> None:
+    nodes, attempts, served = contender(tmp_path, "dead follower follower"), itertools.count(1), threading.Event()
+    blind = list[int]()
+
+    def acknowledges(address: str, timeout_s: float) -> bool:
+        if (number := next(attempts)) == 40:
+            served.set()
+        elif not served.wait(30):
+            blind.append(number)
+        return number == 40
+
+    nodes.acknowledges = acknowledges
+    await nodes.first_acknowledged(["n2"], 0.01)
+    assert blind == []
+
+
+async def test_an_attempt_that_raises_ends_the_stopwatch(tmp_path: Path) -> None:
+    nodes = contender(tmp_path, "dead follower follower")
+    nodes.acknowledges = lambda *_: 1 / 0
+    with pytest.raises(ZeroDivisionError):
+        await nodes.first_acknowledged(["n2"], 0.01)
 
 
 @pytest.mark.parametrize(("names", "error"), [(["n1", "n2"], NodeDied), (["n2", "n3"], Undecided)])
