@@ -51,7 +51,7 @@ def caveats(recording: Recording) -> tuple[str, ...]:
         _hung(blocks),
         _wide(blocks),
         _load(recording),
-        _relative_speed(recording),
+        _machine_speed(recording),
         _closed(blocks),
         _unconfirmed(blocks),
         _shares(recording),
@@ -182,14 +182,9 @@ def _load(recording: Recording) -> str:
     )
 
 
-def _relative_speed(recording: Recording) -> str:
-    found, makes = machine.bare_rate(recording), machine.relative_speed(recording)
-    if found is None or makes is None:
-        return ""
-    return (
-        f"This machine makes {number(makes)} × the reference machine: a bare HTTP server "
-        f"under the same load answered {wording.spread(found, '/s')} here, {number(machine.REFERENCE_PER_S)}/s there."
-    )
+def _machine_speed(recording: Recording) -> str:
+    found = machine.bare_rate(recording)
+    return f"The machine itself: a bare HTTP server answered {wording.spread(found, '/s')}." if found else ""
 
 
 def _closed(blocks: Sequence[Block]) -> str:

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 import msgspec
 
-from dkv_harness.bench import control_groups, targets
+from dkv_harness.bench import control_groups
 from dkv_harness.measures import statistics, wording
 from dkv_harness.measures.measurements import Cell, Figure, Loop, Sample
 from dkv_harness.measures.plots import Chart, Curves, Forest, Line, Point, RatioRow, Strip
@@ -254,18 +254,12 @@ def _sharding(recording: Recording) -> Iterator[Chart]:
 def _forests(cells: Cells, rng: Random) -> Iterator[Forest]:
     """One a peer: every cell's ratio of rates, pair by pair."""
     peers = sorted({system for systems in cells.values() for system in systems} - {OURS}, key=wording.order)
-    wanted = {
-        (cell, target.measure.peer): target.limit
-        for target in targets.TARGETS
-        if isinstance(target.measure, targets.CellRatio) and target.measure.metric is targets.Metric.RATE
-        for cell in target.measure.cells
-    }
     for peer in peers:
         rows: list[RatioRow] = []
         for cell, systems in cells.items():
             values = statistics.ratios(statistics.pairs(systems.get(OURS, ()), systems.get(peer, ()), statistics.rate))
             if values:
-                row = RatioRow(_row_label(cell), values, of_median(values.values, rng), wanted.get((cell, peer)))
+                row = RatioRow(_row_label(cell), values, of_median(values.values, rng))
                 rows.append(row)
         if rows:
             label = wording.style(peer).label
@@ -284,11 +278,6 @@ WORDS = {"s": "seconds", "/s": "operations/s", "B": "bytes"}
 
 def _strips(recording: Recording) -> Iterator[Strip]:
     """Times and sizes that several systems have, or that were measured often enough to have a shape."""
-    wanted = {
-        (target.measure.series.name, target.measure.series.nodes, target.measure.series.keys): target.limit
-        for target in targets.TARGETS
-        if isinstance(target.measure, targets.FigureValue) and not target.measure.over
-    }
     for key, systems in statistics.by_figure(recording.figures).items():
         if key.name in GROWN or systems.keys() & wording.SHARDING:
             continue  # They have charts of their own.
@@ -300,7 +289,6 @@ def _strips(recording: Recording) -> Iterator[Strip]:
         )
         if len(rows) < 2 and rows[0][1].count < statistics.ROUNDS_WANTED:
             continue
-        limits = [wanted.get((key.name, nodes, keys)) for nodes in (key.nodes, 0) for keys in (key.keys, 0)]
         said = ", ".join(f"{wording.style(system).label} {number(found.median)} {key.unit}" for system, found in rows)
         size = wording.count(key.nodes, "node") + (f", {wording.short(key.keys)} keys" if key.keys else "")
         yield Strip(
@@ -309,7 +297,6 @@ def _strips(recording: Recording) -> Iterator[Strip]:
             f"Median: {said}",
             f"{WORDS.get(key.unit, key.unit)}   (box: the middle half of the measurements; bar: their median)",
             rows,
-            next((limit for limit in limits if limit is not None), None),
         )
 
 

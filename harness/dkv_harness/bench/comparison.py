@@ -165,9 +165,10 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
         if failed := sum(sample.failed for sample in run.samples):
             share = failed / (failed + sum(sample.completed for sample in run.samples))
             yield f"In {name} {wording.count(failed, 'request')} failed ({share:.2%}); the figures are of the others."
-    speeds = machine.relative_speed(a), machine.relative_speed(b)
+    speeds = machine.bare_rate(a), machine.bare_rate(b)
     if speeds[0] and speeds[1]:
-        yield f"The machine itself: a bare HTTP server did {wording.number(speeds[1] / speeds[0])} × in B of A's rate."
+        times = wording.number(statistics.ratio(speeds[1].median, speeds[0].median))
+        yield f"The machine itself: a bare HTTP server did {times} × in B of A's rate."
     peers = [row for row in rows if row.system != OURS and row.verdict in (Change.FASTER, Change.SLOWER)]
     if peers:
         yield f"Peers changed too, in {wording.count(len(peers), 'row')}: the machine was another one, or they are."

@@ -74,26 +74,17 @@ class StallDetector:
         self._path.unlink(missing_ok=True)
 
 
-# This machine beside a reference machine, by a server that does nothing: a rate says as much of it as of dkv. Pure.
+# The speed of this machine, by a server that does nothing: a rate says as much of it as of dkv. Pure.
 
 
 FIELD = "bare_http_per_s"
 """Of each part of a manifest: requests a second, one before each cell of the matrix."""
-
-REFERENCE_PER_S = 30_200.0
-"""The same server under the same load on that machine, in a quiet hour (25,000 if it also reads and writes JSON)."""
 
 
 def bare_rate(recording: Recording) -> Spread | None:
     """Requests a second over all parts of the run; None if nobody looked."""
     found = list(_measured(recording))
     return spread(found) if found else None
-
-
-def relative_speed(recording: Recording) -> float | None:
-    """How much this machine makes of what that one did."""
-    found = bare_rate(recording)
-    return found.median / REFERENCE_PER_S if found else None
 
 
 def _measured(recording: Recording) -> Iterator[float]:

@@ -66,7 +66,7 @@ def is_able(system: str, cell: Cell) -> bool:
 
 
 def quick() -> tuple[Cell, ...]:
-    """The cells that the targets ask for."""
+    """The cells that tell most, in about twenty minutes."""
     return (
         *(_set(in_flight) for in_flight in IN_FLIGHT),
         *(_get("leader", in_flight) for in_flight in IN_FLIGHT),

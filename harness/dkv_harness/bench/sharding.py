@@ -1,7 +1,7 @@
 """These are the parts of ``bench --matrix shards``, which measures what several Raft groups cost and bring.
 
 ``commands`` runs them as it runs any group of figures. Each part starts clusters of its own and records figures, which
-``targets`` judges and ``wording`` labels.
+``wording`` labels.
 """
 
 from __future__ import annotations

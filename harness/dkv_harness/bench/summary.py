@@ -6,7 +6,6 @@ drawn from the manifest's seed.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from random import Random
@@ -14,9 +13,8 @@ from typing import Any
 
 import msgspec
 
-from dkv_harness.bench import caveats, targets
+from dkv_harness.bench import caveats
 from dkv_harness.bench.charts import charts_of
-from dkv_harness.bench.targets import TargetOutcome, TargetResult, judge, measured
 from dkv_harness.errors import how_to_install
 from dkv_harness.measures import plots, recording, statistics, wording
 from dkv_harness.measures.measurements import Cell, Loop, Sample
@@ -25,66 +23,12 @@ from dkv_harness.measures.recording import Recording, write_atomically
 from dkv_harness.measures.statistics import FigureKey, Spread, of_median, of_ratio_of_medians, spread
 from dkv_harness.measures.wording import OURS
 
-MARKS = {
-    TargetOutcome.MET: "✅ met",
-    TargetOutcome.MISSED: "❌ **missed**",
-    TargetOutcome.NOT_MEASURED: "– not measured",
-}
-
 
 def markdown_table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     """A table; its first column is text, the others numbers if their heads begin with a space."""
     align = ["---:" if name.startswith(" ") else "---" for name in head]
     lines = [[name.strip() for name in head], align, *rows]
     return "".join("| " + " | ".join(cell.replace("|", "\\|") for cell in line) + " |\n" for line in lines)
-
-
-def _targets(results: Sequence[TargetResult]) -> Iterator[str]:
-    """Those that have an aim stand in a table of their own, if any of them was measured."""
-    aimed = [result for result in results if result.target.aim is not None]
-    if any(result.value is not None for result in aimed):
-        yield aims_table(aimed)
-        results = [result for result in results if result.target.aim is None]
-    yield targets_table(results)
-
-
-def aims_table(results: Sequence[TargetResult]) -> str:
-    """What must be reached, what is aimed at, and what was found."""
-    head = ("what", " measured [interval]", " must", " aim", "verdict", "from", " rounds", "remark")
-    return markdown_table(head, map(_aimed, results))
-
-
-def _aimed(result: TargetResult) -> tuple[str, ...]:
-    target, verdict = result.target, MARKS[result.outcome]
-    if result.value is not None and target.reaches_aim(result.value):
-        verdict = "✅ aim met"
-    elif result.outcome is TargetOutcome.MET:
-        verdict = "✅ must met, aim missed"
-    elif result.outcome is TargetOutcome.MISSED and not target.is_required:
-        verdict = "aim missed"
-    must = f"{target.sign} {target.limit:g}" if target.is_required else ""
-    rounds = "" if result.values is None else str(result.values.count)
-    aim = f"{target.sign} {target.aim:g}"
-    return target.what, measured(result), must, aim, verdict, result.detail, rounds, result.remark
-
-
-def targets_table(results: Sequence[TargetResult]) -> str:
-    """What was asked for, and what was found; of what there is nothing to tell, only the names."""
-    told = [each for each in results if each.outcome is not TargetOutcome.NOT_MEASURED or each.detail or each.remark]
-    rest = [f"{each.target.what} ({each.target.wanted})" for each in results if each not in told]
-    in_parts = any(part > 1 for result in results for part in result.parts)
-    part = (" part",) if in_parts else ()
-    head = ("what", "target", " measured [interval]", "verdict", "from", " rounds", *part, "remark")
-    table = markdown_table(head, (_target(result, in_parts) for result in told)) if told else ""
-    return "\n".join(filter(None, (table, f"Not measured in this run: {'; '.join(rest)}.\n" if rest else "")))
-
-
-def _target(result: TargetResult, in_parts: bool) -> tuple[str, ...]:
-    rounds = "" if result.values is None else str(result.values.count)
-    target = result.target
-    part = (", ".join(map(str, result.parts)),) if in_parts else ()
-    mark = MARKS[result.outcome]
-    return (target.what, target.wanted, measured(result), mark, result.detail, rounds, *part, result.remark)
 
 
 def operations(recording: Recording, rng: Random) -> Iterator[tuple[str, str]]:
@@ -162,12 +106,13 @@ def figures_table(recording: Recording, rng: Random) -> str:
     )
     rows: list[tuple[str, ...]] = []
     for key, systems in statistics.by_figure(recording.figures).items():
-        ours = [figure.value for figure in systems.get(OURS, ())]
+        base = OURS if OURS in systems else wording.ONE_GROUP
+        ours = [figure.value for figure in systems.get(base, ())]
         for system in sorted(systems, key=wording.order):
             theirs = [figure.value for figure in systems[system]]
             found = spread(theirs)
             beside = ""
-            if ours and system != OURS:
+            if ours and system != base:
                 ratio = statistics.ratio(spread(ours).median, found.median)
                 beside = wording.ratio(ratio, of_ratio_of_medians(ours, theirs, rng))
             rows.append(
@@ -194,16 +139,16 @@ def figure_label(key: FigureKey) -> str:
 MARKDOWN, JSON, PLOTS = "summary.md", "summary.json", "plots"
 
 QUESTION = "How fast is dkv beside its peers, on this machine, in one run?"
+INTERVALS = "In brackets stands a ratio's bootstrap interval: 95 %, or what the rounds can give."
 
 
 def write(run_directory: Path) -> None:
     """Write MARKDOWN, JSON and PLOTS/*.svg into the run's directory. Raises Refused if it is no benchmark's."""
     run = recording.read(run_directory)
     drawn = charts_of(run, Random(run.seed))
-    read = judge(run, Random(run.seed))
     why_not = _draw(run_directory / PLOTS, drawn)
-    write_atomically(run_directory / MARKDOWN, markdown(run, read, drawn, why_not).encode())
-    document = msgspec.json.format(msgspec.json.encode(as_data(run, read)), indent=1)
+    write_atomically(run_directory / MARKDOWN, markdown(run, drawn, why_not).encode())
+    document = msgspec.json.format(msgspec.json.encode(as_data(run)), indent=1)
     write_atomically(run_directory / JSON, document + b"\n")
 
 
@@ -221,19 +166,16 @@ def _draw(directory: Path, drawn: Sequence[Chart]) -> str:
     return ""
 
 
-def markdown(run: Recording, read: Sequence[TargetResult], drawn: Sequence[Chart], why_no_plots: str = "") -> str:
-    """Question, answer, caveats, plots, tables, set-up: in the order in which a reader asks."""
+def markdown(run: Recording, drawn: Sequence[Chart], why_no_plots: str = "") -> str:
+    """Question, answer, tables, caveats, plots, set-up: in the order in which a reader asks."""
     sections = [
         f"# {run.manifest.get('title') or f'Side by side: {_systems(run)}'}\n",
-        f"> {abstract(run, read)}\n",
+        f"> {abstract(run)}\n",
         f"**Question.** {run.manifest.get('question') or QUESTION}\n",
-        "## Targets\n",
-        "A ratio is one of medians, in brackets its bootstrap interval: 95 %, or what the rounds can give.\n",
-        *_targets(read),
+        *_tables(run),
         "## Caveats\n",
         "".join(f"- {sentence}\n" for sentence in caveats.caveats(run)) or "The samples themselves show none.\n",
         *_pictures(drawn, why_no_plots),
-        *_tables(run),
         "## Set-up\n",
         "".join(f"- {line}\n" for line in setup(run)),
     ]
@@ -256,12 +198,14 @@ def _tables(run: Recording) -> Iterator[str]:
     rng = Random(run.seed)
     if run.samples:
         yield "## Operations\n"
-        yield f"Medians of the rounds (least–greatest); {_usual()}, unless a row says otherwise.\n"
+        yield f"Medians of the rounds (least–greatest); {_usual()}, unless a row says otherwise. {INTERVALS}\n"
     for heading, table in operations(run, rng):
         yield f"### {heading}\n"
         yield table
     if figures := figures_table(run, rng):
         yield "## Single figures\n"
+        sharded = any(figure.system == wording.ONE_GROUP for figure in run.figures)
+        yield f"A ratio is one of medians{f'; {OURS} is that with one group' if sharded else ''}. {INTERVALS}\n"
         yield figures
 
 
@@ -270,16 +214,21 @@ def _usual() -> str:
     return f"values of {wording.size(cell.value_bytes)}, {cell.nodes} nodes, {cell.keys:,} keys"
 
 
-def abstract(run: Recording, read: Sequence[TargetResult]) -> str:
-    """The run in a sentence or two; the index of all results shows it."""
-    count = Counter(result.outcome for result in read)
-    told = [f"of {len(read)} targets {count[TargetOutcome.MET]} met"]
-    told += [f"{count[TargetOutcome.MISSED]} missed"] if count[TargetOutcome.MISSED] else []
-    told += [f"{count[TargetOutcome.NOT_MEASURED]} not measured"] if count[TargetOutcome.NOT_MEASURED] else []
-    shown = _shown(statistics.by_cell(run.samples).get(targets.SET_64, {}))
-    result = _beside_builds(run) or ", ".join(told)
+def abstract(run: Recording) -> str:
+    """What was measured, in a sentence or two; the index of all results shows it."""
+    cells, figures = statistics.by_cell(run.samples), statistics.by_figure(run.figures)
+    counts = {"cell": len(cells), "single figure": len(figures)}
+    measured = " and ".join(wording.count(count, what) for what, count in counts.items() if count) or "no measurement"
     rounds = f", {_rounds(run)}" if run.samples else ""
-    return f"{_systems(run)} in turn{rounds}: {result}." + (f" {shown}." if shown else "")
+    told = f"{_systems(run)} in turn{rounds}: {_beside_builds(run) or measured}."
+    if cells:
+        cell = wording.USUAL if wording.USUAL in cells else next(iter(cells))
+        rates = {system: spread(map(statistics.rate, samples)) for system, samples in cells[cell].items()}
+        return f"{told} {_shown(wording.place(cell), rates, '/s')}"
+    for key, systems in figures.items():
+        values = {system: spread(figure.value for figure in those) for system, those in systems.items()}
+        return f"{told} {_shown(figure_label(key), values, f' {key.unit}'.rstrip())}"
+    return told
 
 
 def _beside_builds(run: Recording) -> str:
@@ -299,13 +248,13 @@ def _beside_builds(run: Recording) -> str:
     return f"{OURS} makes {', '.join(told)}" if told else ""
 
 
-def _shown(systems: Mapping[str, Sequence[Sample]]) -> str:
-    """The cell that stands for all, "" if it was not measured."""
-    told = [
-        f"{wording.style(system).label} {wording.spread(spread(map(statistics.rate, systems[system])), '/s')}"
-        for system in sorted(systems, key=wording.order)
-    ]
-    return f"{wording.place(targets.SET_64).capitalize()}: {', '.join(told)}" if told else ""
+def _shown(what: str, values: Mapping[str, Spread], unit: str) -> str:
+    """The one measurement that stands for all."""
+    told = (
+        f"{wording.style(system).label} {wording.spread(values[system], unit)}"
+        for system in sorted(values, key=wording.order)
+    )
+    return f"{what[0].upper()}{what[1:]}: {', '.join(told)}."
 
 
 def _systems(run: Recording) -> str:
@@ -377,25 +326,12 @@ def _flat(value: Any) -> str:
     return ", ".join(map(_flat, value)) if isinstance(value, list) else str(value)
 
 
-def as_data(run: Recording, read: Sequence[TargetResult]) -> dict[str, Any]:
+def as_data(run: Recording) -> dict[str, Any]:
     """What the page says, for programs; infinite is null."""
     return {
         "schema_version": 1,
-        "abstract": abstract(run, read),
-        "targets": [
-            {
-                "what": result.target.what,
-                "target": result.target.wanted,
-                "aim": result.target.aim,
-                "outcome": result.outcome,
-                "value": result.value,
-                "interval": result.interval,
-                "rounds": _numbers(result.values),
-                "parts": result.parts,
-                "remark": result.remark,
-            }
-            for result in read
-        ],
+        "abstract": abstract(run),
+        "targets": [],  # Released programs read the field.
         "cells": [
             {
                 "cell": cell,
@@ -419,8 +355,6 @@ def as_data(run: Recording, read: Sequence[TargetResult]) -> dict[str, Any]:
     }
 
 
-def _numbers(values: Spread | None) -> dict[str, float | int] | None:
-    if values is None:
-        return None
+def _numbers(values: Spread) -> dict[str, float | int]:
     q1, q3 = values.percentile(0.25), values.percentile(0.75)
     return {"count": values.count, "low": values.low, "q1": q1, "median": values.median, "q3": q3, "high": values.high}

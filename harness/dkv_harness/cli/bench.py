@@ -63,7 +63,7 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
     Every system of a comparison is up at the same time, and one at a time is loaded while the others are paused. In
     each round each has its turn, so whatever disturbs the machine disturbs all alike; compare ratios, not figures of
     two runs. A cell keeps a number of requests in flight, and each system gets the number of connections that serves
-    it best. quick takes about twenty minutes and has the cells of the targets; ycsb has the workloads A to F; full
+    it best. quick takes about twenty minutes and has the main operations; ycsb has the workloads A to F; full
     takes about two hours; none is for figures alone.
 
     --figures adds what is measured once at a time: failover (kill -9 of the leader to the next acknowledged write),

@@ -63,12 +63,11 @@ class Curves:
 
 @dataclass(frozen=True, slots=True)
 class RatioRow:
-    """A cell's ratio; ``target`` if one was set."""
+    """A cell's ratio."""
 
     label: str
     ratio: Spread
     interval: Interval
-    target: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,14 +83,13 @@ class Forest:
 
 @dataclass(frozen=True, slots=True)
 class Strip:
-    """How the measurements of something are distributed, a row a system. ``target``: a line across, if one was set."""
+    """How the measurements of something are distributed, a row a system."""
 
     stem: str
     title: str
     finding: str
     x_label: str
     rows: tuple[tuple[str, Spread], ...]
-    target: float | None = None
 
 
 Chart = Curves | Forest | Strip
@@ -234,14 +232,11 @@ def _forest(chart: Forest) -> Figure:
             [row.ratio.median], [place], style.mark, color=fill, markeredgecolor=style.light, markersize=7, zorder=4,
             markeredgewidth=1.4,
         )  # fmt: skip
-        if row.target is not None:
-            axes.plot([row.target], [place], "|", color=INK, markersize=13, markeredgewidth=2, zorder=5)
     axes.axvline(1, color=MUTED, linewidth=1.2, zorder=2)
     axes.set_yticks(range(len(rows)), [row.label for row in rows], fontsize=9.5)
     axes.set_ylim(len(rows) - 0.4, -0.6)
-    _ratio_axis(axes, [1.0, *(end for row in rows for end in (row.interval.low, row.interval.high, row.target or 1.0))])
-    note = "● the interval excludes 1   ○ it does not   ┃ target" if any(row.target for row in rows) else ""
-    note = note or "● the interval excludes 1   ○ it does not"
+    _ratio_axis(axes, [1.0, *(end for row in rows for end in (row.interval.low, row.interval.high))])
+    note = "● the interval excludes 1   ○ it does not"
     height_in = float(figure.get_size_inches()[1])
     figure.text(0.2 / WIDTH_IN, 1 - 0.78 / height_in, note, fontsize=9.5, color=MUTED)
     axes.grid(axis="y", visible=False)
@@ -285,23 +280,10 @@ def _strip(chart: Strip) -> Figure:
     if log:
         axes.set_xscale("log")
     else:
-        axes.set_xlim(0, 1.05 * max([*everything, chart.target or 0.0]) or 1.0)
-    if chart.target is not None and (chart.target > 0 or not log):
-        _target(axes, chart.target)
+        axes.set_xlim(0, 1.05 * max(everything) or 1.0)
     axes.grid(axis="y", visible=False)
     _numbers(axes.xaxis, log)
     return figure
-
-
-def _target(axes: Axes, value: float) -> None:
-    """A line across, named on the side where there is more room."""
-    axes.axvline(value, color=MUTED, linewidth=1.4, linestyle=(0, (4, 3)), zorder=2)
-    place = axes.transAxes.inverted().transform(axes.transData.transform((value, 0)))[0]
-    away, side = ((4, 2), "left") if place < 0.5 else ((-4, 2), "right")
-    axes.annotate(
-        f"target {short(value)}", (value, 1), xycoords=("data", "axes fraction"), xytext=away, ha=side,
-        textcoords="offset points", color=MUTED, fontsize=9,
-    )  # fmt: skip
 
 
 def _numbers(axis: Any, log: bool) -> None:

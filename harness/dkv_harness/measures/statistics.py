@@ -58,13 +58,6 @@ class Spread:
         width = self.high - self.low if self.high != self.low else 0.0
         return width / self.median if self.median and width else math.inf if width else 0.0
 
-    @property
-    def few(self) -> str:
-        """How many there were, if that is less than ROUNDS_WANTED; else nothing."""
-        if self.count >= ROUNDS_WANTED:
-            return ""
-        return "1 round only" if self.count == 1 else f"{self.count} rounds only"
-
 
 def spread(values: Iterable[float]) -> Spread:
     """Of at least one value."""
@@ -214,16 +207,6 @@ def of_ratio_of_medians(
         min(LEVEL, confidence_max(few)),
         resamples,
     )
-
-
-def of_paired_ratio(pairs: Sequence[Pair], rng: Random, resamples: int = RESAMPLES) -> Interval:
-    """Of the ratio of medians of two series taken in turn: whole rounds are drawn, so common noise stays common."""
-
-    def once() -> float:
-        drawn = _again(pairs, rng)
-        return ratio(median([ours for ours, _ in drawn]), median([theirs for _, theirs in drawn]))
-
-    return _bootstrap(once, min(LEVEL, confidence_max(len(pairs))), resamples)
 
 
 def _again(items: Sequence[Item], rng: Random) -> list[Item]:

@@ -115,8 +115,6 @@ BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5, PER_NODE = SHARDING = (
     "before", "1 group", "6 groups of 3", "6 groups of 5", "a group per node"
 )  # fmt: skip
 """The systems of ``--matrix shards``. BEFORE is one group of another build."""
-OTHER_BUILD = "the other build"
-"""In a target, it stands for the first ``--build`` of the run."""
 
 
 def is_other_build(system: str) -> bool:
@@ -145,7 +143,7 @@ SYSTEMS: dict[str, Style] = {
 SHARDING_STYLES: dict[str, Style] = {
     PER_NODE: Style(PER_NODE, "#c2410c", "#ff8a5c", "o"),
     ONE_GROUP: Style(ONE_GROUP, "#0072b2", "#58b0ea", "s"),
-    BEFORE: Style(f"1 group of {OTHER_BUILD}", "#4d4d4d", "#c9c9c9", "X"),
+    BEFORE: Style("1 group of the other build", "#4d4d4d", "#c9c9c9", "X"),
 }
 """They stand in no plot with SYSTEMS, and borrow their colours."""
 OTHER_STYLES: tuple[Style, ...] = (

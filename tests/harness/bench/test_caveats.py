@@ -77,13 +77,9 @@ def test_pauses_are_told_in_one_sentence() -> None:
     assert found.startswith("The machine stalled for up to 55.4 s, 2 times: ")
 
 
-def test_a_slower_machine_is_told_over_all_parts() -> None:
-    later = {machine.FIELD: [machine.REFERENCE_PER_S / 2, machine.REFERENCE_PER_S / 10]}
-    (_, found, _) = told(*rounds(), **{machine.FIELD: [machine.REFERENCE_PER_S / 4]}, continued=[later])
-    assert found == (
-        "This machine makes 0.250 × the reference machine: a bare HTTP server under the "
-        "same load answered 7,550/s (3,020–15,100) here, 30,200/s there."
-    )
+def test_the_machines_speed_is_told_over_all_parts() -> None:
+    (_, found, _) = told(*rounds(), **{machine.FIELD: [7_550]}, continued=[{machine.FIELD: [15_100, 3_020]}])
+    assert found == "The machine itself: a bare HTTP server answered 7,550/s (3,020–15,100)."
 
 
 def test_a_run_that_was_broken_off_says_so_first() -> None:

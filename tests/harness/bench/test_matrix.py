@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from dkv_harness.bench import matrix, targets
+from dkv_harness.bench import matrix
 from dkv_harness.errors import UsageError
 from dkv_harness.measures.measurements import Cell, Loop
 
@@ -34,13 +34,6 @@ def test_the_full_matrix_has_all_that_was_asked_for() -> None:
         *((operation, "leader", "linearizable") for operation in matrix.MIXES),
     }
     assert any(cell.loop is Loop.OPEN for cell in cells)
-
-
-def test_the_quick_matrix_serves_every_target_of_the_table_that_is_a_cell_of_1000_keys() -> None:
-    quick = set(matrix.quick())
-    for target in targets.TARGETS:
-        cells = getattr(target.measure, "cells", ())
-        assert not cells or quick & set(cells), target.what
 
 
 @pytest.mark.parametrize(

@@ -85,7 +85,7 @@ def test_growth_is_drawn_where_all_sizes_took_turns(drawn: dict[str, Chart]) -> 
         assert [len(line.points) for line in chart.lines] == [3, 3]
 
 
-def test_ratios_have_every_cell_and_the_targets_that_were_set(drawn: dict[str, Chart]) -> None:
+def test_ratios_have_every_cell(drawn: dict[str, Chart]) -> None:
     forest = drawn["ratios-etcd"]
     assert isinstance(forest, Forest)
     assert [row.label for row in forest.rows][:3] == [
@@ -93,15 +93,13 @@ def test_ratios_have_every_cell_and_the_targets_that_were_set(drawn: dict[str, C
         "set at the leader · 64 in flight",
         "linearizable get at the leader · 64 in flight",
     ]
-    assert [row.target for row in forest.rows[:3]] == [None, 5.0, 2.5]
     assert forest.finding.startswith("dkv is ahead of etcd (JSON) in ")
 
 
-def test_times_have_their_target(drawn: dict[str, Chart]) -> None:
+def test_times_have_a_row_for_each_system(drawn: dict[str, Chart]) -> None:
     failover, start = drawn["failover-3-nodes"], drawn["first-write-5-nodes"]
     assert isinstance(failover, Strip)
     assert isinstance(start, Strip)
-    assert (failover.target, start.target) == (0.4, 1.5)
     assert [system for system, _ in failover.rows] == list(SYSTEMS)
     assert {values.count for _, values in failover.rows} == {20}
 

@@ -1,8 +1,9 @@
-"""The benchmark of sharding counts what happened, and its targets can be missed."""
+"""The benchmark of sharding counts what happened, and its summary tells it."""
 
 from __future__ import annotations
 
 import asyncio
+import re
 from pathlib import Path
 from typing import Any
 
@@ -62,7 +63,7 @@ def test_percentiles_round_up() -> None:
     assert [percentile_ms(range(1, count + 1), 99) for count in (1, 64, 200)] == [1e3, 64e3, 198e3]
 
 
-def test_the_summary_judges_ratios_by_their_median_and_errors_by_the_worst_round(tmp_path: Path) -> None:
+def test_the_summary_has_ratios_to_one_group_and_the_worst_round_of_errors(tmp_path: Path) -> None:
     manifest = {**part(["x"]), "ended": "interrupted", "matrix": "shards"}
     files = recording.RunFiles(tmp_path / "run", manifest)
     for system, name, values in (
@@ -77,9 +78,9 @@ def test_the_summary_judges_ratios_by_their_median_and_errors_by_the_worst_round
             files.figure(Figure(system=system, name=name, round=number, value=value, unit="", nodes=5))
     summary.write(files.path)
     page = (files.path / "summary.md").read_text()
-    assert "| ≤ 0.65 × 1 group | 0.600 [0.500, 0.900] | ✅ met |" in page
-    assert "| errors while 64 slots move: 6 groups of 3 | ≤ 0 | 1.00 [0, 1.00] | ❌ **missed** |" in page
+    assert re.search(r"\| 6 groups of 3 \| 4 \| 55.0 \| 90.0 \| 1.00–90.0 \| 1.82 \[", page)
+    assert "| errors while 64 slots move, 5 nodes | 6 groups of 3 | 3 | 0 | 1.00 | 0–1.00 |" in page
     assert "Growth is measured with 16% of a core for each node" in page
-    assert "1 met, 2 missed, 23 not measured" in index.index(tmp_path)
+    assert "in turn: 4 single figures." in index.index(tmp_path)
     assert SIX_OF_3 in (files.path / "plots" / "cpu.svg").read_text()
     assert sorted(path.name for path in (files.path / "plots").iterdir()) == ["cpu.svg", "growth.svg"]

@@ -29,13 +29,6 @@ def test_a_spread_has_its_ends_and_what_lies_between(values: list[float]) -> Non
 
 
 @pytest.mark.parametrize(
-    ("count", "few"), [(1, "1 round only"), (2, "2 rounds only"), (4, "4 rounds only"), (5, ""), (20, "")]
-)
-def test_few_rounds_are_told(count: int, few: str) -> None:
-    assert spread([1.0] * count).few == few
-
-
-@pytest.mark.parametrize(
     ("values", "relative"),
     [
         ([8.0, 10.0, 11.0], 0.3),
@@ -116,20 +109,6 @@ FEW = 100
 def test_of_a_median_lies_within_the_values_and_around_it(values: list[float], seed: int) -> None:
     found = statistics.of_median(values, Random(seed), FEW)
     assert min(values) <= found.low <= found.high <= max(values)
-
-
-@given(SERIES, SERIES, st.integers(0, 9))
-def test_turning_a_ratio_around_turns_its_interval_around(a: list[float], b: list[float], seed: int) -> None:
-    pairs = list(zip(a, b, strict=False))
-    there = statistics.of_paired_ratio(pairs, Random(seed), FEW)
-    back = statistics.of_paired_ratio([(theirs, ours) for ours, theirs in pairs], Random(seed), FEW)
-    assert (1 / there.high, 1 / there.low) == pytest.approx((back.low, back.high))
-
-
-@given(SERIES, st.floats(0.1, 10.0))
-def test_a_pair_that_always_differs_by_the_same_factor_leaves_no_doubt(values: list[float], factor: float) -> None:
-    found = statistics.of_paired_ratio([(value * factor, value) for value in values], Random(1), FEW)
-    assert (found.low, found.high) == pytest.approx((factor, factor))
 
 
 def test_five_rounds_give_least_to_greatest_and_claim_no_more() -> None:

@@ -10,9 +10,8 @@ from typing import Any
 
 import msgspec
 import pytest
-from dkv_harness.bench import summary, targets
+from dkv_harness.bench import summary
 from dkv_harness.bench.summary import markdown_table
-from dkv_harness.bench.targets import judge
 from dkv_harness.errors import Refused
 from dkv_harness.measures import plots, recording, wording
 from dkv_harness.measures.measurements import Loop
@@ -20,7 +19,6 @@ from dkv_harness.measures.statistics import Interval, spread
 
 from tests.harness.bench import synthetic
 
-TARGETS = [target for target in targets.TARGETS if not target.is_of_sharding]
 SYSTEMS = ("dkv", "etcd")
 CELLS = [
     synthetic.set_cell(1),
@@ -52,9 +50,8 @@ def page(run: Path) -> str:
 def test_a_page_in_the_order_in_which_a_reader_asks(run: Path) -> None:
     headings = [line for line in page(run).splitlines() if line.startswith("#")]
     assert headings == [
-        "# Side by side: dkv, etcd (JSON)", "## Targets", "## Caveats",
-        "## Plots", "## Operations", "### Set at the leader", "### Mixed loads at the leader",
-        "### Set at the leader, open loop", "## Single figures", "## Set-up",
+        "# Side by side: dkv, etcd (JSON)", "## Operations", "### Set at the leader", "### Mixed loads at the leader",
+        "### Set at the leader, open loop", "## Single figures", "## Caveats", "## Plots", "## Set-up",
     ]  # fmt: skip
     assert "\n**Question.** How fast is dkv beside its peers" in page(run)
 
@@ -64,14 +61,11 @@ def test_its_first_quote_is_the_sentence_of_the_index(run: Path) -> None:
     (quote,) = (line for line in page(run).splitlines() if line.startswith("> "))
     found = json.loads((run / summary.JSON).read_bytes())
     assert quote == f"> {found['abstract']}"
-    assert re.match(r"> dkv, etcd \(JSON\) in turn, 5 rounds: of \d+ targets \d+ met", quote)
+    assert re.match(r"> dkv, etcd \(JSON\) in turn, 5 rounds: 5 cells and 12 single figures\.", quote)
     assert re.search(r"Set at the leader, 64 in flight: dkv [\d,]+/s \([\d,]+–[\d,]+\), etcd", quote)
 
 
-def test_every_target_and_every_plot_is_there(run: Path) -> None:
-    for target in TARGETS:
-        rows = (f"| {target.what} | {target.wanted} |", f"{target.what} ({target.wanted})")
-        assert sum(row in page(run) for row in rows) == 1
+def test_every_plot_is_there(run: Path) -> None:
     shown = re.findall(r"!\[[^]]+\]\(([^)]+)\)", page(run))
     assert sorted(shown) == sorted(f"plots/{path.name}" for path in (run / "plots").iterdir())
 
@@ -127,13 +121,13 @@ def test_parts_are_told_where_there_are_several(run: Path, tmp_path: Path) -> No
     assert "- part 2: `dkv-harness bench --into run`, begun 2026-11-23T13:00:00+00:00" in told
     assert "**Part 2 of the run did not come to its end** (interrupted)" in told
     assert "measured in 2 parts" in told
-    (failover,) = (line for line in told.splitlines() if line.startswith("| leader killed") and "≤ 0.4 s" in line)
-    assert "| 20 | 2 |" in failover
+    (failover,) = (line for line in told.splitlines() if line.startswith("| leader killed") and "| dkv |" in line)
+    assert failover.endswith("| 2 |")
 
 
 def test_for_programs_with_quartiles(run: Path) -> None:
     found = json.loads((run / summary.JSON).read_bytes())
-    assert len(found["targets"]) == len(TARGETS)
+    assert found["targets"] == []
     assert len(found["cells"]) == len(CELLS) * len(SYSTEMS)
     rate = found["cells"][0]["rate_per_s"]
     assert rate["low"] <= rate["q1"] <= rate["median"] <= rate["q3"] <= rate["high"]
@@ -165,7 +159,7 @@ def test_without_matplotlib_there_is_all_but_the_plots(tmp_path: Path, monkeypat
 
 def test_figures_alone_are_a_run(tmp_path: Path) -> None:
     summary.write(synthetic.write(tmp_path / "run", [], synthetic.figures(Random(1), SYSTEMS)))
-    assert "in turn: of" in page(tmp_path / "run")
+    assert re.search(r"in turn: 12 single figures\. .*: dkv [\d.]+ s \(", page(tmp_path / "run"))
     assert "## Operations" not in page(tmp_path / "run")
 
 
@@ -232,18 +226,6 @@ def test_a_bar_in_a_cell_does_not_end_it() -> None:
     assert markdown_table(("a", " b"), [("x|y", "1")]) == "| a | b |\n| --- | ---: |\n| x\\|y | 1 |\n"
 
 
-def test_targets_without_anything_to_tell_are_named_below_the_table() -> None:
-    asked = [targets.Target("sets", targets.CellRatio((synthetic.set_cell(many),), "etcd"), 1.0) for many in (64, 256)]
-    samples = synthetic.samples(Random(1), 5, ("dkv",), [synthetic.set_cell(64)])
-    for measured, rows in ((samples, 3), ([], 0)):
-        run = recording.Recording("run", {}, tuple(measured), ())
-        table, _, rest = summary.targets_table(judge(run, Random(1), asked)).rpartition("Not measured in this run: ")
-        assert (len(table.splitlines()) - (rows > 0), rest.count("sets (≥ 1.0 × etcd (JSON))")) == (
-            rows,
-            1 if rows else 2,
-        )
-
-
 def test_beside_another_build_the_ratio_is_the_answer() -> None:
     cells = [synthetic.set_cell(connections) for connections in (64, 256)]
     done = {("dkv", 64): 1_000, ("dkv-0.1.0", 64): 500, ("dkv", 256): 900, ("dkv-0.1.0", 256): 1_000}
@@ -254,7 +236,7 @@ def test_beside_another_build_the_ratio_is_the_answer() -> None:
         for number in range(5)
         if connections == cell.connections
     )
-    told = summary.abstract(recording.Recording("run", {}, samples, ()), ())
+    told = summary.abstract(recording.Recording("run", {}, samples, ()))
     assert "5 rounds: dkv makes 0.900 to 2.00 × the rate of dkv-0.1.0 in 2 cells." in told
     etcd = synthetic.sample(Random(1), "etcd", cells[0], 0)
-    assert "dkv makes" not in summary.abstract(recording.Recording("run", {}, (*samples, etcd), ()), ())
+    assert "dkv makes" not in summary.abstract(recording.Recording("run", {}, (*samples, etcd), ()))
