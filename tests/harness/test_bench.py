@@ -41,7 +41,7 @@ def test_a_run_and_a_comparison_with_itself(harness: Harness, tmp_path: Path) ->
     again = harness.run("-o", "json", *RUN, "--out", str(out))
     assert (again.code, "holds a run already" in again.out) == (3, True)
     compared = harness.run("compare", str(out), str(out))
-    assert compared.code == 0, compared.err
+    assert compared.code == 2, "too few rounds to judge"
     assert "set" in compared.out
 
 

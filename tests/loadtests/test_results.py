@@ -53,7 +53,12 @@ def test_compare_reads_two_tests_and_the_page_keeps_names_as_text(tmp_path: Path
         {0.5},
     )
     found = comparison.compare(a, b, Random(0))
-    assert [(row.a, row.b, row.is_regression) for row in found.rows] == [(2.008, 4.016, True)]
+    assert [(row.unit, row.is_regression) for row in found.rows] == [
+        ("/s", False),
+        ("ms p50", True),
+        ("% failed", False),
+    ]
+    assert (found.rows[1].a, found.rows[1].b) == pytest.approx((2, 4), rel=0.01)
     told = " ".join(found.warnings)
     assert all(words in told for words in ("zipf 0.99 → 0.5", "In A 1 request failed", "stretches of one test"))
 

@@ -310,7 +310,9 @@ def compare(before: Path, after: Path, *, as_json: bool) -> int:
     runs = recording.read(before), recording.read(after)
     found = comparison.compare(*runs, random.Random(runs[0].seed))
     if as_json:
-        print(msgspec.json.encode({"rows": found.rows, "warnings": found.warnings}).decode())
+        print(
+            msgspec.json.encode({"rows": found.rows, "warnings": found.warnings, "undecided": found.undecided}).decode()
+        )
     else:
         print(comparison.text(found))
     return found.exit_code

@@ -3,6 +3,7 @@
 Two runs were not taken in turn: the machine may have changed between them. So ours is judged by its ratio to a peer
 that stood beside it in both runs, where there is one, and by its bare rate otherwise; peers are shown to tell what the
 machine did, and are never a regression. Closed loops are judged by rate, open ones by p99, figures by what they are.
+Failures and load tests are judged as a whole, by ``whole_runs``.
 """
 
 from __future__ import annotations
@@ -13,11 +14,13 @@ from enum import StrEnum
 from random import Random
 from typing import Any
 
+import msgspec
+
 from dkv.errors import CompareExit
-from dkv_harness.bench import machine
+from dkv_harness.bench import machine, whole_runs
 from dkv_harness.bench.summary import figure_label
 from dkv_harness.measures import statistics, wording
-from dkv_harness.measures.measurements import Cell, Figure, Loop, Sample
+from dkv_harness.measures.measurements import HIGHEST_RATE, LIMIT_GAP, Cell, Figure, Loop, Sample
 from dkv_harness.measures.recording import Recording
 from dkv_harness.measures.statistics import ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
 from dkv_harness.measures.wording import OURS
@@ -25,6 +28,11 @@ from dkv_harness.terminal import table
 
 MATTERS = 0.05
 """A difference below is not called one, however sure: two runs of one and the same program differ by as much."""
+UNDECIDED = 2
+"""The exit code if nothing could be judged, or an event that both runs have could not be."""
+EVENTS = ("failover",)
+"""The figures that tell what an event costs."""
+NO_INTERVAL = Interval(0.0, 0.0, 0.0)
 
 
 class Change(StrEnum):
@@ -68,18 +76,36 @@ class Comparison:
     b: Recording
     rows: tuple[ComparedRow, ...]
     warnings: tuple[str, ...]
+    undecided: str = ""
+    """Why the comparison cannot say that nothing became slower; "" if it can."""
 
     @property
     def exit_code(self) -> int:
         """Whether anything of ours became slower."""
-        return CompareExit.SLOWER if any(row.is_regression for row in self.rows) else CompareExit.FINE
+        if any(row.is_regression for row in self.rows):
+            return CompareExit.SLOWER
+        return UNDECIDED if self.undecided else CompareExit.FINE
 
 
 def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
     """Everything that both have."""
-    rows = [*_cells(a.samples, b.samples, rng), *_figures(a.figures, b.figures, rng)]
+    if differ := _differences(*(run.manifest.get("definition", {}) for run in (a, b))):
+        return Comparison(a, b, (), (), f"the runs define their load differently ({differ}): repeat one of them")
+    rows = [*_cells(a.samples, b.samples, rng), *_figures(a.figures, b.figures, rng), *_limits(a, b)]
     rows.sort(key=lambda row: wording.order(row.system))  # stable: ours in the order of its cells, then the peers
-    return Comparison(a, b, tuple(rows), tuple(_warnings(a, b, rows)))
+    return Comparison(a, b, tuple(rows), tuple(_warnings(a, b, rows)), _undecided(a, b, rows))
+
+
+def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
+    """Peers decide nothing, unless neither run has ours."""
+    if any(OURS in {each.system for each in (*run.samples, *run.figures)} for run in (a, b)):
+        rows = [row for row in rows if row.system == OURS]
+    if all(row.verdict is Change.FEW for row in rows):
+        return f"nothing that both runs have was measured {ROUNDS_MIN} times or more in each"
+    events = {figure_label(key) for key in statistics.by_figure(a.figures) if key.name in EVENTS}
+    if unjudged := [row.what for row in rows if row.what in events and row.verdict is Change.FEW]:
+        return f"measured fewer than {ROUNDS_MIN} times in one of the runs: {'; '.join(unjudged)}"
+    return "" if _have_alike_limits(a, b) is not False else "the searches for the limit differ, or one did not end"
 
 
 def _cells(a: Sequence[Sample], b: Sequence[Sample], rng: Random) -> Iterator[ComparedRow]:
@@ -88,7 +114,63 @@ def _cells(a: Sequence[Sample], b: Sequence[Sample], rng: Random) -> Iterator[Co
         common = sorted(cells_a[cell].keys() & cells_b[cell].keys(), key=wording.order)
         peer = next((system for system in common if system != OURS), "") if OURS in common else ""
         for system in common:
-            yield _cell(cell, system, peer if system == OURS else "", cells_a[cell], cells_b[cell], rng)
+            before, after = cells_a[cell][system], cells_b[cell][system]
+            if all(sample.generator == "locust" for sample in (*before, *after)):
+                yield from _load_test(wording.place(cell), system, before, after, rng)
+            else:
+                yield _cell(cell, system, peer if system == OURS else "", cells_a[cell], cells_b[cell], rng)
+            if any(sample.failed for sample in (*before, *after)):
+                yield _failures(wording.place(cell), system, before, after)
+
+
+def _load_test(what: str, system: str, a: Sequence[Sample], b: Sequence[Sample], rng: Random) -> Iterator[ComparedRow]:
+    before, after = [*map(whole_runs.Stretch, a)], [*map(whole_runs.Stretch, b)]
+    for measure in whole_runs.measures(a, b, 1 + MATTERS):
+        interval = statistics.of_ratio_of_wholes(after, before, measure.of, rng)
+        if min(len(a), len(b)) < ROUNDS_MIN:
+            verdict = Change.FEW
+        elif measure.is_beyond(after, before):
+            verdict = Change.SLOWER
+        elif measure.is_beyond(before, after):
+            verdict = Change.FASTER
+        else:
+            verdict = _verdict(interval, measure.more_is_better)
+        values = measure.of(before), measure.of(after)
+        yield ComparedRow(what, system, measure.unit, *values, interval, "", None, None, verdict)
+
+
+def _failures(what: str, system: str, a: Sequence[Sample], b: Sequence[Sample]) -> ComparedRow:
+    verdict = Change.FEW if min(len(a), len(b)) < ROUNDS_MIN else Change.SAME
+    if whole_runs.fails_more(b, a) or whole_runs.fails_more(a, b):
+        verdict = Change.SLOWER if whole_runs.fails_more(b, a) else Change.FASTER
+    before, after = 100 * whole_runs.failed_share(a), 100 * whole_runs.failed_share(b)
+    return ComparedRow(what, system, "% failed", before, after, NO_INTERVAL, "", None, None, verdict)
+
+
+def _limit(run: Recording) -> Figure | None:
+    return next((figure for figure in run.figures if figure.name == HIGHEST_RATE), None)
+
+
+def _have_alike_limits(a: Recording, b: Recording) -> bool | None:
+    """Whether both searched the limit of one load under one requirement, to the end. None unless both searched."""
+    before, after = _limit(a), _limit(b)
+    if before is None or after is None:
+        return None
+
+    def search(run: Recording) -> object:
+        cells = {msgspec.structs.replace(sample.cell, offered_per_s=0) for sample in run.samples}
+        return cells, run.manifest.get("load", {}).get("require")
+
+    return before.system == after.system and search(a) == search(b) and not before.note and not after.note
+
+
+def _limits(a: Recording, b: Recording) -> Iterator[ComparedRow]:
+    """A search has one result, which is as exact as its last gap."""
+    if (before := _limit(a)) and (after := _limit(b)) and _have_alike_limits(a, b):
+        ratio = statistics.ratio(after.value, before.value)
+        verdict = Change.FASTER if ratio > LIMIT_GAP else Change.SLOWER if ratio < 1 / LIMIT_GAP else Change.SAME
+        what = figure_label(FigureKey(before.name, before.nodes, before.keys, before.unit))
+        yield ComparedRow(what, before.system, "/s", before.value, after.value, NO_INTERVAL, "", None, None, verdict)
 
 
 Systems = Mapping[str, Sequence[Sample]]
@@ -107,7 +189,7 @@ def _cell(cell: Cell, system: str, peer: str, a: Systems, b: Systems, rng: Rando
 
 def _figures(a: Sequence[Figure], b: Sequence[Figure], rng: Random) -> Iterator[ComparedRow]:
     of_a, of_b = statistics.by_figure(a), statistics.by_figure(b)
-    for key in [key for key in of_a if key in of_b]:
+    for key in [key for key in of_a if key in of_b and key.name != HIGHEST_RATE]:
         for system in sorted(of_a[key].keys() & of_b[key].keys(), key=wording.order):
             yield _figure(key, system, of_a[key][system], of_b[key][system], rng)
 
@@ -164,7 +246,7 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
     for name, run in (("A", a), ("B", b)):
         if failed := sum(sample.failed for sample in run.samples):
             share = failed / (failed + sum(sample.completed for sample in run.samples))
-            yield f"In {name} {wording.count(failed, 'request')} failed ({share:.2%}); the figures are of the others."
+            yield f"In {name} {wording.count(failed, 'request')} failed ({share:.2%})."
     speeds = machine.bare_rate(a), machine.bare_rate(b)
     if speeds[0] and speeds[1]:
         times = wording.number(statistics.ratio(speeds[1].median, speeds[0].median))
@@ -208,7 +290,7 @@ def texts(row: ComparedRow) -> tuple[str, ...]:
 
 def _said(row: ComparedRow) -> str:
     """A size is not faster."""
-    is_time = row.unit.removesuffix(" p99") in ("/s", "s", "ms", "µs")
+    is_time = row.unit.partition(" ")[0] in ("/s", "s", "ms", "µs")
     return row.verdict if is_time else {Change.FASTER: "better", Change.SLOWER: "worse"}.get(row.verdict, row.verdict)
 
 
@@ -224,5 +306,6 @@ def text(comparison: Comparison) -> str:
         "",
         answer if ours else f"nothing of {OURS} is in both",
     ]
+    lines += [f"undecided: {comparison.undecided}"] if comparison.undecided else []
     lines += [f"note: {warning}" for warning in comparison.warnings]
     return "\n".join([*lines, "", *table([HEAD, *map(texts, comparison.rows)])]) + "\n"

@@ -116,10 +116,12 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
 @_OUTPUT
 @click.pass_context
 def compare(context: click.Context, /, before: Path, after: Path, output: str | None) -> None:
-    """Compare two runs of `bench`, cell by cell: what became faster or slower from A to B, and how sure that is.
+    """Compare two runs of `bench` or Locust: what became faster or slower from A to B, and how sure that is.
 
     Intervals are bootstrapped from the rounds. Runs of different hours differ by themselves: where both have a peer,
-    the ratios to it are compared.
+    the ratios to it are compared. A load test is judged as a whole: its rate, its failures, the percentiles of all its
+    requests, the limit that it found. The exit code is 2 if nothing could be judged, or a failover or a limit that both
+    runs have could not be.
     """
     from dkv_harness.bench import commands
 

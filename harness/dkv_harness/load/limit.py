@@ -12,11 +12,11 @@ from dkv_harness.load.requirement import RATE, Finding, Term, judge
 from dkv_harness.load.schedule import RATE_PER_S_MAX
 from dkv_harness.load.window import GENERATOR_SHARE_MAX, Window
 from dkv_harness.measures import wording
+from dkv_harness.measures.measurements import LIMIT_GAP
 
 FIRST_PER_S = 500
 USUAL_REQUIREMENT = "p99<100ms,failures<0.1%"
-GAP = 1.15
-"""The search ends when the rate that failed is at most so many times the one that held: runs differ by as much."""
+GAP = LIMIT_GAP
 FAILED_MAX = 5
 """Steps. Each overloads the cluster, and five take the first rate down to a sixteenth."""
 ENDED_SHARE_MIN = 0.95

@@ -26,7 +26,7 @@ from dkv_harness.load.requirement import Term
 from dkv_harness.load.timeline import Timeline
 from dkv_harness.load.window import Window
 from dkv_harness.measures import plots, statistics, wording
-from dkv_harness.measures.measurements import Cell, Figure, Loop, Sample
+from dkv_harness.measures.measurements import HIGHEST_RATE, Cell, Figure, Loop, Sample
 from dkv_harness.measures.plots import Curves, Line, Point
 from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
 from dkv_harness.workloads import ycsb
@@ -99,9 +99,8 @@ def write(path: Path, outcome: Outcome) -> None:
     files, kept = RunFiles(path, outcome.manifest), list(samples(outcome))
     for sample in kept:
         files.sample(sample)
-    if held := limit.best(outcome.steps):
-        found = Figure(system=outcome.system, name="highest-rate", round=1, value=held.rate_per_s, unit="/s")
-        files.figure(msgspec.structs.replace(found, nodes=outcome.cell.nodes, keys=outcome.cell.keys))
+    if outcome.steps:
+        files.figure(_highest_rate(outcome))
     write_atomically(path / SECONDS, b"".join(msgspec.json.encode(row) + b"\n" for row in _seconds(outcome.timeline)))
     images = {"timeline": chart.svg(outcome.timeline)} if outcome.timeline.users else {}
     lacking = ""
@@ -115,6 +114,16 @@ def write(path: Path, outcome: Outcome) -> None:
         write_atomically(path / PLOTS / f"{stem}.svg", image.encode())
     write_atomically(path / PAGE, page(outcome, images, lacking).encode())
     write_atomically(path / SUMMARY, _summary(outcome, list(images)).encode())
+
+
+def _highest_rate(outcome: Outcome) -> Figure:
+    """0 if no rate held."""
+    held = limit.best(outcome.steps)
+    return Figure(
+        system=outcome.system, name=HIGHEST_RATE, round=1, value=held.rate_per_s if held else 0, unit="/s",
+        nodes=outcome.cell.nodes, keys=outcome.cell.keys,
+        note="" if limit.next_rate(outcome.steps) is None else "the test ended before the search did",
+    )  # fmt: skip
 
 
 def samples(outcome: Outcome) -> Iterator[Sample]:

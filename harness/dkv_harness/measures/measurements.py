@@ -10,6 +10,11 @@ from enum import StrEnum
 
 import msgspec
 
+HIGHEST_RATE = "highest-rate"
+"""The figure of a load test's search for the limit. With a ``note`` the search did not come to its end."""
+LIMIT_GAP = 1.15
+"""A search ends when the rate that failed is at most so many times the one that held: runs differ by as much."""
+
 
 class Loop(StrEnum):
     """Closed: each answer is followed by the next request. Open: at intended times, whatever became of the last."""

@@ -7,6 +7,7 @@ taken within a round, and then the median of the ratios. A median of few rounds 
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from random import Random
@@ -133,9 +134,11 @@ def pairs(ours: Sequence[Sample], theirs: Sequence[Sample], of: Quantity) -> tup
 
 
 def ratio(numerator: float, denominator: float) -> float:
-    """Also beside nothing: infinite."""
+    """Also beside nothing: infinite. Two infinite values count as equal."""
+    if numerator == denominator:
+        return 1.0
     if denominator == 0:
-        return math.inf if numerator else 1.0
+        return math.inf
     return numerator / denominator
 
 
@@ -209,6 +212,14 @@ def of_ratio_of_medians(
     )
 
 
+def of_ratio_of_wholes(
+    numerators: Sequence[Item], denominators: Sequence[Item], of: Callable[[Sequence[Item]], float], rng: Random
+) -> Interval:
+    """Of a figure that is computed from all stretches of a test together. Fewer resamples, since each costs more."""
+    level = min(LEVEL, confidence_max(min(len(numerators), len(denominators))))
+    return _bootstrap(lambda: ratio(of(_again(numerators, rng)), of(_again(denominators, rng))), level, RESAMPLES // 4)
+
+
 def _again(items: Sequence[Item], rng: Random) -> list[Item]:
     assert items, "a bootstrap of nothing"
     return rng.choices(items, k=len(items))
@@ -277,6 +288,14 @@ def histogram(counts: Mapping[int, int]) -> Any:
     for value, count in counts.items():
         kept.record_value(min(max(value, 1), HIGHEST_US), count)
     return kept
+
+
+def counts_of(encoded: str) -> Counter[int]:
+    """Microseconds → how many operations took so long, by a sample's histogram."""
+    from hdrh.histogram import HdrHistogram
+
+    recorded = HdrHistogram.decode(encoded).get_recorded_iterator()
+    return Counter({item.value_iterated_to: item.count_at_value_iterated_to for item in recorded})
 
 
 def p99_ms(counts: Mapping[int, int]) -> float:

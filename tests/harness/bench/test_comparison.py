@@ -97,7 +97,7 @@ def test_two_rounds_are_not_judged() -> None:
     few = tuple(sample for sample in scaled(0.5, ours) if sample.round < 2)
     found = against(few)
     assert seen(found) == [Change.FEW] * 2
-    assert found.exit_code == CompareExit.FINE
+    assert found.exit_code == 2
 
 
 def test_open_loops_are_judged_by_p99() -> None:
@@ -166,6 +166,6 @@ def test_ours_comes_first_and_columns_line_up() -> None:
 
 def test_nothing_in_common() -> None:
     found = compare(run("a", ()), run("b"), Random(1))
-    assert (found.rows, found.exit_code) == ((), CompareExit.FINE)
+    assert (found.rows, found.exit_code) == ((), 2)
     assert "nothing of dkv is in both" in text(found)
     assert comparison.HEAD[0] in text(found)

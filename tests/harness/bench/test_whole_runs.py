@@ -1,0 +1,92 @@
+"""``compare`` of load tests: outages, stalls, failures and limits count, and what cannot be judged does not pass."""
+
+from __future__ import annotations
+
+import math
+from random import Random
+from typing import Any
+
+import pytest
+from dkv_harness.bench import whole_runs
+from dkv_harness.bench.comparison import compare, text
+from dkv_harness.measures import statistics
+from dkv_harness.measures.measurements import HIGHEST_RATE, Figure, Loop, Sample
+from dkv_harness.measures.recording import Recording
+
+from tests.harness.bench import synthetic
+
+CELL = synthetic.set_cell(loop=Loop.OPEN, offered_per_s=200)
+Stretch = tuple[dict[int, int], int]
+"""Microseconds → successes, and the failures."""
+QUIET: Stretch = ({1_000: 190, 2_000: 10}, 0)
+QUICK: Stretch = ({500: 200}, 0)
+DEAD: Stretch = ({}, 200)
+
+
+def samples(*stretches: Stretch) -> tuple[Sample, ...]:
+    return tuple(
+        synthetic.sample(
+            Random(1), "dkv", CELL, number, generator="locust", duration_s=1, completed=sum(counts.values()),
+            failed=failed, histogram=statistics.histogram(counts).encode().decode(),
+        )
+        for number, (counts, failed) in enumerate(stretches)
+    )  # fmt: skip
+
+
+def run(*stretches: Stretch, figures: tuple[Figure, ...] = (), **manifest: Any) -> Recording:
+    return Recording("run", {"kind": "locust", **manifest}, samples(*stretches), figures)
+
+
+@pytest.mark.parametrize(
+    ("after", "worse"),
+    [
+        ([QUIET] * 8, []),
+        ([QUICK] * 6 + [DEAD] * 2, ["/s", "ms p99", "% failed"]),
+        ([QUIET] * 7 + [({900_000: 200}, 0)], ["ms p99"]),
+        ([QUIET] * 6 + [({}, 0)] * 2, ["/s"]),
+        ([QUIET] * 7 + [({1_000: 190, 2_000: 8}, 2)], []),
+    ],
+    ids=["the same", "quicker but dead at the end", "one stall", "no answers at the end", "two failures"],
+)
+def test_a_load_test_is_judged_as_a_whole(after: list[Stretch], worse: list[str]) -> None:
+    found = compare(run(*[QUIET] * 8), run(*after), Random(1))
+    assert [row.unit for row in found.rows if row.is_regression] == worse, text(found)
+    assert found.exit_code == bool(worse)
+
+
+@pytest.mark.parametrize(("per_cent", "ms"), [(47.5, 1), (47.6, 2), (50, 2), (50.1, math.inf)])
+def test_a_failure_is_slower_than_any_success(per_cent: float, ms: float) -> None:
+    assert whole_runs.percentile_ms(per_cent, [*map(whole_runs.Stretch, samples(QUIET, DEAD))]) == ms
+
+
+def limit(value: float, note: str = "") -> tuple[Figure, ...]:
+    return (Figure(system="dkv", name=HIGHEST_RATE, round=1, value=value, unit="/s", note=note),)
+
+
+@pytest.mark.parametrize(
+    ("after", "manifest", "code"),
+    [
+        (limit(900), {}, 0),
+        (limit(800), {}, 1),
+        (limit(0), {}, 1),
+        (limit(500, "the test ended before the search did"), {}, 2),
+        (limit(500), {"load": {"require": "p99<1ms"}}, 2),
+        ((), {}, 0),
+    ],
+)
+def test_a_found_limit_is_judged(after: tuple[Figure, ...], manifest: dict[str, Any], code: int) -> None:
+    a, b = run(*[QUIET] * 3, figures=limit(1_000)), run(*[QUIET] * 3, figures=after, **manifest)
+    assert compare(a, b, Random(1)).exit_code == code
+
+
+@pytest.mark.parametrize(("kills", "code"), [(0, 0), (2, 2), (3, 0)])
+def test_an_event_that_both_runs_have_must_be_judged(kills: int, code: int) -> None:
+    figures = tuple(Figure(system="dkv", name="failover", round=number, value=1, unit="s") for number in range(3))
+    found = compare(run(*[QUIET] * 3, figures=figures), run(*[QUIET] * 3, figures=figures[:kills]), Random(1))
+    assert found.exit_code == code
+
+
+def test_two_definitions_are_not_judged() -> None:
+    found = compare(run(*[QUIET] * 3), run(*[DEAD] * 3, definition={"workload": "other"}), Random(1))
+    assert (found.rows, found.exit_code) == ((), 2)
+    assert "undecided: the runs define their load differently (workload none → other)" in text(found)
