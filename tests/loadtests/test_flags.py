@@ -42,6 +42,8 @@ def test_a_search_has_a_first_rate_and_something_that_can_fail(flags: str, rate:
     "flags",
     [
         *(f"--dkv-rate={rate}" for rate in ("0", "-1", "nan", "inf", "fast")),
+        *(f"--dkv-rate={ramp}" for ramp in ("5s:x", "5s:0", "0s:5")),
+        "--dkv-find-limit --dkv-rate=5s:5",
         "--dkv-nodes=0",
         "--dkv-step-time=0",
         "--dkv-require=quick",
@@ -50,5 +52,5 @@ def test_a_search_has_a_first_rate_and_something_that_can_fail(flags: str, rate:
     ],
 )
 def test_nonsense_is_refused_by_its_flag(flags: str) -> None:
-    with pytest.raises(ValueError, match=f"^{flags.partition('=')[0]}"):
+    with pytest.raises(ValueError, match=f"^{flags.split()[0].partition('=')[0]}"):
         plan(flags)

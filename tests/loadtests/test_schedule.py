@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 
 import pytest
+from dkv_harness.load.flags import Plan
 from dkv_harness.load.schedule import Schedule
+from dkv_harness.load.verdict import Verdict
 from dkv_harness.load.window import Window
 
 
@@ -35,3 +37,40 @@ def test_the_master_warns_of_any_worker(cpu_s: float, late_s: float, counts: dic
     master.add(json.loads(json.dumps(worker.encode())))
     warnings = [line for line in master.generator_lines() if line.startswith("WARNING")]
     assert [warning in line for line in warnings] == ([True] if warning else [])
+
+
+def test_a_change_of_the_rate_keeps_what_is_overdue() -> None:
+    schedule = Schedule(4, 10)
+    assert (schedule.take(10), schedule.suspend(10.6), schedule.overdue(99)) == (10, 10.5, 2)
+    schedule.resume(2, 11)
+    assert schedule.overdue(11.5) == 4
+    assert [schedule.take(11.5) for _ in range(5)] == [10.25, 10.5, 11, 11.5, None]
+    assert (schedule.suspend(11.6), schedule.take(99)) == (11.5, None)
+
+
+@pytest.mark.parametrize(
+    ("late_ms", "took_ms", "warns"),
+    [((0.1, 10), (7, 44), False), ((0.1, 10), (2, 12), True), ((3, 4), (4, 90), True), ((0.3, 0.9), (0.4, 1), False)],
+)
+def test_a_late_generator_is_told_if_it_decides_a_figure(late_ms: tuple, took_ms: tuple, warns: bool) -> None:
+    window = Window(0)
+    for is_tail in [False] * 90 + [True] * 10:
+        window.sent(late_ms[is_tail] / 1e3)
+        window.latencies.succeeded("kv:get", took_ms[is_tail] / 1e3)
+    assert any("was late" in line for line in window.generator_lines()) is warns
+
+
+@pytest.mark.parametrize(
+    ("due", "sent", "queued", "code"),
+    [(2_000, 2_000, 0, None), (2_000, 1_900, 0, None), (2_000, 500, 1_500, None), (2_000, 1_899, 0, 1), (0, 0, 0, 1)],
+)
+def test_a_run_that_did_not_make_its_load_fails(due: int, sent: int, queued: int, code: int | None) -> None:
+    window = Window(0)
+    window.ended_s, window.due, window.late_micros[1], window.counts["queued"] = 20, due, sent, queued
+    verdict = Verdict(Plan(100), window)
+    assert verdict.exit_code(is_broken=False) == code
+    assert verdict.lines("", ())[-1].startswith(f"load MISSED: only {sent:,} of the 2,000 ") is bool(code)
+
+
+def test_so_does_a_closed_loop_that_lost_its_last_worker() -> None:
+    assert Verdict(Plan(), Window(0), lost_workers=True).exit_code(is_broken=False) == 1

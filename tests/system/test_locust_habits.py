@@ -231,3 +231,29 @@ def test_a_search_writes_its_records_ends_by_itself_and_draws(node: str, tmp_pat
     assert json.loads((kept / "manifest.json").read_text())["held"] is False
     with Client([node], PATIENCE_S) as client:
         assert client.get("load:00000599") == "vvvvvvv"
+
+
+def test_a_ramped_rate_ends_the_test(node: str, tmp_path: Path) -> None:
+    flags = "--headless --only-summary --dkv-rate 2s:40"
+    _, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "-H", node, *flags.split(), "--dkv-timeout", "60")
+    assert "a second offered on average" in out, out
+
+
+LATE = """
+import time
+from locust import events
+
+@events.init.add_listener
+def slowly(environment, **_):
+    while environment.parsed_options.worker and not environment.runner.user_count:
+        time.sleep(0.01)
+"""
+"""A first locustfile, by which a worker has its users before dkv's own ``init``, as when it joins a running test."""
+
+
+def test_a_worker_whose_users_come_before_its_init_sends_its_share(node: str, tmp_path: Path) -> None:
+    (tmp_path / "late.py").write_text(LATE)
+    files = "late.py," + until(tmp_path, "env.dkv.latencies.successes() > 5")
+    flags = "--headless --only-summary --processes 1 -u 2 -r 2 --dkv-rate 20 --dkv-timeout 60"
+    _, out = run(tmp_path, *LOCUST, "-f", files, "-H", node, *flags.split())
+    assert "open loop, 20 a second offered" in out, out

@@ -25,7 +25,7 @@ class Ramp(LoadTestShape):
         users = users_at(self._stages, time_s)
         if users is None or (self._limit_s and time_s >= self._limit_s):
             return None
-        return users, max(stage.users for stage in self._stages)
+        return users, max(stage.level for stage in self._stages)
 
 
 def follow_ramp(environment: Any, options: Any) -> None:

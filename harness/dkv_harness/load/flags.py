@@ -10,6 +10,7 @@ from typing import Any
 from dkv_harness.load import limit
 from dkv_harness.load.requirement import RATE, Term, parse_requirement
 from dkv_harness.load.schedule import RATE_PER_S_MAX, RATE_PER_S_MIN
+from dkv_harness.load.stages import Stage, mean_level, parse_stages
 from dkv_harness.workloads import ycsb
 
 NODES = 3
@@ -49,7 +50,7 @@ def add_flags(parser: Any) -> None:
     add("--dkv-level", "of reads", default="linearizable", choices=("linearizable", "weak", "none", "strong"))
     add("--dkv-think-time", "seconds between a user's requests", type=float, default=0.02)
     add("--dkv-timeout", "seconds that a user waits for a reply", type=float, default=5.0)
-    add("--dkv-rate", "requests a second, whatever the answers do", default="", metavar="N")
+    add("--dkv-rate", "requests a second, or a ramp such as 30s:1000,1m:1000", default="", metavar="N")
     add("--dkv-require", "such as p99<20ms,failures=0,rate>2000", default="", metavar="TERMS")
     add("--dkv-find-limit", "raise the rate until the requirement fails", action="store_true")
     add("--dkv-step-time", "seconds at each rate, to find the limit", type=float, default=5.0)
@@ -74,7 +75,8 @@ def completed(options: Any) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a test is to do beyond running its users. ``rate_per_s``: of an open loop, or of a search's first step."""
+    """What a test is to do beyond running its users. ``rate_per_s``: of an open loop, or of a search's first step, or
+    the mean of a ramp."""
 
     rate_per_s: float | None = None
     terms: tuple[Term, ...] = ()
@@ -87,30 +89,36 @@ def plan_of(options: Any) -> Plan:
     for name, (least, most) in LIMITS.items():
         if (value := getattr(options, name)) is not None and not least <= value <= most:
             raise ValueError(f"--{name.replace('_', '-')} {value}: expected a number from {least:g} to {most:.15g}")
-    rate_per_s, required = _rate(str(options.dkv_rate).strip()), options.dkv_require.strip()
+    (rate_per_s, stages), required = parse_rate(options.dkv_rate), options.dkv_require.strip()
     terms = parse_requirement(required) if required else ()
     if options.dkv_find_limit:
+        if stages:
+            raise ValueError("--dkv-find-limit chooses the rates itself: give --dkv-rate only the first, and no ramp")
         rate_per_s = math.ceil(rate_per_s or limit.FIRST_PER_S)
         if all(term.measure == RATE for term in terms):
             terms += parse_requirement(limit.USUAL_REQUIREMENT)
     if rate_per_s and options.dkv_ramp:
         raise ValueError(
-            "--dkv-ramp changes the users, which changes nothing at a given rate: leave out one of the two"
+            "--dkv-ramp changes the users, which changes nothing at a given rate: leave out one of the two. "
+            "The rate is ramped by --dkv-rate 30s:1000,1m:1000"
         )
     return Plan(rate_per_s, terms, options.dkv_find_limit, _chosen_workload(options))
 
 
-def _rate(text: str) -> float | None:
-    """It is a text, since an empty field of Locust's page is no number."""
-    if not text:
-        return None
+def parse_rate(given: object) -> tuple[float | None, tuple[Stage, ...]]:
+    """The mean rate of ``--dkv-rate``, None if it is empty, and its stages if it is a ramp. Raises ValueError."""
+    if not (text := str(given).strip()):
+        return None, ()
+    if ":" in text:
+        stages = parse_stages(text, "--dkv-rate", "RATE")
+        return mean_level(stages), tuple(stages)
     try:
         rate_per_s = float(text)
     except ValueError:
         rate_per_s = math.nan
     if not RATE_PER_S_MIN <= rate_per_s <= RATE_PER_S_MAX:
         raise ValueError(f"--dkv-rate {text}: expected requests a second from {RATE_PER_S_MIN} to {RATE_PER_S_MAX}")
-    return rate_per_s
+    return rate_per_s, ()
 
 
 def _chosen_workload(options: Any) -> ycsb.Workload | None:

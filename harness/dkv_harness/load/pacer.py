@@ -9,8 +9,9 @@ from __future__ import annotations
 import math
 import os
 import random
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack, suppress
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from time import perf_counter
 from typing import Any
 
@@ -18,8 +19,10 @@ import gevent
 from gevent.hub import Waiter
 from gevent.pool import Group
 from locust.exception import StopUser
+from locust.runners import STATE_RUNNING
 
 from dkv.runtime import linux
+from dkv_harness.load.mix import Mix
 from dkv_harness.load.schedule import Schedule
 from dkv_harness.load.window import Window
 
@@ -34,6 +37,9 @@ TICK_S_MIN = 0.0002
 """More wake-ups tell nothing more, and cost: what is due is taken together."""
 COARSE_TICK_S = 0.001
 """Of gevent's own timers, which have to do where the system has no finer one."""
+HANDSHAKES_EVERY_S = 0.02
+"""Between two users that open TLS connections while requests are timed. A user's handshakes take this process some
+milliseconds; many at once would delay the answers to all others, for which still more users would be added."""
 
 
 class Pacer:
@@ -42,25 +48,51 @@ class Pacer:
     def __init__(self, environment: Any, window: Callable[[], Window]) -> None:
         self._environment, self._window = environment, window
         self._schedule: Schedule | None = None
-        self._weights: Mapping[str, float] = {}
+        self._rate_per_s = 0.0
+        self._mix = Mix()
         self._timer = ExitStack()
-        self._idle: list[Any] = []
+        self._idle: defaultdict[str, list[Any]] = defaultdict(list)
+        """The users that wait for a turn, by the name of their class."""
         self._added = Group()
-        self._starting: set[Any] = set()
+        self._starting: dict[Any, str] = {}
+        """The greenlets of added users before their first turn, with their class."""
+        self._connecting = 0
+        self._handshakes_from_s = 0.0
+        self._was_ready = False
         self._full_s = -math.inf
         """When a request was last due while no user was free and none could be added."""
         self._ticked_s = self._sent_s = 0.0
         self._is_stopped = False
 
-    def turn(self) -> float:
-        """Wait until the caller is to send. Returns the intended time, by ``perf_counter``."""
+    def is_ready(self) -> bool:
+        """Whether the first users are there and connected, so that the timing may begin. It stays true."""
+        runner = self._environment.runner
+        self._was_ready |= not self._connecting and bool(runner.user_count or runner.state == STATE_RUNNING)
+        return self._was_ready
+
+    @contextmanager
+    def handshakes(self) -> Iterator[None]:
+        """A user opens its TLS connections inside, before its first turn."""
+        if self._was_ready:
+            at_s = max(self._handshakes_from_s, perf_counter())
+            self._handshakes_from_s = at_s + HANDSHAKES_EVERY_S
+            gevent.sleep(at_s - perf_counter())
+        self._connecting += 1
+        try:
+            yield
+        finally:
+            self._connecting -= 1
+
+    def turn(self, user_class: str) -> float:
+        """Wait until a user of that class is to send. Returns the intended time, by ``perf_counter``."""
         if self._is_stopped:
             return perf_counter()  # What a user sends as it stops is not held up.
         if self._starting:
-            self._starting.discard(gevent.getcurrent())
+            self._starting.pop(gevent.getcurrent(), None)
         intended_s = self._schedule.take(perf_counter()) if self._schedule else None
         if intended_s is None:
-            intended_s = self._wait()
+            intended_s = self._wait(self._idle[user_class])
+        self._mix.sent(user_class)
         self._sent_s = perf_counter()
         if intended_s <= self._full_s:
             self._window().counts["queued"] += 1
@@ -68,18 +100,34 @@ class Pacer:
             self._window().sent(self._sent_s - intended_s)
         return intended_s
 
-    def set_rate(self, rate_per_s: float, weights: Mapping[str, float]) -> None:
-        """From now on; 0 is a pause. ``weights``: of the classes of users to add, by name."""
-        if rate_per_s == (self._schedule.rate_per_s if self._schedule else 0):
+    def set_rate(self, rate_per_s: float, users: Mapping[str, float]) -> None:
+        """From now on; 0 is a pause, which drops what is overdue. ``users``: of each class, which gives the mix."""
+        self._mix.weigh(users)
+        if rate_per_s == self._rate_per_s or (rate_per_s and self._is_stopped):
             return
         self._timer.close()
-        if self._schedule:
+        self._rate_per_s, wait_s = rate_per_s, 0.0
+        if self._schedule and not rate_per_s:
             self._window().counts["unsent"] += self._schedule.overdue(max(self._ticked_s, self._sent_s))
-        self._schedule, self._weights = None, weights
-        if rate_per_s and not self._is_stopped:
-            self._ticked_s = perf_counter()
-            self._schedule = Schedule(rate_per_s, self._ticked_s)
-            self._start_timer(max(1 / rate_per_s, TICK_S_MIN))
+            self._schedule = None
+            return
+        if self._schedule:
+            wait_s = self._schedule.suspend(perf_counter()) + 1 / rate_per_s - perf_counter()
+        if wait_s < COARSE_TICK_S:
+            self._resume()
+        else:
+            self._timer.enter_context(timer := gevent.get_hub().loop.timer(wait_s)).start(self._resume, update=True)
+            self._timer.callback(timer.stop)
+
+    def _resume(self) -> None:
+        """Schedule and timer begin together, so that each tick comes just when a request is due."""
+        self._ticked_s = perf_counter()
+        if self._schedule:
+            self._schedule.resume(self._rate_per_s, self._ticked_s)
+        else:
+            self._schedule = Schedule(self._rate_per_s, self._ticked_s)
+        self._start_timer(max(1 / self._rate_per_s, TICK_S_MIN))
+        gevent.get_hub().loop.run_callback(self._tick)
 
     def stop(self) -> float:
         """Stop the added users, and those of Locust that wait for a turn, which ``--stop-timeout`` would wait for.
@@ -87,7 +135,7 @@ class Pacer:
         Returns for how long no request could leave before this: Locust takes up to 0.1 s to note who stops it.
         """
         idle_s = perf_counter() - max(self._ticked_s, self._sent_s)
-        blocked_s = idle_s - 1 / self._schedule.rate_per_s if self._schedule else 0
+        blocked_s = idle_s - 1 / self._rate_per_s if self._rate_per_s else 0
         self._is_stopped = True
         self.set_rate(0, {})
         for greenlet in self._added:
@@ -103,17 +151,18 @@ class Pacer:
         self._added.kill()
 
     def _dismiss(self) -> None:
-        while self._idle:
-            self._idle.pop().throw(StopUser())
+        for waiters in list(self._idle.values()):
+            while waiters:
+                waiters.pop().throw(StopUser())
 
-    def _wait(self) -> float:
+    def _wait(self, waiters: list[Any]) -> float:
         waiter = Waiter()
-        self._idle.append(waiter)
+        waiters.append(waiter)
         try:
             intended_s: float = waiter.get()
         except BaseException:
             with suppress(ValueError):
-                self._idle.remove(waiter)
+                waiters.remove(waiter)
             raise
         return intended_s
 
@@ -140,31 +189,53 @@ class Pacer:
         schedule, now_s = self._schedule, perf_counter()
         if schedule is None:
             return
-        is_behind, self._ticked_s = now_s - self._ticked_s > 1 / schedule.rate_per_s + BEHIND_S, now_s
-        while self._idle and (intended_s := schedule.take(now_s)) is not None:
-            self._idle.pop().switch(intended_s)
-        wanted = schedule.overdue(now_s) - len(self._starting)
-        if wanted <= 0 or self._idle:
+        is_behind, self._ticked_s = now_s - self._ticked_s > 1 / self._rate_per_s + BEHIND_S, now_s
+        while (name := self._mix.first(filter(self._idle.get, self._idle))) is not None:
+            if (intended_s := schedule.take(now_s)) is None:
+                self._add_missing_class(now_s)
+                return
+            self._idle[name].pop().switch(intended_s)
+        if (wanted := schedule.overdue(now_s) - len(self._starting)) <= 0:
             return
-        room = USERS_MAX - len(self._added) - self._environment.runner.user_count
-        if room <= 0 or not self._weights:
+        names = self._addable()
+        if not names:
             self._full_s = now_s
-            return
-        for _ in range(min(wanted, room, 1 if is_behind else ADDS_PER_TICK)):
-            self._await_first_turn(self._added.spawn(self._add))
+        elif now_s >= self._handshakes_from_s:
+            most = 1 if is_behind or self._handshakes_from_s else ADDS_PER_TICK
+            for name in random.choices(names, [self._mix.shares[name] for name in names], k=min(wanted, most)):
+                self._add(name)
 
-    def _add(self) -> None:
+    def _addable(self) -> list[str]:
+        """The classes of which another user may be started."""
+        classes = self._environment.user_classes_by_name
+        return [name for name in self._mix.shares if not classes[name].fixed_count] if self._has_room() else []
+
+    def _has_room(self) -> bool:
+        return bool(len(self._added) + self._environment.runner.user_count < USERS_MAX)
+
+    def _add_missing_class(self, now_s: float) -> None:
+        """Other users have taken the turns of a class that has no free one, which would change the mix."""
+        name = self._mix.behind()
+        if name is None or self._idle[name] or name in self._starting.values() or now_s < self._handshakes_from_s:
+            return
+        if name in self._addable():
+            self._add(name)
+
+    def _add(self, name: str) -> None:
+        if self._has_room():
+            self._await_first_turn(self._added.spawn(lambda: self._start_user(name)), name)
+
+    def _start_user(self, name: str) -> None:
         if self._is_stopped:
             return
-        (name,) = random.choices(list(self._weights), list(self._weights.values()))
         self._window().counts["added"] += 1
         user = self._environment.user_classes_by_name[name](self._environment)
-        self._await_first_turn(user.start(self._added))
+        self._await_first_turn(user.start(self._added), name)
         self._added.discard(gevent.getcurrent())  # It has held the user's place.
 
-    def _await_first_turn(self, greenlet: Any) -> None:
-        self._starting.add(greenlet)
-        greenlet.rawlink(self._starting.discard)
+    def _await_first_turn(self, greenlet: Any, name: str) -> None:
+        self._starting[greenlet] = name
+        greenlet.rawlink(lambda ended: self._starting.pop(ended, None))
 
 
 class PacedEvent:
@@ -172,12 +243,12 @@ class PacedEvent:
 
     WAITED = "dkv_waited_ms"
 
-    def __init__(self, client: Any, pacer: Pacer) -> None:
-        self._event, self._request, self._pacer = client.request_event, client.request, pacer
+    def __init__(self, client: Any, turn: Callable[[], float]) -> None:
+        self._event, self._request, self._turn = client.request_event, client.request, turn
         client.request_event, client.request = self, self._paced
 
     def _paced(self, *arguments: Any, context: Mapping[str, Any] | None = None, **options: Any) -> Any:
-        intended_s = self._pacer.turn()
+        intended_s = self._turn()
         waited = {self.WAITED: (perf_counter() - intended_s) * 1e3}
         return self._request(*arguments, context={**(context or {}), **waited}, **options)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import math
 import sys
 import time
 import uuid
@@ -15,13 +14,14 @@ from typing import Any
 import locust
 from gevent import GreenletExit, get_hub, sleep, spawn
 from gevent.pool import Group
-from locust.runners import MasterRunner, WorkerRunner
+from locust.runners import STATE_INIT, MasterRunner, WorkerRunner
 
 from dkv.client.nodes import Nodes
 from dkv_harness.cluster import builds
 from dkv_harness.errors import HarnessError
 from dkv_harness.load import choices, flags, limit, results
 from dkv_harness.load.chart import with_timeline
+from dkv_harness.load.edits import Edits
 from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.latency import Latencies
 from dkv_harness.load.limit import Step
@@ -67,6 +67,8 @@ class Run:
         self._manifest: dict[str, Any] = {}
         self._nodes_at_start = 0
         self._is_running = self._is_untold = self._is_observed = False
+        # Locust would reset its figures again whenever a worker comes or goes, so ``spawned`` does it in its place.
+        self._leaves_out_warm_up, environment.reset_stats = getattr(environment, "reset_stats", False), False
         self._clear()
         if self._out:
             results.reserve(self._out)
@@ -137,9 +139,14 @@ class Run:
             self.pacer = Pacer(self.environment, lambda: self.window)
         self._tasks.spawn(self.cluster.follow_members)
         self._is_observed = self._is_worker or is_kept or bool(getattr(options, "html_file", None))
-        if self._is_worker:
+        if self._master:
+            self._tasks.spawn(self._master.keep_reporting, self.pacer.is_ready if self.pacer else lambda: False)
             return
+        options.dkv_warm_users = None
         self._nodes_at_start = len(self.cluster.addresses)
+        self._tasks.spawn(self._follow_edits)
+        if self._workers:
+            self._tasks.spawn(self._workers.follow)
         if is_kept:
             self._tasks.spawn(self._note_version)
         if self._is_observed:
@@ -163,6 +170,7 @@ class Run:
         self.steps: list[Step] = []
         self._cpu_s = time.process_time()
         self._users_max = self._added_before = 0
+        self._edits, self._lost_workers = Edits(self.options), False
 
     # While it runs.
 
@@ -217,10 +225,19 @@ class Run:
             self.timeline.shares.take()
 
     def spawned(self, user_count: int, **_: Any) -> None:
-        """All users are there, which ends the warm-up of ``--reset-stats``."""
+        """All users are there, which ends the warm-up of ``--reset-stats``, unless they were only dealt out anew."""
         self._users_max = max(self._users_max, user_count)
-        if self.environment.reset_stats:
+        if self._leaves_out_warm_up and user_count != getattr(self.options, "dkv_warm_users", None):
+            self.options.dkv_warm_users = user_count  # Locust sends its options to a worker that comes late.
+            logging.getLogger(__name__).info("Resetting stats")
+            self.environment.runner.stats.reset_all()
             self.reset()
+
+    def _follow_edits(self) -> None:
+        while True:
+            sleep(LOOK_S)
+            for sentence in self._edits.follow():
+                logging.getLogger(__name__).warning("dkv: %s", sentence)
 
     def _look_on(self) -> None:
         self.timeline.looked(time.time(), (), 0)  # The chart begins now, however long the first look takes.
@@ -241,22 +258,26 @@ class Run:
 
     # The open loop.
 
-    def _offer_here(self, rate_per_s: float, weights: Mapping[str, float]) -> bool:
-        if self.pacer:
-            self.pacer.set_rate(rate_per_s, weights)
+    def _offer_here(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
+        if self.pacer is None or not self.pacer.is_ready():
+            return False
+        self.pacer.set_rate(rate_per_s, users)
         return True
 
     def _drive(self, rate_per_s: float) -> None:
-        rates = Rates(self.environment.user_classes, self._workers.share if self._workers else self._offer_here)
-        if not self.plan.finds_limit:
-            rates.hold(rate_per_s, 0)
-            self.window.began_s = time.time()  # Nobody had anything to send before.
-            rates.hold(rate_per_s, math.inf)
-        self._say(limit.HEAD)
-        times_s = self.options.dkv_step_time, self.options.dkv_timeout
-        for step in rates.search(int(rate_per_s), self.plan.terms, self._cut, *times_s):
-            self.steps.append(step)
-            self._say(limit.row(step))
+        rates = Rates(self.environment, self._workers.share if self._workers else self._offer_here, lambda: self.window)
+        rates.wait_until_ready()
+        if self.plan.finds_limit:
+            self._say(limit.HEAD)
+            times_s = self.options.dkv_step_time, self.options.dkv_timeout
+            for step in rates.search(int(rate_per_s), self.plan.terms, self._cut, *times_s):
+                self.steps.append(step)
+                self._say(limit.row(step))
+        else:
+            self._count_cpu()
+            self.window.cpu_s.clear()
+            self.window.began_s = time.time()  # No user had anything to send before.
+            rates.follow(self._edits.rate_at)
         runner = self.environment.runner
         spawn(runner.quit if self.environment.web_ui is None else runner.stop)
 
@@ -269,7 +290,8 @@ class Run:
         self._is_running, self._filled = False, None
         self._tasks.kill(block=False)
         blocked_s = self.pacer.stop() if self.pacer else 0
-        if self._workers and self.plan.rate_per_s:
+        if self._workers:
+            self._lost_workers = self._workers.are_gone
             self._workers.share(0, {})
         self._close_window()
         self.window.ended_s -= blocked_s
@@ -296,12 +318,15 @@ class Run:
             (runner.quit if self._workers else runner.stop)()
         self.decide()
 
+    def _verdict(self) -> Verdict:
+        return Verdict(self.plan, self.window, self.steps, self._lost_workers, self._edits.rate_varies)
+
     def decide(self) -> None:
         """Set the exit code by the requirement. A failure that a locustfile has set stays."""
         environment = self.environment
         if self._is_untold and not environment.process_exit_code:
             is_broken = bool(environment.runner.exceptions or locust.log.unhandled_greenlet_exception)
-            if (code := Verdict(self.plan, self.window, self.steps).exit_code(is_broken=is_broken)) is not None:
+            if (code := self._verdict().exit_code(is_broken=is_broken)) is not None:
                 environment.process_exit_code = code
 
     def report(self, **_: Any) -> None:
@@ -309,7 +334,7 @@ class Run:
         if self._is_worker or not self._is_untold:
             return
         self._is_untold = False
-        verdict = Verdict(self.plan, self.window, self.steps)
+        verdict = self._verdict()
         cluster = f"{self.options.dkv_system}: {wording.count(self._nodes_at_start, 'node')}"
         lines = verdict.lines(cluster, self.timeline.shares.lines(() if self.foreign else self.nodes.known))
         self._say("", *lines)
@@ -322,6 +347,7 @@ class Run:
         users = self._users_max or environment.runner.target_user_count
         cell = results.cell_of(options, self.plan, names, users, self._nodes_at_start)
         manifest = {**self._manifest, "load": results.load_of(options), "held": verdict.held}
+        manifest["definition"] = {"rate": " then ".join(self._edits.rates)} if verdict.rate_varies else {}
         outcome = results.Outcome(
             options.dkv_system, cell, manifest, self.window, self.timeline, lines, self.steps, self.plan.terms
         )
@@ -385,7 +411,10 @@ def _init(environment: Any, **_: Any) -> None:
             choices.follow_ramp(environment, options)
             choices.drop_unnamed_users(environment, options)
             choices.drop_idle_users(environment, options)
-        attach(environment, waits=has_page and not getattr(options, "autostart", False))
+        if is_worker and environment.runner.worker_state != STATE_INIT:
+            run_of(environment)  # It has joined a running test, whose first order came before this event.
+        else:
+            attach(environment, waits=has_page and not getattr(options, "autostart", False))
     except (NoCluster, ValueError) as error:
         sys.exit(f"dkv: {error}")
     # gevent's clock stood still while everything was imported: Locust's --run-time would be over by so much too early.

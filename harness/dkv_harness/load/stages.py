@@ -1,10 +1,11 @@
-"""The stages of a ramp, such as ``30s:100,2m:100,10s:0``, and how many users they want at a given time. Pure."""
+"""The stages of a ramp, such as ``30s:100,2m:100,10s:0``, and the users or the rate at a given time. Pure."""
 
 from __future__ import annotations
 
 import math
 import re
 from collections.abc import Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 _STAGE = re.compile(r"(\d{1,6})([smh]):(\d{1,6})")
@@ -12,29 +13,42 @@ _UNIT_S = {"s": 1, "m": 60, "h": 3600}
 
 
 class Stage(NamedTuple):
-    """Within ``duration_s`` the number of users goes evenly from that of the stage before, or 0, to ``users``."""
+    """Within ``duration_s`` the users or the rate go evenly from the level of the stage before, or 0, to ``level``."""
 
     duration_s: int
-    users: int
+    level: int
 
 
-def parse_stages(text: str) -> list[Stage]:
-    """Raises ValueError."""
+def parse_stages(text: str, flag: str = "--dkv-ramp", what: str = "USERS") -> list[Stage]:
+    """Raises ValueError, which names the ``flag`` and ``what`` its levels are."""
     stages = []
     for part in text.split(","):
         if (match := _STAGE.fullmatch(part.strip())) is None:
-            raise ValueError(f"--dkv-ramp: {part!r} is not TIME:USERS; a ramp looks like 30s:100,2m:100,10s:0")
+            raise ValueError(f"{flag}: {part!r} is not TIME:{what}; a ramp looks like 30s:100,2m:100,10s:0")
         stages.append(Stage(int(match[1]) * _UNIT_S[match[2]], int(match[3])))
-    if not any(stage.duration_s for stage in stages) or not any(stage.users for stage in stages):
-        raise ValueError(f"--dkv-ramp: {text} makes no load; it needs some time and some users, as in 30s:100")
+    if not mean_level(stages):
+        raise ValueError(f"{flag}: {text} makes no load; it needs some time above 0, as in 30s:100")
     return stages
 
 
-def users_at(stages: Sequence[Stage], time_s: float) -> int | None:
+def mean_level(stages: Sequence[Stage]) -> float:
+    """Over the whole ramp; 0 if it takes no time."""
+    area = sum(
+        stage.duration_s * (before.level + stage.level) / 2 for before, stage in pairwise([Stage(0, 0), *stages])
+    )
+    return area and area / sum(stage.duration_s for stage in stages)
+
+
+def level_at(stages: Sequence[Stage], time_s: float) -> float | None:
     """None once the last stage is over."""
     before = 0
-    for duration_s, users in stages:
+    for duration_s, level in stages:
         if time_s < duration_s:
-            return math.ceil(before + (users - before) * time_s / duration_s)
-        before, time_s = users, time_s - duration_s
+            return before + (level - before) * time_s / duration_s
+        before, time_s = level, time_s - duration_s
     return None
+
+
+def users_at(stages: Sequence[Stage], time_s: float) -> int | None:
+    """The level as a number of users."""
+    return None if (level := level_at(stages, time_s)) is None else math.ceil(level)

@@ -55,6 +55,7 @@ class KvUser(FastHttpUser):
         self._headers = {"Content-Type": "application/json", **credentials(access.token)}
         self._connections: dict[str, Connection] = {}
         self._intended_s: float | None = None
+        self._needs_handshakes = access.tls is not None and not self.proxy_host
         if access.tls is not None:
             self.insecure = False  # Locust would believe any certificate.
             self.ssl_context_factory = lambda **_: access.tls
@@ -67,7 +68,7 @@ class KvUser(FastHttpUser):
         super().__init__(environment)
         self._unpaced_request = self.client.request
         if run.pacer:
-            PacedEvent(self.client, run.pacer)
+            PacedEvent(self.client, self._turn)
 
     def start(self, group: Any) -> Any:
         """Locust's own. The connections end with the user, whatever a subclass has made of ``on_stop``."""
@@ -96,7 +97,25 @@ class KvUser(FastHttpUser):
     def take_turn(self) -> None:
         """At a given rate, wait now for the time of the next operation. Without this the operation waits itself."""
         if self.run_of.pacer and self._intended_s is None:
-            self._intended_s = self.run_of.pacer.turn()
+            self._intended_s = self._turn()
+
+    def _turn(self) -> float:
+        pacer = self.run_of.pacer
+        if pacer is None:
+            return time.perf_counter()
+        if self._needs_handshakes:
+            self._needs_handshakes = False
+            with pacer.handshakes():
+                self._connect_to_all()
+        return pacer.turn(type(self).__name__)
+
+    def _connect_to_all(self) -> None:
+        """Open the TLS connections outside any request's time. The question makes a connection read the session tickets
+        that follow a handshake, which it would later take for the node's hanging up."""
+        nodes = self.run_of.nodes
+        for node in nodes.known:
+            if not nodes.is_shunned(node, time.monotonic()):
+                self._connect(node).exchange("GET", "/readyz", b"")
 
     @tag("get", "read")
     def get(self) -> None:
@@ -163,10 +182,8 @@ class KvUser(FastHttpUser):
 
     def _begin(self) -> float:
         """When the next operation counts as begun, by ``perf_counter``. At a given rate it waits for that time."""
-        if self.run_of.pacer is None:
-            return time.perf_counter()
         intended_s, self._intended_s = self._intended_s, None
-        return self.run_of.pacer.turn() if intended_s is None else intended_s
+        return self._turn() if intended_s is None else intended_s
 
     def _do(self, command: dict[str, Any], *, at_leader: bool) -> bool:
         if self.run_of.foreign:

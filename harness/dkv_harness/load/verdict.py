@@ -19,6 +19,16 @@ class Verdict:
     plan: Plan
     window: Window
     steps: Sequence[Step] = ()
+    lost_workers: bool = False
+    """The test was cut short because its last worker was gone."""
+    rate_varies: bool = False
+
+    @property
+    def shortfall(self) -> str:
+        """Why the load that was asked for was not made; "" if it was. A search judges each step's load itself."""
+        if self.lost_workers:
+            return "the last worker was lost, which ended the test early"
+        return self.window.shortfall(self.plan.rate_per_s) if self.plan.rate_per_s and not self.plan.finds_limit else ""
 
     @property
     def findings(self) -> list[Finding]:
@@ -29,7 +39,7 @@ class Verdict:
     @property
     def held(self) -> bool:
         has_limit = not self.plan.finds_limit or limit.best(self.steps) is not None
-        return has_limit and all(finding.held for finding in self.findings)
+        return has_limit and not self.shortfall and all(finding.held for finding in self.findings)
 
     def exit_code(self, *, is_broken: bool) -> int | None:
         """None leaves it to Locust, whose code is 1 after any failure. A requirement that allows some overrules that,
@@ -46,9 +56,11 @@ class Verdict:
             shown = limit.best(self.steps) or self.steps[-1]
             window, rate_per_s, shares = shown.window, shown.rate_per_s, ()
         loop = f"open loop, {rate_per_s:,.10g} a second offered" if rate_per_s else "closed loop"
+        if self.rate_varies:
+            loop = f"open loop, {window.due / window.seconds:,.0f} a second offered on average"
         lines = [f"{cluster}, {window.seconds:.1f} s, {loop}", *window.latencies.lines(window.seconds)]
         lines += [*shares, *window.generator_lines()]
         if self.plan.finds_limit:
             by_rate = sorted(self.steps, key=lambda step: step.rate_per_s)
             lines += ["", limit.HEAD, *map(limit.row, by_rate), *limit.conclusion(self.steps)]
-        return lines + verdict_lines(self.findings)
+        return lines + verdict_lines(self.findings) + ([f"load MISSED: {self.shortfall}"] if self.shortfall else [])

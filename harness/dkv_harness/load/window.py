@@ -12,7 +12,12 @@ from dkv_harness.measures import statistics, wording
 GENERATOR_SHARE_MAX = 0.8
 """Of a core: above it a request waits for the generator, and the generator's own queue is in the figures."""
 LATE_MS_MAX = 1.0
-"""99 of 100 requests of an open loop leave so soon after their time, as in ``bench``; else the generator was late."""
+"""Requests of an open loop that leave so soon after their time are punctual, as in ``bench``."""
+LATE_SHARE_MAX = 0.5
+"""Of the latency at the same percentile. A generator that is later makes more of the figure than the cluster does."""
+UNSENT_SHARE_MAX, UNSENT_S_MAX = 0.01, 1.0
+"""A test has made its load if no more is missing than this share, or than is due in this time. The time is for a start,
+an end, and the hand-over from a worker that died."""
 
 
 class Window:
@@ -27,6 +32,8 @@ class Window:
         """How long after their time the requests of an open loop left, but for those that were queued."""
         self.counts: Counter[str] = Counter()
         """Of an open loop: requests ``queued`` for want of a user, requests ``unsent``, users ``added``."""
+        self.due = 0.0
+        """The requests that the rate has asked for. It is known only where the rate is decided."""
 
     @property
     def seconds(self) -> float:
@@ -40,6 +47,22 @@ class Window:
     @property
     def late_p99_ms(self) -> float:
         return statistics.p99_ms(self.late_micros)
+
+    @property
+    def was_late(self) -> bool:
+        """Whether the generator's own delay decides the median or the p99 of the latencies."""
+        late, took = statistics.histogram(self.late_micros), self.latencies.histogram()
+        return any(
+            late.get_value_at_percentile(at) > max(LATE_MS_MAX * 1e3, LATE_SHARE_MAX * took.get_value_at_percentile(at))
+            for at in (50, 99)
+        )
+
+    def shortfall(self, rate_per_s: float) -> str:
+        """A sentence if an open loop has not made its load, else "". ``rate_per_s`` counts if none was ever offered."""
+        due, made = self.due or rate_per_s * self.seconds, self.late_micros.total() + self.counts["queued"]
+        if due - made <= max(1, due * UNSENT_SHARE_MAX, due / self.seconds * UNSENT_S_MAX):
+            return ""
+        return f"only {made:,} of the {due:,.0f} requests that the rate asks for were sent"
 
     def sent(self, late_s: float) -> None:
         """A request leaves so long after its time."""
@@ -70,7 +93,7 @@ class Window:
             less = "a lower --dkv-rate" if self.late_micros else "fewer users, a longer --dkv-think-time"
             yield "WARNING: the load generator was too busy: these latencies contain its own queue."
             yield f"Use {less}, or --processes."
-        elif self.late_p99_ms > LATE_MS_MAX:
+        elif self.was_late:
             yield "WARNING: the load generator was late, and these latencies contain that. Give it a core of its own."
         unsent = self.counts["unsent"]
         if queued := self.counts["queued"]:

@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Callable, Mapping
 from itertools import count
 from time import monotonic
 from typing import Any
 
 import gevent
+from locust.runners import STATE_RUNNING
 
 RATE, ASK, REPORT = "dkv_rate", "dkv_ask", "dkv_report"
 ANSWER_S = 3.0
 """For all workers to report. Locust gives up on one that is silent for longer."""
 POLL_S = 0.01
+REPORT_S = 0.25
+"""Between two reports of a worker during a test: so much of its figures is lost if it dies."""
+SILENT_S = 1.0
+"""A worker whose last report is so much older than the newest of any loses its share of the rate, until it reports
+again. Locust itself misses a worker only after four seconds."""
 
 
 class Workers:
@@ -22,23 +29,46 @@ class Workers:
         self._runner, self._receive = runner, receive
         self._questions = count()
         self._answered: dict[str, int] = {}
-        self._shared: tuple[float, list[str]] | None = None
+        self._ready: dict[str, tuple[float, str]] = {}
+        """When each worker last said that it can send, and the mark of its test."""
+        self._orders: dict[str, object] = {}
         runner.register_message(REPORT, self._hear)
 
     def _at_work(self) -> list[str]:
         return sorted(worker.id for worker in self._runner.clients.spawning + self._runner.clients.running)
 
-    def share(self, rate_per_s: float, weights: Mapping[str, float]) -> bool:
-        """Divide the rate among those at work, if it or they have changed. Returns whether there are any."""
-        workers = self._at_work()
-        if self._shared != (rate_per_s, workers):
-            self._shared = (rate_per_s, workers)
-            for place, worker in enumerate(workers):
+    @property
+    def are_gone(self) -> bool:
+        """Whether Locust has lost the last worker, upon which it stops the test."""
+        return not self._runner.worker_count
+
+    def share(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
+        """Divide the rate among the workers that can send, and tell each whose share has changed. Returns whether there
+        are any."""
+        ready = {worker: self._ready[worker] for worker in self._at_work() if worker in self._ready}
+        newest_s = max((heard_s for heard_s, _ in ready.values()), default=0)
+        sending = [worker for worker, (heard_s, _) in ready.items() if newest_s - heard_s < SILENT_S]
+        for place, (worker, (_, test)) in enumerate(ready.items()):
+            own_per_s = rate_per_s / len(sending) if worker in sending else 0
+            if self._orders.get(worker) != (order := (test, own_per_s, dict(users))):
+                self._orders[worker] = order
                 # Each begins one request later than the one before, so that together they send evenly.
-                delay_s = place / rate_per_s if rate_per_s else 0
-                told = {"rate_per_s": rate_per_s / len(workers), "weights": dict(weights), "delay_s": delay_s}
+                delay_s = place / rate_per_s if own_per_s else 0
+                told = {"rate_per_s": own_per_s, "weights": dict(users), "delay_s": delay_s}
                 self._runner.send_message(RATE, told, worker)
-        return bool(workers)
+        return bool(sending)
+
+    def follow(self) -> None:
+        """For one test, until it is killed: start the users of a worker that has gone missing at the others. Locust
+        does that for a worker that quits, but for one that dies only after a minute."""
+        runner, replaced = self._runner, set[str]()
+        self._ready.clear()
+        while not runner.rebalancing_enabled():
+            gevent.sleep(REPORT_S)
+            if runner.state == STATE_RUNNING and not self.are_gone:
+                before, replaced = replaced, {worker.id for worker in runner.clients.missing}
+                if replaced - before:
+                    runner.start(runner.target_user_count, runner.spawn_rate)
 
     def collect(self) -> None:
         """Returns when all that the workers have measured so far is here."""
@@ -51,6 +81,8 @@ class Workers:
 
     def _hear(self, msg: Any, **_: Any) -> None:
         self._receive(msg.data)
+        if test := msg.data.get("ready"):
+            self._ready[msg.node_id] = (monotonic(), test)
         if (question := msg.data.get("question")) is not None:
             self._answered[msg.node_id] = question
 
@@ -61,17 +93,28 @@ class Master:
     def __init__(self, runner: Any, send: Callable[..., None], set_rate: Callable[..., object]) -> None:
         self._runner, self._send, self._set_rate = runner, send, set_rate
         self._delayed: Any = None
+        self._order: Mapping[str, Any] = {}
         runner.register_message(ASK, lambda msg, **_: self.report(msg.data))
         runner.register_message(RATE, self._take_rate)
 
-    def report(self, question: int | None = None) -> None:
-        data = {"question": question}
+    def report(self, question: int | None = None, ready: str = "") -> None:
+        data = {"question": question, "ready": ready}
         self._send(data)
         self._runner.send_message(REPORT, data)
 
+    def keep_reporting(self, is_ready: Callable[[], bool]) -> None:
+        """Until it is killed. The master gives a share of the rate only to a worker that has said that it is ready, so
+        no order comes before it can be obeyed."""
+        test = uuid.uuid4().hex
+        while True:
+            gevent.sleep(POLL_S)  # Users that have just been made begin to connect.
+            self.report(ready=test if is_ready() else "")
+            gevent.sleep(REPORT_S)
+
     def _take_rate(self, msg: Any, **_: Any) -> None:
-        if self._delayed is not None:
-            self._delayed.kill()
-        self._delayed = gevent.spawn_later(
-            msg.data["delay_s"], self._set_rate, msg.data["rate_per_s"], msg.data["weights"]
-        )
+        self._order = msg.data
+        if self._delayed is None or self._delayed.dead or not msg.data["delay_s"]:
+            self._delayed = gevent.spawn_later(msg.data["delay_s"], self._obey)
+
+    def _obey(self) -> None:
+        self._set_rate(self._order["rate_per_s"], self._order["weights"])
