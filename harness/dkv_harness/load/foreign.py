@@ -14,11 +14,13 @@ import tempfile
 from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
 
-from gevent import spawn
+from gevent import sleep, spawn
 
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
+from dkv_harness.load.health import CHECK_S
 from dkv_harness.load.targets import NoCluster
 from dkv_harness.load.timeline import Condition, Look
 from dkv_harness.system import NotApplied, Unknown
@@ -52,6 +54,9 @@ class Foreign:
             raise NoCluster(f"--dkv-system: {error}") from error
         self.nodes: tuple[Node, ...] = ()
         self._name = system
+        self._avoided: set[str] = set()
+        self._targets = WeakKeyDictionary[AdaptedClient, tuple[list[Node], list[Node]]]()
+        """For each client all nodes in its own order, and the list of those that it asks, which changes in place."""
         self._own: AdaptedSystem | None = None
         self._loop = asyncio.SelectorEventLoop()
         spawn(self._loop.run_forever)
@@ -77,7 +82,25 @@ class Foreign:
 
     def client(self, rng: random.Random, timeout_s: float) -> AdaptedClient:
         """For one user."""
-        return AdaptedClient(self.adapter, self.nodes, rng.sample(self.nodes, len(self.nodes)), timeout_s)
+        order, targets = rng.sample(self.nodes, len(self.nodes)), list[Node]()
+        client = AdaptedClient(self.adapter, self.nodes, targets, timeout_s)
+        self._targets[client] = order, targets
+        self._narrow(order, targets)
+        return client
+
+    def follow_health(self) -> None:
+        """Until it is killed: clients ask only nodes that answer and know a leader, as long as there are any."""
+        while True:
+            told = self._statuses()
+            self._avoided = {address for address, status in told.items() if not status or status.role == Role.CANDIDATE}
+            if len(self._avoided) == len(told):
+                self._avoided = {address for address, status in told.items() if not status}
+            for order, targets in list(self._targets.values()):
+                self._narrow(order, targets)
+            sleep(CHECK_S)
+
+    def _narrow(self, order: list[Node], targets: list[Node]) -> None:
+        targets[:] = [node for node in order if node.address not in self._avoided] or order
 
     def do(self, client: AdaptedClient, command: dict[str, Any]) -> str | None:
         """A get, set or delete. Returns the code of its failure, or None."""

@@ -138,6 +138,8 @@ class Run:
         if plan.rate_per_s and not self._workers:
             self.pacer = Pacer(self.environment, lambda: self.window)
         self._tasks.spawn(self.cluster.follow_members)
+        if not self._workers:
+            self._tasks.spawn(self.cluster.follow_health)
         self._is_observed = self._is_worker or is_kept or bool(getattr(options, "html_file", None))
         if self._master:
             self._tasks.spawn(self._master.keep_reporting, self.pacer.is_ready if self.pacer else lambda: False)

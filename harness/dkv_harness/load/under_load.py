@@ -21,13 +21,14 @@ from dkv.client.nodes import Nodes
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.load import choices, conditions, flags, records, targets
 from dkv_harness.load.foreign import Foreign
+from dkv_harness.load.health import Health
 from dkv_harness.load.targets import ASK_S, OPEN, NoCluster, NoneNamed, Target
 from dkv_harness.load.temporary import Temporary
 from dkv_harness.load.timeline import Look, Usage
 from dkv_harness.measures import wording
 
 FOLLOW_S = 1.0
-"""Between two questions for the members. As long as a node that failed is left alone."""
+"""Between two questions for the members."""
 FILL_S = 30.0
 """For a batch of records, with its repetitions: an election, and a slow disk."""
 FOREIGN_WRITERS = 16
@@ -41,6 +42,7 @@ class UnderLoad:
         self.access = OPEN
         self.foreign: Foreign | None = None
         self.nodes: Nodes
+        self.health = Health(lambda: self.nodes)
         self._host = ""
         self._target: Target | None = None
         self._temporary: Temporary | None = None
@@ -114,6 +116,13 @@ class UnderLoad:
             with suppress(OSError, HTTPException):  # Redirects do its work until the next attempt.
                 self.nodes.routes.adopt(self.access.read(source, routes.PATH, ASK_S), self.nodes.known)
 
+    def follow_health(self) -> None:
+        """Until it is killed: users keep away from a node that is silent or not ready."""
+        if self.foreign is not None:
+            self.foreign.follow_health()
+        else:
+            self.health.watch(self.access)
+
     def follow_members(self) -> None:
         """Until it is killed: a node that joins gets its share of the reads, and one that has left gets none."""
         if self._target is None or not self._target.follows:
@@ -129,6 +138,7 @@ class UnderLoad:
             if asked in members and set(members) != set(old.known):
                 self.nodes = Nodes(members, random.Random())
                 self.nodes.leader = old.leader if old.leader in members else None
+                self.health.renew()
 
     def fill(self, value: str) -> None:
         """Write each record once, as YCSB does before it measures. Raises NoCluster."""

@@ -1,6 +1,6 @@
 """One user: draws a key, chooses a node, follows that key's leader, and tells how it ended.
 
-A node's death is a failure with a code and a node that is left alone for a second, never an exception.
+A node's death is a failure with a code and a node that is avoided until it is ready, never an exception.
 """
 
 from __future__ import annotations
@@ -264,8 +264,7 @@ class KvUser(FastHttpUser):
             self.run_of.timeline.shares.answered(node, time.time())
             return
         nodes.disowned(node, slot)
-        if status == 0:
-            nodes.shun(node, time.monotonic())
+        self.run_of.cluster.health.failed(node, status, code)
 
     def _abandoned(self, kind: str, name: str, began_s: float) -> None:
         if self.run_of.pacer and time.perf_counter() - began_s > UNANSWERED_S:
