@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from dkv_harness.load.replies import document, failure, usual_reply
+from dkv_harness.load.replies import Response, document, failure, found_nothing, usual_reply
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -65,3 +65,16 @@ def test_the_usual_reply_is_what_the_parser_reads(status: int, body: bytes, head
     if quick is not None:
         assert (quick.status_code, quick.content, quick.headers) == (parsed.status, parsed.body, parsed.headers)
         assert quick.shards == parsed.headers.get("x-dkv-shards", "") == quick.headers.get("X-DKV-Shards", "")
+
+
+@pytest.mark.parametrize(
+    ("status", "body", "is_empty"),
+    [
+        (404, b"{}", True),
+        (200, b'{"items":[],"next":null}', True),
+        (200, b'{"items":[{}]}', False),
+        (200, b"{}", False),
+    ],
+)
+def test_reads_that_found_nothing(status: int, body: bytes, is_empty: bool) -> None:
+    assert found_nothing(Response(status, body, {})) is is_empty

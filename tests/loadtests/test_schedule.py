@@ -74,3 +74,11 @@ def test_a_run_that_did_not_make_its_load_fails(due: int, sent: int, queued: int
 
 def test_so_does_a_closed_loop_that_lost_its_last_worker() -> None:
     assert Verdict(Plan(), Window(0), lost_workers=True).exit_code(is_broken=False) == 1
+
+
+def test_the_table_tells_a_workers_reads_that_found_nothing() -> None:
+    master, worker = Window(0), Window(0)
+    worker.latencies.add({"counts": {"kv:get": [(100, 8)]}, "failures": []})
+    worker.empty["get"] = 2
+    master.add(worker.encode())
+    assert "2 of 8 gets (25.0%) found no value, and count as successes" in Verdict(Plan(), master).lines("", ())

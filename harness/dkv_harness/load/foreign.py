@@ -11,7 +11,7 @@ import random
 import re
 import shutil
 import tempfile
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
@@ -102,11 +102,14 @@ class Foreign:
     def _narrow(self, order: list[Node], targets: list[Node]) -> None:
         targets[:] = [node for node in order if node.address not in self._avoided] or order
 
-    def do(self, client: AdaptedClient, command: dict[str, Any]) -> str | None:
-        """A get, set or delete. Returns the code of its failure, or None."""
+    def do(
+        self, client: AdaptedClient, command: dict[str, Any], on_empty: Callable[[], None] = lambda: None
+    ) -> str | None:
+        """A get, set or delete. Returns its failure's code, or None. A get without a value calls ``on_empty``."""
         try:
             if command["cmd"] == "get":
-                self.wait(client.read(command["key"]))
+                if self.wait(client.read(command["key"])).value is None:
+                    on_empty()
             elif command["cmd"] == "set":
                 self.wait(client.write(command["key"], command["val"]))
             else:

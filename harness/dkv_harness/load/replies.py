@@ -103,6 +103,11 @@ def failure(status: int, body: bytes | None, error: BaseException | None, *, mut
     return str(code) if code else f"HTTP_{status}"
 
 
+def found_nothing(response: Response) -> bool:
+    """Whether a read that succeeded has brought no value: a key that has none, or an empty page."""
+    return response.status_code == 404 or response.content.startswith(b'{"items":[]')
+
+
 def document(body: bytes | None) -> dict[str, Any]:
     """The JSON object of a reply, {} if it has none."""
     try:

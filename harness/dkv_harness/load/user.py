@@ -22,7 +22,7 @@ from dkv.errors import LeaderHint
 from dkv_harness.load import records
 from dkv_harness.load.connection import Connection
 from dkv_harness.load.pacer import PacedEvent
-from dkv_harness.load.replies import UNANSWERED, Response, document, failure
+from dkv_harness.load.replies import UNANSWERED, Response, document, failure, found_nothing
 from dkv_harness.load.run import SEED, run_of
 from dkv_harness.workloads import ycsb
 
@@ -195,7 +195,7 @@ class KvUser(FastHttpUser):
         assert self.run_of.foreign is not None, "it is a foreign system that has an adapter"
         began_s = self._begin()
         try:
-            code = self.run_of.foreign.do(self._store, command)
+            code = self.run_of.foreign.do(self._store, command, lambda: self.run_of.window.empty.update(["get"]))
         except GreenletExit:
             self._abandoned("KV", command["cmd"], began_s)
             raise
@@ -230,6 +230,8 @@ class KvUser(FastHttpUser):
             self._abandoned(method, name, began_s)
             raise
         code = failure(response.status_code, response.content, response.error, mutates=mutates)
+        if code is None and not mutates and found_nothing(response):
+            run.window.empty[name] += 1
         self._learn(node, response.status_code, code, at_leader, nodes.slot(key) if slot is None else slot)
         self._tell(method, name, began_s, code, response, f"{run.access.scheme}://{node}{path}")
         return code is None

@@ -59,7 +59,7 @@ class Verdict:
         if self.rate_varies:
             loop = f"open loop, {window.due / window.seconds:,.0f} a second offered on average"
         lines = [f"{cluster}, {window.seconds:.1f} s, {loop}", *window.latencies.lines(window.seconds)]
-        lines += [*shares, *window.generator_lines()]
+        lines += [*window.empty_lines(), *shares, *window.generator_lines()]
         if self.plan.finds_limit:
             by_rate = sorted(self.steps, key=lambda step: step.rate_per_s)
             lines += ["", limit.HEAD, *map(limit.row, by_rate), *limit.conclusion(self.steps)]

@@ -32,6 +32,8 @@ class Window:
         """How long after their time the requests of an open loop left, but for those that were queued."""
         self.counts: Counter[str] = Counter()
         """Of an open loop: requests ``queued`` for want of a user, requests ``unsent``, users ``added``."""
+        self.empty: Counter[str] = Counter()
+        """The reads that succeeded and found nothing, by their kind: ``get`` or ``scan``."""
         self.due = 0.0
         """The requests that the rate has asked for. It is known only where the rate is decided."""
 
@@ -71,7 +73,7 @@ class Window:
     def encode(self) -> dict[str, Any]:
         """As plain values."""
         own = {"cpu_s": dict(self.cpu_s), "late": list(self.late_micros.items()), "loop": dict(self.counts)}
-        return self.latencies.encode() | own
+        return self.latencies.encode() | own | {"empty": dict(self.empty)}
 
     def add(self, encoded: dict[str, Any]) -> None:
         """Count in what a worker measured."""
@@ -80,6 +82,13 @@ class Window:
             self.cpu_s[process] += cpu_s
         self.late_micros.update(dict(encoded["late"]))
         self.counts.update(encoded["loop"])
+        self.empty.update(encoded.get("empty", {}))
+
+    def empty_lines(self) -> Iterator[str]:
+        """Reads that found nothing are quicker than others, whatever the size of the values."""
+        for kind, count in sorted(self.empty.items()):
+            reads = max(count, self.latencies.successes(f"kv:{kind}"))
+            yield f"{count:,} of {reads:,} {kind}s ({count / reads:.1%}) found no value, and count as successes"
 
     def generator_lines(self) -> Iterator[str]:
         """What the generator used, and how far the figures are its own."""
