@@ -54,3 +54,10 @@ def test_a_search_has_a_first_rate_and_something_that_can_fail(flags: str, rate:
 def test_nonsense_is_refused_by_its_flag(flags: str) -> None:
     with pytest.raises(ValueError, match=f"^{flags.split()[0].partition('=')[0]}"):
         plan(flags)
+
+
+@pytest.mark.parametrize(
+    ("flags", "size"), [("", 100), ("--dkv-workload a", 1_000), ("--dkv-workload a --dkv-value-size 100", 100)]
+)
+def test_a_record_has_a_thousand_bytes_unless_a_size_is_given(flags: str, size: int) -> None:
+    assert plan(flags).value_bytes == size

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from argparse import Namespace
 from pathlib import Path
 from random import Random
 
@@ -78,3 +79,12 @@ def test_a_run_is_never_overwritten(tmp_path: Path) -> None:
     for taken, told in ((out, "holds a run already"), (out / recording.MANIFEST / "below", "Not a directory")):
         with pytest.raises(ValueError, match=told):
             results.reserve(taken)
+
+
+def test_workloads_skews_and_ramps_are_definitions_of_their_own() -> None:
+    def definition(*rates: str, **options: object) -> str:
+        return str(results.definition_of(flags.completed(Namespace(**options)), rates))
+
+    assert definition() == definition(dkv_zipf=0.5) == "{}", "as in runs that note none"
+    others = definition(dkv_workload="ycsb-a"), definition(dkv_workload="ycsb-a", dkv_zipf=0.5), definition("5s:9")
+    assert len({"{}", *others}) == 4

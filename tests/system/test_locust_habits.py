@@ -257,3 +257,12 @@ def test_a_worker_whose_users_come_before_its_init_sends_its_share(node: str, tm
     flags = "--headless --only-summary --processes 1 -u 2 -r 2 --dkv-rate 20 --dkv-timeout 60"
     _, out = run(tmp_path, *LOCUST, "-f", files, "-H", node, *flags.split())
     assert "open loop, 20 a second offered" in out, out
+
+
+def test_a_read_modify_write_is_one_operation(node: str, tmp_path: Path) -> None:
+    files = until(tmp_path, "env.dkv.latencies.successes('kv:rmw') > 2")
+    flags = "--headless --only-summary --dkv-workload f --dkv-keys 5 --dkv-timeout 60"
+    code, out = run(tmp_path, *LOCUST, "-f", files, "-H", node, *flags.split())
+    assert (code, set(re.findall(r"kv:\w+", out)) - {"kv:get"}) == (0, {"kv:rmw"}), out
+    with Client([node], PATIENCE_S) as client:
+        assert client.get("load:00000004") == "v" * 1_000

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import math
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -16,11 +17,12 @@ from dkv_harness.workloads import ycsb
 NODES = 3
 """Of a cluster that is started here, unless ``--dkv-nodes`` says otherwise."""
 NO_WORKLOAD = "none"
+VALUE_BYTES, RECORD_BYTES, VALUE_BYTES_MAX = 100, 1_000, 64 * 1024 * 1024
+"""Unless a size is given: of a value, and of a workload's record, which in YCSB has ten fields of 100 bytes."""
 LIMITS: dict[str, tuple[float, float]] = {
     "dkv_nodes": (1, 15),
     "dkv_keys": (1, 100_000_000),
     "dkv_zipf": (0, 100),
-    "dkv_value_size": (0, 64 * 1024 * 1024),
     "dkv_think_time": (0, 86_400),
     "dkv_timeout": (0.001, 86_400),
     "dkv_step_time": (0.1, 86_400),
@@ -46,7 +48,7 @@ def add_flags(parser: Any) -> None:
     add("--dkv-workload", "in place of the users' own mix", type=_workload, default=NO_WORKLOAD, choices=workloads)
     add("--dkv-keys", "how many there are", type=int, default=10_000)
     add("--dkv-zipf", "skew of the keys; 0 draws all alike", type=float, default=ycsb.THETA)
-    add("--dkv-value-size", "bytes", type=int, default=100)
+    add("--dkv-value-size", f"bytes (default: {VALUE_BYTES}; of a workload {RECORD_BYTES})", default="", metavar="N")
     add("--dkv-level", "of reads", default="linearizable", choices=("linearizable", "weak", "none", "strong"))
     add("--dkv-think-time", "seconds between a user's requests", type=float, default=0.02)
     add("--dkv-timeout", "seconds that a user waits for a reply", type=float, default=5.0)
@@ -82,6 +84,7 @@ class Plan:
     terms: tuple[Term, ...] = ()
     finds_limit: bool = False
     workload: ycsb.Workload | None = None
+    value_bytes: int = VALUE_BYTES
 
 
 def plan_of(options: Any) -> Plan:
@@ -102,7 +105,17 @@ def plan_of(options: Any) -> Plan:
             "--dkv-ramp changes the users, which changes nothing at a given rate: leave out one of the two. "
             "The rate is ramped by --dkv-rate 30s:1000,1m:1000"
         )
-    return Plan(rate_per_s, terms, options.dkv_find_limit, _chosen_workload(options))
+    workload = _chosen_workload(options)
+    value_bytes = _value_bytes(str(options.dkv_value_size).strip() or str(RECORD_BYTES if workload else VALUE_BYTES))
+    return Plan(rate_per_s, terms, options.dkv_find_limit, workload, value_bytes)
+
+
+def _value_bytes(text: str) -> int:
+    """The flag is a text, since an empty field of Locust's page is no number."""
+    with suppress(ValueError):
+        if 0 <= int(text) <= VALUE_BYTES_MAX:
+            return int(text)
+    raise ValueError(f"--dkv-value-size {text}: expected a number from 0 to {VALUE_BYTES_MAX}")
 
 
 def parse_rate(given: object) -> tuple[float | None, tuple[Stage, ...]]:

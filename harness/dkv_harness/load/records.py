@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Iterator
 from itertools import count
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from dkv_harness.workloads.ycsb import Workload
+from dkv_harness.workloads import zipfian
+from dkv_harness.workloads.ycsb import Distribution, Workload
+
+if TYPE_CHECKING:
+    import random
+
+    from dkv_harness.workloads.zipf import Zipf
 
 PREFIX = "load:"
 BATCH_COMMANDS_MAX, BATCH_BYTES_MAX = 500, 512 * 1024
@@ -26,28 +33,48 @@ def batches(keys: int, value: str) -> Iterator[list[dict[str, Any]]]:
 
 
 class Records:
-    """``mark`` tells this process's inserts from those of other workers and earlier tests, so that each is new."""
+    """Records are numbered: first the loaded ones, then this process's inserts as they were acknowledged, which take
+    eight bytes each. ``mark`` tells its inserts from those of other workers and earlier tests, so that each is new.
 
-    def __init__(self, workload: Workload, loaded: int, mark: str) -> None:
-        self.workload, self._loaded, self._mark = workload, loaded, mark
+    With ``zipf`` the ranks are drawn by that, among as many records as were loaded, in place of YCSB's own skew.
+    """
+
+    def __init__(self, workload: Workload, loaded: int, mark: str, zipf: Zipf | None = None) -> None:
+        self.workload, self._loaded, self._mark, self._zipf = workload, loaded, mark, zipf
         self._numbers = count(loaded)
-        self._inserted: list[str] = []
+        self._inserted = array("Q")
 
-    def chosen(self, rank: int) -> str:
-        """The key that has this rank of popularity. It is surely there."""
-        number = self.workload.record(rank, self._loaded, len(self._inserted))
-        return key(number) if number < self._loaded else self._inserted[number - self._loaded]
+    def chosen(self, rng: random.Random) -> str:
+        """The key of the next read, update or scan. It is surely there."""
+        record = self._record(rng)
+        return key(record) if record < self._loaded else self.name(self._inserted[record - self._loaded])
 
-    def before(self, rank: int) -> str:
-        """After what a scan must begin, for the loaded key of this rank to be its first."""
-        return key(self.workload.record(rank, self._loaded) - 1)
+    def _record(self, rng: random.Random) -> int:
+        there = self._loaded + len(self._inserted)
+        if self._zipf is not None:
+            return self.workload.record(self._zipf.draw(rng), self._loaded, len(self._inserted))
+        if self.workload.distribution is Distribution.LATEST:
+            return there - 1 - zipfian.rank(there, rng)
+        # YCSB leaves room for the inserts that it expects, and draws again if a record is not there yet. A test of a
+        # given time expects no number, so the room doubles when it is full. At least every other draw hits.
+        room = self._loaded << ((there - 1) // self._loaded).bit_length()
+        while (record := zipfian.scrambled(zipfian.rank(zipfian.SCRAMBLED_RANKS, rng)) % room) >= there:
+            pass
+        return record
 
-    def new(self) -> str:
-        """A key to insert."""
-        return f"{key(next(self._numbers))}-{self._mark}"
+    def new(self) -> int:
+        """The number of a record to insert."""
+        return next(self._numbers)
 
-    def inserted(self, name: str) -> None:
-        """Its insert was acknowledged. No rank reaches further back than there are loaded keys."""
-        self._inserted.append(name)
-        if len(self._inserted) >= 2 * self._loaded:
-            del self._inserted[: self._loaded]
+    def name(self, number: int) -> str:
+        """The key of a new record. As in YCSB it lies anywhere among the others, where scans meet it."""
+        return f"{key(zipfian.scrambled(number) % self._loaded)}-{self._mark}{number}"
+
+    def inserted(self, number: int) -> None:
+        """Its insert was acknowledged."""
+        self._inserted.append(number)
+
+
+def before(name: str) -> str:
+    """After what a scan must begin, for this key to be its first: ``~`` sorts behind all that a key here has."""
+    return f"{name[:-1]}{chr(ord(name[-1]) - 1)}~"

@@ -11,7 +11,7 @@ from dkv_harness.load.latency import Latencies
 from dkv_harness.measures import wording
 
 EXAMPLE = "p99<20ms,failures<0.1%,rate>2000"
-REQUESTS = ("get", "set", "delete", "scan", "txn", "watch", "event")
+REQUESTS = ("get", "set", "delete", "scan", "txn", "rmw", "watch", "event")
 RATE, FAILURES = "rate", "failures"
 
 _TERM = re.compile(r"(?:([a-z]+)\.)?([a-z]+[\d.]*)\s*(<=|>=|<|>|=)\s*(\d{1,12}(?:\.\d+)?|\.\d+)\s*(\S*)")

@@ -59,7 +59,7 @@ def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nod
     """``compare`` sets tests side by side that have the same. Users are its connections."""
     return Cell(
         operation=options.dkv_workload if plan.workload else "+".join(sorted(user_names)), target="by Locust",
-        level=options.dkv_level, connections=users, value_bytes=options.dkv_value_size, nodes=nodes,
+        level=options.dkv_level, connections=users, value_bytes=plan.value_bytes, nodes=nodes,
         keys=options.dkv_keys, loop=Loop.OPEN if plan.rate_per_s else Loop.CLOSED,
         offered_per_s=math.ceil(plan.rate_per_s or 0),
     )  # fmt: skip
@@ -70,6 +70,16 @@ def load_of(options: Any) -> dict[str, Any]:
     load = {name: getattr(options, f"dkv_{name}") for name in ("zipf", "think_time", "timeout", "ramp")}
     load |= {"require": options.dkv_require} if options.dkv_find_limit else {}
     return load | {name: sorted(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags")}
+
+
+def definition_of(options: Any, rates: Sequence[str]) -> dict[str, str]:
+    """What a cell's name stands for, where that has had several meanings; ``compare`` does not judge across two. Change
+    the words with the workloads. ``rates``: those of a test that has had more than one."""
+    definition = {"rate": " then ".join(rates)} if rates else {}
+    if options.dkv_workload in ycsb.WORKLOADS:
+        skew = "YCSB's skew" if options.dkv_zipf == ycsb.THETA else f"Zipf {options.dkv_zipf:g} over the records"
+        definition["workload"] = f"{skew}, scattered inserts, a read-modify-write is one operation"
+    return definition
 
 
 def holds_a_run(path: Path) -> bool:
@@ -264,6 +274,7 @@ def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
     host = manifest["host"]
     told = {
         "events": "; ".join(events),
+        "definition": "; ".join(manifest.get("definition", {}).values()),
         "command": manifest["command"],
         "versions": ", ".join(manifest["versions"].values()),
         "load generator's host": f"{host['system']}, {host['processors']} processors, "

@@ -110,10 +110,10 @@ class Run:
         self.plan = plan = flags.plan_of(options)
         if options.dkv_system != "dkv" and plan.workload and ycsb.Operation.SCAN in plan.workload.per_cent:
             raise ValueError(f"--dkv-workload {options.dkv_workload} needs scans, which an adapter does not have")
-        self.zipf, self.value = Zipf(options.dkv_keys, options.dkv_zipf), "v" * options.dkv_value_size
+        self.zipf, self.value = Zipf(options.dkv_keys, options.dkv_zipf), "v" * plan.value_bytes
         if sentence := self.cluster.aim(may_start=may_start):
             self._say(sentence)
-        wanted = (self.environment.host, options.dkv_keys, options.dkv_value_size)
+        wanted = (self.environment.host, options.dkv_keys, plan.value_bytes)
         if plan.workload and not self._is_worker and self._filled != wanted:
             self._say(f"{options.dkv_workload} ({plan.workload.title}): writing {options.dkv_keys:,} records first")
             self.cluster.fill(self.value)
@@ -134,7 +134,8 @@ class Run:
         self._clear()
         self._is_running = self._is_untold = True
         if plan.workload:
-            self.records = Records(plan.workload, options.dkv_keys, uuid.uuid4().hex[:8])
+            own_skew = None if options.dkv_zipf == ycsb.THETA else self.zipf
+            self.records = Records(plan.workload, options.dkv_keys, uuid.uuid4().hex[:8], own_skew)
         if plan.rate_per_s and not self._workers:
             self.pacer = Pacer(self.environment, lambda: self.window)
         self._tasks.spawn(self.cluster.follow_members)
@@ -349,7 +350,7 @@ class Run:
         users = self._users_max or environment.runner.target_user_count
         cell = results.cell_of(options, self.plan, names, users, self._nodes_at_start)
         manifest = {**self._manifest, "load": results.load_of(options), "held": verdict.held}
-        manifest["definition"] = {"rate": " then ".join(self._edits.rates)} if verdict.rate_varies else {}
+        manifest["definition"] = results.definition_of(options, self._edits.rates if verdict.rate_varies else ())
         outcome = results.Outcome(
             options.dkv_system, cell, manifest, self.window, self.timeline, lines, self.steps, self.plan.terms
         )

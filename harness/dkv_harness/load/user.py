@@ -55,6 +55,8 @@ class KvUser(FastHttpUser):
         self._headers = {"Content-Type": "application/json", **credentials(access.token)}
         self._connections: dict[str, Connection] = {}
         self._intended_s: float | None = None
+        self._whole_began_s: float | None = None
+        """When the read-modify-write began that the user is in."""
         self._needs_handshakes = access.tls is not None and not self.proxy_host
         if access.tls is not None:
             self.insecure = False  # Locust would believe any certificate.
@@ -150,20 +152,27 @@ class KvUser(FastHttpUser):
         """One operation of ``--dkv-workload``."""
         known = self.run_of.records
         assert known is not None, "it is a task only where there is a workload"
-        rank = self.run_of.zipf.draw(self.rng)
         match known.workload.operation(self.rng):
             case ycsb.Operation.READ:
-                self._get(known.chosen(rank))
+                self._get(known.chosen(self.rng))
             case ycsb.Operation.UPDATE:
-                self._set(known.chosen(rank))
+                self._set(known.chosen(self.rng))
             case ycsb.Operation.INSERT:
-                if self._set(key := known.new()):
-                    known.inserted(key)
+                if self._set(known.name(number := known.new())):
+                    known.inserted(number)
             case ycsb.Operation.SCAN:
-                self._scan(known.before(rank), ycsb.scan_keys(self.rng))
+                self._scan(records.before(known.chosen(self.rng)), ycsb.scan_keys(self.rng))
             case ycsb.Operation.READ_MODIFY_WRITE:
-                if self._get(key := known.chosen(rank)):
-                    self._set(key)
+                self._read_modify_write(known.chosen(self.rng))
+
+    def _read_modify_write(self, key: str) -> None:
+        """One operation, as YCSB counts it: it takes one turn, and ends with the update or with a read that fails."""
+        self._whole_began_s = self._begin()
+        try:
+            if self._get(key):
+                self._set(key)
+        finally:
+            self._whole_began_s = None
 
     def _key(self) -> str:
         return records.key(self.run_of.zipf.draw(self.rng))
@@ -182,6 +191,8 @@ class KvUser(FastHttpUser):
 
     def _begin(self) -> float:
         """When the next operation counts as begun, by ``perf_counter``. At a given rate it waits for that time."""
+        if self._whole_began_s is not None:
+            return self._whole_began_s
         intended_s, self._intended_s = self._intended_s, None
         return self._turn() if intended_s is None else intended_s
 
@@ -276,6 +287,10 @@ class KvUser(FastHttpUser):
         self, kind: str, name: str, began_s: float, code: str | None, response: Response | None = None, url: str = ""
     ) -> None:
         """Fire Locust's ``request`` event, with all that its own clients put into it."""
+        if self._whole_began_s is not None:
+            if name == "get" and code is None:
+                return
+            name = "rmw"
         took_s = time.perf_counter() - began_s
         self.environment.events.request.fire(
             request_type=kind,

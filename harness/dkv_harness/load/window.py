@@ -87,7 +87,7 @@ class Window:
     def empty_lines(self) -> Iterator[str]:
         """Reads that found nothing are quicker than others, whatever the size of the values."""
         for kind, count in sorted(self.empty.items()):
-            reads = max(count, self.latencies.successes(f"kv:{kind}"))
+            reads = max(count, self.latencies.successes(f"kv:{kind}") + self.latencies.successes("kv:rmw"))
             yield f"{count:,} of {reads:,} {kind}s ({count / reads:.1%}) found no value, and count as successes"
 
     def generator_lines(self) -> Iterator[str]:

@@ -1,7 +1,8 @@
 """YCSB's core workloads A to F, as ``bench`` and the Locust users both run them. Pure.
 
-The shares, the distributions and the lengths of scans are YCSB's defaults (Cooper et al., SoCC 2010). A record is one
-value here, not ten fields. Every draw is of the ``random.Random`` that is given.
+The shares and the lengths of scans are YCSB's defaults (Cooper et al., SoCC 2010). A record is one value here, not ten
+fields. ``Workload.record`` places ranks that were drawn among the records; YCSB's own, milder skew is in ``zipfian``.
+Every draw is of the ``random.Random`` that is given.
 """
 
 from __future__ import annotations

@@ -1,0 +1,50 @@
+"""YCSB's own way of drawing records, so that ``--dkv-workload`` is as skewed as YCSB is. Pure.
+
+The method is that of Gray et al., "Quickly Generating Billion-Record Synthetic Databases" (SIGMOD 1994). It needs no
+table as ``Zipf`` does, so the number of ranks may be huge or grow. It is exact for the first two ranks, close beyond.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING
+
+from dkv_harness.workloads.ycsb import THETA
+
+if TYPE_CHECKING:
+    import random
+
+SCRAMBLED_RANKS = 10**10
+"""YCSB draws among so many ranks whatever the number of records, and hashes the rank onto a record. So its most popular
+record gets about 4 % of the requests, where Zipf's law over 1,000 records would give it 13 %."""
+SUMMED = 50
+"""Terms of zeta that are added one by one; the Euler-Maclaurin formula gives the rest to seven digits."""
+_FNV_BASIS, _FNV_PRIME, _BITS = 0xCBF29CE484222325, 0x100000001B3, 2**64
+
+
+@lru_cache(maxsize=4)
+def zeta(count: int) -> float:
+    """The sum of ``1 / rank ** THETA`` for the ranks from 1 to ``count``."""
+    first = min(count, SUMMED)
+    integral = (count ** (1 - THETA) - first ** (1 - THETA)) / (1 - THETA)
+    ends = (count**-THETA - first**-THETA) / 2 - THETA * (count ** (-THETA - 1) - first ** (-THETA - 1)) / 12
+    return float(sum(rank**-THETA for rank in range(1, first + 1)) + integral + ends)
+
+
+def rank(count: int, rng: random.Random) -> int:
+    """One of ``count`` ranks; 0 is the most likely."""
+    place, total = rng.random(), zeta(count)
+    if place * total < 1:
+        return 0
+    if place * total < zeta(2) or count == 2:
+        return 1
+    eta = (1 - (2 / count) ** (1 - THETA)) / (1 - zeta(2) / total)
+    return min(int(count * (eta * place - eta + 1) ** (1 / (1 - THETA))), count - 1)
+
+
+def scrambled(number: int) -> int:
+    """FNV-1a of the number's eight bytes, the lowest first, as the magnitude of a signed number of 64 bits."""
+    hashed = _FNV_BASIS
+    for byte in number.to_bytes(8, "little"):
+        hashed = (hashed ^ byte) * _FNV_PRIME % _BITS
+    return min(hashed, _BITS - hashed)
