@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import gevent
 import pytest
 from dkv_harness.load.targets import OPEN, Target
+from dkv_harness.load.timeline import Condition
 from gevent import GreenletExit
 
 Make = Callable[[], Any]
@@ -28,7 +30,7 @@ OPTIONS = {
 
 
 @pytest.fixture
-def make(monkeypatch: pytest.MonkeyPatch) -> Make:
+def make(monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
     """A ``Run`` of two nodes, which nobody asks for others; ``environment.told``: failures."""
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")  # else its import replaces sockets and threads of all tests
     from dkv_harness.load.run import Run
@@ -46,7 +48,10 @@ def make(monkeypatch: pytest.MonkeyPatch) -> Make:
             )
         )
 
-    return new
+    made = list[Any]()
+    yield lambda: made.append(new()) or made[-1]
+    for run in made:
+        run._tasks.kill()  # Else its greenlets would ask these addresses as soon as a later test lets gevent run.
 
 
 def test_host_and_flags_are_those_of_the_test_that_starts(make: Make) -> None:
@@ -133,3 +138,18 @@ def test_some_users_run_only_on_request(make: Make, options: dict[str, Any], nam
     users = [type("Usual", (), {}), type("Rare", (), {"only_by_name_or_file": "rare.py"})]
     drop_unnamed_users(SimpleNamespace(user_classes=users), SimpleNamespace(**options))
     assert [user.__name__ for user in users] == names
+
+
+def test_a_pause_is_noted_while_a_look_still_waits_for_the_node(make: Make) -> None:
+    run = make()
+    run.environment.runner, run.environment.web_ui = SimpleNamespace(user_count=0), object()
+    run.cluster.look = lambda: gevent.sleep(3_600)
+    run.cluster.harmed = lambda: [Condition("n1 paused")]
+    run.cluster.usage = dict
+    run.cluster.follow_health = lambda: None
+    run.begin()
+    with gevent.Timeout(60):
+        while not run.timeline.spans:
+            gevent.sleep(0.05)
+    run.stopping()
+    assert [span.condition.label for span in run.timeline.spans] == ["n1 paused"]

@@ -152,6 +152,7 @@ def test_the_page_waits_for_a_host_and_its_picker_starts_watches(node: str, tmp_
             host = f"http://localhost:{node.rpartition(':')[2]}"
             ask("/swarm", user_count=2, spawn_rate=2, host=host, user_classes="WatchUser", dkv_rate=50, dkv_require="")
             wait(lambda told: "kv:event" in told)
+            wait(lambda _: " leads: " in ask("/stats/report?download=1"))
             ask("/stop", now=1)
         finally:
             page.terminate()

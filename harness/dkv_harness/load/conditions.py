@@ -22,20 +22,30 @@ from dkv_harness.load.timeline import Condition, Look, Usage
 
 STATUS_S = 1.0
 """A node that takes longer is shown as silent; the others would soon elect without it."""
+_UNHARMED = (State.RUNNING, State.STOPPED)
 _USED = re.compile(rb"^process_(cpu_seconds_total|resident_memory_bytes) ([\d.]+(?:e[+-]\d+)?)$", re.MULTILINE)
 
 
+def of_processes(run_dir: RunDir) -> list[Condition]:
+    """The nodes that are paused, killed or dead. No node is asked, so a silent one does not delay this."""
+    try:
+        states = {node["name"]: observe.state_of(node) for node in ask(run_dir, "state")["nodes"]}
+    except HarnessError:
+        return []
+    return [Condition(f"{name} {state}") for name, state in states.items() if state not in _UNHARMED]
+
+
 def of_testbed(run_dir: RunDir) -> Look:
-    """The testbed knows the faults themselves: killed and paused processes, cut and slow links."""
+    """What the testbed knows beyond ``of_processes``: cut and slow links, stopped voters, what the nodes say."""
     try:
         broken, survey = partitions.look(run_dir), observe.survey(run_dir)
     except HarnessError:
         return Look([Condition("the testbed does not answer")])
     faults = broken.sentences()
     for member in survey.members:
-        if member.name not in survey.voters and member.state in (State.RUNNING, State.STOPPED):
-            continue  # It is joining, or has left.
-        if member.state is not State.RUNNING:
+        if member.name not in survey.voters or member.state not in _UNHARMED:
+            continue  # It is joining or has left, or ``of_processes`` tells.
+        if member.state is State.STOPPED:
             faults.append(f"{member.name} {member.state}")
         elif member.status is None:
             faults.append(f"{member.name} does not answer")

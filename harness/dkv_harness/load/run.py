@@ -29,7 +29,7 @@ from dkv_harness.load.pacer import Pacer
 from dkv_harness.load.rates import Rates
 from dkv_harness.load.records import Records
 from dkv_harness.load.targets import Access, NoCluster
-from dkv_harness.load.timeline import Timeline
+from dkv_harness.load.timeline import Look, Timeline
 from dkv_harness.load.under_load import UnderLoad
 from dkv_harness.load.verdict import Verdict
 from dkv_harness.load.window import Window
@@ -42,6 +42,8 @@ events: Any = locust.events
 """Its hooks have no types."""
 LOOK_S = 0.25
 """Between two looks at the cluster for the chart: elections take longer."""
+PROCESSES_S = 0.1
+"""Between two looks at the nodes' processes, which cost a millisecond."""
 SEED = 1
 
 
@@ -141,7 +143,8 @@ class Run:
         self._tasks.spawn(self.cluster.follow_members)
         if not self._workers:
             self._tasks.spawn(self.cluster.follow_health)
-        self._is_observed = self._is_worker or is_kept or bool(getattr(options, "html_file", None))
+        has_report = getattr(options, "html_file", None) or getattr(self.environment, "web_ui", None)
+        self._is_observed = self._is_worker or is_kept or bool(has_report)
         if self._master:
             self._tasks.spawn(self._master.keep_reporting, self.pacer.is_ready if self.pacer else lambda: False)
             return
@@ -243,12 +246,27 @@ class Run:
                 logging.getLogger(__name__).warning("dkv: %s", sentence)
 
     def _look_on(self) -> None:
-        self.timeline.looked(time.time(), (), 0)  # The chart begins now, however long the first look takes.
-        while True:
-            look = self.cluster.look()
+        """A look waits a second for a silent node, which would date a pause after its effect. So the processes are
+        noted at their own pace, beside the newest look."""
+        look = Look(())
+
+        def note() -> None:
+            harmed = self.cluster.harmed()
             users = self.environment.runner.user_count + self._added_before + self.window.counts["added"]
-            self.timeline.looked(time.time(), look.conditions, users, look.voters)
-            sleep(LOOK_S)
+            self.timeline.looked(time.time(), [*look.conditions, *harmed], users, look.voters)
+
+        def keep_looking() -> None:
+            nonlocal look
+            while True:
+                look = self.cluster.look()
+                note()
+                sleep(LOOK_S)
+
+        self.timeline.looked(time.time(), (), 0)  # The chart begins now, however long the first look takes.
+        self._tasks.spawn(keep_looking)
+        while True:
+            sleep(PROCESSES_S)
+            note()
 
     def _watch_usage(self) -> None:
         while True:
@@ -369,6 +387,14 @@ class Run:
         if path.is_file() and path.stat().st_mtime >= min(self.timeline.users, default=0):
             path.write_text(with_timeline(path.read_text("utf-8"), self.timeline), "utf-8")
 
+    def draw_on_page(self, response: Any) -> Any:
+        """Flask's ``after_request``: add the timeline to the report that Locust's page shows or lets download."""
+        import flask  # Locust's own; it must not be imported before Locust has patched the standard library.
+
+        if flask.request.path.endswith("/stats/report") and response.status_code == 200:
+            response.set_data(with_timeline(response.get_data(as_text=True), self.timeline))
+        return response
+
     def _say(self, *lines: str) -> None:
         """With ``--json`` standard output belongs to a program."""
         if not self._is_worker:
@@ -390,6 +416,8 @@ def attach(environment: Any, *, waits: bool = False) -> Run:
     hooks.quitting.add_listener(run.quitting)
     if getattr(run.options, "html_file", None) and not isinstance(environment.runner, WorkerRunner):
         hooks.quit.add_listener(run.draw)
+    if page := getattr(environment, "web_ui", None):
+        page.app.after_request(run.draw_on_page)
     hooks.quit.add_listener(run.report)
     hooks.quit.add_listener(run.cluster.stop)
     return run

@@ -24,7 +24,7 @@ from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.health import Health
 from dkv_harness.load.targets import ASK_S, OPEN, NoCluster, NoneNamed, Target
 from dkv_harness.load.temporary import Temporary
-from dkv_harness.load.timeline import Look, Usage
+from dkv_harness.load.timeline import Condition, Look, Usage
 from dkv_harness.measures import wording
 
 FOLLOW_S = 1.0
@@ -169,6 +169,10 @@ class UnderLoad:
         return (
             conditions.of_testbed(own) if (own := self._run_dir) else conditions.of_nodes(self.addresses, self.access)
         )
+
+    def harmed(self) -> list[Condition]:
+        """What has happened to the nodes' processes, if the testbed runs them. Unlike ``look`` it waits for no node."""
+        return conditions.of_processes(own) if (own := self._run_dir) else []
 
     def usage(self) -> dict[str, Usage]:
         """Of each node of which it can be known."""
