@@ -474,6 +474,7 @@ def _process_verb(name: str, summary: str, act: Callable[[Cluster, str], list[st
 _process_verb("stop", "End nodes gracefully (SIGTERM).", Cluster.stop)
 _process_verb("start", "Start nodes that do not run, from their data, and wait until they are ready.", Cluster.start)
 _process_verb("restart", "Stop nodes, all at once, and start them again.", Cluster.restart)
+_process_verb("roll", "Restart nodes one after the other, each when the last is ready.", Cluster.restart_in_turn)
 _process_verb("pause", "Freeze nodes (SIGSTOP): they answer nothing until they are resumed.", Cluster.pause)
 _process_verb("resume", "Let paused nodes go on (SIGCONT).", Cluster.resume)
 _process_verb(
@@ -557,6 +558,22 @@ def slow(view: View, run_dir: RunDir, ends: tuple[str, ...], delay: str) -> None
     _act(view, run_dir, lambda cluster: partitions.slow(cluster, ends, delay))
 
 
+@verb("slow-disk")
+@click.argument("selector")
+@click.argument("delay", metavar="DELAY")
+def slow_disk(view: View, run_dir: RunDir, selector: str, delay: str) -> None:
+    """Make each flush of the selected nodes take longer (slow-disk leader 200ms). 0ms or `heal` takes it back."""
+    _act(view, run_dir, lambda cluster: partitions.slow_disk(cluster, selector, delay))
+
+
+@verb("throttle")
+@click.argument("selector")
+@click.argument("share", metavar="SHARE")
+def throttle(view: View, run_dir: RunDir, selector: str, share: str) -> None:
+    """Let the selected nodes run for only a share of every 100 ms (throttle leader 10%). 100% or `heal` ends it."""
+    _act(view, run_dir, lambda cluster: partitions.throttle(cluster, selector, share))
+
+
 @verb("cut")
 @click.argument("source", metavar="FROM")
 @click.argument("target", metavar="TO")
@@ -568,7 +585,7 @@ def cut(view: View, run_dir: RunDir, source: str, target: str) -> None:
 @verb("heal")
 @click.argument("ends", metavar="[FROM TO]", nargs=-1)
 def heal(view: View, run_dir: RunDir, ends: tuple[str, ...]) -> None:
-    """Make every link whole again, and take back every other fault that a node was told of.
+    """Make every link whole again, and take back every other fault that a node was told of, and throttling.
 
     With FROM and TO, each a SELECTOR: only that direction is whole again.
     """

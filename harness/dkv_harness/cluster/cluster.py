@@ -112,6 +112,11 @@ class Cluster:
         told = self.stop(",".join(running)) if (running := _names(m for m in chosen if m.pid is not None)) else []
         return told + self.start_named(_names(chosen))
 
+    def restart_in_turn(self, selector: str) -> list[str]:
+        """A rolling restart: each node is ready again before the next one stops."""
+        chosen = self.choose(selector, lambda _: True, self.survey_for(selector))
+        return [sentence for member in chosen for sentence in self.restart(member.name)]
+
     def start_named(self, names: Sequence[str]) -> list[str]:
         """Start, wait until ready. Undecided if they run and are not ready in time, or cannot be."""
         began = time.monotonic()

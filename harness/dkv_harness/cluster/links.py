@@ -20,10 +20,12 @@ Document = dict[str, dict[str, dict[str, Any]]]
 
 @dataclass(frozen=True, slots=True)
 class Broken:
-    """What the nodes that answer are told about their links."""
+    """What the nodes that answer are told about their links and disks, and which nodes are throttled."""
 
     cuts: frozenset[Link] = frozenset()
     shapes: Mapping[Link, Shape] = field(default_factory=dict)
+    flush_delays_s: Mapping[str, float] = field(default_factory=dict)
+    cpu_shares: Mapping[str, float] = field(default_factory=dict)
 
     def sentences(self) -> list[str]:
         """For a person; empty if everything is whole."""
@@ -32,12 +34,15 @@ class Broken:
             slow = {link for link, shape in self.shapes.items() if shape.delay_s == delay_s}
             how = f"slower by {delay_s * 1000:g} ms" if delay_s else "shaped"
             told.append(f"{how}: {', '.join(_drawn(slow, '↔', '→'))}")
-        return told
+        told += [f"{name}'s disk is slower by {s * 1000:g} ms" for name, s in self.flush_delays_s.items()]
+        return told + [f"{name} runs {share * 100:g}% of the time" for name, share in self.cpu_shares.items()]
 
     def document(self) -> dict[str, Any]:
         """For a program: directed links, and what is not 0 of their shapes."""
         shaped = [{"from": a, "to": b, **_fields(shape)} for (a, b), shape in sorted(self.shapes.items())]
-        return {"cut": [list(link) for link in sorted(self.cuts)], "shaped": shaped}
+        slowed = {"flush_delays_s": dict(self.flush_delays_s), "cpu_shares": dict(self.cpu_shares)}
+        told = {"cut": [list(link) for link in sorted(self.cuts)], "shaped": shaped}
+        return told | {name: nodes for name, nodes in slowed.items() if nodes}
 
 
 def both_ways(one: Iterable[str], other: Iterable[str]) -> frozenset[Link]:

@@ -87,10 +87,15 @@ def member_of(
 def state_of(node: dict[str, Any]) -> State:
     """What the supervisor's facts about a node, and the kernel, say of its process."""
     if node["running"]:
-        return State.PAUSED if is_paused(node["pid"]) else State.RUNNING
+        return State.PAUSED if cpu_share(node) == 1 and is_paused(node["pid"]) else State.RUNNING
     if node["asked"] == "kill":
         return State.KILLED
     return State.STOPPED if node["asked"] in ("stop", "nothing") or node["exit_code"] == 0 else State.DEAD
+
+
+def cpu_share(node: dict[str, Any]) -> float:
+    """Of the time, for which the supervisor lets the node run. An older supervisor throttles no node."""
+    return float(node.get("cpu_share", 1))
 
 
 def is_paused(pid: int) -> bool:

@@ -1,7 +1,7 @@
-"""Verbs that break the links between the nodes of a running cluster, and what is broken now.
+"""Verbs that break or slow the links, disks and processors of a running cluster, and what is broken now.
 
-By the nodes' own fault ports, so it works on any machine and needs no root. The state is asked of the nodes each time:
-nobody else keeps it. A node that is started anew hears everybody again on its side; what is cut stays silent by the
+By the nodes' own fault ports and by signals, so it needs no root. The state is asked for each time: no file
+keeps it. A node that is started anew hears everybody again on its side; what is cut stays silent by the
 other side, until somebody heals it.
 """
 
@@ -17,9 +17,9 @@ from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.exchange import Reply, exchange_all, get_all
 from dkv_harness.cluster.links import Broken
-from dkv_harness.cluster.observe import is_paused
+from dkv_harness.cluster.observe import cpu_share, state_of
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import Survey
+from dkv_harness.cluster.survey import State, Survey
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.system import Link, Shape
 
@@ -32,14 +32,16 @@ _DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s)")
 
 def look(run_dir: RunDir) -> Broken:
     """What is cut and slowed now, by the word of the nodes that run; nothing where they have no fault ports."""
-    awake = [
-        node
-        for node in ask(run_dir, "state")["nodes"]
-        if node["fault"] and node["running"] and not is_paused(node["pid"])
-    ]
+    nodes = ask(run_dir, "state")["nodes"]
+    awake = [node for node in nodes if node["fault"] and state_of(node) is State.RUNNING]
     replies = get_all([(node["fault"], "/faults") for node in awake], FAULT_S)
-    answers = [(node["name"], reply) for node, reply in zip(awake, replies, strict=True)]
-    return links.understood({name: reply.body["links"] for name, reply in answers if reply and _took(reply)})
+    told = {node["name"]: reply.body for node, reply in zip(awake, replies, strict=True) if reply and _took(reply)}
+    delays_s = {name: body.get("disk", {}).get("fsync_delay_s") for name, body in told.items()}
+    return replace(
+        links.understood({name: body["links"] for name, body in told.items()}),
+        flush_delays_s={name: delay_s for name, delay_s in delays_s.items() if delay_s},
+        cpu_shares={node["name"]: cpu_share(node) for node in nodes if cpu_share(node) < 1},
+    )
 
 
 def stand(cluster: Cluster, *, detailed: bool = False) -> tuple[Survey, Broken]:
@@ -90,10 +92,36 @@ def mend(cluster: Cluster, source: str, target: str) -> list[str]:
     return _tell(cluster, Broken(now.cuts - directed, shapes), f"{source} → {target} is whole again")
 
 
+def slow_disk(cluster: Cluster, selector: str, delay: str) -> list[str]:
+    """Each flush of these nodes takes so much longer."""
+    delay_s, names = parse_duration(delay), _running(cluster, selector)
+    failures = _each(cluster, lambda _: ("PUT", "/faults/disk", {"fsync_delay_s": delay_s}), names)
+    return [f"{','.join(names)}: {delay_s * 1000:g} ms more for each flush", *failures]
+
+
+def throttle(cluster: Cluster, selector: str, share: str) -> list[str]:
+    """These nodes run for only a share of the time, such as ``10%``."""
+    wanted, names = parse_share(share), _running(cluster, selector)
+    ask(cluster.run_dir, "throttle", names=names, share=wanted)
+    return [f"{','.join(names)}: running {wanted * 100:g}% of the time"]
+
+
 def heal(cluster: Cluster) -> list[str]:
-    """Every fault of every node: links, clocks, disks, kill points."""
+    """Every fault of every node: links, clocks, disks, kill points, throttling."""
+    nodes = ask(cluster.run_dir, "state")["nodes"]
+    if throttled := [node["name"] for node in nodes if cpu_share(node) < 1]:
+        ask(cluster.run_dir, "throttle", names=throttled, share=1)
+        if not all(node["fault"] for node in nodes):
+            return [f"{','.join(throttled)}: no longer throttled"]
     failures = _each(cluster, lambda _: ("DELETE", "/faults", None))
     return ["every link is whole again, and every other fault is taken back", *failures]
+
+
+def parse_share(text: str) -> float:
+    """``10%`` → 0.1. UsageError for anything else. Below 1 % a timer's error would be most of the share."""
+    if not re.fullmatch(r"(100|[1-9][0-9]?)%", text):
+        raise UsageError(f"{text!r} is no share of the time: write 1% to 100%")
+    return int(text[:-1]) / 100
 
 
 def parse_duration(text: str) -> float:
@@ -105,6 +133,13 @@ def parse_duration(text: str) -> float:
     if seconds > DELAY_S_MAX:
         raise UsageError(f"{text} is more than {DELAY_S_MAX:g} s: `partition` cuts")
     return seconds
+
+
+def _running(cluster: Cluster, selector: str) -> list[str]:
+    chosen = cluster.choose(selector, lambda member: member.state is State.RUNNING, cluster.survey_for(selector))
+    if idle := [f"{member.name} is {member.state}" for member in chosen if member.state is not State.RUNNING]:
+        raise Refused(f"{', '.join(idle)}: nothing was done")
+    return [member.name for member in chosen]
 
 
 def _groups(cluster: Cluster, sides: str) -> list[list[str]]:
@@ -133,9 +168,10 @@ def _tell(cluster: Cluster, wanted: Broken, done: str) -> list[str]:
     return [done, *_each(cluster, lambda name: ("PUT", "/faults/links", told[name]))]
 
 
-def _each(cluster: Cluster, request: Callable[[str], tuple[str, str, Any]]) -> list[str]:
-    """Ask every node that runs. Returns a sentence for each that did not do it; Refused if none did."""
+def _each(cluster: Cluster, request: Callable[[str], tuple[str, str, Any]], only: Sequence[str] = ()) -> list[str]:
+    """Ask every node that runs, or ``only`` those. Returns a sentence for each that failed; Refused if all did."""
     running = [node for node in ask(cluster.run_dir, "state")["nodes"] if node["running"]]
+    running = [node for node in running if node["name"] in only] if only else running
     if deaf := [node["name"] for node in running if not node["fault"]]:
         raise Refused(f"{', '.join(deaf)} was started without a fault port (`up --no-fault-port`): nothing was done")
     replies = exchange_all([(node["fault"], *request(node["name"])) for node in running], FAULT_S)

@@ -18,6 +18,8 @@ from dkv.runtime import linux
 
 LOOK_S = 0.05
 """Between two looks at a process whose end nobody tells."""
+THROTTLE_PERIOD_S = 0.1
+"""A throttled process runs once in this time, as in a control group with Linux's default period."""
 _orphans: subprocess.Popen[bytes] | None = None
 
 
@@ -126,6 +128,9 @@ class Child:
         self.exit_code: int | None = None
         self.log_start = self.log_end = 0
         """Bytes of the log between which the last life wrote; the end is known when it is over."""
+        self.cpu_share = 1.0
+        """Of the time, for which ``throttle`` lets the process run."""
+        self._throttling: asyncio.TimerHandle | None = None
         self._log, self._out, self._cwd = log, out, cwd
         self._environment = {**without_settings(os.environ), **environment}
         self._process: subprocess.Popen[bytes] | None = None
@@ -199,6 +204,7 @@ class Child:
         with suppress(OSError):  # somebody deleted it: the process must be reaped all the same
             self.log_end = self._log.stat().st_size
         self.ended.set()
+        self.throttle(1)
         self._on_end(self)
 
     def signal(self, number: int) -> None:
@@ -208,9 +214,26 @@ class Child:
         if self._process is not None and self.running and not self._together:
             self._process.send_signal(number)
 
+    def throttle(self, share: float) -> None:
+        """Let the process run for only this share of the time, by SIGSTOP and SIGCONT, which need no privilege. 1 ends
+        that, and so does the end of the process."""
+        if self._throttling is not None:
+            self._throttling.cancel()
+            self._throttling = None
+            self.signal(signal.SIGCONT)
+        self.cpu_share = share if self.running else 1.0
+        if self.cpu_share < 1:
+            self._alternate(runs=False)
+
+    def _alternate(self, runs: bool) -> None:
+        self.signal(signal.SIGCONT if runs else signal.SIGSTOP)
+        for_s = THROTTLE_PERIOD_S * (self.cpu_share if runs else 1 - self.cpu_share)
+        self._throttling = asyncio.get_running_loop().call_later(for_s, self._alternate, not runs)
+
     async def stop(self, grace_s: float) -> bool:
         """SIGTERM, and SIGKILL if it is still there after ``grace_s``. Whether it ended by itself."""
         self.asked, self.is_ending = "stop", self.running
+        self.throttle(1)
         self.signal(signal.SIGTERM)
         self.signal(signal.SIGCONT)  # a paused process would not see the SIGTERM
         try:

@@ -117,6 +117,7 @@ class Supervisor:
             "state": self._state,
             "start": self._start,
             "signal": self._signal,
+            "throttle": self._throttle,
             "stop": self._stop,
             "add": self._add,
             "drop": self._drop,
@@ -213,10 +214,17 @@ class Supervisor:
             if number not in _HARMLESS:
                 child.asked = "kill"
             child.is_ending |= child.running and number == signal.SIGKILL
+            child.throttle(1)  # Its own signals would undo a pause.
             child.signal(number)
         if number == signal.SIGKILL and request.get("wait", True):
             waits = (asyncio.wait_for(child.ended.wait(), KILL_WAIT_S) for child in children)
             await asyncio.gather(*waits, return_exceptions=True)
+        return {}
+
+    async def _throttle(self, request: Request) -> Request:
+        """Let ``names`` run for only a ``share`` of the time; 1 ends that."""
+        for child in map(self._known, request["names"]):
+            child.throttle(float(request["share"]))
         return {}
 
     async def _stop(self, request: Request) -> Request:
@@ -306,6 +314,7 @@ class Supervisor:
             "pid": child.pid,
             "exit_code": child.exit_code,
             "asked": child.asked,
+            "cpu_share": child.cpu_share,
             "log_start": child.log_start,
         }
 

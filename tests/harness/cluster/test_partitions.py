@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+import random
+import time
 from typing import Any
 
+import psutil
 import pytest
 from dkv_harness.cluster import partitions
+from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.observe import is_paused
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.survey import State
 from dkv_harness.errors import UsageError
 
 from dkv.errors import VerbExit
@@ -59,3 +66,36 @@ def test_without_fault_ports_nothing_is_broken(harness: Harness) -> None:
     assert done.code == 1
     assert "started without a fault port" in done.err
     assert harness.status()["links"] == {"cut": [], "shaped": []}
+
+
+@pytest.mark.parametrize("text", ["", "10", "0%", "101%", "0.1", "-5%"])
+def test_no_shares(text: str) -> None:
+    with pytest.raises(UsageError):
+        partitions.parse_share(text)
+
+
+@pytest.mark.slow
+def test_slow_disks_and_throttling_last_until_heal_or_a_signal(harness: Harness) -> None:
+    harness.up("3")
+    cluster = Cluster(RunDir(harness.directory), random.Random(1), lambda _: None)
+    nodes = {member.name: psutil.Process(member.pid) for member in cluster.survey().members}
+    harness.run("slow-disk", "n2", "200ms")
+    told = harness.run("-o", "json", "throttle", "n2,n3", "50%").last["links"]
+    assert told["cpu_shares"] == {"n2": 0.5, "n3": 0.5}
+    assert partitions.look(cluster.run_dir).sentences()[0] == "n2's disk is slower by 200 ms"
+    deadline_s = time.monotonic() + 60
+    for stands in (True, False, True):
+        while is_paused(nodes["n3"].pid) is not stands:
+            assert time.monotonic() < deadline_s, "a throttled node stands and runs in turn"
+            time.sleep(0.007)
+    assert {member.state for member in cluster.survey().members} == {State.RUNNING}
+
+    cluster.pause("n3")
+    assert partitions.look(cluster.run_dir).cpu_shares == {"n2": 0.5}
+    partitions.heal(cluster)
+    cluster.wait(lambda now: now.member("n3").state is State.PAUSED, 60, "the pause")
+    assert (partitions.look(cluster.run_dir).sentences(), is_paused(nodes["n2"].pid)) == ([], False)
+
+    cluster.resume("n3")
+    told = cluster.restart_in_turn("n2,n3")
+    assert [" ".join(line.split()[:2]) for line in told] == ["stopped n2", "started n2", "stopped n3", "started n3"]
