@@ -40,6 +40,9 @@ COARSE_TICK_S = 0.001
 HANDSHAKES_EVERY_S = 0.02
 """Between two users that open TLS connections while requests are timed. A user's handshakes take this process some
 milliseconds; many at once would delay the answers to all others, for which still more users would be added."""
+ADDS_PAUSE_S_MAX = 0.2
+"""After a user's handshakes none is added for three times as long as they took, but no longer than this: handshakes
+then take a quarter of the time at most, also on a slow machine."""
 
 
 class Pacer:
@@ -57,7 +60,7 @@ class Pacer:
         self._starting: dict[Any, str] = {}
         """The greenlets of added users before their first turn, with their class."""
         self._connecting = 0
-        self._handshakes_from_s = 0.0
+        self._handshakes_from_s = self._adds_from_s = 0.0
         self._was_ready = False
         self._full_s = -math.inf
         """When a request was last due while no user was free and none could be added."""
@@ -77,11 +80,13 @@ class Pacer:
             at_s = max(self._handshakes_from_s, perf_counter())
             self._handshakes_from_s = at_s + HANDSHAKES_EVERY_S
             gevent.sleep(at_s - perf_counter())
-        self._connecting += 1
+        self._connecting, began_s = self._connecting + 1, perf_counter()
+        self._adds_from_s = began_s + ADDS_PAUSE_S_MAX
         try:
             yield
         finally:
             self._connecting -= 1
+            self._adds_from_s = perf_counter() + min(3 * (perf_counter() - began_s), ADDS_PAUSE_S_MAX)
 
     def turn(self, user_class: str) -> float:
         """Wait until a user of that class is to send. Returns the intended time, by ``perf_counter``."""
@@ -200,8 +205,8 @@ class Pacer:
         names = self._addable()
         if not names:
             self._full_s = now_s
-        elif now_s >= self._handshakes_from_s:
-            most = 1 if is_behind or self._handshakes_from_s else ADDS_PER_TICK
+        elif now_s >= self._adds_from_s:
+            most = 1 if is_behind or self._adds_from_s else ADDS_PER_TICK
             for name in random.choices(names, [self._mix.shares[name] for name in names], k=min(wanted, most)):
                 self._add(name)
 
@@ -216,7 +221,7 @@ class Pacer:
     def _add_missing_class(self, now_s: float) -> None:
         """Other users have taken the turns of a class that has no free one, which would change the mix."""
         name = self._mix.behind()
-        if name is None or self._idle[name] or name in self._starting.values() or now_s < self._handshakes_from_s:
+        if name is None or self._idle[name] or name in self._starting.values() or now_s < self._adds_from_s:
             return
         if name in self._addable():
             self._add(name)
