@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 
 import pytest
-from dkv_harness.bench.load.flags import Plan, add_flags, completed, plan_of
-from dkv_harness.bench.ycsb import WORKLOADS
+from dkv_harness.load.flags import Plan, add_flags, completed, plan_of
+from dkv_harness.workloads.ycsb import WORKLOADS
 
 
 def plan(flags: str) -> Plan:
@@ -42,6 +42,8 @@ def test_a_search_has_a_first_rate_and_something_that_can_fail(flags: str, rate:
     "flags",
     [
         *(f"--dkv-rate={rate}" for rate in ("0", "-1", "nan", "inf", "fast")),
+        *(f"--dkv-rate={ramp}" for ramp in ("5s:x", "5s:0", "0s:5")),
+        "--dkv-find-limit --dkv-rate=5s:5",
         "--dkv-nodes=0",
         "--dkv-step-time=0",
         "--dkv-require=quick",
@@ -50,5 +52,12 @@ def test_a_search_has_a_first_rate_and_something_that_can_fail(flags: str, rate:
     ],
 )
 def test_nonsense_is_refused_by_its_flag(flags: str) -> None:
-    with pytest.raises(ValueError, match=f"^{flags.partition('=')[0]}"):
+    with pytest.raises(ValueError, match=f"^{flags.split()[0].partition('=')[0]}"):
         plan(flags)
+
+
+@pytest.mark.parametrize(
+    ("flags", "size"), [("", 100), ("--dkv-workload a", 1_000), ("--dkv-workload a --dkv-value-size 100", 100)]
+)
+def test_a_record_has_a_thousand_bytes_unless_a_size_is_given(flags: str, size: int) -> None:
+    assert plan(flags).value_bytes == size

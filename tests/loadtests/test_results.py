@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
+from argparse import Namespace
 from pathlib import Path
 from random import Random
 
 import pytest
-from dkv_harness.bench import comparison, index, recording
-from dkv_harness.bench.load import flags, results
-from dkv_harness.bench.load.timeline import Condition, Timeline, Usage
-from dkv_harness.bench.load.window import Window
+from dkv_harness.bench import comparison, index
+from dkv_harness.load import flags, results
+from dkv_harness.load.timeline import Condition, Timeline, Usage
+from dkv_harness.load.window import Window
+from dkv_harness.measures import recording
 
 HOST = {"system": "Linux", "processors": 2, "load_average_before": 0.1}
 
@@ -52,7 +54,12 @@ def test_compare_reads_two_tests_and_the_page_keeps_names_as_text(tmp_path: Path
         {0.5},
     )
     found = comparison.compare(a, b, Random(0))
-    assert [(row.a, row.b, row.is_regression) for row in found.rows] == [(2.008, 4.016, True)]
+    assert [(row.unit, row.is_regression) for row in found.rows] == [
+        ("/s", False),
+        ("ms p50", True),
+        ("% failed", False),
+    ]
+    assert (found.rows[1].a, found.rows[1].b) == pytest.approx((2, 4), rel=0.01)
     told = " ".join(found.warnings)
     assert all(words in told for words in ("zipf 0.99 → 0.5", "In A 1 request failed", "stretches of one test"))
 
@@ -72,3 +79,12 @@ def test_a_run_is_never_overwritten(tmp_path: Path) -> None:
     for taken, told in ((out, "holds a run already"), (out / recording.MANIFEST / "below", "Not a directory")):
         with pytest.raises(ValueError, match=told):
             results.reserve(taken)
+
+
+def test_workloads_skews_and_ramps_are_definitions_of_their_own() -> None:
+    def definition(*rates: str, **options: object) -> str:
+        return str(results.definition_of(flags.completed(Namespace(**options)), rates))
+
+    assert definition() == definition(dkv_zipf=0.5) == "{}", "as in runs that note none"
+    others = definition(dkv_workload="ycsb-a"), definition(dkv_workload="ycsb-a", dkv_zipf=0.5), definition("5s:9")
+    assert len({"{}", *others}) == 4

@@ -23,11 +23,11 @@ from dkv.runtime import linux
 from dkv_harness.bench import traffic, wrk
 from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.matrix import BUSY
-from dkv_harness.bench.measurements import Cell
-from dkv_harness.bench.recording import Recording, RunFiles
-from dkv_harness.bench.statistics import Spread, spread
 from dkv_harness.cluster.process import die_with_parent, module_command
 from dkv_harness.errors import HarnessError
+from dkv_harness.measures.measurements import Cell
+from dkv_harness.measures.recording import Recording, RunFiles
+from dkv_harness.measures.statistics import Spread, spread
 
 # To detect stalls, a thread wakes four times a second and flushes a byte to the disk.
 #
@@ -74,26 +74,17 @@ class StallDetector:
         self._path.unlink(missing_ok=True)
 
 
-# This machine beside a reference machine, by a server that does nothing: a rate says as much of it as of dkv. Pure.
+# The speed of this machine, by a server that does nothing: a rate says as much of it as of dkv. Pure.
 
 
 FIELD = "bare_http_per_s"
 """Of each part of a manifest: requests a second, one before each cell of the matrix."""
-
-REFERENCE_PER_S = 30_200.0
-"""The same server under the same load on that machine, in a quiet hour (25,000 if it also reads and writes JSON)."""
 
 
 def bare_rate(recording: Recording) -> Spread | None:
     """Requests a second over all parts of the run; None if nobody looked."""
     found = list(_measured(recording))
     return spread(found) if found else None
-
-
-def relative_speed(recording: Recording) -> float | None:
-    """How much this machine makes of what that one did."""
-    found = bare_rate(recording)
-    return found.median / REFERENCE_PER_S if found else None
 
 
 def _measured(recording: Recording) -> Iterator[float]:

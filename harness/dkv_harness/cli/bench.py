@@ -17,7 +17,7 @@ from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json
 
 MATRICES = ("quick", "ycsb", "full", "shards", "none")
-LOADTESTS = Path(__file__).parent.parent / "bench" / "load" / "dkv_users.py"
+LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
 _OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
 
 
@@ -63,7 +63,7 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
     Every system of a comparison is up at the same time, and one at a time is loaded while the others are paused. In
     each round each has its turn, so whatever disturbs the machine disturbs all alike; compare ratios, not figures of
     two runs. A cell keeps a number of requests in flight, and each system gets the number of connections that serves
-    it best. quick takes about twenty minutes and has the cells of the targets; ycsb has the workloads A to F; full
+    it best. quick takes about twenty minutes and has the main operations; ycsb has the workloads A to F; full
     takes about two hours; none is for figures alone.
 
     --figures adds what is measured once at a time: failover (kill -9 of the leader to the next acknowledged write),
@@ -116,10 +116,12 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
 @_OUTPUT
 @click.pass_context
 def compare(context: click.Context, /, before: Path, after: Path, output: str | None) -> None:
-    """Compare two runs of `bench`, cell by cell: what became faster or slower from A to B, and how sure that is.
+    """Compare two runs of `bench` or Locust: what became faster or slower from A to B, and how sure that is.
 
     Intervals are bootstrapped from the rounds. Runs of different hours differ by themselves: where both have a peer,
-    the ratios to it are compared.
+    the ratios to it are compared. A load test is judged as a whole: its rate, its failures, the percentiles of all its
+    requests, the limit that it found. The exit code is 2 if nothing could be judged, or a failover or a limit that both
+    runs have could not be.
     """
     from dkv_harness.bench import commands
 

@@ -1,0 +1,87 @@
+"""Which users run, and how many of them: what names, ``--tags`` and ``--dkv-ramp`` change in Locust's environment."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import PurePath
+from typing import Any
+
+from locust import LoadTestShape
+from locust.runners import WorkerRunner
+
+from dkv_harness.load.stages import Stage, parse_stages, users_at
+
+
+class Ramp(LoadTestShape):
+    """It is in no file of users, because Locust would then follow it always and ignore ``--users``."""
+
+    def __init__(self, stages: Sequence[Stage], limit_s: float | None) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
+        self._stages, self._limit_s = stages, limit_s
+
+    def tick(self) -> tuple[int, float] | None:
+        """Users, and a spawn rate that reaches any stage before Locust asks again in a second."""
+        time_s = self.get_run_time()  # type: ignore[no-untyped-call]
+        users = users_at(self._stages, time_s)
+        if users is None or (self._limit_s and time_s >= self._limit_s):
+            return None
+        return users, max(stage.level for stage in self._stages)
+
+
+def follow_ramp(environment: Any, options: Any) -> None:
+    """Give the run the shape of ``--dkv-ramp``, if that is given. Raises ValueError."""
+    if not options.dkv_ramp:
+        return
+    if environment.shape_class is not None:
+        raise ValueError("--dkv-ramp: the locustfile has a load shape already; leave out one of the two")
+    environment.shape_class = Ramp(parse_stages(options.dkv_ramp), options.run_time)
+    environment.shape_class.runner = environment.runner
+
+
+def fit_users(environment: Any, operations: Sequence[str]) -> None:
+    """Take the tasks away that a foreign system cannot do. Raises ValueError if a user is left without any."""
+    lacking = {"scan", "txn", "watch", "delete"} - set(operations)
+    for user in environment.user_classes:
+        if tasks := [task for task in user.tasks if not getattr(task, "locust_tag_set", set()) & lacking]:
+            user.tasks = tasks
+        elif not isinstance(environment.runner, WorkerRunner):
+            raise ValueError(f"{user.__name__} needs what only dkv has: an adapter reads, writes and may delete")
+
+
+def drop_unnamed_users(environment: Any, options: Any) -> None:
+    """Leave out users that run only on request, unless they or their files are named, or nobody else is there.
+
+    They have a weight all the same: Locust forgets a class without one before it reads its page, or a master's wish.
+    """
+    if getattr(options, "user_classes", None):
+        return
+    files = {PurePath(file.strip()).name for file in getattr(options, "locustfile", "").split(",")}
+    configured = {
+        each.get("user_class_name") for group in getattr(options, "config_users", None) or () for each in group
+    }
+
+    def stays(user: Any) -> bool:
+        own_file = vars(user).get("only_by_name_or_file")
+        return own_file is None or own_file in files or user.__name__ in configured
+
+    environment.user_classes[:] = list(filter(stays, environment.user_classes)) or environment.user_classes
+
+
+def drop_idle_users(environment: Any, options: Any) -> None:
+    """Leave out users to whom the tags leave no task: Locust would start them, and they would fail. Raises ValueError
+    if nobody is left."""
+    wanted, unwanted = (set(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags"))
+    if not wanted and not unwanted:
+        return
+
+    def stays(task: Any) -> bool:
+        tags: set[str] = getattr(task, "locust_tag_set", set())
+        return hasattr(task, "tasks") or (bool(tags & wanted or not wanted) and not tags & unwanted)
+
+    busy = [user for user in environment.user_classes if any(map(stays, user.tasks))]
+    if not busy:
+        raise ValueError(
+            "the tags leave no task. There are read, write, get, set and delete; scan and txn if WideUser is named; "
+            "watch if WatchUser is named"
+        )
+    environment.user_classes[:] = busy

@@ -1,0 +1,220 @@
+"""A run is kept as a manifest, samples and figures. ``RunFiles`` writes them, and ``read`` loads them again.
+
+A run that broke off is read as far as it came.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar
+
+import msgspec
+
+from dkv_harness.errors import Refused
+from dkv_harness.measures.measurements import Figure, Sample
+
+CONTINUED = "continued"
+"""Field of a manifest: what each part after the first says of itself."""
+
+
+def check_same(first: Mapping[str, Any], later: Mapping[str, Any]) -> None:
+    """Refused unless ``later`` was made where the run was begun, of the same commit."""
+    for what, one, other in (
+        ("of another commit", first.get("git"), later["git"]),
+        ("of another machine", _machine(first), _machine(later)),
+    ):
+        if one != other:
+            raise Refused(
+                f"the run there is {what} ({one}; this is {other}): what is added to it would be compared with "
+                "something else. Begin a run of its own by --out"
+            )
+
+
+def _machine(manifest: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in manifest.get("host", {}).items() if name != "load_average_before"}
+
+
+MANIFEST, SAMPLES, FIGURES = "manifest.json", "samples.jsonl", "figures.jsonl"
+
+Line = TypeVar("Line")
+
+
+@dataclass(frozen=True, slots=True)
+class Recording:
+    """``name``: of its directory."""
+
+    name: str
+    manifest: Mapping[str, Any]
+    samples: tuple[Sample, ...]
+    figures: tuple[Figure, ...]
+
+    @property
+    def parts(self) -> Sequence[Mapping[str, Any]]:
+        """What each part of the run says of itself; the first is the manifest."""
+        return [self.manifest, *self.manifest.get(CONTINUED, ())]
+
+    @property
+    def processors(self) -> int | None:
+        """Of the host, if the manifest tells."""
+        host = self.manifest.get("host")
+        told = host.get("processors", host.get("cores")) if isinstance(host, dict) else None
+        return told if isinstance(told, int) else None
+
+    @property
+    def seed(self) -> int:
+        """Of all that is drawn when the run is looked at; 0 if the manifest tells none."""
+        told = self.manifest.get("seed")
+        return told if isinstance(told, int) else 0
+
+
+def read(run_directory: Path) -> Recording:
+    """Raises Refused for a directory that is no benchmark's, and for lines that say something twice or wrongly."""
+    files = {name: path.read_bytes() for name in (SAMPLES, FIGURES) if (path := run_directory / name).is_file()}
+    if not files:
+        raise Refused(f"{run_directory} is no benchmark's directory: it has neither {SAMPLES} nor {FIGURES}")
+    path = run_directory / MANIFEST
+    try:
+        # The standard library's reader knows what editors make of a file that somebody gave a title or a question.
+        manifest = msgspec.convert(json.loads(path.read_bytes()), dict[str, Any]) if path.is_file() else {}
+        samples = lines(files.get(SAMPLES, b""), Sample)
+        figures = lines(files.get(FIGURES, b""), Figure)
+    except (msgspec.MsgspecError, ValueError) as error:
+        raise Refused(f"{run_directory} cannot be read: {str(error).rstrip('.')}. Nothing was written.") from error
+    _refuse_twice(samples)
+    return Recording(run_directory.resolve().name, manifest, samples, figures)
+
+
+def lines(data: bytes, kind: type[Line]) -> tuple[Line, ...]:
+    """A value a line; a last one that was not written to its end is left out."""
+    whole = data[: data.rfind(b"\n") + 1]
+    decoder = msgspec.json.Decoder(kind)
+    return tuple(decoder.decode(line) for line in whole.splitlines() if line.strip())
+
+
+def _refuse_twice(samples: tuple[Sample, ...]) -> None:
+    """Two samples of one system in one round have no pair: which of them would be compared?"""
+    seen: set[tuple[object, ...]] = set()
+    for sample in samples:
+        place = (sample.cell, sample.system, sample.round)
+        if place in seen:
+            raise Refused(
+                f"{SAMPLES} has round {sample.round} of {sample.system} twice for {sample.cell}: were two runs written "
+                "into one directory? Give each its own."
+            )
+        seen.add(place)
+
+
+# What a run writes while it goes on: a line for each sample and figure as soon as it is measured, and the manifest.
+#
+# Whatever ends the run, what was measured before is there, and can be summed up.
+
+
+NODES = "nodes"
+"""Where the contenders live while they are measured; deleted when all went well, so it is no part of a result."""
+
+
+class RunFiles:
+    """``manifest``: said at the start, added to by ``note`` and ``add``. Without ``earlier`` there must be no run yet.
+
+    ``earlier``: the run that is there, of which this is one part more. Rounds of its figures go on counting, so that
+    what is compared round by round was taken in one part. ``taken``: by whom, which rounds of which cells it has.
+    """
+
+    def __init__(self, path: Path, manifest: dict[str, Any], earlier: Recording | None = None) -> None:
+        if earlier is None and any((path / name).exists() for name in (MANIFEST, SAMPLES, FIGURES)):
+            raise Refused(
+                f"{path} holds a run already, which would be mixed with this one: choose another --out, or add to it "
+                "by --into"
+            )
+        self.path, self._part, self._manifest = path, manifest, manifest
+        samples, figures = (earlier.samples, earlier.figures) if earlier else ((), ())
+        if earlier is not None:
+            check_same(earlier.manifest, manifest)
+            self._manifest = {**earlier.manifest, CONTINUED: [*earlier.manifest.get(CONTINUED, ()), manifest]}
+        self._number = 1 + len(self._manifest.get(CONTINUED, ()))
+        self.taken = frozenset((sample.system, sample.cell, sample.round) for sample in samples)
+        self._rounds: dict[str, int] = {}
+        for figure in figures:
+            self._rounds[figure.name] = max(figure.round, self._rounds.get(figure.name, 0))
+        with _writing(path):
+            path.mkdir(parents=True, exist_ok=True)
+            for name in (SAMPLES, FIGURES):
+                (path / name).touch()  # a run that ends before its first measurement is one too: --into goes on
+                _cut(path / name)
+        self._save()
+
+    @property
+    def nodes(self) -> Path:
+        """The directory under which each contender has its own."""
+        return self.path / NODES
+
+    def sample(self, sample: Sample) -> None:
+        """One line more."""
+        self._append(SAMPLES, msgspec.structs.replace(sample, part=self._number))
+
+    def figure(self, figure: Figure) -> None:
+        """One line more."""
+        number = figure.round + self._rounds.get(figure.name, 0)
+        self._append(FIGURES, msgspec.structs.replace(figure, round=number, part=self._number))
+
+    def note(self, name: str, value: Any) -> None:
+        """A field of what this part says of itself."""
+        self._part[name] = value
+        self._save()
+
+    def describe(self, contender: str, configuration: Mapping[str, Any]) -> None:
+        """A contender's version, durability and the command of each node; the last that was started counts."""
+        self._manifest.setdefault("versions", {})[contender.partition(",")[0]] = configuration["version"]
+        self._manifest.setdefault("configurations", {})[contender] = configuration
+        self._save()
+
+    def add(self, name: str, value: Any) -> None:
+        """To a list of the manifest, once."""
+        known = self._manifest.setdefault(name, [])
+        if value not in known:
+            known.append(value)
+            self._save()
+
+    def _append(self, name: str, value: msgspec.Struct) -> None:
+        with _writing(self.path), (self.path / name).open("ab") as file:
+            file.write(msgspec.json.encode(value) + b"\n")
+
+    def _save(self) -> None:
+        text = msgspec.json.format(msgspec.json.encode(self._manifest), indent=2)
+        write_atomically(self.path / MANIFEST, text + b"\n")
+
+
+def write_atomically(path: Path, content: bytes) -> None:
+    """All of it, or else what was there before stays. Raises Refused."""
+    draft = path.with_name(f"{path.name}.new")
+    with _writing(path):
+        try:
+            draft.write_bytes(content)
+            os.replace(draft, path)
+        except OSError:
+            with suppress(OSError):
+                draft.unlink()
+            raise
+
+
+@contextmanager
+def _writing(path: Path) -> Iterator[None]:
+    """A folder that is read-only, a disk that is full: a run cannot go on without them. Raises Refused."""
+    try:
+        yield
+    except OSError as error:
+        raise Refused(
+            f"{error.filename or path}: {error.strerror}. No results can be kept there, and what was measured "
+            "before stays: make room, or choose another place by --out"
+        ) from error
+
+
+def _cut(path: Path) -> None:
+    """A last line that was not written to its end would spoil the next."""
+    data = path.read_bytes()
+    os.truncate(path, data.rfind(b"\n") + 1)

@@ -1,0 +1,252 @@
+"""This module has the words, number formats and colours that summaries, charts and comparisons share. Pure."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+
+from dkv_harness import terminal
+from dkv_harness.measures.measurements import Cell, Loop
+from dkv_harness.measures.statistics import Interval, Spread
+
+NOTHING = "–"
+
+
+def number(value: float) -> str:
+    """12,345 · 123 · 12.3 · 1.23 · 0.123, and ∞ for what never came."""
+    if math.isinf(value):
+        return "∞"
+    rounded = float(f"{value:.3g}")
+    if abs(rounded) >= 100 or rounded == 0:
+        return f"{value:,.0f}"
+    digits = 2 - math.floor(math.log10(abs(rounded)))
+    return f"{value:.{min(digits, 4)}f}"
+
+
+def short(value: float) -> str:
+    """For axes: 1k, 25k, 1M, 0.5."""
+    for unit, size in (("M", 1e6), ("k", 1e3)):
+        if abs(value) >= size:
+            return f"{value / size:g}{unit}"
+    return f"{value:g}"
+
+
+def size(value_bytes: int) -> str:
+    """16 B, 1 KiB, 64 KiB."""
+    return f"{value_bytes // 1024} KiB" if value_bytes % 1024 == 0 and value_bytes else f"{value_bytes} B"
+
+
+def spread(values: Spread, unit: str = "") -> str:
+    """Median and range: ``8.11 (7.90–8.40)``, ``17,250/s (16,400–19,700)``."""
+    return f"{number(values.median)}{unit} ({extent(values)})"
+
+
+def extent(values: Spread) -> str:
+    """``7.90–8.40``."""
+    return f"{number(values.low)}–{number(values.high)}"
+
+
+def ratio(value: float, interval: Interval) -> str:
+    """``2.61 [2.44, 2.80]``; the value alone where the rounds were too few for an interval."""
+    return (
+        f"{number(value)} [{number(interval.low)}, {number(interval.high)}]"
+        if interval.says_something
+        else number(value)
+    )
+
+
+count = terminal.counted
+
+WHERE = {"leader": "at the leader", "follower": "at a follower", "spread": "over all nodes"}
+LEVELS = {"none": "stale "}
+
+
+def operation(cell: Cell) -> str:
+    """``set``, ``linearizable get``, ``stale get``, ``batch of 100``, ``page of 100 keys``, ``mixed 95/5``, …"""
+    name, _, more = cell.operation.partition("-")
+    if name == "ycsb":
+        return f"YCSB {more.upper()}"
+    if name == "mixed" and more.isdigit():
+        return f"mixed {more}/{100 - int(more)}"
+    if name == "batch":
+        return f"batch of {more}"
+    if name == "scan":
+        return f"page of {more} keys"
+    if name == "txn":
+        return f"transaction on {more} keys"
+    return (LEVELS.get(cell.level, f"{cell.level} " if cell.level else "")) + cell.operation
+
+
+def work(cell: Cell) -> str:
+    """What is done where: ``linearizable get at a follower``."""
+    return f"{operation(cell)} {WHERE.get(cell.target, cell.target)}"
+
+
+USUAL = Cell(operation="set", target="leader", connections=64)
+"""Circumstances that are told once, and not with every cell."""
+
+
+def unusual(cell: Cell) -> list[str]:
+    """What is not as usual: an open loop, ``64 KiB``, ``5 nodes``, ``1M keys``."""
+    told = [f"{cell.offered_per_s:,}/s offered"] if cell.loop is Loop.OPEN else []
+    told += [size(cell.value_bytes)] if cell.value_bytes != USUAL.value_bytes else []
+    told += [f"{cell.nodes} nodes"] if cell.nodes != USUAL.nodes else []
+    return told + ([f"{short(cell.keys)} keys"] if cell.keys != USUAL.keys else [])
+
+
+def place(cell: Cell) -> str:
+    """The cell in one line: ``set at the leader, 64 in flight, 64 KiB``."""
+    return ", ".join([work(cell), pressure(cell), *unusual(cell)])
+
+
+def pressure(cell: Cell) -> str:
+    """``1,024 in flight``; of an open loop ``64 connections``."""
+    return count(cell.connections, "connection") if cell.loop is Loop.OPEN else f"{cell.connections:,} in flight"
+
+
+# A system or a figure that is not listed below is shown under its own name. Colours are Okabe and Ito's, which the
+# colour-blind can tell apart; each system has the same colour and the same mark in every plot.
+
+
+OURS = "dkv"
+ETCD_GRPC, ETCD_JSON = "etcd-grpc", "etcd"
+"""The gateway has the plain name in every run, so that ``compare`` never holds it against gRPC."""
+BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5, PER_NODE = SHARDING = (
+    "before", "1 group", "6 groups of 3", "6 groups of 5", "a group per node"
+)  # fmt: skip
+"""The systems of ``--matrix shards``. BEFORE is one group of another build."""
+
+
+def is_other_build(system: str) -> bool:
+    """By the names that ``cluster.builds`` gives."""
+    return system.startswith(f"{OURS}-")
+
+
+@dataclass(frozen=True, slots=True)
+class Style:
+    """How a system appears: on white, and on GitHub's dark page. ``mark`` is matplotlib's letter for a shape."""
+
+    label: str
+    light: str
+    dark: str
+    mark: str
+
+
+SYSTEMS: dict[str, Style] = {
+    "dkv": Style("dkv", "#c2410c", "#ff8a5c", "o"),
+    ETCD_GRPC: Style("etcd (gRPC)", "#0072b2", "#58b0ea", "D"),
+    ETCD_JSON: Style("etcd (JSON)", "#5b8fb0", "#a5d6f7", "s"),
+    "nats": Style("NATS", "#b0558a", "#e79cc6", "v"),
+    "zookeeper": Style("ZooKeeper", "#00805f", "#35c79a", "^"),
+    "pysyncobj": Style("PySyncObj's example", "#4d4d4d", "#c9c9c9", "X"),
+}
+SHARDING_STYLES: dict[str, Style] = {
+    PER_NODE: Style(PER_NODE, "#c2410c", "#ff8a5c", "o"),
+    ONE_GROUP: Style(ONE_GROUP, "#0072b2", "#58b0ea", "s"),
+    BEFORE: Style("1 group of the other build", "#4d4d4d", "#c9c9c9", "X"),
+}
+"""They stand in no plot with SYSTEMS, and borrow their colours."""
+OTHER_STYLES: tuple[Style, ...] = (
+    Style("", "#6b4fbb", "#b39df5", "h"),
+    Style("", "#946200", "#f0b44d", "<"),
+    Style("", "#00707f", "#4cc9d9", ">"),
+    Style("", "#9d174d", "#f472b6", "*"),
+)
+"""For systems that have no style of their own."""
+
+
+def style(system: str) -> Style:
+    """An unknown system's style depends on its name alone, so that it is the same in every plot."""
+    known = SYSTEMS.get(system) or SHARDING_STYLES.get(system)
+    if known:
+        return known
+    other = OTHER_STYLES[sum(system.encode()) % len(OTHER_STYLES)]
+    return Style(system, other.light, other.dark, other.mark)
+
+
+def order(system: str) -> tuple[int, str]:
+    """A sorting key: ours first, then as in SYSTEMS, then the others by name."""
+    return (list(SYSTEMS).index(system) if system in SYSTEMS else len(SYSTEMS), system)
+
+
+@dataclass(frozen=True, slots=True)
+class FigureName:
+    """What a figure is called, and whether more of it is better."""
+
+    label: str
+    more_is_better: bool = False
+
+
+FIGURES: dict[str, FigureName] = {
+    "failover": FigureName("leader killed (kill -9) → next acknowledged write"),
+    "false-elections": FigureName("elections without a reason in 10 minutes under full load"),
+    "first-write": FigureName("start of the nodes → first acknowledged write"),
+    "restart": FigureName("restart of a node → it serves again"),
+    "memory-per-key": FigureName("memory per key per node (values of 100 B)"),
+    "disk-per-key": FigureName("disk per key per node (values of 100 B)"),
+    "disk-per-write": FigureName("disk per set, all nodes"),
+    "wire-per-write": FigureName("between the nodes per set, all of them"),
+    "cpu-per-operation": FigureName("processor per set, all nodes"),
+    "watch-delay": FigureName("set sent → the last of 100 watchers has its event"),
+    "install-time": FigureName("snapshot install at a new node"),
+    "install-p99-ratio": FigureName("p99 of sets while a snapshot is installed, beside the usual"),
+    "rate-by-nodes": FigureName("sets at the leader, 64 connections, as the cluster grows", more_is_better=True),
+    "rate-by-keys": FigureName("sets at the leader, 64 connections, as the keys grow", more_is_better=True),
+    "log-path-rate": FigureName("Raft and log in process, 64 outstanding", more_is_better=True),
+    "log-path-sustained-rate": FigureName(
+        "Raft and log in process over 60 s, checkpoints included", more_is_better=True
+    ),
+    "log-path-p99": FigureName("p99 of Raft and log in process over 60 s"),
+    **{
+        name: FigureName(label, more_is_better=True)
+        for name, label in {
+            "set-pipelined": "sets, 64 pipelined on one connection",
+            "set-connected": "sets on 64 connections",
+            "get-pipelined": "linearizable gets, 64 pipelined on one connection",
+            "get-connected": "linearizable gets on 64 connections",
+            "set-1-client": "sets of 1 client",
+            "set-8-clients": "sets of 8 clients",
+            "async-client": "sets of one `AsyncClient` with 256 tasks",
+            "import": "keys of `dkv import`",
+        }.items()
+    },
+    # Of --matrix shards.
+    **{
+        f"{name}-{clients}": FigureName(f"{what}, {clients} clients", more_is_better=name == "rate")
+        for clients in (64, 256)
+        for name, what in {"rate": "sets", "cpu": "processor per set", "p99": "p99", "generator": "generator"}.items()
+    },
+    **{
+        f"{load}-n{node}": FigureName(f"share of n{node} in the sets, {what}")
+        for load, what in {"uniform": "uniform keys", "unbalanced": "hot keys", "balanced": "after balancing"}.items()
+        for node in range(1, 6)
+    },
+    "batch": FigureName("median of a batch of 100, 1 client"),
+    "idle": FigureName("share of a core that an idle node takes"),
+    "uneven-slots": FigureName("slots of a group, most less fewest"),
+    "uneven-replicas": FigureName("replicas of a node, most less fewest"),
+    "uneven-leaderships": FigureName("leaderships of a node, most less fewest"),
+    "join-replicas": FigureName("a node joins: replicas that it takes"),
+    "join-leaderships": FigureName("a node joins: leaderships that it takes"),
+    "join-others": FigureName("a node joins: moves that are not to it"),
+    "join-uneven": FigureName("a node joins: the greatest unevenness afterwards"),
+    "usual-p99": FigureName("p99 between moves"),
+    "moving-p99": FigureName("p99 while 64 slots move"),
+    "moving-errors": FigureName("errors while 64 slots move"),
+    "moving-time": FigureName("time to move 64 slots"),
+    "pause": FigureName("p99 of the pauses of moving slots, 64 clients"),
+    "pause-few": FigureName("p99 of the pauses of moving slots, 8 clients"),
+    "hot-slots": FigureName("slots moved for hot keys"),
+    "unbalanced-group": FigureName("share of the busiest group, hot keys"),
+    "balanced-group": FigureName("share of the busiest group, after balancing"),
+    "set-rate": FigureName("sets, 64 clients", more_is_better=True),
+    "set-cpu": FigureName("processor time of a set, 64 clients"),
+    "batch-time": FigureName("batch of 100, over groups with `atomic=false`"),
+    "shared-rate": FigureName("sets with an equal share of a core for each node", more_is_better=True),
+    "shared-use": FigureName("mean use of the nodes' shares", more_is_better=True),
+}
+
+
+def figure_name(name: str) -> FigureName:
+    """Of any figure; one that is not known counts as better when it is less, unless it is a rate."""
+    return FIGURES.get(name) or FigureName(name.replace("-", " "), more_is_better=name.endswith("rate"))
