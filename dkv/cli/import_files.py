@@ -37,6 +37,8 @@ _FOREIGN: Final = (
         rb'"flags"\s*:\s*\d+\s*,\s*"value"\s*:',
         f"an export of Consul. Convert it: jq -c '{FROM_CONSUL}' FILE | dkv import",
     ),
+    (rb"\A(\xef\xbb\xbf)?\s*\[\s*\{", "a JSON array. Make a line of each element: jq -c '.[]' FILE | dkv import"),
+    (rb"\}\r\{", r"text whose lines end with CR alone. Convert it: tr '\r' '\n' < FILE | dkv import"),
 )
 """What marks a format, and what the file then is. A value that holds such text cannot match: its quotes are escaped."""
 

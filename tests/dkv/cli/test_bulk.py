@@ -231,8 +231,10 @@ CONSUL = [{"key": "a/b", "flags": 0, "value": "w6k="}, {"key": "c", "flags": 0, 
         (json.dumps(CONSUL, indent="\t").encode(), "an export of Consul"),
         (b'[{"LockIndex":0,"Key":"a","Flags":0,"Value":"w6k="}]', "an answer of Consul's HTTP API"),
         (gzip.compress(TWO_LINES.encode(), mtime=0), "compressed by gzip"),
+        (json.dumps([{"key": "a", "val": "1"}], indent=1).encode("utf-8-sig"), "a JSON array"),
+        (TWO_LINES.replace("\n", "").encode(), "text whose lines end with CR alone"),
     ],
-    ids=["etcd", "etcd, indented", "one key of etcd", "snapshot", "Consul", "Consul's API", "gzip"],
+    ids=["etcd", "etcd, indented", "one key of etcd", "snapshot", "Consul", "Consul's API", "gzip", "array", "CR"],
 )
 def test_another_format_is_named(node: Any, data: bytes, named: str) -> None:
     result, sent = imported(node, data)
