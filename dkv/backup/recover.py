@@ -4,6 +4,9 @@ recover`` calls it while the node is stopped.
 One commit of the log decides. Before it the old files are kept in a folder and the new checkpoint is written,
 which the old log ignores because it lies beyond its end (``dkv.raft.recovery``). So whenever the command is killed, the
 directory is wholly of the old cluster or wholly of the new one.
+
+A damaged log cannot commit, so it is replaced by a new one. Meanwhile a verdict keeps nodes out of the directory and
+sends the next ``dkv recover`` to the kept folder. Deleting the verdict decides.
 """
 
 from __future__ import annotations
@@ -11,24 +14,31 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-from collections.abc import Collection, Mapping, Sequence
-from contextlib import closing, suppress
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from dkv.backup.restore import Founded, first_header, first_revision, write_checkpoint
-from dkv.backup.stopped_node import Stopped, log_paths
+from dkv.backup.stopped_node import INTERRUPTED, Stopped, log_paths, stamps_of
 from dkv.backup.survivors import Survivors
+from dkv.cluster import damage, lost
 from dkv.cluster import identity as identities
-from dkv.cluster import lost
 from dkv.directory import KEY_PREFIX as MEMBER_PREFIX
 from dkv.directory import MemberInfo, name_in
+from dkv.errors import StartupError
 from dkv.gossip.agent.memory import SNAPSHOT
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.net.handshake import HandshakeRefused, Refusal
 from dkv.net.strangers import prove
 from dkv.protocol.backup_format import CHUNK_BYTES
+from dkv.raft.contracts import Damaged
+from dkv.raft.data_directory import UNREADABLE, DirectoryLock
+from dkv.raft.log_files import read_blocks
+from dkv.raft.salvage import choose
+from dkv.raft.storage import Storage
 from dkv.runtime.files import OS_FILES
 
 PROBE_S: Final = 3.0
@@ -71,7 +81,9 @@ def probe(found: Survivors) -> dict[str, Sign]:
 
 
 def objection(stopped: Collection[str], groups: Sequence[tuple[str, ...]], signs: Mapping[str, Sign]) -> str:
-    """Why this recovery looks like a mistake, given the voters of each group. It is empty if it does not."""
+    """Why this recovery looks like a mistake, given the voters of each group. It is empty if it does not.
+
+    ``stopped`` are the survivors that could be started again, so not the damaged ones."""
     running = {member for member, sign in signs.items() if sign is Sign.RUNS}
     left = {*stopped, *running}
     if len(left) > 1 and all(2 * len(left.intersection(voters)) > len(voters) for voters in groups):
@@ -97,35 +109,85 @@ def kept_folder(node: Stopped) -> Path:
     return node.directory / f"before-recovery-{identities.own_part(node.identity.cluster)}"
 
 
+def startable(found: Survivors) -> list[str]:
+    """The identities of the survivors that have lost nothing, and so would vote again."""
+    return [
+        node.identity.identity
+        for node in found.nodes
+        if node.knows_groups
+        and all(copy.log.is_end_proven and not choose([copy]).missing for copy in node.copies.values())
+    ]
+
+
 def recover(found: Survivors, *, above: int, wall_ms: int) -> Founded:
     """The first of the survivors gets the data of all. This uses their states up."""
     node = found.nodes[0]
     old, machine, directory = node.identity, found.home, node.directory
     identity = identities.recovering(old.name, old.cluster, wall_ms)
-    revision = first_revision(found.greatest, wall_ms - int(found.written_s * 1000), above)
+    revision = first_revision(found.greatest, wall_ms - int(found.complete_s * 1000), above)
     header = first_header(identity, revision, found.term + 1)
     left = [each for each in lost.lost_in(machine.system) if identities.replaces(identity.cluster, each.cluster)]
     left += [lost.Lost(old.cluster, member.identity, member.raft, wall_ms) for member in found.members]
     machine.apply(
         machine.applied_index + 1, encode_batch(Batch(machine.clock_ms, [Command(Op.SET, lost.KEY, lost.encode(left))]))
     )
-    superseded = [*directory.glob("checkpoint-*"), *(directory / name for name in _ACQUAINTANCES)]
-    folder = kept_folder(node)
-    try:
-        _keep([*superseded, *log_paths(directory)], folder)
-        write_checkpoint(directory, header, found.blocks(revision, (MEMBER_PREFIX,)))
-    except BaseException:
-        shutil.rmtree(folder, ignore_errors=True)
-        raise
-    node.storage.begin_anew(identities.encode(identity), header, found.feature_level)
-    for path in superseded:
-        # An attempt that was killed may have left a checkpoint of the very name that the new one has.
-        if not path.name.endswith(f"-{revision}"):
-            with suppress(OSError):  # A start gets over whatever is left.
-                path.unlink()
+    with _locked_for_writing(node) as lock, ExitStack() as stack:
+        superseded = [*directory.glob("checkpoint-*"), *(directory / name for name in _ACQUAINTANCES)]
+        storage = None
+        with _kept(node, superseded):
+            if node.is_log_whole:
+                with suppress(Damaged):
+                    storage = stack.enter_context(closing(Storage(directory, lock=lock.share())))
+            write_checkpoint(directory, header, found.blocks(revision, (MEMBER_PREFIX,)))
+        if is_replaced := storage is None:
+            _delete_log(node)
+        storage = storage or stack.enter_context(closing(Storage(directory, lock=lock.share())))
+        storage.begin_anew(identities.encode(identity), header, found.feature_level)
+        if is_replaced:
+            (directory / damage.VERDICT).unlink()
+            OS_FILES.fsync_directory(directory)
+        for path in superseded:
+            # An attempt that was killed may have left a checkpoint of the very name that the new one has.
+            if not path.name.endswith(f"-{revision}"):
+                with suppress(OSError):  # A start gets over whatever is left.
+                    path.unlink()
     return Founded(
         old.name, identity.cluster, revision, found.keys, old.cluster, found.revision, len(found.table.groups)
     )
+
+
+@contextmanager
+def _locked_for_writing(node: Stopped) -> Iterator[DirectoryLock]:
+    node.unlock()
+    lock = DirectoryLock(node.directory)
+    try:
+        if stamps_of(node.directory) != node.stamps:
+            raise StartupError("its log has changed since it was read. Stop its node, and run the command again.")
+        yield lock
+    finally:
+        lock.release()
+
+
+def _delete_log(node: Stopped) -> None:
+    damage.record(node.directory, Damaged(INTERRUPTED + kept_folder(node).name), OS_FILES)
+    for path in log_paths(node.directory):
+        path.unlink()
+    OS_FILES.fsync_directory(node.directory)
+
+
+@contextmanager
+def _kept(node: Stopped, superseded: list[Path]) -> Iterator[None]:
+    """The old files are in the kept folder from now on, unless this fails while the directory still has them."""
+    folder = kept_folder(node)
+    if node.source != node.directory:
+        yield
+        return
+    try:
+        _keep([*superseded, *log_paths(node.directory), node.directory / damage.VERDICT], folder)
+        yield
+    except BaseException:
+        shutil.rmtree(folder, ignore_errors=True)
+        raise
 
 
 def _keep(paths: list[Path], folder: Path) -> None:
@@ -137,9 +199,26 @@ def _keep(paths: list[Path], folder: Path) -> None:
             with suppress(OSError):  # A checkpoint never changes, so a link does where the file system has them.
                 os.link(path, folder / path.name)
                 continue
-        with path.open("rb") as source, closing(OS_FILES.create(folder / path.name)) as copy:
-            while chunk := source.read(CHUNK_BYTES):
-                copy.write(chunk)
-            copy.sync()
+        _copy(path, folder / path.name)
     OS_FILES.fsync_directory(folder)
     OS_FILES.fsync_directory(folder.parent)
+
+
+def _copy(path: Path, target: Path) -> None:
+    """The copy keeps the file's time, which tells the state's age. A block that cannot be read becomes zeros."""
+    status = path.stat()
+    try:
+        with path.open("rb") as source:
+            _write(target, iter(partial(source.read, CHUNK_BYTES), b""))
+    except OSError as error:
+        if error.errno not in UNREADABLE:
+            raise
+        _write(target, [read_blocks(OS_FILES, path)[0] or b""])
+    os.utime(target, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+
+def _write(path: Path, chunks: Iterable[bytes]) -> None:
+    with closing(OS_FILES.create(path)) as file:
+        for chunk in chunks:
+            file.write(chunk)
+        file.sync()

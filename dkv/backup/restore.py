@@ -161,8 +161,8 @@ def from_survivors(found: Survivors) -> Source:
         found.nodes[0].identity.cluster,
         found.revision,
         found.term,
-        copies.Survey(found.keys, found.home.locks.token, found.feature_level),
-        int(found.written_s * 1000),
+        copies.Survey(found.keys, found.greatest, found.feature_level),
+        int(found.complete_s * 1000),
         partial(found.blocks, without=bootstrap.LEFT_BEHIND),
         groups=len(found.table.groups),
     )

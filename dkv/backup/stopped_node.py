@@ -1,93 +1,88 @@
-"""``Stopped`` reads the data directory of a node that does not run, for ``dkv restore`` and ``dkv recover``."""
+"""``Stopped`` is the data directory of a node that does not run, as ``dkv restore`` and ``dkv recover`` read it.
+
+The directory may be damaged, be a copy of a running node's, or lie on a read-only volume. Invariant: reading changes no
+file and adds none, and a checkpoint of another cluster is never used.
+"""
 
 from __future__ import annotations
 
+import fcntl
 import os
+import re
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final
 
-from dkv.backup import bootstrap
+from dkv.backup.stored_log import StoredLog, read_log
 from dkv.cluster import damage, set_aside
-from dkv.cluster import identity as identities
 from dkv.cluster.identity import Identity
+from dkv.directory import load_hints
 from dkv.errors import StartupError
-from dkv.kv.state_machine import KeyValue
-from dkv.raft.checkpoint import FileCheckpoints
-from dkv.raft.configuration import fold
-from dkv.raft.contracts import Damaged, Entry, GroupId, NodeId
+from dkv.raft.checkpoint import OpenCheckpoint
+from dkv.raft.contracts import CheckpointCorrupt, CheckpointHeader, GroupId, NodeId
 from dkv.raft.log_database import DATABASE
-from dkv.raft.messages import REGULAR
-from dkv.raft.recovery import recovery_point
-from dkv.raft.storage import LOG_NAMES, Storage
+from dkv.raft.log_files import JOURNAL, SEGMENT
+from dkv.raft.salvage import Copy, choose, unknown_log
+from dkv.raft.storage import LOG_NAMES
+from dkv.runtime.files import OS_FILES, Files
 from dkv.slots import HOME
 
-_WITHOUT = "Leave that node out, or restore a backup."
+INTERRUPTED: Final = "dkv recover was interrupted, and has to be run again; the data are in "
+"""The verdict on a directory while ``recover`` replaces its damaged log. The name of the kept folder follows."""
+
+_CHECKPOINT_NAME: Final = re.compile(r"checkpoint-(\d+)-(\d+)")
 
 Progress = Callable[[str, int, int], None]
 """``progress(verb, done, total)``."""
 
 
-class LogEnd(NamedTuple):
-    """``commit_index`` is only a lower bound, so any entry up to ``last`` may have been acknowledged."""
-
-    term: int
-    last: Entry
-    commit_index: int
-    voters: tuple[NodeId, ...]
-
-
 @dataclass(frozen=True, slots=True)
 class Stopped:
-    """``logs`` includes replicas that were closed. ``written_s`` is when the log last changed, since the epoch."""
+    """What can be read of one node."""
 
     directory: Path
-    storage: Storage
+    source: Path
+    """Where the files lie: in ``directory``, or in the folder that an interrupted recovery has kept."""
     identity: Identity
-    logs: dict[GroupId, LogEnd]
+    """If only checkpoints are left, its ``identity`` is empty and its ``name`` is the directory's."""
+    copies: dict[GroupId, Copy]
+    """Also of replicas that were closed."""
+    seen: dict[GroupId, int]
+    """The greatest index that any file shows, also by the name of a damaged checkpoint."""
+    knows_groups: bool
+    """``copies`` provably has all groups that the node had."""
+    damage: list[str]
+    """A clause for each file that is damaged, missing or not the node's own."""
+    is_log_whole: bool
+    verdict: str
+    """What the node has found wrong with itself while it ran. Its files may look whole and still be wrong."""
     written_s: float
+    """When the log last changed, since the epoch."""
+    complete_s: float
+    """Up to when the files surely have all that the node wrote: earlier than ``written_s`` if the end is not proven."""
+    unlock: Callable[[], None]
+    """Gives the directory up for a lock that allows writing."""
+    stamps: dict[str, tuple[int, int]]
+    """The ``stamps_of`` the directory when it was read."""
 
-    def load(self, group: GroupId, progress: Progress) -> KeyValue:
-        """With the whole log applied. Raises ``StartupError``, ``CheckpointCorrupt``, ``BadBlocks``, ``OSError``."""
-        logged, which = self.storage.group(group).load(), f"group {group} of {self.identity.name}"
-        checkpoints = FileCheckpoints(self.directory, self.identity.cluster, group)
-        try:
-            start, machine = recovery_point(logged, checkpoints.headers()), KeyValue()
-        except Damaged as error:
-            raise StartupError(f"in {which}, {error.what}. {_WITHOUT}") from None
-        if start.checkpoint is not None:
-            with closing(checkpoints.open(start.applied_index)) as file:
-                machine = bootstrap.load(counted(file.blocks(), f"loading {which}", file.size_bytes, progress))
-        for done, entry in enumerate(logged.entries):
-            if entry.index > start.applied_index and entry.command[0] == REGULAR:
-                machine.apply(entry.index, entry.command[1:])
-                progress(f"applying the log of {which}", done, len(logged.entries))
-        return machine
+    def is_end_proven(self, group: GroupId) -> bool:
+        """Whether the node has had no entry of the group beyond those that its files show."""
+        return self.copies[group].log.is_end_proven if group in self.copies else self.knows_groups
 
 
 @contextmanager
-def stopped_node(directory: Path) -> Iterator[Stopped]:
-    """The directory is locked meanwhile. Raises ``StartupError`` or ``OSError``."""
-    if not (paths := log_paths(directory)):
-        raise StartupError(f"{directory} is no data directory of dkv: it has no {DATABASE}")
+def stopped_node(directory: Path, progress: Progress, files: Files = OS_FILES) -> Iterator[Stopped]:
+    """No node starts in the directory meanwhile. Raises ``StartupError``, ``DiskFull`` or ``OSError``."""
     if (directory / set_aside.PLAN).exists():
         raise StartupError(f"the node of {directory} was about to join another cluster: start it once to let it finish")
-    written_s = max((file.st_mtime for file in map(Path.stat, paths) if file.st_size), default=0.0)
-    with _without_damage():
-        storage = damage.open_storage(directory, None)
-    identity = storage.identity
-    try:
-        with _without_damage():
-            node = _read(directory, storage, written_s)
-        yield node
-    finally:
-        is_unchanged = storage.identity == identity
-        storage.close()
-        if is_unchanged:  # Closing copies the WAL, and a second look must not take that for the node's last write.
-            with suppress(OSError):
-                os.utime(directory / DATABASE, (written_s, written_s))
+    source = _source_of(directory)
+    if not log_paths(source) and not any(source.glob("checkpoint-*")):
+        raise StartupError(f"{directory} is no data directory of dkv: it has no {DATABASE}{_set_aside_hint(directory)}")
+    with ExitStack() as locks:
+        _lock_for_reading(directory, locks)
+        yield _read(directory, source, files, progress, locks.close)
 
 
 def log_paths(directory: Path) -> list[Path]:
@@ -95,24 +90,9 @@ def log_paths(directory: Path) -> list[Path]:
     return [path for name in LOG_NAMES for path in sorted(directory.glob(f"{name}*"))]
 
 
-@contextmanager
-def _without_damage() -> Iterator[None]:
-    try:
-        yield
-    except Damaged as error:
-        raise StartupError(f"the data are damaged: {error.what}. {_WITHOUT}") from None
-
-
-def _read(directory: Path, storage: Storage, written_s: float) -> Stopped:
-    if storage.identity is None or HOME not in storage.groups:
-        raise StartupError(f"the node of {directory} never became a member of a cluster, so it has no data")
-    logs = {}
-    for group in storage.groups:
-        logged = storage.group(group).load()
-        logs[group] = LogEnd(
-            logged.term, logged.entries[-1], logged.commit_index, fold(logged.base_voters, logged.entries)
-        )
-    return Stopped(directory, storage, identities.read(storage.identity, directory), logs, written_s)
+def stamps_of(directory: Path) -> dict[str, tuple[int, int]]:
+    """Size and time of each file of the log. A node that runs changes them."""
+    return {path.name: (path.stat().st_size, path.stat().st_mtime_ns) for path in log_paths(directory)}
 
 
 def counted(blocks: Iterable[bytes], verb: str, total_bytes: int, progress: Progress) -> Iterator[bytes]:
@@ -122,3 +102,149 @@ def counted(blocks: Iterable[bytes], verb: str, total_bytes: int, progress: Prog
         done_bytes += len(block)
         progress(verb, done_bytes, total_bytes)
         yield block
+
+
+def _lock_for_reading(directory: Path, locks: ExitStack) -> None:
+    """A ``DirectoryLock`` would create ``lock`` and write to it."""
+    for path in (directory / "lock", directory):
+        with suppress(FileNotFoundError):
+            descriptor = os.open(path, os.O_RDONLY)
+            locks.callback(os.close, descriptor)
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                owner = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip() if path != directory else ""
+                raise StartupError(
+                    f"the data directory {directory} is in use by another process (pid {owner or 'unknown'}): stop it "
+                    "first, or take a backup of the running cluster with dkv backup"
+                ) from None
+
+
+def _verdict_in(directory: Path) -> str:
+    path = directory / damage.VERDICT
+    return damage.recorded(path) if path.exists() else ""
+
+
+def _source_of(directory: Path) -> Path:
+    _, is_interrupted, name = _verdict_in(directory).partition(INTERRUPTED)
+    return directory / name if is_interrupted and (directory / name).is_dir() else directory
+
+
+def _set_aside_hint(directory: Path) -> str:
+    folders = sorted(map(str, directory.glob(f"{set_aside.FOLDER}*/")))
+    return f". To read data that were set aside, name their folder: {', '.join(folders)}" if folders else ""
+
+
+def _read(directory: Path, source: Path, files: Files, progress: Progress, unlock: Callable[[], None]) -> Stopped:
+    stamps, verdict = stamps_of(directory), _verdict_in(source)
+    members = {member.identity for member in load_hints(source / "members.json")}
+    log, headers = read_log(source, files, members), _checkpoint_headers(source, files)
+    identity = log.identity or _identity_by_checkpoints(source, list(headers.values()), log, members)
+    found = [*log.damage, *([f"its node has recorded that {verdict}"] if verdict else [])]
+    seen = {group: remains.state.last_index for group, remains in log.logs.items()}
+    whole: dict[GroupId, list[CheckpointHeader]] = {}
+    for (group, index), header in headers.items():
+        path = source / f"checkpoint-{group}-{index}"
+        if header is not None and header.cluster != identity.cluster:
+            found.append(f"{path.name} is of another cluster")
+        elif group in log.logs or not log.knows_groups:
+            seen[group] = max(seen.get(group, 0), index)
+            if header is not None and _is_whole(path, files, progress):
+                whole.setdefault(group, []).append(header)
+            else:
+                found.append(f"{path.name} is damaged")
+    copies = {group: Copy(log.logs.get(group) or unknown_log({}), whole.get(group, [])) for group in sorted(seen)}
+    if HOME not in copies and not found:
+        raise StartupError(_never_a_member(directory))
+    for group, (remains, checkpoints) in copies.items():
+        if remains.is_end_proven and _was_put_back(copies[group], identity):
+            found.append(f"the log of group {group} ends before its checkpoint")
+        elif not verdict:
+            continue
+        copies[group] = Copy(replace(remains, is_end_proven=False), checkpoints)
+    knows_groups = log.knows_groups and not verdict
+    is_proven = knows_groups and all(copy.log.is_end_proven for copy in copies.values())
+    written_s = _newest_s(source, LOG_NAMES) or _newest_s(source, ("checkpoint-",))
+    return Stopped(
+        directory=directory,
+        source=source,
+        identity=identity,
+        copies=copies,
+        seen=seen,
+        knows_groups=knows_groups,
+        damage=found,
+        is_log_whole=is_proven and not log.damage and source == directory,
+        verdict=verdict,
+        written_s=written_s,
+        complete_s=written_s if is_proven else _oldest_s(source),
+        unlock=unlock,
+        stamps=stamps,
+    )
+
+
+def _was_put_back(copy: Copy, identity: Identity) -> bool:
+    """Whether the log is older than a checkpoint, and no snapshot explains that.
+
+    A snapshot that was not installed yet lies beyond the log's end too. But it has come from another voter, and has left
+    the checkpoint that the log begins with in its place.
+    """
+    within = [header for header in copy.checkpoints if header.last.index <= copy.log.state.last_index]
+    beyond = [header for header in copy.checkpoints if header not in within]
+    is_alone = any(header.voters == (identity.identity,) for header in beyond)
+    return is_alone or bool(beyond and choose([Copy(copy.log, within)]).missing)
+
+
+def _times_s(directory: Path, beginnings: tuple[str, ...]) -> list[float]:
+    found = [path.stat() for path in directory.iterdir() if path.name.startswith(beginnings)]
+    return [file.st_mtime for file in found if file.st_size]
+
+
+def _newest_s(directory: Path, beginnings: tuple[str, ...]) -> float:
+    return max(_times_s(directory, beginnings), default=0.0)
+
+
+def _oldest_s(directory: Path) -> float:
+    """Of the files that the state is read from. The marker is left out, because it is as old as the node."""
+    return min(_times_s(directory, (JOURNAL, SEGMENT, "checkpoint-")) or _times_s(directory, LOG_NAMES), default=0.0)
+
+
+def _checkpoint_headers(directory: Path, files: Files) -> dict[tuple[GroupId, int], CheckpointHeader | None]:
+    """By the group and index in the file's name. None: it cannot be opened, or is not what its name says."""
+    headers: dict[tuple[GroupId, int], CheckpointHeader | None] = {}
+    for name in filter(None, map(_CHECKPOINT_NAME.fullmatch, sorted(files.names(directory)))):
+        place = int(name[1]), int(name[2])
+        headers[place] = None
+        with suppress(CheckpointCorrupt), closing(OpenCheckpoint(directory / name[0], files)) as file:
+            if (file.header.group, file.header.last.index) == place:
+                headers[place] = file.header
+    return headers
+
+
+def _is_whole(path: Path, files: Files, progress: Progress) -> bool:
+    try:
+        with closing(OpenCheckpoint(path, files)) as file:
+            for _ in counted(file.blocks(), f"checking {path}", file.size_bytes, progress):
+                pass
+    except CheckpointCorrupt:
+        return False
+    return True
+
+
+def _identity_by_checkpoints(
+    directory: Path, headers: list[CheckpointHeader | None], log: StoredLog, members: set[NodeId]
+) -> Identity:
+    """For a log that has lost its identity. ``members.json``, if it is there, tells the node's cluster from others."""
+    clusters = {each.cluster for each in headers if each and (not members or members & set(each.voters))}
+    if len(clusters) == 1:
+        return Identity(cluster=clusters.pop(), name=directory.resolve().name, identity="", founder="")
+    if not headers and not log.damage:
+        raise StartupError(_never_a_member(directory))
+    others = "its checkpoints are of several clusters" if clusters else "no checkpoint of it is whole"
+    raise StartupError(
+        f"nothing tells which cluster {directory} is of: {', '.join(log.damage) or 'its log is empty'}, and {others}. "
+        "Leave that node out, or restore a backup."
+    )
+
+
+def _never_a_member(directory: Path) -> str:
+    return f"the node of {directory} never became a member of a cluster, so it has no data{_set_aside_hint(directory)}"

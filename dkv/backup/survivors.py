@@ -1,11 +1,11 @@
 """``Survivors`` puts together the newest state that the stopped nodes of one cluster have among them, for ``dkv
-restore`` and ``dkv recover``.
+restore`` and ``dkv recover``. ``dkv.raft.salvage`` decides which checkpoint and entries each group's state is made of.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,8 +15,13 @@ from dkv.backup.unshard import Replica
 from dkv.directory import load_hints, members_in
 from dkv.errors import StartupError
 from dkv.kv import features
+from dkv.kv.state_machine import KeyValue
 from dkv.placement import table as tables
+from dkv.raft import salvage
+from dkv.raft.checkpoint import OpenCheckpoint
 from dkv.raft.contracts import GroupId, NodeId
+from dkv.raft.messages import REGULAR
+from dkv.raft.salvage import Choice, Copy
 from dkv.slots import HOME, SLOTS
 
 
@@ -36,12 +41,31 @@ class Gaps(NamedTuple):
         )
 
 
+class Loss(NamedTuple):
+    """The entries of a group that damage has cost: surely those from ``first_index`` to ``last_index``, which may be
+    none, and unless ``is_end_proven`` perhaps any number of later ones."""
+
+    group: GroupId
+    first_index: int
+    last_index: int
+    is_end_proven: bool
+
+    def __str__(self) -> str:
+        """A clause for people."""
+        if self.last_index < self.first_index:
+            return f"entries of group {self.group} from {self.first_index} on may be missing"
+        text = f"entries {self.first_index} to {self.last_index} of group {self.group} are missing"
+        if self.last_index == self.first_index:
+            text = f"entry {self.first_index} of group {self.group} is missing"
+        return text if self.is_end_proven else f"{text}, and later ones may be"
+
+
 @contextmanager
 def survivors_in(directories: Sequence[Path], progress: Progress) -> Iterator[Survivors]:
-    """The directories are locked meanwhile. Raises as ``Stopped.load`` does."""
+    """The directories are locked meanwhile. Raises ``StartupError``, ``BadBlocks``, ``DiskFull``, ``OSError``."""
     with ExitStack() as stack:
         distinct = {directory.resolve(): directory for directory in directories}.values()
-        first, *others = [stack.enter_context(stopped_node(directory)) for directory in distinct]
+        first, *others = [stack.enter_context(stopped_node(directory, progress)) for directory in distinct]
         for node in others:
             if node.identity.cluster != first.identity.cluster:
                 raise StartupError(
@@ -52,43 +76,54 @@ def survivors_in(directories: Sequence[Path], progress: Progress) -> Iterator[Su
 
 
 class Survivors:
-    """``home`` is the newest state of that group. ``greatest`` is of all revisions and fencing tokens."""
+    """The state of a cluster, as far as its stopped ``nodes`` have it.
+
+    ``choices`` says what each group's state is made of, and ``newest`` which node has its last entry. ``home`` is the
+    state of that group. ``greatest`` is at least every revision and fencing token that the files show.
+    """
 
     def __init__(self, nodes: list[Stopped], progress: Progress) -> None:
         self.nodes, self._progress = nodes, progress
         self.written_s = max(node.written_s for node in nodes)
-        self.term = max(node.logs[HOME].term for node in nodes)
-        groups = sorted({group for node in nodes for group in node.logs})
-        self.newest = {group: self._ranked(group)[0] for group in groups}
-        self._replicas = [Replica(group, node.load(group, progress)) for group, node in self.newest.items()]
+        self.choices: dict[GroupId, Choice] = {}
+        self.newest: dict[GroupId, Stopped] = {}
+        self._replicas: list[Replica] = []
+        groups = sorted({HOME, *(group for node in nodes for group in node.copies)})
+        for group in groups:
+            self._take(group)
         self.home = self._replicas[0].machine
-        if not self.home.applied_index:
-            raise StartupError(f"the node of {nodes[0].directory} stopped before it had received any data")
+        self.term = max([self.choices[HOME].last.term, *(copy.log.state.term for _, copy in self._copies(HOME))])
         row = self.home.system.get(tables.KEY)
         self.table = tables.unsharded((), None) if row is None else tables.decode(row.value)
         self.is_sharded = self.home.shard is not None or len(groups) > 1
+        self.losses = [loss for group in groups if (loss := self._loss(group))]
+        if not any(replica.machine.applied_index for replica in self._replicas):
+            raise StartupError(self._why_empty())
+        self.complete_s = min(node.complete_s for node in nodes) if self.losses else self.written_s
         self._add_older_replicas()
         self._holders = [unshard.holder(self._replicas, slot) for slot in range(SLOTS)]
         self.gaps = self._gaps()
         self.revision = max(
             max(
-                self.newest[each.group].logs[each.group].last.index + each.ownership.revision_offset,
+                self.choices[each.group].last.index + each.ownership.revision_offset,
                 each.ownership.cursor.revision,
             )
             for each in self._replicas
         )
-        self.greatest = max(self.revision, self.home.locks.token)
+        # A missing entry may have moved slots, which lifts the revisions of one group above those of another. So each
+        # missing entry of any group counts as one step of the greatest revision.
+        self.greatest = max(self.revision, self.home.locks.token) + sum(map(self._seen_beyond, groups))
         self.feature_level = features.unsharded(self.home.feature_level)
         self.endings = unshard.end_transactions(self._replicas)
         self.keys = unshard.Merge(self._replicas).count()
         # A hint has the address that gossip knew last, which may be newer than the row.
-        hints = load_hints(self.newest[HOME].directory / "members.json")
+        hints = load_hints(self.newest[HOME].source / "members.json")
         self.members = list({each.identity: each for each in (*members_in(self.home.system), *hints)}.values())
 
     def voters(self, group: GroupId) -> tuple[NodeId, ...]:
         """Home's log knows its own. Of the other groups the table knows more than a replica that was closed."""
         if group == HOME or (placement := self.table.groups.get(group)) is None:
-            return self.newest[group].logs[group].voters
+            return self.choices[group].voters
         return tuple(node for node in placement.hosts if node not in placement.adding)
 
     def slots_from(self, group: GroupId) -> int:
@@ -103,25 +138,74 @@ class Survivors:
             blocks = copies.copy(self.home.freeze(), revision, without)
         return counted(blocks, "writing", size_bytes, self._progress)
 
-    def _ranked(self, group: GroupId) -> list[Stopped]:
-        """Who has a log of the group, the newest first, as an election compares them."""
-        nodes = [node for node in self.nodes if group in node.logs]
-        return sorted(nodes, key=lambda node: (-node.logs[group].last.term, -node.logs[group].last.index))
+    def _copies(self, group: GroupId) -> list[tuple[Stopped, Copy]]:
+        """A node with a verdict may have a wrong state, so its checkpoints count only if no other node has any copy."""
+        nodes = [node for node in self.nodes if group in node.copies]
+        if all(node.verdict for node in nodes):
+            return [(node, node.copies[group]) for node in nodes]
+        return [(node, Copy(node.copies[group].log, []) if node.verdict else node.copies[group]) for node in nodes]
+
+    def _take(self, group: GroupId) -> None:
+        found = self._copies(group) or [(self.nodes[0], Copy(salvage.unknown_log({}), []))]
+        choice = self.choices[group] = salvage.choose([copy for _, copy in found])
+        self.newest[group] = found[choice.last_from][0]
+        self._replicas.append(self._load(group, choice, found[choice.checkpoint_from][0]))
+
+    def _load(self, group: GroupId, choice: Choice, node: Stopped) -> Replica:
+        """``node`` has the checkpoint."""
+        machine, which = KeyValue(), f"group {group} of {node.identity.name}"
+        if choice.checkpoint is not None:
+            with closing(OpenCheckpoint(node.source / f"checkpoint-{group}-{choice.checkpoint.last.index}")) as file:
+                machine = bootstrap.load(counted(file.blocks(), f"loading {which}", file.size_bytes, self._progress))
+        for done, entry in enumerate(choice.entries):
+            if entry.command[0] == REGULAR:
+                machine.apply(entry.index, entry.command[1:])
+                self._progress(f"applying the log of {which}", done, len(choice.entries))
+        return Replica(group, machine)
+
+    def _loss(self, group: GroupId) -> Loss | None:
+        choice = self.choices[group]
+        proven = [node.identity.identity for node in self.nodes if group in node.copies and node.is_end_proven(group)]
+        is_end_proven = all(node.is_end_proven(group) for node in self.nodes if self._may_have(node, group))
+        is_end_proven = is_end_proven or salvage.is_outvoted(self.voters(group), proven)
+        if choice.missing:
+            return Loss(group, choice.missing[0], choice.missing[-1], is_end_proven)
+        return None if is_end_proven else Loss(group, choice.last.index + 1, choice.last.index, False)
+
+    def _may_have(self, node: Stopped, group: GroupId) -> bool:
+        placement, me = self.table.groups.get(group), node.identity.identity
+        return group == HOME or group in node.copies or placement is None or not me or me in placement.hosts
+
+    def _seen_beyond(self, group: GroupId) -> int:
+        """How many indexes the files show beyond the group's state."""
+        return max(0, max(node.seen.get(group, 0) for node in self.nodes) - self.choices[group].last.index)
+
+    def _why_empty(self) -> str:
+        if not self.losses:
+            return f"the node of {self.nodes[0].directory} stopped before it had received any data"
+        faults = "".join(f"in {node.source}, {what}; " for node in self.nodes for what in node.damage)
+        return (
+            f"no state is left: {faults}{'; '.join(map(str, self.losses))}, and the checkpoint that would hold them is "
+            "missing or damaged. Name the data directories of other nodes, or restore a backup."
+        )
 
     def _add_older_replicas(self) -> None:
         """A replica that lagged may still have a slot which has since moved to a group that is lost."""
         for group in self.newest:
-            for node in self._ranked(group)[1:]:
+            found = self._copies(group)
+            for node, copy in (found[position] for position in salvage.ranked([copy for _, copy in found])):
+                if node is self.newest[group]:
+                    continue
                 if not (missing := [slot for slot in range(SLOTS) if unshard.holder(self._replicas, slot) is None]):
                     return
-                older = Replica(group, node.load(group, self._progress))
-                if any(unshard.holder([older], slot) for slot in missing):
+                older = self._load(group, salvage.choose([copy]), node)
+                if older.machine.applied_index and any(unshard.holder([older], slot) for slot in missing):
                     self._replicas.append(older)
 
     def _gaps(self) -> Gaps:
         gaps, here = Gaps([], []), {node.identity.identity for node in self.nodes}
         for slot, holder in enumerate(self._holders):
-            if holder is None:
+            if holder is None or not holder.machine.applied_index:
                 gaps.missing.append(slot)
                 continue
             has_left = self.table.slots[slot] != holder.group and self.table.epochs[slot] >= holder.ownership.epoch

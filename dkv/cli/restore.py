@@ -45,7 +45,7 @@ _above = click.option(
     metavar="REVISION",
     help="New revisions and fencing tokens exceed this one too. They skip a billion or more in any case.",
 )
-_partial = click.option("--partial", is_flag=True, help="Go on though the directories lack a share of the keys.")
+_partial = click.option("--partial", is_flag=True, help="Go on though keys or log entries may be missing.")
 
 
 @click.command("restore", epilog=exit_codes("dkv"))
@@ -62,7 +62,7 @@ def _restore(sources: tuple[str, ...], data_dir: Path, name: str, partial: bool,
     the one that FILE came from, which may go on running. A FILE that is cut short or changed is refused.
 
     FILE "-" is standard input. In the place of FILE may stand the data directories of stopped nodes, whose data stay as
-    they are.
+    they are. Of damaged ones it takes the newest whole checkpoint and the unbroken log behind it.
 
     \b
     Example:
@@ -89,8 +89,8 @@ def _restore(sources: tuple[str, ...], data_dir: Path, name: str, partial: bool,
                 found = stack.enter_context(survivors_in([Path(file) for file in sources], line.count))
                 state, more = restore.from_survivors(found), _describe_groups(found)
                 line.say("")
-                if output == "text" and found.is_sharded:
-                    _warn_of_groups(found)
+                if output == "text":
+                    _warn_of_losses(found)
                 _require_whole(found, partial)
             founded = restore.restore(state, data_dir, name, above=above, wall_ms=_wall_ms())
         _tell(founded, data_dir, output, more)
@@ -136,11 +136,16 @@ def _recover(
         for node in found.nodes:
             if node.identity.replaced_by:
                 raise StartupError(why_replaced(node.identity, node.directory))
+        if not found.nodes[0].identity.identity:
+            raise StartupError(
+                "its files no longer tell the node's name. Name another survivor's --data-dir first, or use dkv "
+                "restore with --id."
+            )
         line.say("asking the other members")
         signs = recover.probe(found)
         line.say("")
-        stopped = [node.identity.identity for node in found.nodes]
-        objection = recover.objection(stopped, [found.voters(group) for group in found.table.groups], signs)
+        voters = [found.voters(group) for group in found.table.groups]
+        objection = recover.objection(recover.startable(found), voters, signs)
         kept = str(recover.kept_folder(found.nodes[0]))
         told = {"survivor": _describe(found, signs), **_describe_groups(found), "kept": kept, "objection": objection}
         if output == "text":
@@ -160,15 +165,15 @@ def _recover(
 
 
 def _require_whole(found: Survivors, partial: bool) -> None:
-    if str(found.gaps) and not partial:
+    if (lacking := "; ".join(filter(None, map(str, (found.gaps, *found.losses))))) and not partial:
         raise StartupError(
-            f"{found.gaps}. Name the data directories of more nodes, or restore a backup. To go on with what is here, "
+            f"{lacking}. Name the data directories of more nodes, or restore a backup. To go on with what is here, "
             "add --partial."
         )
 
 
 def _describe(found: Survivors, signs: Mapping[str, str]) -> dict[str, Any]:
-    first, log = found.nodes[0].identity, found.newest[HOME].logs[HOME]
+    first, log = found.nodes[0].identity, found.choices[HOME]
     stopped = {node.identity.identity for node in found.nodes}
     return {
         "node": first.name,
@@ -193,8 +198,8 @@ def _describe_groups(found: Survivors) -> dict[str, Any]:
         return {
             "group": group,
             "from": node and node.identity.name,
-            "last_term": node and node.logs[group].last.term,
-            "last_index": node and node.logs[group].last.index,
+            "last_term": node and found.choices[group].last.term,
+            "last_index": node and found.choices[group].last.index,
             "slots": found.slots_from(group),
         }
 
@@ -202,14 +207,15 @@ def _describe_groups(found: Survivors) -> dict[str, Any]:
         "groups": [row(group) for group in sorted({*found.table.groups, *found.newest})],
         "missing_slots": found.gaps.missing,
         "outdated_slots": found.gaps.outdated,
+        "missing_entries": [loss._asdict() for loss in found.losses],
+        "damage": [{"directory": str(node.source), "what": what} for node in found.nodes for what in node.damage],
         "transactions": found.endings._asdict(),
     }
 
 
 def _warn(found: Survivors, node: Mapping[str, Any], kept: str) -> None:
     last, committed = node["last_index"], node["commit_index"]
-    if found.is_sharded:
-        _warn_of_groups(found)
+    _warn_of_losses(found)
     names = ", ".join(each.identity.name for each in found.nodes)
     print_line(f"survivors     {names} of cluster {node['cluster']}, with {keys_text(node['keys'])}")
     if not found.is_sharded:
@@ -232,8 +238,25 @@ def _warn(found: Survivors, node: Mapping[str, Any], kept: str) -> None:
     print_line(f"The other members stop for good. The old data are kept in {kept}.")
 
 
+def _warn_of_losses(found: Survivors) -> None:
+    if found.is_sharded:
+        _warn_of_groups(found)
+    lines = [f"In {node.source}, {what}." for node in found.nodes for what in node.damage]
+    lines += [f"{str(loss).capitalize()}." for loss in found.losses]
+    if found.losses:
+        lines.append(
+            "Acknowledged writes and grants of locks may be lost. New revisions and fencing tokens begin a billion or "
+            f"more above {found.greatest}; if clients may hold a greater one, name it in --revision-above."
+        )
+    elif lines:
+        lines.append("No entry is missing because of that.")
+    for line in [*lines, ""] if lines else ():
+        print_line(line)
+
+
 def _warn_of_groups(found: Survivors) -> None:
-    print_line(f"{str(found.gaps).capitalize() or 'No share of the keys is missing'}.")
+    whole = "Each share of the keys has a copy" if found.losses else "No share of the keys is missing"
+    print_line(f"{str(found.gaps).capitalize() or whole}.")
     if any(ended := found.endings):
         print_line(
             f"Prepared transactions: {ended.committed} committed, {ended.aborted} aborted, "

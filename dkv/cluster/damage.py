@@ -47,7 +47,7 @@ def open_storage(directory: Path, faults: Faults | None) -> Storage:
     """The log of a node that is whole, or new. Raises ``Damaged`` or another ``StartupError``."""
     names = os.listdir(directory) if os.path.isdir(directory) and os.access(directory, os.R_OK) else []
     if VERDICT in names:
-        raise Damaged(_recorded(directory / VERDICT))
+        raise Damaged(recorded(directory / VERDICT))
     trace = min((name for name in names if name.startswith(TRACES)), default=None)
     if trace is not None and DATABASE not in names and JOURNAL not in names:
         raise Damaged(f"{directory} has {trace}, so its node was a member, but its log is missing")
@@ -58,7 +58,8 @@ def open_storage(directory: Path, faults: Faults | None) -> Storage:
     return storage
 
 
-def _recorded(path: Path) -> str:
+def recorded(path: Path) -> str:
+    """What the verdict at ``path`` says."""
     with suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):
         return msgspec.json.decode(path.read_bytes(), type=_Verdict).what
     return f"an earlier run has said so in {path}"

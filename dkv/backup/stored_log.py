@@ -1,0 +1,168 @@
+"""Reads the log in a data directory that may be damaged, and changes nothing. ``stopped_node`` calls it.
+
+This module finds out which files are the node's own. ``dkv.raft.file_remains`` and ``dkv.raft.database_remains`` then
+put the entries together. Invariant: a segment or a record of another log, or of the cluster that ``dkv recover`` has
+replaced in this log, is never used. If the files do not tell which of two logs is the node's, neither is used.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from dkv.cluster import identity as identities
+from dkv.cluster.identity import Identity
+from dkv.errors import StartupError
+from dkv.raft import file_remains, journal, log_database, segments
+from dkv.raft.contracts import GroupId, NodeId
+from dkv.raft.database_remains import read_database
+from dkv.raft.journal import JOURNAL_BYTES, Record
+from dkv.raft.log_database import DATABASE, WAL
+from dkv.raft.log_files import JOURNAL, SEGMENT, read_blocks
+from dkv.raft.salvage import LogRemains
+from dkv.raft.segments import Segment
+from dkv.raft.storage import NEW_JOURNAL
+from dkv.runtime.files import Files
+
+_SEGMENT_NAME: Final = re.compile(rf"{SEGMENT}([1-9]\d*)")
+_SALT: Final = re.compile(rb"\xa4salt\xcf(.{8})", re.DOTALL)
+"""The field in a manifest's MessagePack. The journal's checksums show whether a salt that was found so is right."""
+
+
+class StoredLog(NamedTuple):
+    """``knows_groups``: ``logs`` provably has all groups. ``damage`` has a clause for each fault that was found."""
+
+    identity: Identity | None
+    logs: dict[GroupId, LogRemains]
+    knows_groups: bool
+    damage: list[str]
+
+
+def read_log(directory: Path, files: Files, members: Collection[NodeId]) -> StoredLog:
+    """``members``: those in ``members.json``, if it is there. Raises ``StartupError``, ``DiskFull`` or ``OSError``."""
+    names = files.names(directory)
+    database = read_blocks(files, directory / DATABASE)[0] or b""
+    if log_database.is_marker(database):
+        # The marker commits a migration, whose journal gets its name afterwards.
+        name = NEW_JOURNAL if NEW_JOURNAL in names and JOURNAL not in names else JOURNAL
+        return _LogFiles(directory, files, name).read(log_database.identity_in(database), members)
+    found = read_database(database, read_blocks(files, directory / WAL)[0] or b"")
+    identity = None if found.identity is None else identities.read(found.identity, directory)
+    in_database = StoredLog(identity, found.logs, found.knows_groups, found.damage)
+    if not any(name.startswith((JOURNAL, SEGMENT)) for name in names) or (found.logs and JOURNAL not in names):
+        return in_database
+    in_files = _LogFiles(directory, files, JOURNAL).read(found.identity, members)
+    if not found.logs or identity is None:
+        return in_files if in_files.identity is not None else in_database
+    if in_files.identity is not None and in_files.identity.identity != identity.identity:
+        raise _two_logs(directory, [DATABASE, JOURNAL])
+    return in_files if in_files.logs else in_database
+
+
+def _two_logs(directory: Path, names: Collection[str]) -> StartupError:
+    return StartupError(
+        f"{directory} has files of several logs ({', '.join(sorted(names))}), and nothing tells which log is its own. "
+        "Move the other log's files away."
+    )
+
+
+class _LogFiles:
+    """The journal and the segments of a directory, whichever logs they are of."""
+
+    def __init__(self, directory: Path, files: Files, journal_name: str) -> None:
+        self._directory, self._damage = directory, list[str]()
+        self._journal, self._unreadable = read_blocks(files, directory / journal_name)
+        self._segments: dict[int, Segment] = {}
+        self._lost: dict[int, bytes] = {}
+        """The contents of the segments that have no manifest left."""
+        for number in sorted(int(name[1]) for name in map(_SEGMENT_NAME.fullmatch, files.names(directory)) if name):
+            data = read_blocks(files, directory / f"{SEGMENT}{number}")[0] or b""
+            segment = segments.decode_partly(data)
+            if segment is not None and segment.manifest.number == number:
+                self._segments[number] = segment
+            else:
+                self._lost[number] = data
+            if number in self._lost or segments.checksum(data) is None:
+                self._damage.append(f"{SEGMENT}{number} is damaged")
+
+    def read(self, marked: bytes | None, members: Collection[NodeId]) -> StoredLog:
+        """``marked`` is the identity in ``log.db``."""
+        identity = None if marked is None else identities.read(marked, self._directory)
+        salt = self._own_salt(identity, marked, members)
+        of_log = {number: each for number, each in self._segments.items() if each.manifest.salt == salt}
+        self._damage += [f"{SEGMENT}{number} is of another log" for number in self._segments if number not in of_log]
+        if of_log:
+            newest = self._identity_of(of_log[max(of_log)])
+            if identity is None or not identities.replaces(identity.cluster, newest.cluster):
+                identity = newest
+        if salt is None or identity is None:
+            return StoredLog(identity, {}, False, [*self._damage, f"{JOURNAL} cannot be read without a whole segment"])
+        own = {number: each for number, each in of_log.items() if self._identity_of(each).cluster == identity.cluster}
+        data = self._journal_data(salt)
+        records = journal.scan(data, salt)
+        doubt = self._doubt(data, salt, records, of_log)
+        if records and identities.is_recovered(identity.cluster):
+            # Records from before the recovery may be left, and the groups of both clusters have the same numbers.
+            first = min(own, default=max([records[-1].generation, *(number + 1 for number in of_log)]))
+            records = [record for record in records if record.generation >= first]
+        logs, knows_groups = file_remains.replay(own, records, is_end_proven=not doubt)
+        self._note_losses(own, records, doubt)
+        return StoredLog(identity, logs, knows_groups, self._damage)
+
+    def _identity_of(self, segment: Segment) -> Identity:
+        return identities.read(segment.manifest.identity, self._directory)
+
+    def _own_salt(self, identity: Identity | None, marked: bytes | None, members: Collection[NodeId]) -> int | None:
+        """The salt of the node's own log. The journal and the marker each vouch for one; else ``members`` decide."""
+        names = {each.manifest.salt: f"{SEGMENT}{number}" for number, each in self._segments.items()}
+        owners = {each.manifest.salt: self._identity_of(each).identity for each in self._segments.values()}
+        guesses = {
+            int.from_bytes(found[1])
+            for data in self._lost.values()
+            if marked is not None and marked in data and (found := _SALT.search(data[: segments.HEAD_BYTES]))
+        }
+        by_journal = {salt for salt in {*names, *guesses} if journal.scan(self._journal_data(salt), salt)}
+        if guessed := by_journal & guesses:
+            return min(guessed)
+        by_marker = {salt for salt, owner in owners.items() if identity is not None and owner == identity.identity}
+        candidates = (by_journal & by_marker) or (by_journal | by_marker)
+        if not candidates and identity is None:
+            candidates = {salt for salt, owner in owners.items() if not members or owner in members}
+        if len(candidates) > 1:
+            raise _two_logs(self._directory, [names[salt] for salt in candidates])
+        return min(candidates, default=None)
+
+    def _journal_data(self, salt: int) -> bytes:
+        """With the size that it was written with, because the second copy of a record is found by that."""
+        sizes = (each.manifest.journal_bytes for each in self._segments.values() if each.manifest.salt == salt)
+        size_bytes = next(sizes, JOURNAL_BYTES)
+        return (self._journal or b"")[:size_bytes].ljust(size_bytes, b"\0")
+
+    def _doubt(self, data: bytes, salt: int, records: list[Record], found: Mapping[int, Segment]) -> str:
+        """Why the log may have gone on after all that can be read; empty if it has not."""
+        if self._journal is None:
+            return "is missing"
+        if len(self._journal) != len(data):
+            return f"has {len(self._journal)} bytes instead of {len(data)}"
+        if not records:
+            return "has no record of this log"
+        generation = max([records[-1].generation, *found])
+        if max(self._lost, default=0) > generation:
+            return f"ends before {SEGMENT}{max(self._lost)}"
+        journaled = found[generation].manifest.journaled if generation in found else (0, 0)
+        return journal.doubt_about_end(data, self._unreadable, salt, records, generation, journaled)
+
+    def _note_losses(self, own: Mapping[int, Segment], records: list[Record], doubt: str) -> None:
+        generation = max([*own, *(record.generation for record in records)], default=0)
+        runs = own[max(own)].manifest.runs.values() if own else ()
+        needed = {generation, *(run.segment for each in runs for run in each)} - {0}
+        self._damage += [
+            f"{SEGMENT}{number} is missing" for number in sorted(needed - self._segments.keys() - self._lost.keys())
+        ]
+        serials = [record.serial for record in records if record.generation == generation]
+        if doubt:
+            self._damage.append(f"{JOURNAL} {doubt}")
+        elif serials != list(range(len(serials))):
+            self._damage.append(f"{JOURNAL} has lost both copies of a record")

@@ -1,0 +1,105 @@
+"""Puts the logs of a node together from the segments and journal records that can still be read. Pure.
+
+Segment N is followed by the records of generation N, and those by segment N + 1. This module replays what is left of
+that sequence. Records of earlier generations that were not overwritten yet stand in for a segment that is lost.
+
+Invariant: an entry is kept across a gap in the sequence only if no leader can have replaced it meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from dkv.raft import segments
+from dkv.raft.contracts import Change, Entry, GroupId, GroupState
+from dkv.raft.journal import Record
+from dkv.raft.salvage import LogRemains, commit_index_of
+from dkv.raft.segments import Segment
+
+
+class _Log:
+    """One group's log during the replay. It ``is_behind`` from a gap until its state is seen again."""
+
+    def __init__(self, state: GroupState) -> None:
+        self.state, self.is_behind = state, False
+        self.entries: dict[int, Entry] = {}
+
+    def become(self, state: GroupState, kept_index: int) -> None:
+        """Go on to a later state, and forget the entries that may not belong to it."""
+        before, committed = self.state, commit_index_of(self.state)
+        # A log that begins higher may have been reset to a snapshot, which says nothing of the entries it replaced.
+        doubtful_to = before.last_index if self.is_behind else min(before.last_index, state.first_index - 1)
+        for index in range(committed + 1, doubtful_to + 1):
+            # An entry of the node's present term is in its leader's log, so that leader has not replaced it.
+            if index in self.entries and self.entries[index].term != state.term:
+                del self.entries[index]
+        for index in range(kept_index + 1, before.last_index + 1):
+            self.entries.pop(index, None)
+        self.state, self.is_behind = state, False
+
+    def add(self, entries: Iterable[Entry]) -> None:
+        self.entries.update({entry.index: entry for entry in entries})
+
+
+class _Replay:
+    def __init__(self) -> None:
+        self.logs: dict[GroupId, _Log] = {}
+
+    def gap(self) -> None:
+        for log in self.logs.values():
+            log.is_behind = True
+
+    def segment(self, segment: Segment) -> None:
+        self.gap()  # A segment may hold one more commit than the records before it.
+        self.logs = {group: log for group, log in self.logs.items() if group in segment.manifest.states}
+        for group, state in segment.manifest.states.items():
+            self._log(group, state).become(state, state.last_index)
+        for group, entries in segment.entries:
+            self.logs[group].add(entries)
+
+    def runs(self, segment: Segment, found: Mapping[int, Segment]) -> None:
+        """Add the entries that the manifest of ``segment`` names in other segments."""
+        for group, runs in segment.manifest.runs.items():
+            for run in runs:
+                for owner, entries in found[run.segment].entries if run.segment in found else ():
+                    if owner == group:
+                        self.logs[group].add(e for e in entries if run.first_index <= e.index <= run.last_index)
+
+    def change(self, change: Change) -> None:
+        log = self._log(change.group, change.state)
+        log.become(change.state, change.kept_index)
+        log.add(change.entries)
+
+    def _log(self, group: GroupId, state: GroupState) -> _Log:
+        return self.logs.setdefault(group, _Log(state))
+
+
+def replay(
+    found: Mapping[int, Segment], records: Sequence[Record], *, is_end_proven: bool
+) -> tuple[dict[GroupId, LogRemains], bool]:
+    """Each group's log, and whether these are provably all groups.
+
+    ``found`` has segments by their numbers, whole or in part. They and the ``records`` are of one log under one
+    identity. ``is_end_proven``: nothing was written after the last of them.
+    """
+    steps: dict[tuple[int, int], Segment | Record] = {(each.generation, each.serial): each for each in records}
+    steps |= {(number, 0): segment for number, segment in found.items()}  # Record 0 of a generation is empty.
+    state, previous, knows_groups = _Replay(), (0, 0), False
+    for (generation, serial), step in sorted(steps.items()):
+        if isinstance(step, Segment):
+            state.segment(step)
+            knows_groups = True
+            if generation == max(found):
+                state.runs(step, found)
+        else:
+            if previous != (generation, serial - 1):
+                state.gap()
+                knows_groups = False
+            for change in segments.decode_changes(step.payload) if serial else ():
+                state.change(change)
+        previous = generation, serial
+    logs = {
+        group: LogRemains(log.state, log.entries, is_end_proven and not log.is_behind)
+        for group, log in state.logs.items()
+    }
+    return logs, knows_groups and is_end_proven

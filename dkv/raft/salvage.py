@@ -1,0 +1,160 @@
+"""Decides which checkpoint and which entries make a group's state, from logs that may have holes. Pure.
+
+``dkv restore`` and ``dkv recover`` ask here for every group. A node never does: it starts from a whole log or not at
+all (``recovery``).
+
+Invariant: the result is a state that a replica had or could have had. No entry is skipped, and none is applied on top
+of a history that it did not follow. Whatever the logs show beyond the result is reported as missing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from dkv.raft.configuration import fold
+from dkv.raft.contracts import GENESIS, CheckpointHeader, Entry, GroupState, NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class LogRemains:
+    """What can still be read of one group's log at one node.
+
+    Each of ``entries`` was in the log when it had ``state``, or was committed and trimmed before. Unless
+    ``is_end_proven``, the log may have gone on after that state.
+    """
+
+    state: GroupState
+    entries: Mapping[int, Entry]
+    is_end_proven: bool
+
+    @property
+    def commit_index(self) -> int:
+        """A lower bound. A log's first two entries are those of a checkpoint, so they are committed."""
+        return commit_index_of(self.state)
+
+
+class Copy(NamedTuple):
+    """One node's files of a group. ``checkpoints`` are of the node's own cluster, and not known to be damaged."""
+
+    log: LogRemains
+    checkpoints: Sequence[CheckpointHeader]
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """The state to build: ``checkpoint``, or the empty state, with ``entries`` applied."""
+
+    checkpoint: CheckpointHeader | None
+    checkpoint_from: int
+    """The position of the copy that has the checkpoint."""
+    entries: list[Entry]
+    last: Entry
+    last_from: int
+    """The position of the copy that has ``last``."""
+    commit_index: int
+    """A lower bound, so any entry up to ``last`` may have been acknowledged."""
+    voters: tuple[NodeId, ...]
+    missing: range
+    """Indexes that a log is known to have had, and that the state lacks."""
+
+
+def commit_index_of(state: GroupState) -> int:
+    """The greatest index that ``state`` proves committed."""
+    return max(state.commit_index, state.first_index + 1)
+
+
+def unknown_log(entries: Mapping[int, Entry]) -> LogRemains:
+    """A log whose state is lost, so that nothing in it is known to be committed."""
+    last = entries[max(entries)] if entries else GENESIS[-1]
+    return LogRemains(GroupState(last.term, None, 0, (), GENESIS[0].index, last.index), entries, False)
+
+
+def ranked(copies: Sequence[Copy]) -> list[int]:
+    """The positions of the copies, the newest first, as an election compares logs."""
+    return sorted(range(len(copies)), key=lambda position: _newest_possible(copies[position]), reverse=True)
+
+
+def choose(copies: Sequence[Copy]) -> Choice:
+    """The newest state that the copies of one group have among them. The newest copy alone, if it lacks nothing."""
+    newest, *others = order = ranked(copies)
+    alone = _assemble(copies, [newest])
+    if not alone.missing and all(_newest_possible(copies[other]) <= _place(alone.last) for other in others):
+        return alone
+    return _assemble(copies, order)
+
+
+def is_outvoted(voters: Collection[NodeId], proven: Collection[NodeId]) -> bool:
+    """Whether the ``proven`` logs hold every acknowledged entry, whatever the other logs have lost at their ends.
+
+    Any two majorities share a voter.
+    """
+    return 2 * len(set(voters).intersection(proven)) > len(voters)
+
+
+def _assemble(copies: Sequence[Copy], sources: Sequence[int]) -> Choice:
+    """The newest checkpoint of the ``sources``, then committed entries of any of them, then the newest tail of one."""
+    headers = [(header, source) for source in sources for header in copies[source].checkpoints]
+    checkpoint, checkpoint_from = max(headers, key=lambda each: each[0].last.index, default=(None, sources[0]))
+    committed = GENESIS[-1] if checkpoint is None else checkpoint.last
+    entries, last_from = list[Entry](), checkpoint_from
+    while found := _committed_at(copies, sources, committed.index + 1):
+        committed, last_from = found
+        entries.append(committed)
+    last, tail = committed, list[Entry]()
+    for source in sources:
+        if (other := _tail(copies[source].log, committed)) and _place(other[-1]) > _place(last):
+            last, last_from, tail = other[-1], source, other
+    entries += tail
+    base_voters = copies[last_from].log.state.base_voters if checkpoint is None else checkpoint.voters
+    lacking = [indexes for copy in copies if (indexes := _beyond(copy, committed, last))]
+    missing = range(min(each.start for each in lacking), max(each.stop for each in lacking)) if lacking else range(0)
+    voters = fold(base_voters, entries)
+    return Choice(checkpoint, checkpoint_from, entries, last, last_from, committed.index, voters, missing)
+
+
+def _committed_at(copies: Sequence[Copy], sources: Sequence[int], index: int) -> tuple[Entry, int] | None:
+    """All logs agree on a committed entry, so any copy can fill another's hole with it."""
+    for source in sources:
+        log = copies[source].log
+        if index <= log.commit_index and index in log.entries:
+            return log.entries[index], source
+    return None
+
+
+def _tail(log: LogRemains, committed: Entry) -> list[Entry]:
+    """The unbroken entries of ``log`` behind ``committed``, if they provably follow it."""
+    tail: list[Entry] = []
+    while (entry := log.entries.get(committed.index + 1 + len(tail))) is not None:
+        tail.append(entry)
+    if not tail or _contradicts(log, committed):
+        return []
+    # One leader wrote all entries of a term, so the next entry of the same term follows this one (Raft §5.3).
+    is_proven = committed.index in log.entries or committed.index <= log.commit_index or tail[0].term == committed.term
+    return tail if is_proven else []
+
+
+def _contradicts(log: LogRemains, committed: Entry) -> bool:
+    """Whether the log has another entry there. Then nothing behind that one was ever acknowledged."""
+    return log.entries.get(committed.index, committed).term != committed.term
+
+
+def _beyond(copy: Copy, committed: Entry, last: Entry) -> range:
+    """The indexes that the copy has had, and that a state which ends with ``last`` lacks."""
+    log = copy.log
+    if _newest_possible(copy) <= _place(last) or _contradicts(log, committed):
+        return range(0)
+    shared = last.index if log.state.last_index > last.index else committed.index + len(_tail(log, committed))
+    return range(shared + 1, log.state.last_index + 1)
+
+
+def _newest_possible(copy: Copy) -> tuple[int, int]:
+    """Term and index of the copy's last entry. If that entry is lost, its term was at most the node's."""
+    state, last = copy.log.state, copy.log.entries.get(copy.log.state.last_index)
+    log_end = (state.term, state.last_index) if last is None else _place(last)
+    return max([log_end, *(_place(header.last) for header in copy.checkpoints)])
+
+
+def _place(entry: Entry) -> tuple[int, int]:
+    return entry.term, entry.index

@@ -1,0 +1,26 @@
+"""``dkv restore`` over drawn damages, and the mutants of its rules."""
+
+from collections import Counter
+
+import pytest
+
+from tests.sim.damage_mutants import Rule
+from tests.sim.salvage import KINDS, Trial
+from tests.sim.salvage_mutants import RULES
+
+SEEDS = 300
+
+
+@pytest.mark.slow
+def test_what_is_taken_is_a_true_history_and_what_is_missing_is_named() -> None:
+    trials = [Trial(seed) for seed in range(SEEDS)]
+    outcomes = Counter(trial.run() for trial in trials)
+    assert {trial.kind for trial in trials} == set(KINDS)
+    assert outcomes.keys() == {"whole", "entries missing", "end in doubt", "refused"}
+
+
+@pytest.mark.slow
+@pytest.mark.plain
+@pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
+def test_a_mutant_is_found(rule: Rule) -> None:
+    assert rule.missed() is not None
