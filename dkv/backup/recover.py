@@ -14,10 +14,9 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from enum import StrEnum
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -33,9 +32,8 @@ from dkv.gossip.agent.memory import SNAPSHOT
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.net.handshake import HandshakeRefused, Refusal
 from dkv.net.strangers import prove
-from dkv.protocol.backup_format import CHUNK_BYTES
 from dkv.raft.contracts import Damaged
-from dkv.raft.data_directory import UNREADABLE, DirectoryLock
+from dkv.raft.data_directory import DirectoryLock
 from dkv.raft.log_files import read_blocks
 from dkv.raft.salvage import choose
 from dkv.raft.storage import Storage
@@ -207,18 +205,7 @@ def _keep(paths: list[Path], folder: Path) -> None:
 def _copy(path: Path, target: Path) -> None:
     """The copy keeps the file's time, which tells the state's age. A block that cannot be read becomes zeros."""
     status = path.stat()
-    try:
-        with path.open("rb") as source:
-            _write(target, iter(partial(source.read, CHUNK_BYTES), b""))
-    except OSError as error:
-        if error.errno not in UNREADABLE:
-            raise
-        _write(target, [read_blocks(OS_FILES, path)[0] or b""])
+    with closing(OS_FILES.create(target)) as copy:
+        copy.write(read_blocks(OS_FILES, path)[0] or b"")
+        copy.sync()
     os.utime(target, ns=(status.st_atime_ns, status.st_mtime_ns))
-
-
-def _write(path: Path, chunks: Iterable[bytes]) -> None:
-    with closing(OS_FILES.create(path)) as file:
-        for chunk in chunks:
-            file.write(chunk)
-        file.sync()

@@ -118,6 +118,9 @@ def _lock_for_reading(directory: Path, locks: ExitStack) -> None:
                     f"the data directory {directory} is in use by another process (pid {owner or 'unknown'}): stop it "
                     "first, or take a backup of the running cluster with dkv backup"
                 ) from None
+            except OSError:
+                if path != directory:  # A network file system may not lock directories.
+                    raise
 
 
 def _verdict_in(directory: Path) -> str:
@@ -185,8 +188,8 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
 def _was_put_back(copy: Copy, identity: Identity) -> bool:
     """Whether the log is older than a checkpoint, and no snapshot explains that.
 
-    A snapshot that was not installed yet lies beyond the log's end too. But it has come from another voter, and has left
-    the checkpoint that the log begins with in its place.
+    A snapshot that was not installed yet lies beyond the log's end too. But it has come from another voter, and has
+    left the checkpoint that the log begins with in its place.
     """
     within = [header for header in copy.checkpoints if header.last.index <= copy.log.state.last_index]
     beyond = [header for header in copy.checkpoints if header not in within]

@@ -162,6 +162,8 @@ class _LogFiles:
             f"{SEGMENT}{number} is missing" for number in sorted(needed - self._segments.keys() - self._lost.keys())
         ]
         serials = [record.serial for record in records if record.generation == generation]
+        if self._unreadable:
+            self._damage.append(f"{JOURNAL} has blocks that the disk cannot read")
         if doubt:
             self._damage.append(f"{JOURNAL} {doubt}")
         elif serials != list(range(len(serials))):

@@ -101,7 +101,7 @@ class Survivors:
             raise StartupError(self._why_empty())
         self.complete_s = min(node.complete_s for node in nodes) if self.losses else self.written_s
         self._add_older_replicas()
-        self._holders = [unshard.holder(self._replicas, slot) for slot in range(SLOTS)]
+        self._holders = [self._holder(slot) for slot in range(SLOTS)]
         self.gaps = self._gaps()
         self.revision = max(
             max(
@@ -186,7 +186,8 @@ class Survivors:
         faults = "".join(f"in {node.source}, {what}; " for node in self.nodes for what in node.damage)
         return (
             f"no state is left: {faults}{'; '.join(map(str, self.losses))}, and the checkpoint that would hold them is "
-            "missing or damaged. Name the data directories of other nodes, or restore a backup."
+            "missing or damaged. Name the data directories of other nodes, or restore a backup. If this is a copy of a "
+            "running node's files: use dkv backup instead."
         )
 
     def _add_older_replicas(self) -> None:
@@ -196,16 +197,21 @@ class Survivors:
             for node, copy in (found[position] for position in salvage.ranked([copy for _, copy in found])):
                 if node is self.newest[group]:
                     continue
-                if not (missing := [slot for slot in range(SLOTS) if unshard.holder(self._replicas, slot) is None]):
+                if not (missing := [slot for slot in range(SLOTS) if self._holder(slot) is None]):
                     return
                 older = self._load(group, salvage.choose([copy]), node)
                 if older.machine.applied_index and any(unshard.holder([older], slot) for slot in missing):
                     self._replicas.append(older)
 
+    def _holder(self, slot: int) -> Replica | None:
+        """The empty state of home owns all slots, but is what is left of a home that is lost."""
+        holder = unshard.holder(self._replicas, slot)
+        return holder if holder is not None and holder.machine.applied_index else None
+
     def _gaps(self) -> Gaps:
         gaps, here = Gaps([], []), {node.identity.identity for node in self.nodes}
         for slot, holder in enumerate(self._holders):
-            if holder is None or not holder.machine.applied_index:
+            if holder is None:
                 gaps.missing.append(slot)
                 continue
             has_left = self.table.slots[slot] != holder.group and self.table.epochs[slot] >= holder.ownership.epoch

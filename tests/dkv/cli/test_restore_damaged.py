@@ -6,6 +6,7 @@ import shutil
 import tarfile
 import time
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -194,6 +195,8 @@ def test_a_block_that_cannot_be_read_costs_one_copy(tmp_path, monkeypatch):
     directory, readable = make(tmp_path / "n1"), files._OpenFile.read_at
     monkeypatch.setattr(files._OpenFile, "read_at", read_at)
     assert restored(directory)["last"] == LAST
+    kept = answer("recover", "--data-dir", directory, "--yes")["kept"]
+    assert state_of(Path(kept)) == LAST
 
 
 def test_files_of_another_cluster_are_never_used(tmp_path):
@@ -298,6 +301,7 @@ def test_a_sharded_cluster_keeps_the_groups_that_are_whole(name, group, tmp_path
     assert f"of group {group} are missing" in refused.stderr
     told = answer("recover", "--data-dir", tmp_path / "n1", "--yes", "--partial")
     assert len(told["missing_slots"]) == whole["groups"][group - 1]["slots"]
+    assert told["groups"][group - 1]["slots"] == 0
     assert 0 < told["keys"] < whole["keys"]
     assert told["revision"] >= whole["origin_revision"] + REVISION_GAP
     assert answer("restore", tmp_path / "n1", "--data-dir", tmp_path / "again")["keys"] == told["keys"]
