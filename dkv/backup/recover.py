@@ -32,8 +32,9 @@ from dkv.gossip.agent.memory import SNAPSHOT
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.net.handshake import HandshakeRefused, Refusal
 from dkv.net.strangers import prove
+from dkv.raft.closed_replicas import MARK
 from dkv.raft.contracts import Damaged
-from dkv.raft.data_directory import DirectoryLock
+from dkv.raft.directory_lock import DirectoryLock
 from dkv.raft.log_files import read_blocks
 from dkv.raft.salvage import choose
 from dkv.raft.storage import Storage
@@ -113,7 +114,10 @@ def startable(found: Survivors) -> list[str]:
         node.identity.identity
         for node in found.nodes
         if node.knows_groups
-        and all(copy.log.is_end_proven and not choose([copy]).missing for copy in node.copies.values())
+        and all(
+            group in node.closed or (copy.log.is_end_proven and not choose([copy]).missing)
+            for group, copy in node.copies.items()
+        )
     ]
 
 
@@ -130,7 +134,8 @@ def recover(found: Survivors, *, above: int, wall_ms: int) -> Founded:
         machine.applied_index + 1, encode_batch(Batch(machine.clock_ms, [Command(Op.SET, lost.KEY, lost.encode(left))]))
     )
     with _locked_for_writing(node) as lock, ExitStack() as stack:
-        superseded = [*directory.glob("checkpoint-*"), *(directory / name for name in _ACQUAINTANCES)]
+        superseded = [*directory.glob("checkpoint-*"), *directory.glob(f"{MARK}*")]
+        superseded += [directory / name for name in _ACQUAINTANCES]
         storage = None
         with _kept(node, superseded):
             if node.is_log_whole:

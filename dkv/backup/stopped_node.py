@@ -17,11 +17,13 @@ from typing import Final
 
 from dkv.backup.stored_log import StoredLog, read_log
 from dkv.cluster import damage, set_aside
-from dkv.cluster.identity import Identity
+from dkv.cluster.identity import Identity, replaces
 from dkv.directory import load_hints
 from dkv.errors import StartupError
 from dkv.raft.checkpoint import OpenCheckpoint
+from dkv.raft.closed_replicas import ClosedReplicas
 from dkv.raft.contracts import CheckpointCorrupt, CheckpointHeader, GroupId, NodeId
+from dkv.raft.directory_lock import LOCK
 from dkv.raft.log_database import DATABASE
 from dkv.raft.log_files import JOURNAL, SEGMENT
 from dkv.raft.salvage import Copy, choose, unknown_log
@@ -48,7 +50,8 @@ class Stopped:
     identity: Identity
     """If only checkpoints are left, its ``identity`` is empty and its ``name`` is the directory's."""
     copies: dict[GroupId, Copy]
-    """Also of replicas that were closed."""
+    closed: frozenset[GroupId]
+    """The groups among ``copies`` of which the node no longer had a replica."""
     seen: dict[GroupId, int]
     """The greatest index that any file shows, also by the name of a damaged checkpoint."""
     knows_groups: bool
@@ -106,7 +109,7 @@ def counted(blocks: Iterable[bytes], verb: str, total_bytes: int, progress: Prog
 
 def _lock_for_reading(directory: Path, locks: ExitStack) -> None:
     """A ``DirectoryLock`` would create ``lock`` and write to it."""
-    for path in (directory / "lock", directory):
+    for path in (directory / LOCK, directory):
         with suppress(FileNotFoundError):
             descriptor = os.open(path, os.O_RDONLY)
             locks.callback(os.close, descriptor)
@@ -143,6 +146,7 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
     members = {member.identity for member in load_hints(source / "members.json")}
     log, headers = read_log(source, files, members), _checkpoint_headers(source, files)
     identity = log.identity or _identity_by_checkpoints(source, list(headers.values()), log, members)
+    _require_own_log(source, identity, list(headers.values()), members)
     found = [*log.damage, *([f"its node has recorded that {verdict}"] if verdict else [])]
     seen = {group: remains.state.last_index for group, remains in log.logs.items()}
     whole: dict[GroupId, list[CheckpointHeader]] = {}
@@ -159,8 +163,9 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
     copies = {group: Copy(log.logs.get(group) or unknown_log({}), whole.get(group, [])) for group in sorted(seen)}
     if HOME not in copies and not found:
         raise StartupError(_never_a_member(directory))
+    marks = ClosedReplicas(source, files)
     for group, (remains, checkpoints) in copies.items():
-        if remains.is_end_proven and _was_put_back(copies[group], identity):
+        if remains.is_end_proven and group not in marks and _was_put_back(copies[group], identity):
             found.append(f"the log of group {group} ends before its checkpoint")
         elif not verdict:
             continue
@@ -173,6 +178,7 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
         source=source,
         identity=identity,
         copies=copies,
+        closed=frozenset(group for group in copies if group in marks),
         seen=seen,
         knows_groups=knows_groups,
         damage=found,
@@ -183,6 +189,19 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
         unlock=unlock,
         stamps=stamps,
     )
+
+
+def _require_own_log(
+    directory: Path, identity: Identity, headers: list[CheckpointHeader | None], members: set[NodeId]
+) -> None:
+    """Refuse a log that has taken the place of the node's own: ``members.json`` and a checkpoint agree against it."""
+    for header in filter(None, headers) if identity.identity not in members else ():
+        is_related = header.cluster == identity.cluster or replaces(identity.cluster, header.cluster)
+        if not is_related and members.intersection(header.voters):
+            raise StartupError(
+                f"the log in {directory} is of cluster {identity.cluster}, and its other files are of "
+                f"{header.cluster}. Move the files of one of them away."
+            )
 
 
 def _was_put_back(copy: Copy, identity: Identity) -> bool:

@@ -94,9 +94,7 @@ class _LogFiles:
         of_log = {number: each for number, each in self._segments.items() if each.manifest.salt == salt}
         self._damage += [f"{SEGMENT}{number} is of another log" for number in self._segments if number not in of_log]
         if of_log:
-            newest = self._identity_of(of_log[max(of_log)])
-            if identity is None or not identities.replaces(identity.cluster, newest.cluster):
-                identity = newest
+            identity = self._owner(identity, max(of_log), members)
         if salt is None or identity is None:
             return StoredLog(identity, {}, False, [*self._damage, f"{JOURNAL} cannot be read without a whole segment"])
         own = {number: each for number, each in of_log.items() if self._identity_of(each).cluster == identity.cluster}
@@ -110,6 +108,17 @@ class _LogFiles:
         logs, knows_groups = file_remains.replay(own, records, is_end_proven=not doubt)
         self._note_losses(own, records, doubt)
         return StoredLog(identity, logs, knows_groups, self._damage)
+
+    def _owner(self, marked: Identity | None, newest: int, members: Collection[NodeId]) -> Identity:
+        """The identity of the log. Only a recovery lets the marker and the ``newest`` readable segment differ."""
+        owner = self._identity_of(self._segments[newest])
+        if marked is None or marked.cluster == owner.cluster or identities.replaces(owner.cluster, marked.cluster):
+            return owner
+        if identities.replaces(marked.cluster, owner.cluster):
+            return marked
+        if owner.identity in members:  # Then the marker is the foreign file.
+            return owner
+        raise _two_logs(self._directory, [DATABASE, f"{SEGMENT}{newest}"])
 
     def _identity_of(self, segment: Segment) -> Identity:
         return identities.read(segment.manifest.identity, self._directory)

@@ -1,6 +1,8 @@
 """``dkv restore`` of copies that ``tar`` made of a node while clients wrote to it."""
 
+import os
 import shutil
+import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
@@ -40,9 +42,13 @@ def test_a_copy_has_all_earlier_writes_or_says_that_it_may_not(groups, start, tm
             for number in range(COPIES):
                 eventually(lambda wanted=(number + 1) * WRITES_BETWEEN: len(revisions) >= wanted, True)
                 earlier.append(len(revisions))
+                if number == COPIES - 1:  # So one copy is surely of one moment, and whole.
+                    node.child.send_signal(signal.SIGSTOP)
+                    os.waitpid(node.child.pid, os.WUNTRACED)
                 # tar fails if a file changes or goes away, and writes the archive all the same.
                 subprocess.run(["tar", "cf", f"{number}.tar", "n1"], cwd=tmp_path, capture_output=True, check=False)
         finally:
+            node.child.send_signal(signal.SIGCONT)
             stop.set()
         writing.result()
         token = take(client, "after the copies")
@@ -56,13 +62,13 @@ def test_a_copy_has_all_earlier_writes_or_says_that_it_may_not(groups, start, tm
             program, ["restore", str(copy / "n1"), "--data-dir", str(copy / "tried")], catch_exceptions=False
         )
         if tried.exit_code:
-            assert "missing" in tried.stderr
+            assert "--partial" in tried.stderr or "no state is left" in tried.stderr
         else:
             told = answer("restore", copy / "n1", "--data-dir", tmp_path / f"r{number}", "--id", f"r{number}")
             assert told["keys"] >= count
             whole.append((f"r{number}", count))
-    assert whole, f"none of {COPIES} copies could be restored"
     name, count = whole[-1]
+    assert name == f"r{COPIES - 1}"
     with Client(start(name).ready["rest"], timeout=PATIENCE_S) as client:
         assert [item.key for item in client.scan("key/")][:count] == [f"key/{number:06}" for number in range(count)]
         assert take(client, "in the new cluster") > max(token, *revisions)

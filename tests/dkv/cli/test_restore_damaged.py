@@ -21,7 +21,7 @@ from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.state_machine import KeyValue
 from dkv.raft import segments
 from dkv.raft.contracts import NO_OP, CheckpointHeader, Damaged, Entry
-from dkv.raft.data_directory import DirectoryLock
+from dkv.raft.directory_lock import DirectoryLock
 from dkv.raft.journal import BLOCK_BYTES
 from dkv.raft.log_database import FORMAT_MAX, PAGE_BYTES
 from dkv.raft.storage import Storage
@@ -211,6 +211,28 @@ def test_files_of_another_cluster_are_never_used(tmp_path):
     assert "entries 2 to 30 of group 1 are missing" in refused
     shutil.copy(other / "journal", directory)
     assert "several logs" in dkv("restore", directory, "--data-dir", tmp_path / "none", "--partial", code=1).stderr
+
+
+@pytest.mark.parametrize(
+    ("file_format", "names", "said"),
+    [(segments.FORMAT, "[js]*", "several logs"), (segments.FORMAT, "[jls]*", OTHER), (FORMAT_MAX, "log.db*", OTHER)],
+)
+def test_a_log_that_has_replaced_the_nodes_own_is_refused(file_format, names, said, tmp_path):
+    directory = make(tmp_path / "n1", file_format)
+    for path in make(tmp_path / "other", file_format, OTHER, ("n1.0000000f",)).glob(names):
+        shutil.copy(path, directory)
+    assert said in dkv("restore", directory, "--data-dir", tmp_path / "none", "--partial", code=1).stderr
+
+
+def test_a_closed_replica_is_left_behind_by_a_recovery(tmp_path):
+    directory = make(tmp_path / "n1")
+    with closing(Storage(directory)) as storage:
+        storage.found_group(2, VOTERS[:1])  # As a start has emptied it, when its log was damaged.
+        storage.closed_replicas.add(2)
+    header = CheckpointHeader(CLUSTER, 2, Entry(NO_OP, 8, 1), Entry(NO_OP, 9, 1), VOTERS[:1])
+    write_checkpoint(directory, header, KeyValue().freeze())
+    assert answer("recover", "--data-dir", directory, "--yes")["keys"] == LAST - 1
+    assert not list(directory.glob("closed-*"))
 
 
 def test_records_from_before_a_recovery_are_never_used(tmp_path):
