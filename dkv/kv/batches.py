@@ -16,6 +16,7 @@ import msgspec
 
 from dkv.errors import TooLarge
 from dkv.kv.commands import COMMAND_OVERHEAD_BYTES, Command, Op, utf8_bytes, value_too_large
+from dkv.kv.properties import REVISING
 from dkv.kv.transactions import commands_in, keys_written
 
 BATCH_BYTES_MAX: Final = 2 * 1024 * 1024
@@ -26,8 +27,6 @@ BATCH_COMMANDS_MAX: Final = 2048
 
 BATCH_OVERHEAD_BYTES: Final = 16
 """Of a payload around its commands: array headers and the time."""
-
-_GET: Final = Op.GET
 
 _SCOPE_OVERHEAD: Final = "..."
 """As long as the headers that a token's name adds to an id."""
@@ -84,9 +83,9 @@ def form_payloads(requests: Iterable[tuple[Sequence[Command], int]]) -> list[Pay
     for request, request_bytes in requests:
         if len(request) == 1:
             command = request[0]
-            keys = (command.key,) if command.op < _GET else _keys_written(command)
+            keys = (command.key,) if command.op in REVISING else _keys_written(command)
         else:
-            keys = [command.key for command in request if command.op < _GET]
+            keys = [command.key for command in request if command.op in REVISING]
         if (
             not payloads
             or payload_bytes + request_bytes > BATCH_BYTES_MAX

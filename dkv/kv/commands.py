@@ -54,11 +54,13 @@ def text_of(id: Id) -> str:
 
 class Op(IntEnum):
     """``GET`` is a read through the log (``level=strong``); ``CLOCK`` only moves time on, for expiry. ``TXN`` has a
-    transaction (``transactions``) for its value. From it on, nodes need feature level 2 (``features``).
+    transaction (``transactions``) for its value.
     ``DELETE_PREFIX`` has the prefix for its key, and an entry of its own (``deletions``).
 
     ``RENEW`` gives a key another time to live, and nothing else changes. The others are about locks (``locks``), whose
-    names are no keys. ``SHARD`` has a step between groups (``steps``) for its value."""
+    names are no keys. ``SHARD`` has a step between groups (``sharded.entries``) for its value.
+
+    The numbers stand in the log and mean nothing else: each op has a row in ``properties``."""
 
     SET = 0
     DELETE = 1

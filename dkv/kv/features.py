@@ -25,7 +25,8 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, Row
+from dkv.kv.commands import SYSTEM_PREFIX, Command, Row
+from dkv.kv.properties import PROPERTIES, Subject
 
 KEY: Final = SYSTEM_PREFIX + "feature-level"
 """The system row; its value is the level in decimal digits."""
@@ -74,9 +75,7 @@ def unsharded(level: int) -> int:
 
 
 def needed_by(command: Command) -> int:
-    """The least level at which it may be proposed. A new group has no level until its first step is applied."""
-    if command.op is Op.SHARD:
-        return FIRST
-    if command.op is Op.REVOKE_LOCK:
-        return REVOCABLE_LOCKS
-    return TRANSACTIONS if command.op >= Op.TXN or isinstance(command.value, bytes) else FIRST
+    """The least level at which it may be proposed."""
+    row = PROPERTIES[command.op]
+    stores_bytes = row.subject is Subject.KEY and isinstance(command.value, bytes)
+    return max(row.level, TRANSACTIONS) if stores_bytes else row.level

@@ -45,6 +45,7 @@ from dkv.kv.idempotency import IdempotencyTable, fingerprint, fingerprint_of
 from dkv.kv.key_order import KeyOrder
 from dkv.kv.locks import Locks
 from dkv.kv.pages import read_page
+from dkv.kv.properties import ON_LOCKS
 from dkv.kv.read_views import ReadView
 from dkv.kv.rows import MERGE_STEP, Rows, hash_row, rehashed
 from dkv.kv.sharded.entries import ShardBlock
@@ -242,14 +243,15 @@ class KeyValue:
             return self._renew(command)
         if command.op is Op.DELETE_PREFIX:
             return self._delete_prefix(command)
-        if command.op >= Op.LOCK:
-            return self._beside_keys(command)
-        return self._transact(command) if command.op is Op.TXN else self._delete(command)
+        if command.op is Op.DELETE:
+            return self._delete(command)
+        return self._transact(command) if command.op is Op.TXN else self._beside_keys(command)
 
     def _beside_keys(self, command: Command) -> Result:
         try:
             if command.op is Op.SHARD:
                 return self._own_shard().take(command, self)
+            assert command.op in ON_LOCKS, f"entry {self.applied_index} has a {command.op.name}, which nothing executes"
             return self.locks.execute(command, self.applied_index, self.clock_ms)
         except BadBatch as error:
             raise FatalError(f"Log entry {self.applied_index} holds {error}: the log is corrupted.") from None

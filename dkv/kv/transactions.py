@@ -28,6 +28,7 @@ from dkv.kv.commands import (
     validate_id,
     validate_key,
 )
+from dkv.kv.properties import REVISING
 
 TXN_OPERATIONS_MAX: Final = 128
 """Of comparisons, and of commands in each branch: etcd's number. They are applied without a pause."""
@@ -90,7 +91,7 @@ def transaction_of(command: Command) -> Transaction:
 
 def keys_written(command: Command) -> Sequence[str]:
     """Of a TXN: by either branch."""
-    return [each.key for each in commands_in(command) if each.op < Op.GET]
+    return [each.key for each in commands_in(command) if each.op in REVISING]
 
 
 def commands_in(command: Command) -> Sequence[Command]:

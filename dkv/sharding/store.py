@@ -17,6 +17,7 @@ from dkv.errors import DkvError, LeadershipLost, NoLeader, NoSpace, NotLeader, O
 from dkv.kv import transactions
 from dkv.kv.batches import check_values, validate_request
 from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, Result, Row
+from dkv.kv.properties import UNROUTED
 from dkv.kv.sharded import votes
 from dkv.kv.sharded.entries import Branch
 from dkv.kv.sharded.key_sets import key_set_of
@@ -42,7 +43,6 @@ SPLIT_SPARE_SHARE: Final = 0.2
 others."""
 
 _SEVERAL: Final[GroupId] = 0
-_LOCK: Final = Op.LOCK
 _TXN: Final = Op.TXN
 _DELETE_PREFIX: Final = Op.DELETE_PREFIX
 
@@ -161,7 +161,7 @@ class ShardedStore:
 
     def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
         first = commands[0]
-        if first.op >= _LOCK or first.key.startswith(SYSTEM_PREFIX):
+        if first.op in UNROUTED or first.key.startswith(SYSTEM_PREFIX):
             return self._home.store.begin_write(commands, ticket, deadline=deadline)
         self._check(commands)
         slots = _slots_of(commands)

@@ -16,6 +16,7 @@ from dkv.errors import Busy, DkvError, LeaderHint, NoLeader, NotLeader, Outcome,
 from dkv.kv import features
 from dkv.kv.batches import check_values, form_payloads, validate_request
 from dkv.kv.commands import SYSTEM_PREFIX, Batch, Code, Command, Op, Result, Row, encode_batch
+from dkv.kv.properties import FREEING, LATER_THAN, LEVEL_OF_ALL, URGENT
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
@@ -42,9 +43,7 @@ if TYPE_CHECKING:
 
 _ELSEWHERE: Final = Code.ELSEWHERE
 _GET: Final = Op.GET
-_TXN: Final = Op.TXN
 _NONE: Final = Level.NONE
-_REVOKE_LOCK: Final = Op.REVOKE_LOCK
 
 
 class Write(Waiter):
@@ -441,7 +440,7 @@ class GroupStore:
             raise self.not_leader()
         size_bytes = validate_request(commands)
         machine = self._replica.machine
-        if machine.feature_level < features.TRANSACTIONS or commands[0].op is _REVOKE_LOCK:
+        if machine.feature_level < LEVEL_OF_ALL and _may_need_more(commands, machine.feature_level):
             self._require_features(commands)
         if size_bytes > machine.value_bytes_max:
             check_values(commands, machine.value_bytes_max)
@@ -458,7 +457,7 @@ class GroupStore:
         self._writing_bytes += size_bytes
         self._writes.append(write)
         self._host.waiters.add(write)
-        if commands[0].op >= _TXN:
+        if commands[0].op in URGENT:
             self._is_urgent = True
         if held_until := self._held_until(self._clock.now()):
             self._host.wake_by(held_until, self._group)
@@ -667,12 +666,17 @@ class GroupStore:
         return min(due, self._held_until(self._clock.now())) if self._writes else due
 
 
-_SPARING: Final = frozenset({Op.DELETE, Op.DELETE_PREFIX, Op.RENEW_LOCK, Op.UNLOCK, Op.REVOKE_LOCK})
-"""What brings room back; and what a lock's holder needs, who would lose it for want of some bytes."""
+def _may_need_more(commands: Sequence[Command], level: int) -> bool:
+    """Whether the request is worth the full check of ``features.needed_by``. Groups beside home stay at the level
+    ``SHARDED``, so their writes come here."""
+    if level < features.TRANSACTIONS:
+        return True
+    later = LATER_THAN[level]
+    return any([command.op in later for command in commands])  # noqa: C419 - faster for a single command
 
 
 def _room_needed(commands: Sequence[Command]) -> Room:
     """Deletes bring room back, and who belongs to the cluster has to be written whatever the disk says."""
     if all(command.key.startswith(SYSTEM_PREFIX) for command in commands):
         return Room.UPKEEP
-    return Room.DELETES if all(command.op in _SPARING for command in commands) else Room.ALL
+    return Room.DELETES if all(command.op in FREEING for command in commands) else Room.ALL

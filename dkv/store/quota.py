@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from dkv.errors import NoSpace
 from dkv.kv.commands import SYSTEM_PREFIX, Command, Op
 from dkv.kv.locks import claimant
+from dkv.kv.properties import GROWING
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.transactions import commands_in
 from dkv.runtime.memory import format_size
@@ -54,7 +55,7 @@ def grows(command: Command, machine: KeyValue) -> bool:
     if command.op is Op.LOCK:  # Holders and waiters ask again to keep what they have.
         lock = machine.locks.get(command.key, machine.clock_ms)
         return lock is None or claimant(command) not in [claim.id for claim in (lock.holder, *lock.waiting)]
-    return command.op in (Op.SET, Op.SHARD)
+    return command.op in GROWING
 
 
 class Quota:

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from dkv.kv.commands import SYSTEM_PREFIX, UNREADABLE, BadBatch, Command, Id, Op, Result, Row, text_of
+from dkv.kv.properties import GROWING
 from dkv.kv.sharded.key_sets import NO_DELETION, KeySet, key_set_of
 from dkv.kv.structs import Answer
 from dkv.kv.transactions import Compare
@@ -260,7 +261,7 @@ _decoder: Final[msgspec.msgpack.Decoder[Step]] = msgspec.msgpack.Decoder(Step)
 
 def command_of(step: Step) -> Command:
     """Only a step that prepares sets is refused by a full store. The others pass, as dkv's own keys do."""
-    grows = isinstance(step, Prepare) and any(command.op is Op.SET for command in step.part.commands())
+    grows = isinstance(step, Prepare) and any(command.op in GROWING for command in step.part.commands())
     return Command(Op.SHARD, "" if grows else SYSTEM_PREFIX, _encode(step))
 
 

@@ -9,11 +9,9 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, text_of
+from dkv.kv.properties import KEYED
 from dkv.kv.transactions import Compare, transaction_of
 from dkv.slots import slot_of
-
-KEYED = frozenset({Op.SET, Op.DELETE, Op.GET, Op.RENEW})
-"""The commands that are about one key."""
 
 
 class KeySet(msgspec.Struct, frozen=True, gc=False):

@@ -20,6 +20,7 @@ from dkv.kv.deletions import DELETIONS_MAX, EXPIRED_KEYS_MAX
 from dkv.kv.digest import hash_part
 from dkv.kv.expiries import SLOT_MS
 from dkv.kv.idempotency import IdempotencyTable
+from dkv.kv.properties import KEYED
 from dkv.kv.rows import Rows
 from dkv.kv.sharded import entries, votes
 from dkv.kv.sharded.entries import Branch, Finish, Ownership, Part, Placed, Prepare, Record, Vote, VoteKind
@@ -31,7 +32,6 @@ from dkv.slots import SLOTS, slot_of
 
 REFUSED: Final = Result(Code.ELSEWHERE, 0, False)
 """For each command of a request that this group cannot serve at this moment."""
-_GET: Final = Op.GET
 
 
 class Machine(Protocol):
@@ -59,8 +59,8 @@ class Shard:
         return all([owned[slot_of(key)] or key < "\x01" for key in keys])  # noqa: C419 - faster for a single key
 
     def admits_all(self, commands: Sequence[Command]) -> bool:
-        """The usual entry: sets, deletes and gets of this group's keys, while no transaction holds any."""
-        keys = [command.key for command in commands if command.op <= _GET]
+        """The usual entry: commands on single keys of this group, while no transaction holds any."""
+        keys = [command.key for command in commands if command.op in KEYED]
         return len(keys) == len(commands) and not self.prepared.taken and self.owns(keys)
 
     def admits(self, commands: Sequence[Command]) -> bool:

@@ -1,0 +1,89 @@
+"""The properties of each kind of command, one row for each ``Op``.
+
+Batching, routing, the quota and the feature level all classify commands, and all of them ask here. No field has a
+default and nothing follows from an op's number, so a new op cannot be used before each question has been answered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from dkv.kv.commands import Op
+
+
+class Subject(Enum):
+    """What a command acts on."""
+
+    KEY = auto()
+    TRANSACTION = auto()
+    """The keys that the transaction in its value names."""
+    PREFIX = auto()
+    LOCK = auto()
+    STEP = auto()
+    """The group's part in a two-phase commit or a move of slots."""
+    TIME = auto()
+
+
+class Space(Enum):
+    """How a node treats the command when its memory or its disk is full."""
+
+    TAKES = auto()
+    """It may add to the state, so a full store refuses it, and so does a full disk."""
+    NEUTRAL = auto()
+    """A full store takes it, and a full disk does not."""
+    FREES = auto()
+    """Both take it: it brings room back, or a lock's holder would lose the lock without it."""
+
+
+class Properties(NamedTuple):
+    """One row of ``PROPERTIES``."""
+
+    subject: Subject
+    level: int
+    """The least feature level at which it may be proposed (``features``)."""
+    space: Space
+    revises_key: bool
+    """It gives the key in ``Command.key`` a new revision, so no other request of its entry may do so as well."""
+    is_urgent: bool
+    """It is proposed at once and not paced, since others may be waiting for its keys or its lock."""
+
+
+# fmt: off
+PROPERTIES: Final = {
+    #                            subject              level  space          revises_key  is_urgent
+    Op.SET:           Properties(Subject.KEY,         1,     Space.TAKES,   True,        False),
+    Op.DELETE:        Properties(Subject.KEY,         1,     Space.FREES,   True,        False),
+    Op.GET:           Properties(Subject.KEY,         1,     Space.NEUTRAL, False,       False),
+    Op.CLOCK:         Properties(Subject.TIME,        1,     Space.NEUTRAL, False,       False),
+    Op.TXN:           Properties(Subject.TRANSACTION, 2,     Space.TAKES,   False,       True),
+    Op.DELETE_PREFIX: Properties(Subject.PREFIX,      2,     Space.FREES,   False,       True),
+    Op.RENEW:         Properties(Subject.KEY,         2,     Space.NEUTRAL, False,       True),
+    Op.LOCK:          Properties(Subject.LOCK,        2,     Space.TAKES,   False,       True),
+    Op.RENEW_LOCK:    Properties(Subject.LOCK,        2,     Space.FREES,   False,       True),
+    Op.UNLOCK:        Properties(Subject.LOCK,        2,     Space.FREES,   False,       True),
+    # A new group has no level until its first step is applied. Sharding checks the level before it makes a group.
+    Op.SHARD:         Properties(Subject.STEP,        1,     Space.TAKES,   False,       True),
+    Op.REVOKE_LOCK:   Properties(Subject.LOCK,        5,     Space.FREES,   False,       True),
+}
+# fmt: on
+
+
+def _ops(has: Callable[[Properties], bool]) -> frozenset[Op]:
+    return frozenset(op for op in Op if has(PROPERTIES[op]))
+
+
+# The columns as sets, for the code that asks about every command.
+KEYED: Final = _ops(lambda row: row.subject is Subject.KEY)
+ON_LOCKS: Final = _ops(lambda row: row.subject is Subject.LOCK)
+UNROUTED: Final = _ops(lambda row: row.subject in (Subject.LOCK, Subject.STEP))
+"""No slot decides where these go."""
+REVISING: Final = _ops(lambda row: row.revises_key)
+URGENT: Final = _ops(lambda row: row.is_urgent)
+GROWING: Final = _ops(lambda row: row.space is Space.TAKES)
+FREEING: Final = _ops(lambda row: row.space is Space.FREES)
+LEVEL_OF_ALL: Final = max(row.level for row in PROPERTIES.values())
+"""From this feature level on every op may be proposed."""
+LATER_THAN: Final = [frozenset(op for op in Op if PROPERTIES[op].level > level) for level in range(LEVEL_OF_ALL)]
+"""A lower level → the ops that may not be proposed at it."""
