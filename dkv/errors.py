@@ -175,6 +175,14 @@ class Compacted(DkvError):
     code, status = "COMPACTED", 410
 
 
+class MarkExpired(DkvError):
+    """The cluster has forgotten idempotency ids since the call began. This attempt was not applied, and whether an
+    earlier one was is unknown. The Python clients raise ``UnknownOutcome`` for it."""
+
+    code, status = "MARK_EXPIRED", 410
+    default_outcome = Outcome.UNKNOWN
+
+
 class PreconditionFailed(DkvError):
     """The key is not as an ``If-Match`` or ``If-None-Match`` header asks."""
 

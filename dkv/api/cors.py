@@ -23,6 +23,7 @@ from dkv.api.exchange import (
     IF_MATCH,
     IF_NONE_MATCH,
     KEEPS_TOKEN,
+    MARK,
     MIN_INDEX,
     ORIGIN,
     REQUEST_ID,
@@ -48,6 +49,7 @@ _SENT: Final = ", ".join(
         IF_NONE_MATCH,
         KEEPS_TOKEN,
         "Last-Event-ID",
+        MARK,
         MIN_INDEX,
         TIMEOUT,
         REQUEST_ID,
@@ -55,7 +57,7 @@ _SENT: Final = ", ".join(
 )
 _READ: Final = (
     "Allow, ETag, Location, Retry-After, WWW-Authenticate, X-DKV-Cluster, X-DKV-Effective-Level, X-DKV-Heartbeat, "
-    "X-DKV-Index, X-DKV-Leader, X-DKV-Node, X-DKV-Revision, X-DKV-Shards, X-DKV-Term, X-Request-Id"
+    "X-DKV-Index, X-DKV-Leader, X-DKV-Mark, X-DKV-Node, X-DKV-Revision, X-DKV-Shards, X-DKV-Term, X-Request-Id"
 )
 """What a script may look at, beside what it always may."""
 

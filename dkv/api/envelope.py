@@ -20,6 +20,8 @@ from dkv.api.events import is_event_source, put_off
 from dkv.api.exchange import Exchange
 from dkv.api.response import EVENTS, JSON, Response
 from dkv.errors import DkvError, LeaderHint, NoLeader, NotLeader, Outcome, Unauthorized, WrongCluster
+from dkv.kv.log_clock import MARK_STEP_MS
+from dkv.protocol import marks
 from dkv.protocol.levels import Level
 from dkv.store.contract import View
 from dkv.store.store import Store
@@ -27,6 +29,7 @@ from dkv.store.store import Store
 RETRY_AFTER_S: Final = 1.0
 """For 429 and 503 whose error names no time of its own: an election takes about as long."""
 
+_MARK_KEPT_S: Final = MARK_STEP_MS / 2000
 _LATER: Final = frozenset({429, 503})
 _CLOSING: Final = frozenset({"REQUEST_TIMEOUT", "SHUTTING_DOWN"})
 _EFFECTIVE: Final[dict[Level | None, str]] = {
@@ -45,8 +48,8 @@ class Envelope:
         self._term = -1
         self._shards = 0
         self._origin = ""
-        self._second = 0.0
-        self._date = self._shared = self._index_text = ""
+        self._second = self._composed = self._kept_s = self._marked = 0.0
+        self._date = self._mark = self._shared = self._index_text = ""
         self._seen: View | None = None
         self._index = 0
 
@@ -64,7 +67,7 @@ class Envelope:
     ) -> Response:
         """``index``: of the state that the reply is about, else what this node has applied. ``extra``: header lines."""
         view, now = self._store.keys.view(), time.time()
-        if view is not self._seen or not 0.0 <= now - self._second < 1.0:
+        if view is not self._seen or not 0.0 <= now - self._composed < self._kept_s:
             self._compose(view, now)
         shown = self._index_text if index is None or index == self._index else str(index)
         head = (
@@ -109,6 +112,9 @@ class Envelope:
             document["retry_after_s"] = wait_s
             extra += f"Retry-After: {max(1, math.ceil(wait_s))}\r\n"
         document.update(error.details)
+        if "floor" in document:  # A mark has expired, and that of this very reply must let a new call pass.
+            document["mark"] = self._store.keys.mark(document.pop("floor"))
+            self._seen, self._marked = None, 0.0
         # What is left of a body that was refused must not be taken for the next request.
         close = error.code in _CLOSING or not exchange.is_read
         return self.reply(exchange, _encode(document), status=error.status, extra=extra, close=close)
@@ -118,13 +124,17 @@ class Envelope:
         return leader is not None and leader.id != self._store.keys.view().node
 
     def _compose(self, view: View, now: float) -> None:
-        """What all replies have in common until the next entry or the next second."""
+        """What all replies have in common until the next entry, the next mark or the next second."""
         if view.leader is not self._leader or view.term != self._term or view.shards != self._shards:
             self._compose_origin(view)
         if not 0.0 <= now - self._second < 1.0:
             self._second, self._date = float(int(now)), formatdate(int(now), usegmt=True)
         self._seen, self._index, self._index_text = view, view.applied_index, str(view.applied_index)
-        self._shared = f"\r\nDate: {self._date}\r\n{self._origin}X-DKV-Index: "
+        if not 0.0 <= now - self._marked < _MARK_KEPT_S:
+            mark = self._store.keys.mark()
+            self._marked, self._mark = (0.0, "") if mark is None else (now, f"{marks.HEADER}: {mark}\r\n")
+        self._composed, self._kept_s = now, min(_MARK_KEPT_S, self._second + 1.0 - now)
+        self._shared = f"\r\nDate: {self._date}\r\n{self._origin}{self._mark}X-DKV-Index: "
 
     def _compose_origin(self, view: View) -> None:
         self._leader, self._term, self._shards = view.leader, view.term, view.shards

@@ -12,7 +12,7 @@ from multidict import CIMultiDict, CIMultiDictProxy, istr
 from dkv.api.limits import Admission, Limits
 from dkv.api.parameters import Parameters, parse_flag, parse_integer, parse_query, parse_timeout
 from dkv.errors import BadRequest, SlowRequest, TooLarge
-from dkv.protocol import auth, cluster_header, pipelining
+from dkv.protocol import auth, cluster_header, marks, pipelining
 from dkv.runtime.counters import RouteMeter
 
 # istr: header lookups that need not fold their case again.
@@ -20,6 +20,7 @@ ACCEPT: Final = istr("Accept")
 TIMEOUT: Final = istr("X-DKV-Timeout")
 MIN_INDEX: Final = istr("X-DKV-Min-Index")
 IDEMPOTENCY_KEY: Final = istr("Idempotency-Key")
+MARK: Final = istr(marks.HEADER)
 REQUEST_ID: Final = istr("X-Request-Id")
 FORWARDED_BY: Final = istr("X-DKV-Forwarded-By")
 CONTENT_TYPE: Final = istr("Content-Type")

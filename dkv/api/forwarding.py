@@ -23,6 +23,7 @@ from dkv.api.exchange import (
     IDEMPOTENCY_KEY,
     IF_MATCH,
     IF_NONE_MATCH,
+    MARK,
     MIN_INDEX,
     REQUEST_ID,
     TIMEOUT,
@@ -50,7 +51,7 @@ REPLY_MARGIN_S: Final = 0.05
 LOOK_S: Final = 0.2
 """How often a node looks whether the client still waits for its lock. The leader sees only this node's connection."""
 
-_PASSED_ON: Final = (AUTHORIZATION, CLUSTER, CONTENT_TYPE, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, MIN_INDEX)
+_PASSED_ON: Final = (AUTHORIZATION, CLUSTER, CONTENT_TYPE, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, MARK, MIN_INDEX)
 _PASSED_BACK: Final = (
     "X-DKV-Node",
     CLUSTER,
@@ -58,6 +59,7 @@ _PASSED_BACK: Final = (
     "X-DKV-Term",
     "X-DKV-Shards",
     "X-DKV-Index",
+    MARK,
     "X-DKV-Revision",
     "X-DKV-Effective-Level",
     "X-Request-Id",

@@ -16,12 +16,12 @@ from typing import Final
 
 import msgspec
 
-from dkv.api.exchange import AUTHORIZATION, CLUSTER, Exchange
+from dkv.api.exchange import AUTHORIZATION, CLUSTER, MARK, Exchange
 from dkv.api.routes import Need
-from dkv.errors import Forbidden, TlsRequired, Unauthorized
-from dkv.kv import features
-from dkv.kv.commands import Command, Op, Row, text_of
-from dkv.protocol import cluster_header
+from dkv.errors import BadRequest, Forbidden, MarkExpired, NoLeader, TlsRequired, Unauthorized
+from dkv.kv import features, id_runs
+from dkv.kv.commands import NO_MARK, Command, MarkedId, Op, Row, text_of
+from dkv.protocol import cluster_header, marks
 from dkv.protocol.auth import ANYBODY, ROOT, ROW_PREFIX, Grant, TokenRow, bearer, hash_of
 from dkv.protocol.levels import Level
 from dkv.runtime.metrics import Metrics
@@ -29,6 +29,10 @@ from dkv.store.store import Store
 
 HEADERS_KEPT_MAX: Final = 16_384
 """Headers of valid tokens whose hash need not be computed again: more than there can be tokens."""
+
+MARK_AHEAD_MS_MAX: Final = 365 * 86_400_000
+"""How far a request's mark may be ahead of this node's. The log's clock rests while no node runs, so an honest mark can
+be ahead by a long pause. The nodes follow such a mark, and without a limit one request could use up all numbers."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,6 +51,7 @@ class UnknownToken(Unauthorized):
 
 _decode: Final = msgspec.json.Decoder(TokenRow).decode
 _replace: Final = msgspec.structs.replace
+_fields: Final = msgspec.structs.astuple
 _GET: Final = Op.GET
 
 
@@ -65,6 +70,12 @@ def check_commands(grant: Grant, commands: Iterable[Command]) -> None:
                 grant.check_write(command.key)
 
 
+def _marked(command: Command, name: str, mark: int) -> Command:
+    """``name``: of the token whose id it is, or empty."""
+    op, key, value, cas, ttl_ms, id = _fields(command)
+    return Command(op, key, value, cas, ttl_ms, MarkedId((name, id) if name else id, mark)) if id else command
+
+
 class Guard:
     """One node's."""
 
@@ -74,7 +85,9 @@ class Guard:
         self._roots: Sequence[str] = ()
         self._by_hash: dict[str, Grant] = {}
         self._by_header: dict[str, Grant] = {}
-        self._scopes_ids = False
+        self._scopes_ids = self._takes_marks = False
+        self._last_mark = ("0", marks.EARLIEST)
+        """The last header that was accepted, and its value. Most requests of a tenth of a second have the same."""
 
     def grants(self) -> Mapping[str, Grant]:
         """By their tokens' hashes; another object whenever they may have changed."""
@@ -84,6 +97,7 @@ class Guard:
             self._by_hash |= {hash_of(token): ROOT for token in roots}
             self._system, self._roots, self._by_header = system, roots, {}
             self._scopes_ids = features.level_in(system) >= features.SCOPED_IDS
+            self._takes_marks = features.level_in(system) >= features.MARKED_CALLS
         return self._by_hash
 
     def grant_of(self, header: str) -> Grant:
@@ -148,11 +162,47 @@ class Guard:
 
     def scoped(self, exchange: Exchange, commands: Sequence[Command]) -> Sequence[Command]:
         """The commands as they go into the log: their idempotency ids have the name of the request's token, so that
-        no token meets another's ids. All root tokens have one name."""
-        if exchange.grant is ANYBODY or not self._scopes_ids:
+        no token meets another's ids. All root tokens have one name. They also get the request's mark. Raises
+        ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``."""
+        name = exchange.grant.name if self._scopes_ids and exchange.grant is not ANYBODY else ""
+        header = exchange.headers.get(MARK)
+        if header is None and not name and len(commands) == 1:
             return commands
-        name = exchange.grant.name
+        if not any([each.id for each in commands]):  # noqa: C419 - faster for a single command
+            return commands
+        mark = NO_MARK if header is None else self._mark_in(header)
+        if self._takes_marks and (header is not None or len(commands) >= id_runs.RUN_IDS_MIN):
+            return [_marked(each, name, mark) for each in commands]
+        if not name:
+            return commands
         return [_replace(each, id=(name, text_of(each.id))) if each.id else each for each in commands]
+
+    def _mark_in(self, header: str) -> int:
+        if header == self._last_mark[0]:
+            return self._last_mark[1]
+        mark = marks.parse(header)
+        if mark is None:
+            raise BadRequest(
+                f"{marks.HEADER} is {header[:40]!r}; it must be the number that a reply had in this header before the "
+                "call began. Nothing was done."
+            )
+        if mark != marks.EARLIEST and not self._takes_marks:
+            # The node is behind. If it dropped the mark, the id could be forgotten without raising the floor.
+            self._store.keys.check_leader()
+            raise NoLeader(
+                f"This node's log has not come to feature level {features.MARKED_CALLS}, from which the request's mark "
+                "is. Nothing was done; ask again in a moment, or another node.",
+                retry_after_s=0.05,
+            )
+        if mark > (self._store.keys.mark() or 0) + MARK_AHEAD_MS_MAX:
+            refusal = MarkExpired(
+                f"The mark {mark} is more than a year ahead of this cluster's log, so the node cannot judge it. This "
+                "attempt was not applied, and an earlier one may have been. Take marks from this cluster's replies."
+            )
+            refusal.details["floor"] = 0
+            raise refusal
+        self._last_mark = (header, mark)
+        return mark
 
     def check_read(self, exchange: Exchange, keys: Iterable[str]) -> None:
         """By the token's rights at this moment. Raises ``Unauthorized`` or ``Forbidden``."""

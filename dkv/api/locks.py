@@ -20,7 +20,7 @@ from dkv.api.exchange import IDEMPOTENCY_KEY, TIMEOUT, Exchange
 from dkv.api.guard import Guard
 from dkv.api.limits import TIMEOUT_S_MAX, Admission, Limits
 from dkv.api.parameters import LIFETIME, parse_duration, parse_key, parse_level, to_ttl_ms
-from dkv.api.replies import encode, id_reused, shown
+from dkv.api.replies import check_id, encode, shown
 from dkv.api.response import Response
 from dkv.api.routes import Need, Resource
 from dkv.errors import BadRequest, Busy, CasMismatch, DkvError, Locked, LockLost, ShuttingDown
@@ -261,8 +261,7 @@ class LockRoutes:
 
     async def _write(self, exchange: Exchange, command: Command, deadline: float) -> Result:
         (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
-        if result.code is Code.ID_REUSED:
-            raise id_reused(command)
+        check_id(command, result)
         if result.code is Code.BUSY:
             raise Busy(
                 f"Too many wait for lock {shown(command.key)}, or there are too many locks. Nothing was done; ask "

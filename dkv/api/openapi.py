@@ -39,6 +39,8 @@ class Refusal(msgspec.Struct):
     leader: LeaderHint | msgspec.UnsetType = msgspec.UNSET
     retry_after_s: float | msgspec.UnsetType = msgspec.UNSET
     revision: int | msgspec.UnsetType = msgspec.UNSET
+    mark: int | msgspec.UnsetType = msgspec.UNSET
+    reach_s: float | msgspec.UnsetType = msgspec.UNSET
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,6 +123,8 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
 }
 """Query parameter → schema, and what it does."""
 
+_MARK: Final[Json] = {"type": "integer", "format": "int64", "minimum": 0}
+
 HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
     "Idempotency-Key": (
         {"type": "string", "maxLength": ID_LENGTH_MAX},
@@ -132,6 +136,11 @@ HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
         "Of a write: *, only if the key has no value. Of a read: the revision that is known, for a 304.",
     ),
     "Last-Event-ID": ({"type": "string"}, "Where a watcher that comes back stands."),
+    "X-DKV-Mark": (
+        _MARK,
+        "The newest X-DKV-Mark of an answer when the call began, the same in all its attempts. An attempt whose id may "
+        "have been forgotten since then is not applied, and ends as MARK_EXPIRED.",
+    ),
     "X-DKV-Min-Index": (_REVISION, "Read a state that is at least this new."),
     "X-DKV-Timeout": (
         {"type": "string", "examples": ["2s"]},
@@ -147,6 +156,7 @@ ANSWER_HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
     "X-DKV-Leader": ({"type": "string"}, "The leader, as long as the node hears it."),
     "X-DKV-Term": ({"type": "integer"}, "Raft's term."),
     "X-DKV-Index": ({"type": "integer"}, "The index of the state that the answer is about."),
+    "X-DKV-Mark": (_MARK, "The mark for a write with an idempotency id that begins now."),
     "X-Request-Id": ({"type": "string"}, "The request's id."),
 }
 

@@ -27,6 +27,7 @@ from dkv.errors import (
     LeadershipLost,
     Locked,
     LockLost,
+    MarkExpired,
     MembershipRefused,
     NoLeader,
     NoSpace,
@@ -55,12 +56,12 @@ class TransactionReply(msgspec.Struct):
 
 ANY: Final = (BadRequest, Busy, InternalError, NotReady, ShuttingDown)
 READ: Final = (*ANY, NoLeader, NotLeader, SlotMoved, Timeout)
-WRITE: Final = (*READ, TooLarge, IdReused, LeadershipLost, NoSpace)
+WRITE: Final = (*READ, TooLarge, IdReused, MarkExpired, LeadershipLost, NoSpace)
 CHANGE: Final = (*READ, MembershipRefused, LeadershipLost, NoSpace)
 """Of the cluster."""
 
 READS: Final = ("X-DKV-Min-Index", "X-DKV-Timeout")
-WRITES: Final = ("Idempotency-Key", "X-DKV-Timeout")
+WRITES: Final = ("Idempotency-Key", "X-DKV-Mark", "X-DKV-Timeout")
 CONDITIONS: Final = ("If-Match", "If-None-Match")
 
 _SET: Final = {"cmd": "set", "key": "greeting", "val": "hello"}
@@ -90,7 +91,7 @@ KEYS: Final[Mapping[str, Operation]] = {
         summary="Carry out one command, or an array of them",
         detail="The commands of an array go into one Raft entry and are applied in order, with nothing in between.",
         parameters=COMMAND.parameters,
-        headers=("Idempotency-Key", *READS),
+        headers=("Idempotency-Key", "X-DKV-Mark", *READS),
         body=CommandBody | list[CommandBody],
         sent={"set": _SET, "get": _GET, "delete": {"cmd": "delete", "key": "greeting"}, "batch": [_SET, _GET]},
         answer=DetailedReply | list[DetailedReply],

@@ -28,7 +28,17 @@ import msgspec
 
 from dkv.api.bodies import DetailedReply, FailedReply, Reply
 from dkv.api.limits import REPLY_VALUE_BYTES_MAX
-from dkv.errors import BadRequest, CasMismatch, DkvError, IdReused, KeyNotFound, Outcome, PreconditionFailed, TooLarge
+from dkv.errors import (
+    BadRequest,
+    CasMismatch,
+    DkvError,
+    IdReused,
+    KeyNotFound,
+    MarkExpired,
+    Outcome,
+    PreconditionFailed,
+    TooLarge,
+)
 from dkv.kv.commands import Code, Command, Op, Result, Row, Value, text_of
 
 BASE64: Final = "base64"
@@ -93,14 +103,28 @@ def error_of(command: Command, result: Result) -> DkvError | None:
         )
         mismatch.details["revision"] = result.revision
         return mismatch
-    return id_reused(command)
+    return _refusal_of_id(command, result)
 
 
-def id_reused(command: Command) -> IdReused:
-    return IdReused(
-        f"The id {text_of(command.id)!r} was used before for another command. Nothing was changed; "
-        "take a new id for each new command."
+def check_id(command: Command, result: Result) -> None:
+    """Raises ``IdReused`` or ``MarkExpired`` if the table of ids has kept the command from running."""
+    if result.code is Code.ID_REUSED or result.code is Code.MARK_EXPIRED:
+        raise _refusal_of_id(command, result)
+
+
+def _refusal_of_id(command: Command, result: Result) -> DkvError:
+    if result.code is Code.ID_REUSED:
+        return IdReused(
+            f"The id {text_of(command.id)!r} was used before for another command. Nothing was changed; "
+            "take a new id for each new command."
+        )
+    assert result.code is Code.MARK_EXPIRED, f"a {command.op.name} has ended as {result.code.name}"
+    expired = MarkExpired(
+        f"The cluster does not know the id {text_of(command.id)!r}, and has forgotten ids since this call's mark. This "
+        "attempt was not applied, and an earlier one may have been."
     )
+    expired.details.update(floor=result.revision, reach_s=result.value / 1000)
+    return expired
 
 
 def precondition_failed(key: str, condition: str, revision: int) -> PreconditionFailed:
@@ -183,7 +207,11 @@ def batch_replies(
     applied = sum(
         isinstance(each, Reply) and command.op is not _GET for command, each in zip(commands, replies, strict=True)
     )
-    raise _failure(replies, [0 if isinstance(each, DkvError) else each.revision for each in results], applied)
+    raise _failure(replies, [_revision_in(each) for each in results], applied)
+
+
+def _revision_in(result: Result | DkvError) -> int:
+    return 0 if isinstance(result, DkvError) or result.code is Code.MARK_EXPIRED else result.revision
 
 
 def _plain_replies(commands: list[Command], results: list[Result | DkvError]) -> list[Reply] | None:
@@ -243,7 +271,12 @@ def _failure(replies: Sequence[Reply | DkvError], revisions: Sequence[int], appl
         FailedReply(each.message, each.code, each.outcome, revision) if isinstance(each, DkvError) else each
         for each, revision in zip(replies, revisions, strict=True)
     ]
-    return BatchFailure(first, failed, shown, applied)
+    failure = BatchFailure(first, failed, shown, applied)
+    expired = [each.details for each in replies if isinstance(each, MarkExpired)]
+    if expired:  # They may be of different groups.
+        failure.details["floor"] = max([each["floor"] for each in expired])
+        failure.details["reach_s"] = min([each["reach_s"] for each in expired])
+    return failure
 
 
 def check_reply_size(replies: Sequence[Reply], *, applied: bool) -> None:

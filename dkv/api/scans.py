@@ -12,7 +12,7 @@ from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard
 from dkv.api.limits import Limits
 from dkv.api.parameters import parse_freshness, parse_level
-from dkv.api.replies import BASE64, id_reused
+from dkv.api.replies import BASE64, check_id
 from dkv.api.response import Response
 from dkv.api.routes import Need, Resource
 from dkv.errors import BadRequest, Busy
@@ -92,8 +92,7 @@ class ScanRoutes:
         await exchange.body(self._store.keys.check_leader)  # whatever is in it means nothing
         exchange.mutates = True
         (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
-        if result.code is Code.ID_REUSED:
-            raise id_reused(command)
+        check_id(command, result)
         if result.code is Code.BUSY:
             raise Busy(
                 f"{DELETIONS_MAX} deleted prefixes are still being cleared away. Nothing was deleted; ask again soon.",

@@ -14,7 +14,7 @@ from dkv.api.guard import Guard, token_rows
 from dkv.api.limits import Limits
 from dkv.api.parameters import parse_key
 from dkv.api.plans import why_no_json
-from dkv.api.replies import id_reused
+from dkv.api.replies import check_id
 from dkv.api.response import Response
 from dkv.api.routes import Resource
 from dkv.errors import BadRequest, CasMismatch, Forbidden, KeyNotFound, TooLarge
@@ -120,8 +120,7 @@ class TokenRoutes:
         deadline = exchange.deadline(self._timeout_s)
         exchange.mutates = True
         (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
-        if result.code is Code.ID_REUSED:
-            raise id_reused(as_users)
+        check_id(as_users, result)
         if result.code is Code.OK:
             deed = "revoked" if command.op is Op.DELETE else "changed" if command.cas else "made"
             _logger.info("token %s was %s by %s", as_users.key, deed, exchange.grant.name)

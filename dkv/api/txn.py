@@ -19,7 +19,7 @@ from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard, check_commands
 from dkv.api.limits import Limits
 from dkv.api.plans import one_id, parse_form, parse_value, to_command, why_no_json
-from dkv.api.replies import MARKED, check_reply_size, encode, id_reused, present, reply_of, shown
+from dkv.api.replies import MARKED, check_id, check_reply_size, encode, present, reply_of, shown
 from dkv.api.response import Response
 from dkv.api.routes import Need, Resource
 from dkv.errors import BadRequest, DkvError, TxnFailed
@@ -120,9 +120,8 @@ def _compare(body: CompareBody) -> Compare:
 
 
 def txn_reply(transaction: Transaction, command: Command, result: Result, has_replies: bool = True) -> TxnReply:
-    """Raises ``TxnFailed`` or ``IdReused``."""
-    if result.code is Code.ID_REUSED:
-        raise id_reused(command)
+    """Raises ``TxnFailed``, ``IdReused`` or ``MarkExpired``."""
+    check_id(command, result)
     if result.code is Code.TXN_FAILED:
         raise _failed(transaction.compares, result)
     if not has_replies:

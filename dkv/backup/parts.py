@@ -29,8 +29,7 @@ from dkv.sharding.tasks import Tasks
 from dkv.store.contract import elsewhere
 
 ROW_BYTES: Final = 20
-ID_BYTES: Final = 60
-"""About what a checkpoint takes for a row beside its key and value, and for an answered id."""
+"""About what a checkpoint takes for a row beside its key and value."""
 SLACK_BYTES: Final = 1024 * 1024
 """An excerpt may have twice the size of the state and so much more. Beyond that a checkpoint is written first."""
 LEASE_S: Final = 60.0
@@ -139,7 +138,7 @@ class Excerpts:
         has_room = (request.index or space.fits(machine.size_bytes)) and not (replica.lacking_bytes or space.full)
         if (excerpt := self._open(local)) is not None:
             excerpt.close()
-            state_bytes = machine.size_bytes + ROW_BYTES * machine.count + ID_BYTES * machine.ids_count
+            state_bytes = machine.size_bytes + ROW_BYTES * machine.count + machine.ids.size_bytes
             is_lean = excerpt.checkpoint_bytes + excerpt.log_bytes <= 2 * state_bytes + SLACK_BYTES
             if is_lean or written >= index or not has_room:
                 return replica.me, 0

@@ -14,10 +14,10 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from dkv.kv import blocks
+from dkv.kv import blocks, id_runs
 from dkv.kv.commands import FINGERPRINT_BYTES, SYSTEM_PREFIX, Batch, Id, Row, encode_batch
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, hash_part, number
-from dkv.kv.idempotency import IDS_MAX
+from dkv.kv.idempotency import IDS_MAX, encode_group, hash_horizon, weight_of
 from dkv.kv.rows import Rows
 from dkv.kv.sharded import votes
 from dkv.kv.sharded.entries import (
@@ -33,7 +33,7 @@ from dkv.kv.sharded.entries import (
     command_of,
 )
 from dkv.kv.state_machine import KeyValue
-from dkv.kv.structs import Group
+from dkv.kv.structs import Group, HorizonBlock
 from dkv.slots import HOME, SLOTS, slot_of
 
 FINISH_GAP: Final = 500_000_000
@@ -170,6 +170,9 @@ class Merge:
     def blocks(self, index: int, system: Mapping[str, Row]) -> Iterator[bytes]:
         """The state as of ``index``, with these rows of dkv's own. It uses the machines up, to save memory."""
         home, ids = self._home, list[list[bytes]]()
+        tables = [(each.machine.ids, each.machine.clock_ms) for each in self._replicas]
+        reach_ms = min(table.reach_ms(clock_ms) for table, clock_ms in tables)
+        horizon = HorizonBlock(max(table.floor for table, _ in tables), home.clock_ms - reach_ms)
         digest, rows = hash_part(blocks.encode(home.clock_ms)) + home.locks.digest, 0
         yield blocks.encode(blocks.Meta(blocks.FORMAT, index, home.clock_ms))
         yield from blocks.locks_blocks(home.locks)
@@ -177,9 +180,9 @@ class Merge:
             digest += sum([number(record[:DIGEST_BYTES]) for record in records.values()])
             rows += len(records)
             yield from blocks.rows_blocks([records])
-        groups, ids_count = self._newest_ids(ids)
-        yield from blocks.ids_blocks(groups)
-        digest += sum(map(hash_part, groups))
+        groups, ids_count, horizon = self._newest_ids(ids, horizon)
+        yield from blocks.ids_blocks(groups, horizon)
+        digest += sum(map(hash_part, groups)) + hash_horizon(horizon)
         yield blocks.encode(blocks.End(rows - len(system), len(system), ids_count, digest_hex(digest)))
 
     def _rows(self, system: Mapping[str, Row], ids: list[list[bytes]]) -> Iterator[dict[str, bytes]]:
@@ -211,17 +214,29 @@ class Merge:
                 break
         return taken | _records(mortal) if mortal else taken
 
-    def _newest_ids(self, ids: list[list[bytes]]) -> tuple[list[bytes], int]:
-        """As many as one group remembers, oldest first, and their number. Their indexes only keep that order."""
+    def _newest_ids(self, ids: list[list[bytes]], horizon: HorizonBlock) -> tuple[list[bytes], int, HorizonBlock]:
+        """As many as one group remembers, oldest first, and their number. Their indexes only keep that order.
+        ``horizon`` is that of all replicas; the one returned also covers the ids that are left out here."""
         seen: set[Id] = set()
+        seen_places: dict[Id, bytes] = {}
         kept: list[bytes] = []
-        for group in heapq.merge(*map(self._ids_of, self._replicas, ids), key=lambda group: -group.time_ms):
-            if len(seen) + len(group.answers) > IDS_MAX:
+        weight = 0
+        groups = heapq.merge(*map(self._ids_of, self._replicas, ids), key=lambda group: -group.time_ms)
+        for group in groups:
+            answers = [answer for answer in group.answers if answer.id not in seen]
+            run = group.run and id_runs.without(group.run, seen_places.get(group.run.block, b""))
+            data = encode_group(Group(IDS_MAX - len(kept), group.time_ms, answers, group.mark, run))
+            if weight + (len(group.answers) if run is None else weight_of(0, data)) > IDS_MAX:
+                floor = max(horizon.floor, group.mark, *(older.mark for older in groups))
+                horizon = HorizonBlock(floor, max(horizon.inherited_ms, group.time_ms))
                 break
-            if answers := [answer for answer in group.answers if answer.id not in seen]:
+            if answers or run is not None:
                 seen.update(answer.id for answer in answers)
-                kept.append(blocks.encode(Group(IDS_MAX - len(kept), group.time_ms, answers)))
-        return kept[::-1], len(seen)
+                if run is not None:
+                    seen_places[run.block] = seen_places.get(run.block, b"") + run.places
+                weight += weight_of(len(answers), data)
+                kept.append(data)
+        return kept[::-1], len(seen) + sum(map(len, seen_places.values())), horizon
 
     def _ids_of(self, replica: Replica, groups: list[bytes]) -> Iterator[Group]:
         """Newest first. Home also answers for locks and deleted prefixes, whatever their slots."""
@@ -229,7 +244,8 @@ class Merge:
         slots = {slot for slot, sources in enumerate(self._sources) if is_home or replica in sources}
         for group in map(_decode_ids, reversed(groups)):
             answers = [each for each in group.answers if slots.issuperset(each.fingerprint[FINGERPRINT_BYTES:])]
-            yield Group(group.index, group.time_ms + shift_ms, answers)
+            run = group.run and id_runs.in_slots(group.run, slots)
+            yield Group(group.index, group.time_ms + shift_ms, answers, group.mark, run)
 
 
 def _records(rows: Mapping[str, Row]) -> dict[str, bytes]:

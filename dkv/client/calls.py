@@ -39,6 +39,7 @@ CHANGE_TIMEOUT_S = 30.0
 """For changes of the cluster, which wait for a node to catch up: what a node gives them by itself."""
 
 SPLIT_PATH = "/?atomic=false"
+ID_HEADER = "Idempotency-Key"
 
 Command = dict[str, Any]
 """``{"cmd", "key", "val"?, "level"?, "cas"?, "ttl"?, "id"?}``."""
@@ -53,7 +54,7 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     it is a true one. ``f key value cas`` describe it in a history; ``f`` is "" for what histories leave out.
     ``routed_by``: the key that decides where it goes in a sharded cluster. ``queue``: in which one of its group it
     waits at a node, be that the log or a level of reads; "" if it waits for anything else, too. ``is_split``: a batch
-    whose commands may end one by one.
+    whose commands may end one by one. ``has_ids``: each change in its body has an idempotency id.
     """
 
     request: Request
@@ -70,6 +71,7 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     routed_by: str | None = None
     queue: str = ""
     is_split: bool = False
+    has_ids: bool = False
 
 
 def get(key: str, level: str, *, meta: bool = False) -> Call[Answer]:
@@ -131,12 +133,14 @@ def batch(commands: Sequence[Command], level: str, id: str, *, atomic: bool = Tr
     leader_level = any(command.get("level") in LEADER_LEVELS for command in sent)
     # What changes something is not sent again for the sake of a get in it, which can ask for base64 itself.
     is_encoded = mutation or all("encoding" in command for command in checked)
+    resendable = all(command.get("cmd") == "get" or "id" in command for command in sent)
     return Call(
         _post("/" if atomic or not mutation else SPLIT_PATH, sent),
         lambda reply: parse_answers(reply, len(sent)),
         parse_refused=lambda reply: parse_failed_answers(reply, len(sent)),
         mutation=mutation,
-        resendable=all(command.get("cmd") == "get" or "id" in command for command in sent),
+        resendable=resendable,
+        has_ids=mutation and resendable,
         at_leader=mutation or leader_level,
         routed_by=_first_key(sent),
         is_split=mutation and not atomic,
@@ -152,7 +156,7 @@ def sets(commands: list[Command], id: str, *, atomic: bool) -> Call[list[Answer 
     """As ``batch``, for many sets whose fields have their types already. Each that succeeds is just ``STORED``."""
     request = _post("/" if atomic else SPLIT_PATH, commands)
     return Call(
-        replace(request, headers={**request.headers, "Idempotency-Key": id}),
+        replace(request, headers={**request.headers, ID_HEADER: id}),
         lambda reply: parse_stored(reply, len(commands)),
         parse_refused=lambda reply: parse_failed_answers(reply, len(commands)),
         mutation=True,
@@ -163,6 +167,22 @@ def sets(commands: list[Command], id: str, *, atomic: bool) -> Call[list[Answer 
     )
 
 
+def part_of(call: Call[Any], places: Sequence[int]) -> Call[Any]:
+    """The commands at these places of a batch that is not atomic, under the ids that they have in the whole."""
+    headers = dict(call.request.headers)
+    id = headers.pop(ID_HEADER, "")
+    sent = [{"id": f"{id}/{place}", **call.value[place]} if id else call.value[place] for place in places]
+    return replace(
+        call,
+        request=replace(call.request, body=json_body(sent), headers=headers),
+        parse=lambda reply: parse_answers(reply, len(sent)),
+        parse_refused=lambda reply: parse_failed_answers(reply, len(sent)),
+        routed_by=_first_key(sent),
+        value=sent,
+        has_ids=True,
+    )
+
+
 def sets_in_txn(commands: list[Command], id: str) -> Call[list[Answer | DkvError]]:
     """As ``sets``, but in a transaction without replies. No key may stand in it twice."""
     sent = {"then": commands}
@@ -170,6 +190,7 @@ def sets_in_txn(commands: list[Command], id: str) -> Call[list[Answer | DkvError
         _post("/v1/txn?replies=false", {**sent, "id": id}),
         lambda reply: parse_stored_in_txn(reply, len(commands)),
         mutation=True,
+        has_ids=True,
         at_leader=True,
         routed_by=_first_key(commands),
         f="txn",
@@ -194,6 +215,7 @@ def txn(
         lambda reply: parse_txn(reply, len(then), len(otherwise or ())),
         mutation=True,
         resendable=bool(id),
+        has_ids=bool(id),
         at_leader=True,
         routed_by=_first_key(sent["then"] or sent["compare"] or ()),
         f="txn",
@@ -276,6 +298,7 @@ def _mutation(command: Command, resendable: bool, **described: Any) -> Call[Answ
         parse_answer,
         mutation=True,
         resendable=resendable,
+        has_ids=resendable,
         at_leader=True,
         routed_by=command["key"],
         queue="log",

@@ -4,6 +4,9 @@ Pure: ``now`` and ``random.Random`` come in, a ``Step`` goes out: send this ther
 raise. Invariants: a mutation that may have been applied is sent again only under an idempotency id, and never ends
 as ``not_applied`` unless the cluster itself gave the verdict under that id; one that was refused each time ends
 with the last refusal; nothing is begun that could hardly be answered before the deadline.
+
+All attempts under an id carry one mark (``dkv.protocol.marks``). A call gets another one only if the cluster has
+refused the first, and it is certain that no attempt was applied.
 """
 
 from __future__ import annotations
@@ -14,14 +17,16 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 from msgspec.structs import replace
 
 from dkv import slots
-from dkv.client import routes
-from dkv.client.calls import Call
+from dkv.client import marks, routes
+from dkv.client.calls import ID_HEADER, Call, part_of
 from dkv.client.nodes import SHUN_S, Nodes
 from dkv.client.protocol import Answer, Garbage, Refusal, Reply, Request, garbled, last_index, parse_refusal
 from dkv.client.retry import Retry
 from dkv.client.split_outcomes import SplitOutcomes, unknown
 from dkv.client.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
-from dkv.errors import DkvError, Outcome, Timeout, Unreachable, WrongCluster
+from dkv.errors import DkvError, MarkExpired, Outcome, Timeout, Unreachable, WrongCluster
+from dkv.protocol.marks import EARLIEST
+from dkv.protocol.marks import HEADER as MARK_HEADER
 
 if TYPE_CHECKING:
     import random
@@ -43,8 +48,18 @@ LAST_ATTEMPT_S: Final = 0.15
 TABLE_TIMEOUT_S: Final = 0.25
 """For a new copy of the table of slots. An operation can do without one, so it waits only briefly."""
 
+MARK_TIMEOUT_S: Final = 1.0
+"""For a node to tell a mark: as long as connecting to it may take. A write can go with an old mark as well."""
+
+NEW_MARKS_MAX: Final = 3
+"""For one call. One is the rule; more happen where its groups are led by nodes whose marks differ."""
+
+REACH_SHARE: Final = 0.8
+"""Of the time for which the cluster has forgotten no id. A call that is younger has had no attempt forgotten, even
+where the clocks of client and leader run a tenth apart each."""
+
 IDS_KEPT_S: Final = 300.0
-"""How long an idempotency id surely protects. Nodes keep ids for ten minutes, but a request may reach them late."""
+"""For how long a write is sent again. Nodes keep ids for ten minutes at most, and a request may reach them late."""
 
 
 class _Reaction(Enum):
@@ -95,7 +110,7 @@ class Operation(Generic[T]):
         deadline: float,
         only: str | None = None,
     ) -> None:
-        self._call = call
+        self._call = self._whole_call = call
         self._nodes = nodes
         self._retry = retry
         self._rng = rng
@@ -114,6 +129,13 @@ class Operation(Generic[T]):
         self._last_words = ""
         self._split: SplitOutcomes | None = None
         self._last_reply: Reply | None = None
+        self._is_marked = call.has_ids or ID_HEADER in call.request.headers
+        self._mark: int = EARLIEST
+        self._mark_sent_at: float | None = None
+        """When the first attempt with this mark has left; None as long as none has."""
+        self._new_marks = 0
+        self._asked_for_mark: list[str] = []
+        self._awaits_mark = False
 
     def start(self, now: float) -> Step[T]:
         """The first step."""
@@ -137,14 +159,20 @@ class Operation(Generic[T]):
 
     def advance(self, event: Event, now: float) -> Step[T]:
         """The step after ``event``."""
+        if isinstance(event, Reply) and self._only is None and event.status != WrongCluster.status:
+            self._nodes.marks.hear(event.headers, now)
+        if self._awaits_mark:
+            return self._on_mark(event, now)
         if self._awaits_table:
             self._awaits_table = False
             if isinstance(event, Reply):
                 self._nodes.routes.adopt(event.body, self._nodes.known)
             return self._send(self._choose(now), now)
         if event is None:
-            self._hops = 0
+            self._hops, self._asked_for_mark = 0, []
             return self._send(self._choose(now), now)
+        if self._mark_sent_at is None and not (isinstance(event, Failed) and event.failure is Failure.NOT_SENT):
+            self._mark_sent_at = self._sent_at
         if isinstance(event, Failed):
             return self._on_failure(event, now)
         if self._only is None and event.status in _SERVED:
@@ -162,18 +190,55 @@ class Operation(Generic[T]):
                 self._call = replace(again, request=replace(again.request, headers=self._call.request.headers))
                 return self._send(self._asked(), now)
             settled = self._call.parse_refused(event)
-            if settled is None:
-                return self._on_refusal(refusal, now)
-            return self._on_parts(settled, event, now) if self._call.is_split else self._done(settled, event)
+            if settled is not None and self._call.is_split:
+                return self._on_parts(settled, event, refusal.error, now)
+            expired = refusal.error if settled is None else _first_expired(settled)
+            if isinstance(expired, MarkExpired):
+                if not self._may_be_applied and self._last_reply is None and self._take_new_mark(refusal.error, now):
+                    return self._send(self._asked(), now)
+                return self._on_refusal(Refusal(expired, False), now)
+            return self._on_refusal(refusal, now) if settled is None else self._done(settled, event)
         try:
             value = self._call.parse(event)
         except Garbage as error:
             return self._on_refusal(garbled(event, f"garbage ({error})"), now)
+        if self._call.is_split and self._call is not self._whole_call:
+            return self._on_parts(value, event, None, now)
         return self._done(value, event)
 
-    def _on_parts(self, answers: T, reply: Reply, now: float) -> Step[T]:
+    def _on_mark(self, event: Event, now: float) -> Step[T]:
+        """A node that has not even answered this is left alone, if there is another."""
+        self._awaits_mark = False
+        node = self._asked_for_mark[-1]
+        if isinstance(event, Failed) and self._only is None and len(self._nodes) > 1:
+            self._nodes.shun(node, now)
+            node = self._choose(now)
+        return self._send(node, now)
+
+    def _take_new_mark(self, error: DkvError, now: float) -> bool:
+        """The mark has expired, as a client's does that was idle beside many writes → whether the call goes on with the
+        error's. The caller knows of no attempt in doubt. But a proxy may have sent one twice, so the cluster must also
+        have forgotten nothing since the first one left."""
+        reach_s: float = error.details.get("reach_s", IDS_KEPT_S)
+        if not self._is_marked or self._mark_sent_at is None or now - self._mark_sent_at >= REACH_SHARE * reach_s:
+            return False
+        mark = error.details.get("mark")
+        if mark is None or self._new_marks == NEW_MARKS_MAX:
+            return False
+        self._nodes.marks.newest = mark  # Also if it is a lesser one: ours may have been of another cluster.
+        self._new_marks += 1
+        self._attempts -= 1
+        self._mark, self._mark_sent_at = mark, now
+        self._remember(Timeout("The time was over before the write could be sent again.", outcome=Outcome.NOT_APPLIED))
+        return True
+
+    def _on_parts(self, answers: T, reply: Reply, error: DkvError | None, now: float) -> Step[T]:
         """Of a split batch. It is sent again as a whole, for the sake of the commands whose group has failed."""
         self._parts.add(cast("list[Answer | DkvError]", answers))
+        is_refused = _first_expired(answers) is not None and not self._parts.is_in_doubt
+        if is_refused and error is not None and self._take_new_mark(error, now):
+            self._call, self._last_reply = part_of(self._whole_call, self._parts.narrow()), reply
+            return self._send(self._choose(now), now)
         if self._parts.is_settled or not self._call.resendable:
             return self._done(cast(T, self._parts.answers), reply)
         self._deadline = min(self._deadline, self._sent_at + IDS_KEPT_S)
@@ -182,6 +247,8 @@ class Operation(Generic[T]):
 
     def _done(self, value: T, reply: Reply) -> Done[T]:
         node = self._asked()
+        if self._is_marked:
+            self._nodes.marks.served(self._sent_at)
         self._nodes.answered(node, at_leader=self._call.at_leader, slot=self._slot)
         return Done(value, node, last_index(reply))
 
@@ -265,6 +332,10 @@ class Operation(Generic[T]):
         least_s = self._least_s if self._attempts else 0.0
         if left_s <= least_s or not self._retry.allows(self._attempts):
             return self._give_up()
+        if self._is_marked and self._may_choose_mark():
+            if not self._nodes.marks.is_fresh(now) and node not in self._asked_for_mark:
+                return self._ask_for_mark(node, left_s)
+            self._mark = self._nodes.marks.newest
         self._attempts += 1
         self._node, self._sent_at = node, now
         timeout_s = left_s / 2 if self._may_ask_another() else left_s
@@ -272,9 +343,24 @@ class Operation(Generic[T]):
         headers = {**self._call.request.headers, "X-DKV-Timeout": f"{told_s:.3f}"}
         if self._only is None:
             headers |= self._nodes.cluster_header()
+        if self._is_marked:
+            headers[MARK_HEADER] = str(self._mark)
         request, queue = self._call.request, self._call.queue
         group = self._nodes.routes.group_of(self._slot) if queue else 0
         return Send(node, Request(request.method, request.path, request.body, headers), timeout_s, group, queue)
+
+    def _may_choose_mark(self) -> bool:
+        """Until an attempt has left. No attempt with ``EARLIEST`` is applied by a cluster that has marks, so that one
+        gives way to a real mark for as long as no attempt is in doubt."""
+        if self._mark_sent_at is None:
+            return True
+        return self._mark == EARLIEST and not self._may_be_applied and self._last_reply is None
+
+    def _ask_for_mark(self, node: str, left_s: float) -> Step[T]:
+        self._awaits_mark = True
+        self._asked_for_mark.append(node)
+        headers = {name: text for name, text in self._call.request.headers.items() if name == "Authorization"}
+        return Send(node, Request("GET", marks.PATH, headers=headers), min(MARK_TIMEOUT_S, left_s / 8))
 
     def _may_ask_another(self) -> bool:
         """Then one silent node gets half of the time that is left, and the others the rest."""
@@ -306,6 +392,14 @@ class Operation(Generic[T]):
 
     def _is_verdict(self, error: DkvError) -> bool:
         return self._call.resendable and error.code in _VERDICTS and error.outcome is Outcome.NOT_APPLIED
+
+
+def _first_expired(answers: object) -> MarkExpired | None:
+    """Among the answers to a batch."""
+    for answer in answers if isinstance(answers, list) else []:
+        if isinstance(answer, MarkExpired):
+            return answer
+    return None
 
 
 def _as_error(failed: Failed, node: str, last_words: str) -> DkvError:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from dkv.client import arguments
+from dkv.client.marks import Marks
 from dkv.client.routes import Routes
 from dkv.errors import LeaderHint
 from dkv.protocol import cluster_header as lineage
@@ -95,6 +96,7 @@ class Nodes:
         self._turn = rng.randrange(len(self._known))
         self._shunned_until: dict[tuple[str, int | None], float] = {}
         self.routes = Routes()
+        self.marks = Marks()
         self.leader: str | None = None
         self.cluster = ""
         """The label of the cluster that has served this client; see ``dkv.protocol.cluster_header``."""

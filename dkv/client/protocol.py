@@ -133,6 +133,8 @@ class _ErrorBody(msgspec.Struct, frozen=True):
     encoding: str | None = None
     failed: int | None = None
     key: str | None = None
+    reach_s: float | None = None
+    mark: int | None = None
 
 
 class _FailedBatch(msgspec.Struct, frozen=True):
@@ -283,7 +285,7 @@ def _typed(body: _ErrorBody) -> DkvError:
     if known is None:
         return InternalError(f"{body.code}: {body.error}", outcome=outcome, leader=leader)
     error = known(body.error, outcome=outcome, leader=leader, retryable=body.retryable)
-    for name in ("revision", "encoding", "failed", "key"):
+    for name in ("revision", "encoding", "failed", "key", "reach_s", "mark"):
         if (detail := getattr(body, name)) is not None:
             error.details[name] = detail
     return error

@@ -10,14 +10,19 @@ from collections.abc import Sequence
 
 from dkv.client.calls import Command
 from dkv.client.protocol import Answer
-from dkv.errors import CasMismatch, DkvError, IdReused, Outcome, UnknownOutcome
+from dkv.errors import CasMismatch, DkvError, IdReused, MarkExpired, Outcome, Timeout, UnknownOutcome
+
+_FINAL = Answer | CasMismatch | IdReused
+_NOT_SENT_AGAIN = "The command's mark was too old, and no attempt with a new one was answered in time."
 
 
 class SplitOutcomes:
     def __init__(self, commands: Sequence[Command]) -> None:
         self._changes = {place for place, command in enumerate(commands) if command.get("cmd") != "get"}
         self._doubted: set[int] = set()
-        self._told: list[Answer | DkvError] = []
+        self._told: dict[int, Answer | DkvError] = {}
+        self._sent: Sequence[int] = range(len(commands))
+        """The places of the commands that an attempt carries."""
 
     def doubt(self) -> None:
         """An attempt may have been carried out, and nobody knows how far."""
@@ -25,31 +30,47 @@ class SplitOutcomes:
 
     def add(self, told: Sequence[Answer | DkvError]) -> None:
         """The reply to one attempt."""
-        self._told = [old if _is_final(old) else new for old, new in zip(self._told or told, told, strict=True)]
-        self._doubted |= {
-            place for place, each in enumerate(told) if isinstance(each, DkvError) and each.outcome is Outcome.UNKNOWN
-        }
+        for place, each in zip(self._sent, told, strict=True):
+            if not isinstance(self._told.get(place), _FINAL | MarkExpired):
+                self._told[place] = each
+            if isinstance(each, DkvError) and each.outcome is Outcome.UNKNOWN and not isinstance(each, MarkExpired):
+                self._doubted.add(place)
+
+    @property
+    def open_places(self) -> list[int]:
+        """Of the commands that have neither an answer nor a verdict."""
+        return [place for place, each in self._told.items() if not isinstance(each, _FINAL)]
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether one of these may have been applied by an attempt whose reply did not say so."""
+        return not (self._doubted & self._changes).isdisjoint(self.open_places)
+
+    def narrow(self) -> list[int]:
+        """From now on attempts carry only the ``open_places``, under a new mark → those places. The other commands stay
+        out: their ids are kept with the old mark, which would not protect them from an attempt with the new one."""
+        self._sent = places = self.open_places
+        for place in places:
+            if isinstance(self._told[place], MarkExpired):
+                self._told[place] = Timeout(_NOT_SENT_AGAIN, outcome=Outcome.NOT_APPLIED)
+        return places
 
     @property
     def is_settled(self) -> bool:
         """Another attempt would change nothing."""
-        return not any(isinstance(each, DkvError) and each.retryable for each in self._told)
+        return not any(isinstance(each, DkvError) and each.retryable for each in self._told.values())
 
     @property
     def answers(self) -> list[Answer | DkvError]:
-        return [self._judged(place, each) for place, each in enumerate(self._told)]
+        return [self._judged(place, each) for place, each in self._told.items()]
 
     def _judged(self, place: int, told: Answer | DkvError) -> Answer | DkvError:
-        if isinstance(told, Answer) or _is_final(told):
+        if isinstance(told, _FINAL):
             return told
-        if place in self._doubted and place in self._changes:
+        if isinstance(told, MarkExpired) or (place in self._doubted and place in self._changes):
             return unknown(told)
         told.outcome = Outcome.NOT_APPLIED
         return told
-
-
-def _is_final(told: Answer | DkvError) -> bool:
-    return isinstance(told, Answer | CasMismatch | IdReused)
 
 
 def unknown(last: DkvError) -> UnknownOutcome:

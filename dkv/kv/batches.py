@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from dkv.errors import TooLarge
-from dkv.kv.commands import COMMAND_OVERHEAD_BYTES, Command, Op, utf8_bytes, value_too_large
+from dkv.kv.commands import COMMAND_OVERHEAD_BYTES, Command, MarkedId, Op, utf8_bytes, value_too_large
 from dkv.kv.properties import REVISING
 from dkv.kv.transactions import commands_in, keys_written
 
@@ -31,6 +31,9 @@ BATCH_OVERHEAD_BYTES: Final = 16
 _SCOPE_OVERHEAD: Final = "..."
 """As long as the headers that a token's name adds to an id."""
 
+_MARK_BYTES: Final = 14
+"""What a ``MarkedId`` adds to an id: a map with two names, and an integer of nine bytes."""
+
 _ALONE: Final = ("",)
 """What such a deletion writes: as if each payload had written it already. It is no key."""
 
@@ -45,11 +48,15 @@ class Payload(msgspec.Struct):
 def size_bytes(command: Command) -> int:
     """An upper bound of the command's bytes within a payload."""
     key, value, id = command.key, command.value, command.id
+    overhead_bytes: int = COMMAND_OVERHEAD_BYTES
     if not isinstance(id, str):
-        id = f"{id[0]}{id[1]}{_SCOPE_OVERHEAD}"
+        if isinstance(id, MarkedId):
+            id, overhead_bytes = id.id, overhead_bytes + _MARK_BYTES
+        if not isinstance(id, str):
+            id = f"{id[0]}{id[1]}{_SCOPE_OVERHEAD}"
     if key.isascii() and value.isascii() and (not id or id.isascii()):  # bytes have isascii as well
-        return COMMAND_OVERHEAD_BYTES + len(key) + len(value) + len(id)
-    return COMMAND_OVERHEAD_BYTES + utf8_bytes(key) + utf8_bytes(value) + utf8_bytes(id)
+        return overhead_bytes + len(key) + len(value) + len(id)
+    return overhead_bytes + utf8_bytes(key) + utf8_bytes(value) + utf8_bytes(id)
 
 
 def validate_request(request: Sequence[Command]) -> int:

@@ -22,6 +22,7 @@ from dkv.kv.structs import BLOCK_BYTES as BLOCK_BYTES
 from dkv.kv.structs import BLOCK_ITEMS as BLOCK_ITEMS
 from dkv.kv.structs import BadBlocks as BadBlocks
 from dkv.kv.structs import HistoryBlock as HistoryBlock
+from dkv.kv.structs import HorizonBlock as HorizonBlock
 
 FORMAT = 4
 """Rows may hold bytes and when their key was created, and changes follow: from feature level 2 on (``features``)."""
@@ -75,7 +76,7 @@ class LocksBlock(msgspec.Struct, frozen=True, array_like=True, tag=7, forbid_unk
     locks: list[tuple[str, Lock]]
 
 
-Block = Meta | ShardBlock | DeletionsBlock | RowsBlock | IdsBlock | LocksBlock | HistoryBlock | End
+Block = Meta | ShardBlock | DeletionsBlock | RowsBlock | IdsBlock | HorizonBlock | LocksBlock | HistoryBlock | End
 
 
 def format_at(feature_level: int) -> int:
@@ -109,8 +110,10 @@ def rows_blocks(parts: Iterable[dict[str, bytes]]) -> Iterator[bytes]:
             first, taken_bytes = last, ends[last - 1]
 
 
-def ids_blocks(groups: Iterable[bytes]) -> Iterator[bytes]:
-    """Groups → blocks."""
+def ids_blocks(groups: Iterable[bytes], horizon: HorizonBlock) -> Iterator[bytes]:
+    """The table of ids → blocks."""
+    if horizon.floor:
+        yield encode(horizon)
     block: list[bytes] = []
     size = 0
     for group in groups:

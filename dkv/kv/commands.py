@@ -47,8 +47,26 @@ Id = str | tuple[str, str]
 """An idempotency id: the client's text, or from feature level 5 on the name of the client's token and that text."""
 
 
-def text_of(id: Id) -> str:
+NO_MARK: Final = -1
+
+
+class MarkedId(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True, rename={"id": "i", "mark": "m"}):
+    """An idempotency id with the mark of when its call began (``idempotency``), from feature level 6 on. The ids of a
+    batch have this form even with ``NO_MARK``: it tells a group, which may not know the level, that it may pack them.
+    """
+
+    id: Id
+    mark: int
+
+
+def unmarked(id: Id | MarkedId) -> Id:
+    """The id under which the answer is remembered."""
+    return id.id if isinstance(id, MarkedId) else id
+
+
+def text_of(id: Id | MarkedId) -> str:
     """The id as the client wrote it."""
+    id = unmarked(id)
     return id if isinstance(id, str) else id[1]
 
 
@@ -87,7 +105,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
     value: Value = ""
     cas: Annotated[int, msgspec.Meta(ge=ANY_REVISION, le=REVISION_MAX)] = ANY_REVISION
     ttl_ms: Annotated[int, msgspec.Meta(ge=0, le=TTL_MS_MAX)] = 0
-    id: Id = ""
+    id: Id | MarkedId = ""
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -114,6 +132,9 @@ class Code(IntEnum):
     LOCK_LOST = 7
     ELSEWHERE = 8
     """A key of the request is in another group, or a transaction over several groups holds it."""
+    MARK_EXPIRED = 9
+    """The command was not executed, and an earlier attempt may have been: the table of ids does not reach back to the
+    command's mark. It is no answer that an id is remembered with."""
 
 
 class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -129,6 +150,9 @@ class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
     Of a TXN that ran a branch: the entry's index, whether it was ``then``, and a list of that branch's results; of one
     that did not (``TXN_FAILED``) the compared key's present revision, whether it has a value, and the place of the
     comparison.
+
+    Of ``MARK_EXPIRED``: the greatest mark that is refused, and in ``value`` for how many milliseconds back no id has
+    been forgotten.
     """
 
     code: Code

@@ -13,10 +13,11 @@ Level 3: several groups. It is written only when a cluster below level 4 is shar
 Level 4: each node keeps its log in a journal and segments, in which damage is noticed (``dkv.raft.log_files``), and the
 members compare their digests. It includes level 3, whether the cluster is sharded or not.
 
-Level 5: idempotency ids belong to the token that sent them (``idempotency``); a lock can be revoked, and a waiter has to
-claim the lock that is passed on to it (``locks``); the table of slots may ask for a group for each node.
+Level 5: idempotency ids belong to the token that sent them (``idempotency``); a lock can be revoked, and a waiter has
+to claim the lock that is passed on to it (``locks``); the table of slots may ask for a group for each node.
 
-Level 6: a write may carry a mark of when its call began (``idempotency``); segments of the log have a new layout.
+Level 6: a write may carry a mark of when its call began (``idempotency``), and the ids of a batch are packed
+(``id_runs``); segments of the log have a new layout.
 """
 
 from __future__ import annotations

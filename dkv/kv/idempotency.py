@@ -10,6 +10,14 @@ without copying.
 Each token has ids of its own. An id without a token's name was sent anonymously, before feature level 5, or by way of a
 node that had not heard of that level yet. So two attempts of one write may have both forms, in either order: an id with
 a name and one without are the same id if they come with the same command.
+
+An id that is not found may have been forgotten. So all attempts of a call carry the same *mark* (``MarkedId``), each
+group keeps the greatest mark of its ids, and the table's *floor* is the greatest mark of any group that it has
+forgotten. Invariant: an attempt whose id is not found runs only if its mark is above the floor. Had an earlier attempt
+run and been forgotten, the floor would have reached that mark. No clock is part of this argument: marks only have to
+grow, so that new calls are above the floor (``log_clock.MarkClock``).
+
+The numbers below decide what an entry does, so they are the same on all nodes: another one needs a feature level.
 """
 
 from __future__ import annotations
@@ -23,18 +31,23 @@ from typing import Final
 
 import msgspec
 
-from dkv.kv.commands import FINGERPRINT_BYTES, Command, Id
+from dkv.kv import id_runs
+from dkv.kv.commands import FINGERPRINT_BYTES, NO_MARK, Code, Command, Id, MarkedId, Result
 from dkv.kv.digest import hash_part
-from dkv.kv.structs import Answer, Group, GroupIds
+from dkv.kv.structs import Answer, Group, GroupIds, HorizonBlock, Run
 
 IDS_MAX = 200_000
-"""Ten seconds at the highest rate of writes; some 60 MB."""
+"""Of the table's weight, in single ids: some 60 MB, and six seconds at the highest rate of single writes."""
+
+RUN_BYTES_PER_ID: Final = 120
+"""So many bytes of a run weigh as much as a single id. The table then holds two million ids of large batches, in less
+memory than the single ones would take."""
 
 ID_AGE_MS_MAX = 10 * 60_000
 """Longer than any client tries again."""
 
 GROUP_IDS_MAX = 64
-"""Bounds what finding one repeated id costs: about 15 µs."""
+"""Bounds what finding one repeated id costs: about 15 µs. No run weighs more than such a group either."""
 
 AGED_GROUPS_MAX = 256
 """How many are forgotten for their age in one entry: after a quiet night the table does not go at once."""
@@ -61,14 +74,58 @@ def fingerprint_of(op: object, key: object, value: object, cas: object, ttl_ms: 
     return hashed.digest()
 
 
+def encode_group(group: Group) -> bytes:
+    """Without a mark and a run it has the three fields that versions before 0.8 write and hash."""
+    return _encode(group if group.mark or group.run is not None else (group.index, group.time_ms, group.answers))
+
+
+def weight_of(singles: int, data: bytes) -> int:
+    """What a group of these bytes counts against ``IDS_MAX``. One without single ids is a run."""
+    return singles or 1 + len(data) // RUN_BYTES_PER_ID
+
+
+def hash_horizon(horizon: HorizonBlock) -> int:
+    """What it adds to the state's digest."""
+    return hash_part(_encode(horizon)) if horizon.floor else 0
+
+
 class IdempotencyTable:
     """``recall`` and ``record`` while an entry is applied, ``close`` at its end; ``digest`` sums all groups."""
 
-    __slots__ = ("_cached", "_first", "_fresh", "_groups", "_oldest", "_scopes", "_segments", "digest")
+    __slots__ = (
+        "_cached",
+        "_first",
+        "_fresh",
+        "_fresh_mark",
+        "_fresh_runs",
+        "_groups",
+        "_ids_in_runs",
+        "_inherited_ms",
+        "_may_pack",
+        "_oldest",
+        "_runs",
+        "_scopes",
+        "_segments",
+        "_weight",
+        "digest",
+        "floor",
+        "newest_mark",
+        "size_bytes",
+    )
 
     def __init__(self) -> None:
         self._groups: dict[Id, bytes] = {}
-        """id → the group that holds it."""
+        """Single id → the group that holds it."""
+        self._runs: dict[Id, list[tuple[bytes, bytes]]] = {}
+        """Block → the places and the group of each of its runs, oldest first."""
+        self._ids_in_runs = 0
+        self._weight = 0
+        self.size_bytes = 0
+        """Of all groups, as a checkpoint has them."""
+        self.floor = 0
+        self.newest_mark = 0
+        """The greatest one that the table has or has had."""
+        self._inherited_ms = 0
         self._segments: deque[list[bytes]] = deque()
         self._first = 0
         """Where the oldest group stands in the first segment."""
@@ -76,14 +133,49 @@ class IdempotencyTable:
         """The oldest group, decoded once; None where it is not decoded yet or there is none."""
         self._fresh: dict[Id, Answer] = {}
         """Of the entry that is being applied."""
+        self._fresh_runs: list[Run] = []
+        self._fresh_mark = 0
+        self._may_pack = False
+        """The same entry has a ``MarkedId``, so all nodes read runs."""
         self._cached: tuple[bytes, dict[Id, Answer]] = (b"", {})
         """The last group that was looked into: a repeated batch asks for one group again and again."""
         self._scopes: dict[str, int] = {}
-        """Name of a token → how many of the ids, fresh ones included, are that token's. Never 0."""
+        """Name of a token → how many single ids, fresh ones included, and runs are that token's. Never 0."""
         self.digest = 0
 
     def __len__(self) -> int:
-        return len(self._groups)
+        return len(self._groups) + self._ids_in_runs
+
+    @property
+    def horizon(self) -> HorizonBlock:
+        return HorizonBlock(self.floor, self._inherited_ms)
+
+    def has_expired(self, mark: int) -> bool:
+        """Whether an id that came with this mark may have been forgotten."""
+        return NO_MARK < mark <= self.floor
+
+    def refusal(self, clock_ms: int) -> Result:
+        """The result of a command whose id is not found and whose mark has expired."""
+        return Result(Code.MARK_EXPIRED, self.floor, False, self.reach_ms(clock_ms))
+
+    def reach_ms(self, clock_ms: int) -> int:
+        """For how long back no id has been forgotten, at least. A table that is not full has last forgotten for age."""
+        reach_ms = ID_AGE_MS_MAX
+        if self._weight + GROUP_IDS_MAX > IDS_MAX:
+            reach_ms = clock_ms - _decode_ids(self._segments[0][self._first]).time_ms if self._segments else 0
+        return min(reach_ms, clock_ms - self._inherited_ms) if self._inherited_ms else reach_ms
+
+    def note(self, id: Id | MarkedId) -> Id:
+        """The id under which to ``record`` an answer in this entry. The mark will be kept with the entry's groups."""
+        if not isinstance(id, MarkedId):
+            return id
+        self.note_mark(id.mark)
+        return id.id
+
+    def note_mark(self, mark: int) -> None:
+        self._may_pack = True
+        if mark > self._fresh_mark:
+            self._fresh_mark = mark
 
     def recall(self, id: Id, fingerprint: bytes) -> Answer | None:
         """The answer to an earlier attempt of this command, or to another command under this very id."""
@@ -104,10 +196,19 @@ class IdempotencyTable:
             return answer
         data = self._groups.get(id)
         if data is None:
-            return None
+            return self._find_in_runs(id) if self._runs else None
         if self._cached[0] is not data:
             self._cached = (data, {answer.id: answer for answer in _decode(data).answers})
         return self._cached[1][id]
+
+    def _find_in_runs(self, id: Id) -> Answer | None:
+        found = id_runs.block_of(id)
+        runs = None if found is None else self._runs.get(found[0])
+        if found is not None and runs is not None:
+            for places, data in runs:
+                if found[1] in places:
+                    return id_runs.answer_in(_run_in(data), id, found[1])
+        return None
 
     def record(self, answer: Answer) -> None:
         id = answer.id
@@ -115,27 +216,61 @@ class IdempotencyTable:
         self._fresh[id] = answer
         self._count(id, 1)
 
+    def inherit(self, runs: list[Run], floor: int, newest_mark: int, forgotten_ms: int) -> None:
+        """Ids arrive from another group's table: ``runs``, and those that are recorded in this entry. The other
+        arguments are that table's, since a call whose id it has forgotten will send its next attempt here."""
+        self.note_mark(newest_mark)
+        for run in runs:
+            kept = id_runs.without(run, b"".join([places for places, _ in self._runs.get(run.block, [])]))
+            if kept is not None:
+                self._fresh_runs.append(kept)
+        if floor:
+            self.restore_horizon(HorizonBlock(max(self.floor, floor), max(self._inherited_ms, forgotten_ms)))
+
     def _count(self, id: Id, change: int) -> None:
         if not isinstance(id, str) and (count := self._scopes.pop(id[0], 0) + change):
             self._scopes[id[0]] = count
 
     def close(self, index: int, clock_ms: int) -> None:
         """The entry at ``index`` has been applied: keep its ids, forget the oldest ones."""
+        if self._may_pack and len(self._fresh) >= id_runs.RUN_IDS_MIN:
+            self._pack()
+        mark = self._fresh_mark
         if self._fresh:
             ids, answers = list(self._fresh), list(self._fresh.values())
             for start in range(0, len(ids), GROUP_IDS_MAX):
                 end = start + GROUP_IDS_MAX
-                self._append(_encode(Group(index, clock_ms, answers[start:end])), ids[start:end])
+                self._append(encode_group(Group(index, clock_ms, answers[start:end], mark)), ids[start:end], None, mark)
             self._fresh = {}
+        if self._fresh_runs:
+            for run in self._fresh_runs:
+                self._append(encode_group(Group(index, clock_ms, [], mark, run)), [], run, mark)
+            self._fresh_runs = []
+        self._fresh_mark, self._may_pack = 0, False
         self._forget(clock_ms)
 
-    def _append(self, data: bytes, ids: list[Id]) -> None:
+    def _pack(self) -> None:
+        singles, runs = id_runs.pack(self._fresh)
+        if runs:
+            for run in runs:
+                self._count(run.block, -len(run.places))
+            self._fresh = singles
+            self._fresh_runs += runs
+
+    def _append(self, data: bytes, ids: list[Id], run: Run | None, mark: int) -> None:
         if not self._segments or len(self._segments[-1]) == SEGMENT_GROUPS:
             self._segments.append([])
         self._segments[-1].append(data)
         groups = self._groups
         for id in ids:
             groups[id] = data
+        if run is not None:
+            self._runs.setdefault(run.block, []).append((run.places, data))
+            self._ids_in_runs += len(run.places)
+            self._count(run.block, 1)
+        self._weight += weight_of(len(ids), data)
+        self.size_bytes += len(data)
+        self.newest_mark = max(self.newest_mark, mark)
         self.digest += hash_part(data)
 
     def _forget(self, clock_ms: int) -> None:
@@ -143,7 +278,7 @@ class IdempotencyTable:
         while self._segments:
             if self._oldest is None:
                 self._oldest = _decode_ids(self._segments[0][self._first])
-            if len(self._groups) <= IDS_MAX:
+            if self._weight <= IDS_MAX:
                 aged += 1
                 if aged > AGED_GROUPS_MAX or self._oldest.time_ms + ID_AGE_MS_MAX > clock_ms:
                     return
@@ -151,17 +286,35 @@ class IdempotencyTable:
 
     def _forget_oldest(self, oldest: GroupIds) -> None:
         segment = self._segments[0]
-        self.digest -= hash_part(segment[self._first])
+        data = segment[self._first]
+        self.digest -= hash_part(data)
+        self._weight -= weight_of(len(oldest.answers), data)
+        self.size_bytes -= len(data)
+        self.floor = max(self.floor, oldest.mark)
         groups = self._groups
         for answer in oldest.answers:
             id = answer.id
             del groups[id]
             self._count(id, -1)
+        if oldest.run is not None:
+            self._forget_run(oldest.run)
         self._oldest = None
         self._first += 1
         if self._first == len(segment):
             self._segments.popleft()
             self._first = 0
+
+    def _forget_run(self, run: Run) -> None:
+        later = self._runs.pop(run.block)[1:]
+        if later:
+            self._runs[run.block] = later
+        self._ids_in_runs -= len(run.places)
+        self._count(run.block, -1)
+
+    @property
+    def has_marks_or_runs(self) -> bool:
+        """Whether it holds anything of feature level 6."""
+        return self.newest_mark > 0 or self._ids_in_runs > 0
 
     def groups(self) -> Iterator[bytes]:
         """All groups as of this call, oldest first; the table may go on meanwhile."""
@@ -180,10 +333,15 @@ class IdempotencyTable:
     def restore(self, groups: list[bytes]) -> None:
         """Add groups behind those already there. Raises ``commands.UNREADABLE`` for bytes that are none."""
         for data in groups:
-            ids = [answer.id for answer in _decode(data).answers]
-            self._append(data, ids)
+            group = _decode(data)
+            ids = [answer.id for answer in group.answers]
+            self._append(data, ids, group.run, group.mark)
             for id in ids:
                 self._count(id, 1)
+
+    def restore_horizon(self, horizon: HorizonBlock) -> None:
+        self.floor, self._inherited_ms = horizon.floor, horizon.inherited_ms
+        self.newest_mark = max(self.newest_mark, horizon.floor)
 
     def retire(self, step: int) -> Iterator[None]:
         """Drop everything, ``step`` ids at a time."""
@@ -194,6 +352,17 @@ class IdempotencyTable:
             for _ in range(min(step, len(self._groups))):
                 self._groups.popitem()
             yield
+        while self._runs:
+            for _ in range(min(step, len(self._runs))):
+                self._runs.popitem()
+            yield
+        self._ids_in_runs = 0
+
+
+def _run_in(data: bytes) -> Run:
+    run = _decode(data).run
+    assert run is not None, "a group of single ids is listed as a run"
+    return run
 
 
 def _index_of(data: bytes) -> int:

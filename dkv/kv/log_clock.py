@@ -8,6 +8,11 @@ sleeps, the state's clock rests: a key may live longer than it was given, and ne
 
 from __future__ import annotations
 
+from typing import Final
+
+MARK_STEP_MS: Final = 100
+"""Marks are multiples of this. Requests then repeat their heads, which a node keeps parsed (``dkv.api.heads``)."""
+
 
 class LogClock:
     """One node's. ``state_ms``: the state's clock; ``now``: seconds of a monotonic one."""
@@ -37,3 +42,22 @@ class LogClock:
         if self._ahead_ms is None or self._ahead_ms < state_ms - now_ms:
             self._ahead_ms = state_ms - now_ms
         return now_ms + self._ahead_ms
+
+
+class MarkClock:
+    """Gives out the marks that one node's replies carry (``idempotency``).
+
+    A mark is the time of the log, but never behind a mark that this node's groups have recorded, and always above
+    their floors. So new calls pass although the clocks of groups differ, or a client has made a mark up.
+    """
+
+    __slots__ = ("_clock",)
+
+    def __init__(self) -> None:
+        self._clock = LogClock()
+
+    def mark(self, least: int, floor: int, now: float) -> int:
+        """Never less than the last one. ``least``: the log's time, or the newest recorded mark if that is greater."""
+        above_floor = (floor // MARK_STEP_MS + 1) * MARK_STEP_MS
+        time_ms = self._clock.time_ms(max(least, above_floor), now)
+        return time_ms - time_ms % MARK_STEP_MS

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
-from typing import ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from msgspec.structs import astuple
 from mypy_extensions import mypyc_attr
@@ -24,6 +24,7 @@ from dkv.kv.blocks import BadBlocks
 from dkv.kv.commands import (
     ANY_REVISION,
     FINGERPRINT_BYTES,
+    NO_MARK,
     UNREADABLE,
     VALUE_BYTES_MAX,
     VALUE_BYTES_MOST,
@@ -32,16 +33,18 @@ from dkv.kv.commands import (
     Code,
     Command,
     Id,
+    MarkedId,
     Op,
     Result,
     Row,
     Value,
     decode_batch,
+    unmarked,
 )
 from dkv.kv.deletions import CLEARED_ROWS_MAX, DELETIONS_MAX, Deletion
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, hash_part, number
 from dkv.kv.history import History
-from dkv.kv.idempotency import IdempotencyTable, fingerprint, fingerprint_of
+from dkv.kv.idempotency import IdempotencyTable, fingerprint, fingerprint_of, hash_horizon
 from dkv.kv.key_order import KeyOrder
 from dkv.kv.locks import Locks
 from dkv.kv.pages import read_page
@@ -68,7 +71,7 @@ MARKS_KEPT: Final = 16
 """Busy replicas are never at the same entry, so they compare their digests at these. They have one in common as long
 as they are some seconds apart at most."""
 
-_fields: Final[Callable[[Command], tuple[object, str, Value, int, int, Id]]] = astuple
+_fields: Final[Callable[[Command], tuple[object, str, Value, int, int, Any]]] = astuple
 """Compiled code asks for each field of a Struct by its name, which costs as much as this does for all."""
 _SLOT_BYTES: Final = [bytes((slot,)) for slot in range(SLOTS)]
 _SET: Final = Op.SET
@@ -216,11 +219,18 @@ class KeyValue:
         return self._execute_once(command) if command.id else self._change(command)
 
     def _execute_once(self, command: Command) -> Result:
-        op, key, value, cas, ttl_ms, command_id = _fields(command)
+        op, key, value, cas, ttl_ms, sent_id = _fields(command)
+        mark: int = NO_MARK
+        if isinstance(sent_id, MarkedId):
+            mark, sent_id = sent_id.mark, sent_id.id
+            self._answered.note_mark(mark)
+        command_id: Id = sent_id
         what = fingerprint_of(op, key, value, cas, ttl_ms)
         if self.shard is not None:  # As ``votes.slotted_fingerprint`` has it.
             what += _SLOT_BYTES[slot_of(key) if op is _SET else anchor_slot(command)]
         answer = self._answered.recall(command_id, what)
+        if answer is None and self._answered.has_expired(mark):
+            return self._answered.refusal(self.clock_ms)
         if answer is None and op is _SET and cas == ANY_REVISION and not ttl_ms and not self._rows.deletions:
             # Every plain set of dkv's clients comes here, and the long way would double what its id costs.
             created, replaced = self._set_results
@@ -332,8 +342,12 @@ class KeyValue:
         return row
 
     def has_answered(self, command: Command) -> bool:
-        """Whether the command, which has an idempotency id, would only be told how the first one ended."""
-        return self._answered.recall(command.id, fingerprint(command)) is not None
+        """Whether the command, which has an idempotency id, would not be executed: it would be told how its first
+        attempt ended, or that its mark has expired."""
+        id = command.id
+        if isinstance(id, MarkedId) and self._answered.has_expired(id.mark):
+            return True
+        return self._answered.recall(unmarked(id), fingerprint(command)) is not None
 
     def page(self, query: Query, hold: ReadView | None = None) -> Page:
         """Keys in order, of the state as it is, or as it was when ``hold`` began, which must not be lost."""
@@ -360,6 +374,11 @@ class KeyValue:
     def ids_count(self) -> int:
         """Answered ids that are remembered."""
         return len(self._answered)
+
+    @property
+    def ids(self) -> IdempotencyTable:
+        """For reading only."""
+        return self._answered
 
     @property
     def size_bytes(self) -> int:
@@ -398,7 +417,8 @@ class KeyValue:
         return parts + self._hash_pending()
 
     def _hash_pending(self) -> int:
-        return deletions.digest(self._rows.deletions) + (0 if self.shard is None else self.shard.digest())
+        pending = deletions.digest(self._rows.deletions) + hash_horizon(self._answered.horizon)
+        return pending + (0 if self.shard is None else self.shard.digest())
 
     def recompute_digest(self) -> str:
         """The same from the parts themselves, slowly."""
@@ -440,7 +460,7 @@ class KeyValue:
             [] if self.shard is None else blocks.shard_blocks(*self.shard.freeze()),
             [blocks.encode(blocks.DeletionsBlock(waiting))] if waiting else [],
             blocks.rows_blocks(records),
-            blocks.ids_blocks(groups),
+            blocks.ids_blocks(groups, self._answered.horizon),
             locks,
             map(blocks.encode, changes),
             [blocks.encode(end)],
@@ -476,6 +496,8 @@ class KeyValue:
                 machine._restore_deletions(block)
             elif isinstance(block, blocks.IdsBlock):
                 machine._restore_ids(block.groups)
+            elif isinstance(block, blocks.HorizonBlock):
+                machine._answered.restore_horizon(block)
             elif isinstance(block, blocks.LocksBlock):
                 machine.locks.restore(block.token, block.locks)
             elif isinstance(block, blocks.HistoryBlock):

@@ -40,12 +40,26 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, gc=False):
     result: Result
 
 
+class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The answers to numbered ids of one ``block`` (``id_runs``). The three byte strings have an item for each id: its
+    place in the block, its fingerprint, and which of the ``results`` it got."""
+
+    block: Id
+    places: bytes
+    fingerprints: bytes
+    outcomes: bytes
+    results: list[Result]
+
+
 class Group(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Ids of the entry at ``index``, first used when the state's clock stood at ``time_ms``."""
+    """Ids of the entry at ``index``, first used when the state's clock stood at ``time_ms``: single ``answers``, or a
+    ``run``. None of them came with a greater mark than ``mark``."""
 
     index: int
     time_ms: int
     answers: list[Answer]
+    mark: int = 0
+    run: Run | None = None
 
 
 class AnswerId(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -53,11 +67,22 @@ class AnswerId(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class GroupIds(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A ``Group``, read without its fingerprints and results."""
+    """A ``Group``, read without the fingerprints and results of its single answers."""
 
     index: int
     time_ms: int
     answers: list[AnswerId]
+    mark: int = 0
+    run: Run | None = None
+
+
+class HorizonBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=9, forbid_unknown_fields=True):
+    """What a table of ids knows of the ids that it no longer has; in a checkpoint only once there has been a marked
+    one. ``floor``: the greatest of their marks. ``inherited_ms``: up to when, on the state's clock, the groups from
+    which ids came here had forgotten some."""
+
+    floor: int = 0
+    inherited_ms: int = 0
 
 
 class Excerpt(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -140,6 +140,11 @@ class ShardedStore:
     def time_ms(self) -> int:
         return self._home.store.time_ms()
 
+    def mark(self, floor: int = 0) -> int:
+        tables = [local.replica.machine.ids for local in self._routing.local.values()]
+        floor = max(floor, *[table.floor for table in tables])
+        return self._home.store.mark_above(floor, max([table.newest_mark for table in tables]))
+
     def check_leader(self) -> None:
         self._home.store.check_leader()
 
@@ -233,7 +238,7 @@ class ShardedStore:
                 error.outcome = Outcome.UNKNOWN
             raise
         if first.op not in (_TXN, _DELETE_PREFIX):
-            return votes.in_order(placed)
+            return votes.in_order(placed) if verdict.answer is None else [verdict.answer] * len(commands)
         result = votes.whole(verdict, placed, clears=first.op is _DELETE_PREFIX)
         if verdict.branch is Branch.NONE and isinstance(result.value, list):
             keys = [each.key for each in transactions.commands_in(first) if each.op is Op.GET]

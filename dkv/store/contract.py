@@ -152,6 +152,11 @@ class Keys(Protocol):
         """Now, on the clock by which keys expire."""
         ...
 
+    def mark(self, floor: int = 0) -> int | None:
+        """The mark for a call that begins now (``dkv.protocol.marks``); None if this node has no state yet. This one
+        and all later ones are above ``floor``, which a group at another node may have told."""
+        ...
+
     async def write(self, commands: Sequence[Command], *, deadline: float) -> list[Result]:
         """In order, in one entry of the log. One result a command."""
         ...

@@ -16,8 +16,10 @@ from dkv.errors import Busy, DkvError, LeaderHint, NoLeader, NotLeader, Outcome,
 from dkv.kv import features
 from dkv.kv.batches import check_values, form_payloads, validate_request
 from dkv.kv.commands import SYSTEM_PREFIX, Batch, Code, Command, Op, Result, Row, encode_batch
+from dkv.kv.log_clock import MarkClock
 from dkv.kv.properties import FREEING, LATER_THAN, LEVEL_OF_ALL, URGENT
 from dkv.kv.state_machine import KeyValue
+from dkv.protocol import marks
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.host import Host, Phase
@@ -289,6 +291,7 @@ class GroupStore:
         self._clock = clock
         self._commit_duration = commit_duration
         self._timekeeper = Timekeeper(clock, wall_ms)
+        self._mark_clock = MarkClock()
         self._group: GroupId = replica.group
         self._writes: list[Write] = []
         self._readers: list[Waiter] = []
@@ -374,6 +377,16 @@ class GroupStore:
     def time_ms(self) -> int:
         """By which keys expire, carried on since the last entry."""
         return self._timekeeper.time_ms(self._replica, self._clock.now())
+
+    def mark(self, floor: int = 0) -> int:
+        ids = self._replica.machine.ids
+        return self.mark_above(max(floor, ids.floor), ids.newest_mark)
+
+    def mark_above(self, floor: int, newest: int) -> int:
+        """Only home's store gives out marks. The arguments are the greatest of all groups that this node knows of."""
+        if self._replica.machine.feature_level < features.MARKED_CALLS:
+            return marks.EARLIEST
+        return self._mark_clock.mark(max(self.time_ms(), newest), floor, self._clock.now())
 
     async def write(self, commands: Sequence[Command], *, deadline: float) -> list[Result]:
         """``begin_write``, awaited."""

@@ -60,6 +60,9 @@ class NotReadyStore:
     def time_ms(self) -> int:
         return (self._before or self._refuse()).time_ms()
 
+    def mark(self, floor: int = 0) -> int | None:
+        return None if self._before is None else self._before.mark(floor)
+
     def locks(self) -> LockWaiters:
         return (self._before or self._refuse()).locks()
 

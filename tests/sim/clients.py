@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from dkv.errors import DkvError, Outcome
-from dkv.kv.commands import Code, Command, Result
+from dkv.kv.commands import Code, Command, MarkedId, Result
 from tests.sim.node import Node
 
 if TYPE_CHECKING:
@@ -16,6 +18,11 @@ KEYS = tuple(f"k{number}" for number in range(6))
 
 SCANS = 0.2
 """Of all reads."""
+
+
+def marked(command: Command, mark: int | None) -> Command:
+    """As a node's HTTP edge hands it on."""
+    return command if mark is None or not command.id else replace(command, id=MarkedId(command.id, mark))
 
 
 class Reply:
@@ -53,9 +60,9 @@ class Client:
         return self.world.nodes[me] if me is not None and me not in self.world.paused else None
 
     def _write(self) -> None:
-        self._attempt(self.world.new_write(), tries=4)
+        self._attempt(self.world.new_write(), self.world.mark(), tries=4)
 
-    def _attempt(self, command: Command, tries: int) -> None:
+    def _attempt(self, command: Command, mark: int | None, tries: int) -> None:
         node = self._node(leader=0.95)
         if tries == 0 or node is None:
             self._again(self.next)
@@ -63,7 +70,9 @@ class Client:
         serial = self._new_serial()
 
         def done(results: list[Result] | None, error: DkvError | None) -> None:
-            if error is None:
+            if results is not None and results[-1].code is Code.MARK_EXPIRED:
+                self.world.counts["marks expired"] += 1
+            elif error is None:
                 assert results is not None, "an apply gives results"
                 assert results[-1].code is Code.OK, results
                 self.world.truth.acknowledged(command, results[-1], self.world.clock.time)
@@ -74,10 +83,10 @@ class Client:
                 self._again(self.next)
             else:
                 self.world.counts["unknown" if error.outcome is Outcome.UNKNOWN else "refused"] += 1
-                self._again(lambda: self._attempt(command, tries - 1))
+                self._again(lambda: self._attempt(command, mark, tries - 1))
 
-        self._deadline(serial, lambda: self._attempt(command, tries - 1))
-        node.propose([command], Reply(done))
+        self._deadline(serial, lambda: self._attempt(command, mark, tries - 1))
+        node.propose([marked(command, mark)], Reply(done))
 
     def _read(self) -> None:
         node = self._node(leader=0.4)

@@ -18,7 +18,7 @@ from dkv.errors import DkvError, Locked, LockLost, UnknownOutcome
 from dkv.kv.commands import Code, Command, Result
 from dkv.kv.locks import lock, renew_lock, revoke_lock, unlock
 from dkv.store.locks import PLACE_S
-from tests.sim.clients import Reply
+from tests.sim.clients import Reply, marked
 from tests.sim.node import Node
 from tests.sim.truth import Violation
 
@@ -162,7 +162,7 @@ class Exchange:
         url = urlsplit(call.request.path)
         self.method, self.query = call.request.method, dict(parse_qsl(url.query))
         self.command_id = call.request.headers.get("Idempotency-Key", "")
-        self._attempt = 0
+        self._mark, self._attempt = yard.world.mark(), 0
 
     def send(self) -> None:
         """To the leader, if one can be found."""
@@ -205,12 +205,14 @@ class Exchange:
                 self.yard.world.clock.after(0.02, lambda: self._again(attempt))
             elif self.method == "DELETE":
                 self._end(None, None)
+            elif results[-1].code is Code.MARK_EXPIRED:
+                self._end(None, UnknownOutcome("The mark has expired."))
             elif results[-1].code is Code.LOCK_LOST:
                 self._end(None, LockLost("The node says so."))
             else:
                 self._look(node, attempt, arrived)
 
-        node.propose([self._command()], Reply(done))
+        node.propose([marked(self._command(), self._mark)], Reply(done))
 
     def _look(self, node: Node, attempt: int, arrived: float) -> None:
         """Whether the lock is whose who asks, until it is."""

@@ -21,8 +21,10 @@ from dkv.client.locks import Tenure, Told
 from dkv.kv import deletions, transactions
 from dkv.kv.commands import Op
 from dkv.kv.history import History
+from dkv.kv.idempotency import IdempotencyTable
 from dkv.kv.read_views import ReadView
 from dkv.kv.state_machine import KeyValue
+from dkv.kv.structs import HorizonBlock
 from dkv.raft import outbox, pysyncobj_engine, recovery, replica
 from dkv.raft.configuration import decode_change, encode_change
 from dkv.raft.contracts import NodeId
@@ -168,6 +170,9 @@ MUTANTS = (
     ),
     Mutant("an answer is one to a question of this life", "chaos", ((replica, "TICKET_BITS", 0),)),
     Mutant("an id takes effect once", "tcp", ((KeyValue, "_execute_once", _execute_each_time),)),
+    Mutant("an expired mark is refused", "tcp", ((IdempotencyTable, "has_expired", lambda s, m: False),)),
+    Mutant("an id is kept with its mark", "tcp", ((IdempotencyTable, "note_mark", lambda s, mark: None),)),
+    Mutant("a checkpoint has the floor of marks", "tcp", ((IdempotencyTable, "horizon", HorizonBlock()),)),
     Mutant("a leader goes on from the state's clock", "tcp", ((Node, "time_ms", Node.wall_ms),)),
 )
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from dkv.kv.commands import Batch, Command, encode_batch
-from dkv.kv.log_clock import LogClock
+from dkv.kv.log_clock import LogClock, MarkClock
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import NodeId, Ticket
 from dkv.raft.messages import Message, decode
@@ -46,7 +46,7 @@ class Node:
         self._scheduled = False
         self._inbox: list[tuple[NodeId, bytes]] = []
         self._proposals: list[tuple[Sequence[Command], Ticket]] = []
-        self._log_clock = LogClock()
+        self._log_clock, self._mark_clock = LogClock(), MarkClock()
         self.slow_disk = False
         self._last_index = 0
         self.held = HeldStates(1)
@@ -88,6 +88,12 @@ class Node:
     def time_ms(self) -> int:
         """As the store tells it to an entry."""
         return self._log_clock.time_ms(self.replica.machine.clock_ms or self.wall_ms(), self.world.clock.time)
+
+    def mark(self) -> int:
+        """As the store tells it to a client."""
+        machine = self.replica.machine
+        least = max(machine.clock_ms, machine.ids.newest_mark)
+        return self._mark_clock.mark(least, machine.ids.floor, self.world.clock.time)
 
     def _turn(self) -> None:
         self._scheduled = False

@@ -85,3 +85,14 @@ def test_a_promise_before_the_commit_is_found(mutant: Mutant) -> None:
         assert caught_by(mutant, 0, FEW_SEEDS) is not None
     finally:
         logging.disable(logging.NOTSET)
+
+
+@pytest.mark.parametrize("mutant", [one for one in MUTANTS if "mark" in one.rule], ids=lambda one: one.rule)
+@pytest.mark.plain
+@pytest.mark.slow
+def test_a_broken_rule_of_marks_is_found_where_the_table_of_ids_overflows(mutant: Mutant) -> None:
+    logging.disable(logging.CRITICAL)
+    try:
+        assert any(caught_by(mutant, seed, 1) for seed in range(3, 12 * FEW_SEEDS, 12))  # The smallest table.
+    finally:
+        logging.disable(logging.NOTSET)

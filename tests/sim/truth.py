@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from dkv.kv.commands import Code, Command, Op, Result, Row, decode_batch
+from msgspec.structs import replace
+
+from dkv.kv.commands import Code, Command, Op, Result, Row, decode_batch, unmarked
 from dkv.kv.structs import Page
 from dkv.kv.transactions import transaction_of
 from dkv.raft.contracts import NodeId
@@ -54,8 +56,12 @@ class Truth:
             return
         self.payloads[index] = payload
         for command, result in zip(decode_batch(payload).commands, results, strict=True):
-            if command.id:
-                self.first_index.setdefault(command.id, index)
+            if result.code is Code.MARK_EXPIRED:
+                continue
+            command = replace(command, id=unmarked(command.id))
+            first = self.first_index.setdefault(command.id, index) if command.id else index
+            if first != index and result.revision == index and command.op in (Op.SET, Op.TXN):
+                raise Violation(f"{command.id} took effect at {first}, and again at {index}")
             if command.op is Op.TXN and result.revision == index and command.id not in self.branches:
                 self._transacted(node, index, command, result)
             elif command.op is Op.SET and result.code is Code.OK and result.revision == index:

@@ -12,7 +12,9 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
+from unittest import mock
 
+from dkv.kv import idempotency
 from dkv.kv.commands import Command, Op, Result
 from dkv.kv.transactions import Compare, Relation, Target, Transaction, command_of
 from dkv.raft.contracts import Damaged, NodeId
@@ -44,6 +46,8 @@ ENTRY_OVERHEAD_BYTES = 40
 PREFIX = "many/"
 TRANSACTIONS = 0.15
 """Of all writes."""
+SMALL_TABLES = (2, 6, 20)
+"""``IDS_MAX`` in every fourth world, so that ids are forgotten while their calls still try. Its calls carry marks."""
 READS_AFTER_START_S = (0.0, 0.02, 0.05, 0.1)
 """A new life knows least in its first moments: that is when it must not answer from memory."""
 
@@ -95,6 +99,7 @@ class World:
         self.seed = seed
         self.rng = random.Random(seed)
         self.profile = profile(self.rng, kind)
+        self.has_marks = seed % 4 == 3
         self.clock = VirtualClock()
         self.options = replace(
             fast_options(self.profile.append_bytes), checkpoint_entries=self.profile.checkpoint_entries
@@ -217,6 +222,10 @@ class World:
         if self.rng.random() < TRANSACTIONS:
             return self._new_transaction(f"w{self._writes}")
         return Command(Op.SET, self.rng.choice(KEYS), f"w{self._writes}{padding}", id=f"w{self._writes}")
+
+    def mark(self) -> int | None:
+        """For a call that begins now: the newest that any node gives out. None in a world without marks."""
+        return max((node.mark() for node in self.nodes.values()), default=0) if self.has_marks else None
 
     def _new_transaction(self, name: str) -> Command:
         """Two keys at once if one of them is as it was last seen, else a third."""
@@ -354,6 +363,11 @@ class World:
 
     def run(self) -> Counter[str]:
         """Misfortune for a while, then peace, then the reckoning."""
+        ids_max = SMALL_TABLES[self.seed // 4 % len(SMALL_TABLES)] if self.has_marks else idempotency.IDS_MAX
+        with mock.patch.object(idempotency, "IDS_MAX", ids_max):
+            return self._run()
+
+    def _run(self) -> Counter[str]:
         end = self.clock.time + self.profile.seconds
         self.clock.at(end - LAST_ACT_S, lambda: last_act(self))
         while self.clock.time < end:

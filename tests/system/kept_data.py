@@ -8,6 +8,7 @@ archives of older formats stay as they are.
 from __future__ import annotations
 
 import argparse
+import http.client
 import io
 import json
 import subprocess
@@ -15,8 +16,9 @@ import sys
 import tarfile
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
+from typing import Any
 
 from dkv.client import Client, Delete, Set
 from dkv.kv.features import LATEST
@@ -29,13 +31,20 @@ ROOT_TOKEN = "the-root-token-of-kept-data"
 SETTINGS = "[raft_options]\ncheckpoint_entries = 40\nkeep_entries = 2\n"
 GROUPS = 3
 READY_S = 60.0
+IDS_MAX = 400
+"""Of the node that writes an archive, so that it has forgotten some ids and still is small."""
+FORGETFUL = f"""
+import runpy, dkv.kv.idempotency
+dkv.kv.idempotency.IDS_MAX = {IDS_MAX}
+runpy.run_module("dkv", run_name="__main__")
+"""
 
 
 @contextmanager
-def node(directory: Path) -> Iterator[tuple[str, subprocess.Popen[str]]]:
+def node(directory: Path, program: tuple[str, str] = ("-m", "dkv")) -> Iterator[tuple[str, subprocess.Popen[str]]]:
     """One that runs on ``directory / "n1"``, and its address; killed at the end."""
     (directory / "dkv.toml").write_text(SETTINGS)
-    command = [sys.executable, "-m", "dkv", "serve", "--id", "n1", "--data-dir", str(directory / "n1")]
+    command = [sys.executable, *program, "serve", "--id", "n1", "--data-dir", str(directory / "n1")]
     command += ["--config", str(directory / "dkv.toml"), "--gossip-profile", "local", "--groups", "1"]
     (directory / "token").write_text(ROOT_TOKEN)
     command += ["--token-file", str(directory / "token"), "--anonymous", "allow"]
@@ -69,6 +78,33 @@ def fill(client: Client) -> None:
         for number in range(30):
             client.set(f"{part}/gone/{number}", "x")
         assert client.delete_prefix(f"{part}/gone/") == 30
+
+
+def post(rest: str, body: Any, headers: dict[str, str]) -> tuple[Any, str]:
+    """``POST /`` under the root token → the answer, or the code of its error; and the answer's mark."""
+    with closing(http.client.HTTPConnection(rest, timeout=READY_S)) as connection:
+        connection.request("POST", "/", json.dumps(body), {**headers, "Authorization": f"Bearer {ROOT_TOKEN}"})
+        response = connection.getresponse()
+        answer = json.loads(response.read())
+        return answer if response.status == 200 else answer["code"], response.headers["X-DKV-Mark"]
+
+
+def marked_batch(rest: str, id: str) -> dict[str, Any]:
+    """Write a batch whose ids are packed → its ``body`` and ``headers``, and the ``answer`` that a repetition gets."""
+    body = [{"cmd": "set", "key": f"{id}/{place}", "val": id} for place in range(24)]
+    headers = {"Idempotency-Key": id, "X-DKV-Mark": post(rest, {"cmd": "get", "key": "any"}, {})[1]}
+    answer, _ = post(rest, body, headers)
+    assert isinstance(answer, list), answer
+    return {"body": body, "headers": headers, "answer": answer}
+
+
+def forgotten_batch(rest: str) -> dict[str, Any]:
+    """The same, and then so many single ids that the table forgets it."""
+    batch = marked_batch(rest, "forgotten")
+    post(rest, [{"cmd": "delete", "key": "none", "id": f"{number}th"} for number in range(IDS_MAX)], {})
+    answer, _ = post(rest, batch["body"], batch["headers"])  # The refusal also moves the node's mark on.
+    assert answer == "MARK_EXPIRED", answer
+    return {**batch, "answer": answer}
 
 
 def settle(client: Client) -> None:
@@ -118,13 +154,15 @@ def found(client: Client) -> dict[str, list[object]]:
 
 def main() -> None:
     is_sharded = asks_for_groups()
-    with tempfile.TemporaryDirectory() as folder, node(Path(folder)) as (rest, process):
+    with tempfile.TemporaryDirectory() as folder, node(Path(folder), ("-c", FORGETFUL)) as (rest, process):
         with Client(rest, token=ROOT_TOKEN) as client:  # So its ids have a token's name.
             tokens = {"early": take(client, "early"), "revoked early": take(client, "revoked early")}
             client.unlock("revoked early")
+            batches = [forgotten_batch(rest), marked_batch(rest, "early batch")]
             (fill_groups if is_sharded else fill)(client)
             tokens |= {name: take(client, name) for name in ("late", "revoked late")}
             client.unlock("revoked late")
+            batches.append(marked_batch(rest, "late batch"))
             status, want = client.status(), found(client)
         assert 0 < status["checkpoint_index"] < status["applied_index"], status
         process.kill()
@@ -132,7 +170,7 @@ def main() -> None:
         KEPT.mkdir(exist_ok=True)
         with tarfile.open(NEWEST_SHARDED if is_sharded else NEWEST, "w:xz") as archive:
             archive.add(Path(folder, "n1"), "n1", filter=_nobodys)
-            data = json.dumps({"keys": want, "locks": tokens}, indent=1).encode()
+            data = json.dumps({"keys": want, "locks": tokens, "batches": batches}, indent=1).encode()
             about = tarfile.TarInfo("want.json")
             about.size = len(data)
             archive.addfile(about, io.BytesIO(data))

@@ -7,7 +7,7 @@ import pytest
 
 from dkv.client import Client
 from dkv.kv.features import LATEST
-from tests.system.kept_data import KEPT, NEWEST, NEWEST_SHARDED, found, node
+from tests.system.kept_data import KEPT, NEWEST, NEWEST_SHARDED, found, node, post
 from tests.system.processes import eventually
 
 pytestmark = pytest.mark.slow
@@ -27,6 +27,8 @@ def test_all_that_was_written_is_there(archive, tmp_path):
             assert {name: holder and holder.token for name, holder in holders.items()} == want["locks"]
             assert all(holder.revoked == name.startswith("revoked") for name, holder in holders.items())
             eventually(lambda: client.status()["feature_level"], LATEST)
+            for batch in want.get("batches", ()):  # From level 6 on.
+                assert post(rest, batch["body"], batch["headers"])[0] == batch["answer"]
             eventually((tmp_path / "n1" / "journal").exists, True)
 
 

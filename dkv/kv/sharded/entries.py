@@ -12,10 +12,10 @@ from typing import Final
 
 import msgspec
 
-from dkv.kv.commands import SYSTEM_PREFIX, UNREADABLE, BadBatch, Command, Id, Op, Result, Row, text_of
+from dkv.kv.commands import SYSTEM_PREFIX, UNREADABLE, BadBatch, Command, Id, MarkedId, Op, Result, Row, text_of
 from dkv.kv.properties import GROWING
 from dkv.kv.sharded.key_sets import NO_DELETION, KeySet, key_set_of
-from dkv.kv.structs import Answer
+from dkv.kv.structs import Answer, Run
 from dkv.kv.transactions import Compare
 from dkv.slots import SLOTS
 
@@ -45,7 +45,7 @@ class TxnId(_Stored, frozen=True):
 class Anchor(_Stored, frozen=True):
     """The idempotency id of a whole transaction, which one of its groups remembers."""
 
-    id: Id
+    id: Id | MarkedId
     fingerprint: bytes
 
 
@@ -86,7 +86,8 @@ class VoteKind(IntEnum):
 
 class Vote(_Stored, frozen=True):
     """``failure``: of the first comparison that does not hold here, which ``is_final`` without an else. ``earlier``:
-    what its id was answered before. ``slots``: how many a deletion covers here. ``floor``: see ``Prepared``."""
+    what its id was answered before, or that the mark of one of its ids has expired. ``slots``: how many a deletion
+    covers here. ``floor``: see ``Prepared``."""
 
     kind: VoteKind
     failure: Result | None = None
@@ -149,7 +150,8 @@ class Forget(_Stored, frozen=True, tag=5):
 
 
 class Record(_Stored, frozen=True):
-    """What a group knows of one transaction. It has its ``part`` as long as it holds keys for it."""
+    """What a group knows of one transaction. It has its ``part`` as long as it holds keys for it. Until
+    then ``results`` are those of the marked commands that had been answered before the vote."""
 
     txn: TxnId
     groups: list[int]
@@ -199,6 +201,16 @@ class Copy(_Stored, frozen=True, tag=8):
     rows: list[tuple[str, Row | None]]
     answers: list[Answer]
     is_last: bool
+
+
+class MarkedCopy(Copy, frozen=True, tag=11):
+    """A ``Copy`` from a source whose table of ids has marks or runs. The further fields are that table's, as of the
+    copy (``IdempotencyTable.inherit``)."""
+
+    runs: list[Run]
+    floor: int
+    newest_mark: int
+    reach_ms: int
 
 
 class Freeze(_Stored, frozen=True, tag=9):
@@ -252,7 +264,7 @@ class ShardBlock(msgspec.Struct, frozen=True, array_like=True, tag=8, forbid_unk
 
 
 TxnStep = Prepare | Resolve | Finish | Forget
-MoveStep = Leave | Arrive | Copy | Freeze | Drop
+MoveStep = Leave | Arrive | Copy | MarkedCopy | Freeze | Drop
 Step = Begin | TxnStep | MoveStep
 
 _encode: Final = msgspec.msgpack.Encoder().encode

@@ -14,12 +14,24 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dkv.kv import id_runs
 from dkv.kv.barriers import Arrived, Barrier, Left
 from dkv.kv.commands import FINGERPRINT_BYTES, REVISION_MAX, Row, utf8_bytes
 from dkv.kv.idempotency import IdempotencyTable
 from dkv.kv.rows import Rows
-from dkv.kv.sharded.entries import Arrive, Copy, CopyProgress, Drop, Freeze, Leave, MoveStep, Ownership, Phase
-from dkv.kv.structs import Answer
+from dkv.kv.sharded.entries import (
+    Arrive,
+    Copy,
+    CopyProgress,
+    Drop,
+    Freeze,
+    Leave,
+    MarkedCopy,
+    MoveStep,
+    Ownership,
+    Phase,
+)
+from dkv.kv.structs import Answer, Run
 from dkv.slots import slot_of
 
 COPY_ROWS_MAX: Final = 400
@@ -129,6 +141,8 @@ class Migration:
         for answer in copy.answers:
             if self._answered.find(answer.id) is None:
                 self._answered.record(answer)
+        if isinstance(copy, MarkedCopy):
+            self._answered.inherit(copy.runs, copy.floor, copy.newest_mark, clock_ms - copy.reach_ms)
         self.ownership = replace(self.ownership, cursor=copy.until)
         self._has_arrived = copy.is_last
 
@@ -164,14 +178,18 @@ class Migration:
             rows = self._packed(keys, clock_ms)
             until = replace(since, after=after if len(rows) == len(keys) else rows[-1][0], revision=revision)
             return Copy(self.ownership.epoch, since, until, rows, [], False), False
-        answers, ids_index, has_all_ids = self._leaving_answers(since.ids_index)
+        answers, runs, ids_index, has_all_ids = self._leaving_answers(since.ids_index)
         newer = list(takewhile(lambda key: self.journal[key] > since.change, reversed(self.journal)))
         # The ids of one entry and the largest value would not fit into an entry together.
         rows = self._packed(newer[: -COPY_ROWS_MAX - 1 : -1], clock_ms) if has_all_ids else []
         until = CopyProgress(None, ids_index, self.journal[rows[-1][0]] if rows else since.change, revision)
         is_level = has_all_ids and len(rows) == len(newer)
         is_last = is_level and self.ownership.phase is Phase.FROZEN
-        return Copy(self.ownership.epoch, since, until, rows, answers, is_last), is_level
+        epoch, ids = self.ownership.epoch, self._answered
+        if not ids.has_marks_or_runs:  # Some member may still run a version that knows neither.
+            return Copy(epoch, since, until, rows, answers, is_last), is_level
+        marks = (ids.floor, ids.newest_mark, ids.reach_ms(clock_ms))
+        return MarkedCopy(epoch, since, until, rows, answers, is_last, runs, *marks), is_level
 
     def leaving_keys(self, after: str) -> tuple[list[str], str | None]:
         """Some keys of the moving slots behind ``after``, and behind which name to go on; None at the end."""
@@ -197,16 +215,19 @@ class Migration:
                 break
         return rows
 
-    def _leaving_answers(self, index: int) -> tuple[list[Answer], int, bool]:
+    def _leaving_answers(self, index: int) -> tuple[list[Answer], list[Run], int, bool]:
         """Of whole entries behind ``index``. An id from before the cluster was sharded goes with every slot."""
         answers: list[Answer] = []
+        runs: list[Run] = []
         count = size_bytes = 0
         for group, group_bytes in self._answered.behind(index):
             if group.index != index and (count >= NAMES_MAX or size_bytes > COPY_BYTES_MAX):
-                return answers, index, False
+                return answers, runs, index, False
             index, count, size_bytes = group.index, count + len(group.answers), size_bytes + group_bytes
             answers += [each for each in group.answers if self.moving.issuperset(each.fingerprint[FINGERPRINT_BYTES:])]
-        return answers, index, size_bytes <= COPY_BYTES_MAX
+            if group.run is not None and (run := id_runs.in_slots(group.run, self.moving)) is not None:
+                runs.append(run)
+        return answers, runs, index, size_bytes <= COPY_BYTES_MAX
 
 
 def with_time_left(row: Row, clock_ms: int) -> Row:

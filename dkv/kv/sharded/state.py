@@ -15,15 +15,15 @@ from msgspec.structs import replace
 
 from dkv.kv import transactions
 from dkv.kv.barriers import Cleared
-from dkv.kv.commands import FINGERPRINT_BYTES, Code, Command, Op, Result, Row, utf8_bytes
+from dkv.kv.commands import FINGERPRINT_BYTES, NO_MARK, Code, Command, MarkedId, Op, Result, Row, unmarked, utf8_bytes
 from dkv.kv.deletions import DELETIONS_MAX, EXPIRED_KEYS_MAX
 from dkv.kv.digest import hash_part
 from dkv.kv.expiries import SLOT_MS
-from dkv.kv.idempotency import IdempotencyTable
+from dkv.kv.idempotency import IdempotencyTable, fingerprint
 from dkv.kv.properties import KEYED
 from dkv.kv.rows import Rows
 from dkv.kv.sharded import entries, votes
-from dkv.kv.sharded.entries import Branch, Finish, Ownership, Part, Placed, Prepare, Record, Vote, VoteKind
+from dkv.kv.sharded.entries import Anchor, Branch, Finish, Ownership, Part, Placed, Prepare, Record, Vote, VoteKind
 from dkv.kv.sharded.key_sets import KeySet, key_set_of
 from dkv.kv.sharded.migration import Migration
 from dkv.kv.sharded.prepared import Prepared
@@ -138,22 +138,48 @@ class Shard:
         # A key that is only kept alive for others is not given to one more, or it might never expire.
         if self.prepared.blocks(key_set) or self._ending(key_set, machine.clock_ms, machine.clock_ms + 1):
             return None if step.is_patient else self.prepared.add(Record(step.txn, step.groups, Vote(VoteKind.BLOCKED)))
+        answered, expired = self._answered_before(step.part, machine.clock_ms)
         vote = Vote(
             VoteKind.READY,
             failure=_first_failure(step.part, machine),
             is_final=step.part.otherwise is None,
             is_anchor=step.part.anchor is not None,
-            earlier=self._earlier(step.part),
+            earlier=expired or self._earlier(step.part.anchor, machine.clock_ms),
             slots=sum(self.migration.ownership.owned) if key_set.clears else None,
             cleared=self.migration.ownership.cleared,
         )
-        return self.prepared.add(Record(step.txn, step.groups, vote, step.part), key_set)
+        return self.prepared.add(Record(step.txn, step.groups, vote, step.part, answered), key_set)
 
-    def _earlier(self, part: Part) -> Result | None:
-        if part.anchor is None or (answer := self._answered.recall(part.anchor.id, part.anchor.fingerprint)) is None:
+    def _earlier(self, anchor: Anchor | None, clock_ms: int) -> Result | None:
+        """What is answered instead of running the command with this id and fingerprint; None if it may run."""
+        if anchor is None:
             return None
-        is_same = answer.fingerprint[:FINGERPRINT_BYTES] == part.anchor.fingerprint[:FINGERPRINT_BYTES]
+        id = anchor.id
+        answer = self._answered.recall(unmarked(id), anchor.fingerprint)
+        if answer is None:
+            has_expired = isinstance(id, MarkedId) and self._answered.has_expired(id.mark)
+            return self._answered.refusal(clock_ms) if has_expired else None
+        is_same = answer.fingerprint[:FINGERPRINT_BYTES] == anchor.fingerprint[:FINGERPRINT_BYTES]
         return answer.result if is_same else Result(Code.ID_REUSED, 0, False)
+
+    def _answered_before(self, part: Part, clock_ms: int) -> tuple[Placed, Result | None]:
+        """The earlier results of a batch's marked commands, and the refusal if one of the others has expired.
+
+        Marks are judged with the vote and not at the finish. By then the table may have forgotten more, and the other
+        groups have committed."""
+        answered: Placed = []
+        for place, command in part.then:
+            if isinstance(command.id, MarkedId) and command.id.mark != NO_MARK:
+                earlier = self._earlier(Anchor(command.id, fingerprint(command)), clock_ms)
+                if earlier is not None and earlier.code is Code.MARK_EXPIRED:
+                    return [], earlier
+                if earlier is not None:
+                    answered.append((place, earlier))
+        return answered, None
+
+    def _judged(self, command: Command) -> Command:
+        """A command of a part that was voted for. Its mark is kept with its id, and is not judged again."""
+        return replace(command, id=self._answered.note(command.id)) if isinstance(command.id, MarkedId) else command
 
     def _finish(self, step: Finish, machine: Machine) -> Placed | None:
         record, branch = self.prepared.records.get(step.txn), step.verdict.branch
@@ -163,16 +189,20 @@ class Shard:
         if (part := record.part) is None:
             return record.results
         commands = {Branch.NONE: [], Branch.THEN: part.then, Branch.OTHERWISE: part.otherwise or []}[branch]
-        results = [(place, machine.execute(command)) for place, command in commands]
+        answered = dict(record.results)
+        results = [(place, answered.get(place) or machine.execute(self._judged(each))) for place, each in commands]
         history, number = self._rows.history, step.verdict.cleared
         history.weigh(sum([utf8_bytes(command.key) + utf8_bytes(command.value) for _, command in commands]))
         if number:
             self.migration.barrier = Cleared(number, record.groups, commands[0][1].key, history.withdraw_clear())
             self.migration.hold(replace(self.migration.ownership, cleared=number))
         self.prepared.finish(record, step.verdict, results)
-        if part.anchor is not None and branch is not Branch.NONE and self._answered.find(part.anchor.id) is None:
+        anchor = part.anchor
+        if anchor is not None and branch is not Branch.NONE and self._answered.find(unmarked(anchor.id)) is None:
             whole = votes.whole(step.verdict, results + step.others, clears=record.vote.slots is not None)
-            self._answered.record(Answer(part.anchor.id, part.anchor.fingerprint, transactions.remembered(whole)))
+            self._answered.record(
+                Answer(self._answered.note(anchor.id), anchor.fingerprint, transactions.remembered(whole))
+            )
         return results
 
     def close(self, index: int, changed: Sequence[str]) -> None:

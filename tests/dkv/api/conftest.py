@@ -19,9 +19,12 @@ from dkv.api.limits import Limits
 from dkv.api.server import ApiServer
 from dkv.directory import JoinAnswer, JoinRequest
 from dkv.errors import LeaderHint
+from dkv.kv import features
 from dkv.kv.batches import check_values
 from dkv.kv.commands import Batch, Command, Result, encode_batch
+from dkv.kv.log_clock import MarkClock
 from dkv.kv.state_machine import KeyValue
+from dkv.protocol import marks
 from dkv.protocol.levels import Level
 from dkv.raft.waiters import Waiters
 from dkv.runtime.clock import MonotonicClock
@@ -44,6 +47,7 @@ class FakeStore:
     cluster: str = "c1"
     machine: KeyValue = field(default_factory=KeyValue)
     index: int = 10
+    mark_clock: MarkClock = field(default_factory=MarkClock)
     writes: list[tuple[Command, ...]] = field(default_factory=list)
     reads: list[dict[str, Any]] = field(default_factory=list)
     deadlines: list[float] = field(default_factory=list)
@@ -109,6 +113,11 @@ class FakeStore:
 
     def time_ms(self) -> int:
         return 1
+
+    def mark(self, floor: int = 0) -> int:
+        if self.machine.feature_level < features.MARKED_CALLS:
+            return marks.EARLIEST
+        return self.mark_clock.mark(self.machine.ids.newest_mark, max(floor, self.machine.ids.floor), 0.0)
 
     def check_leader(self) -> None:
         if self.fail is not None:

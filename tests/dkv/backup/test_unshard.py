@@ -6,9 +6,9 @@ import pytest
 
 from dkv.backup import copies, unshard
 from dkv.backup.unshard import Endings, Merge, Replica
-from dkv.kv import locks, transactions
+from dkv.kv import idempotency, locks, transactions
 from dkv.kv.blocks import BadBlocks
-from dkv.kv.commands import Batch, Command, Op, encode_batch
+from dkv.kv.commands import Batch, Code, Command, MarkedId, Op, encode_batch
 from dkv.kv.sharded import entries, votes
 from dkv.kv.sharded.entries import Branch, Verdict
 from dkv.kv.state_machine import KeyValue
@@ -122,6 +122,26 @@ def test_of_too_many_ids_the_youngest_stay_by_each_group_s_own_clock(groups, mon
     monkeypatch.setattr(unshard, "IDS_MAX", 2)
     machine = merged(home.at(), other.at())
     assert [machine.has_answered(put("any", "", id=id)) for id in ("early", "late", "youngest")] == [False, True, True]
+
+
+def test_a_merged_state_refuses_the_marks_of_all_ids_that_it_lacks(groups, monkeypatch):
+    home, other = groups
+    monkeypatch.setattr(idempotency, "IDS_MAX", 2)
+    for mark in (100, 200):
+        other.time_ms += 1
+        other.do(put("{m}a", "4", id=MarkedId(f"at {mark}", mark)))
+    other.time_ms += 1
+    batch = [put(f"{{m}}{place}", "5", id=MarkedId(f"batch/{place}", 300)) for place in range(4)]
+    other.do(*batch)
+    assert (home.machine.ids.floor, other.machine.ids.floor) == (0, 100)
+    assert merged(home.at(), other.at()).ids.floor == 100
+
+    home.time_ms += 1000
+    home.do(Command(Op.CLOCK))
+    monkeypatch.setattr(unshard, "IDS_MAX", 1)
+    machine = merged(home.at(), other.at())
+    assert apply(machine, put("{m}a", "4", id=MarkedId("at 200", 200))).code is Code.MARK_EXPIRED
+    assert apply(machine, batch[2]).revision == other.machine.revision
 
 
 BEFORE, PREPARED, FINISHED, FORGOTTEN, LOST = -4, -3, -2, -1, None

@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 import pytest
 
-from dkv.client import AsyncClient, Client
+from dkv.client import AsyncClient, Client, marks
 
 
 @dataclass
@@ -49,13 +49,16 @@ class Seen:
 
 
 class ScriptedNode:
-    """Answers by a script; its last line is repeated. ``seen``: all requests, in order."""
+    """Answers by a script; its last line is repeated. ``seen``: all requests, in order, except those for a mark:
+    these are in ``asked_for_mark``, and are answered with ``mark`` outside the script."""
 
     def __init__(self) -> None:
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self.seen: list[Seen] = []
         self.script: list[Answer] = [Answer(body={"val": "v", "revision": 7, "found": True})]
+        self.mark = Answer(body={"status": "ok"}, headers={"X-DKV-Mark": "1000"})
+        self.asked_for_mark: list[Seen] = []
         self.connections = 0
         self._arrived = threading.Condition()
         self._open: list[socket.socket] = []
@@ -78,6 +81,11 @@ class ScriptedNode:
         with connection, connection.makefile("rb") as stream:
             try:
                 while (request := read_request(stream)) is not None:
+                    if request.path.endswith(marks.PATH):
+                        self.asked_for_mark.append(request)
+                        if self._act(connection, self.mark):
+                            continue
+                        return
                     with self._arrived:
                         self.seen.append(request)
                         self._arrived.notify_all()

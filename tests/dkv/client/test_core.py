@@ -40,9 +40,15 @@ def refusal(code: str, outcome: str | None = None, leader: str | None = None, **
     return Reply(known.status, {n.replace("_", "-"): v for n, v in headers.items()}, json.dumps(body).encode())
 
 
+def with_mark(nodes: Nodes) -> Nodes:
+    nodes.marks.hear({"x-dkv-mark": "1000"}, 0.0)
+    return nodes
+
+
 def operation(call: Call[Any], *nodes: str, retry: Retry | None = None, timeout_s: float = 5.0) -> Operation[Any]:
+    """Of a client that has a fresh mark; ``test_marks`` has the others."""
     rng = random.Random(1)
-    return Operation(call, Nodes(nodes or (A, B, C), rng), retry or Retry(), rng, deadline=timeout_s)
+    return Operation(call, with_mark(Nodes(nodes or (A, B, C), rng)), retry or Retry(), rng, deadline=timeout_s)
 
 
 def play(op: Operation[Any], *events: Event) -> list[Step[Any]]:
@@ -184,7 +190,9 @@ def test_no_attempt_is_begun_that_can_hardly_be_answered_in_time(call: Call[Any]
     """Else its lost answer would make "nobody knows" of plain refusals."""
     for seed in range(20):
         rng = random.Random(seed)
-        op: Operation[Any] = Operation(call, Nodes([A], rng), Retry(1000, 0.001, 0.1), rng, deadline=timeout_s)
+        op: Operation[Any] = Operation(
+            call, with_mark(Nodes([A], rng)), Retry(1000, 0.001, 0.1), rng, deadline=timeout_s
+        )
         now, sent, step = 0.0, 0, op.start(0.0)
         while not isinstance(step, Raise):
             if isinstance(step, Send):
@@ -232,7 +240,7 @@ def test_missing_keys_are_values() -> None:
 
 def test_hint_is_followed_at_once_and_remembered() -> None:
     rng = random.Random(0)
-    nodes = Nodes([A], rng)
+    nodes = with_mark(Nodes([A], rng))
     first = Operation(SAFE, nodes, Retry(), rng, deadline=5)
     steps = play(first, refusal("NOT_LEADER", leader=B), OK)
     assert [step.node for step in steps if isinstance(step, Send)] == [A, B]

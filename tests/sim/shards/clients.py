@@ -12,9 +12,9 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from dkv.errors import Compacted, DkvError, NotLeader, Outcome
+from dkv.errors import Compacted, DkvError, MarkExpired, NotLeader, Outcome
 from dkv.kv import transactions
-from dkv.kv.commands import Code, Command, Op, Result, Row
+from dkv.kv.commands import Code, Command, MarkedId, Op, Result, Row
 from dkv.kv.transactions import Compare, Relation, Target, Transaction
 from dkv.protocol.levels import Level
 from dkv.store.contract import Scan, ScanReply
@@ -66,7 +66,7 @@ class Clients:
         try:
             await getattr(self, kind)()
         except DkvError as error:
-            if 400 <= error.status < 500 and not (error.retryable or isinstance(error, Compacted)):
+            if 400 <= error.status < 500 and not (error.retryable or isinstance(error, Compacted | MarkExpired)):
                 raise
             self._counts[f"errors, {error.outcome}"] += 1
 
@@ -107,14 +107,20 @@ class Clients:
         return 1 + int(1200 * self._rng.random() ** 3)
 
     def request(self, commands: list[Command], *, has_id: bool) -> Request:
+        has_marks = self._world.profile.ids_max is not None
         if has_id:
-            commands = [replace(command, id=f"id{next(self._numbers)}") for command in commands]
-        request = Request(commands, self._world.clock.time)
+            commands = [replace(command, id=f"id{'/' * has_marks}{next(self._numbers)}") for command in commands]
+        request = Request(commands, self._world.clock.time, self._mark() if has_id and has_marks else None)
         inner = transactions.commands_in(commands[0]) if commands[0].op is Op.TXN else ()
         self._world.truth.requests |= {command.value: request for command in (*commands, *inner)}
         if has_id:
             self._with_ids.append(request)
         return request
+
+    def _mark(self) -> int:
+        """In a storm that of any node, which may be behind. Otherwise the newest."""
+        marks = [process.keys.mark() or 0 for process in self._world.processes.values()] or [0]
+        return self._rng.choice(marks) if self._world.is_stormy else max(marks)
 
     async def _write(self, kind: str, commands: list[Command]) -> list[Result]:
         has_id = self._rng.random() < 0.6 and all(command.op is not Op.GET for command in commands)
@@ -140,6 +146,8 @@ class Clients:
         if commands[0].id and crc32(f"{commands[0].id} {request.attempts}".encode()) % 2:
             # During an upgrade some nodes add the token's name to an id and others do not yet.
             commands = [replace(command, id=("token", command.id)) for command in commands]
+        if request.mark is not None:
+            commands = [replace(command, id=MarkedId(command.id, request.mark)) for command in commands]
         try:
             results = await self._ask(lambda at, deadline: at.keys.write(commands, deadline=deadline))
         except DkvError as error:
@@ -149,6 +157,9 @@ class Clients:
                 raise Broken(Rule.ATOMIC, f"{request} has happened, and its client is told: {error}") from error
             raise
         self._world.tell(request, "→", results)
+        if any(result.code is Code.MARK_EXPIRED for result in results):
+            self._counts[f"marks expired {'before' if request.expected is None else 'after'} their write"] += 1
+            raise MarkExpired(f"{request} can no longer be judged.")
         if request.expected is None:
             raise Broken(Rule.DURABLE, f"{request} is answered with {results}, and has not happened")
         is_repeated = request.attempts > 1

@@ -52,6 +52,7 @@ class Request:
 
     commands: list[Command]
     began_at: float
+    mark: int | None = None
     attempts: int = 0
     expected: list[Expected] | None = field(default=None, repr=False)
     epochs: list[int] = field(default_factory=list, repr=False)

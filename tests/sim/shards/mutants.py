@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from dkv.kv.idempotency import IdempotencyTable
 from dkv.kv.sharded import migration, votes
 from dkv.kv.sharded.migration import Migration
 from dkv.kv.sharded.state import Shard
@@ -36,7 +37,7 @@ class Mutant:
         self, rule: Rule, name: str, function: Callable[..., Any], old: str, new: str, kinds: str = "get", **fixed: Any
     ) -> None:
         self.rule, self.name, self._function, self._old, self._new = rule, name, function, old, new
-        self._fixed = BUSY | {"kinds": tuple(kinds.split()), "is_watched": False} | fixed
+        self._fixed = BUSY | {"kinds": tuple(kinds.split()), "is_watched": False, "ids_max": None} | fixed
 
     @contextmanager
     def applied(self) -> Iterator[None]:
@@ -113,7 +114,23 @@ MUTANTS = (
     Mutant(Rule.ONCE, "ids stay behind when their slot moves",
            Migration._take_copy, "in copy.answers", "in ()", "single repeat"),
     Mutant(Rule.ONCE, "the id of a transaction is not looked up",
-           Shard._prepare, "self._earlier(step.part)", "None", "transaction repeat"),
+           Shard._prepare, "self._earlier(step.part.anchor, machine.clock_ms)", "None", "transaction repeat"),
+    Mutant(Rule.ONCE, "a forgotten id does not raise the floor",
+           IdempotencyTable._forget_oldest, "oldest.mark", "0", "single repeat", ids_max=2),
+    Mutant(Rule.ONCE, "the floor stays behind when slots move",
+           IdempotencyTable.inherit, "if floor:", "if False:", "single repeat", ids_max=2),
+    Mutant(Rule.ONCE, "ids arrive without their marks",
+           IdempotencyTable.inherit, "note_mark(newest_mark)", "note_mark(0)", "single repeat", ids_max=5),
+    Mutant(Rule.ONCE, "runs of ids stay behind when their slot moves",
+           Migration._take_copy, "copy.runs", "[]", "single batch repeat", ids_max=100),
+    Mutant(Rule.ONCE, "a vote does not look at the mark",
+           Shard._earlier, "if has_expired", "if False", "transaction repeat", ids_max=2),
+    Mutant(Rule.ONCE, "the id of a transaction is kept without its mark",
+           Shard._finish, "self._answered.note(anchor.id)", "unmarked(anchor.id)", "transaction repeat", ids_max=2),
+    Mutant(Rule.ATOMIC, "the marks of a batch are judged after its commit",
+           Shard._finish, "self._judged(each)", "each", "single batch", ids_max=2),
+    Mutant(Rule.ATOMIC, "an id that is forgotten between vote and finish runs again",
+           Shard._finish, "answered.get(place) or ", "", "single batch repeat", ids_max=12),
     Mutant(Rule.ONCE, "a key that expired before the freeze lives again",
            Migration._freeze, "row.expires_ms <= clock_ms", "False", "lease", bursts_per_s=40.0),
     Mutant(Rule.ONCE, "a key moves with the time of its old group's clock",

@@ -158,7 +158,8 @@ class Process:
         return self._open(group, table.groups[group].founders)
 
     async def _enable(self, commands: Sequence[Command], deadline: float) -> None:
-        await self.store.write([Command(Op.SET, features.KEY, str(features.SHARDED))], deadline=deadline)
+        level = max(features.SHARDED, self.world.feature_level)
+        await self.store.write([Command(Op.SET, features.KEY, str(level))], deadline=deadline)
         await self.store.write(commands, deadline=deadline)
 
     def _wall_ms(self) -> int:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import pysyncobj.syncobj
 
-from dkv.kv import rows
+from dkv.kv import id_runs, idempotency, rows
 from dkv.kv.sharded import migration
 from dkv.kv.state_machine import KeyValue
 from dkv.raft import pysyncobj_engine, waiters
@@ -40,6 +40,8 @@ class Profile:
     bursts_per_s: float = 10.0
     failed_after_s: float = 2.0
     damage: bool = False
+    ids_max: int | None = None
+    """Of a table of ids so small that it overflows. Calls then carry marks, and batches have numbered ids."""
 
     @classmethod
     def draw(cls, rng: random.Random) -> Profile:
@@ -98,6 +100,8 @@ class Profile:
             (scans, "SPARE_KEYS", 1),
             (waiters, "SWEEP_S", 0.05),
             (rows, "TABLES", 1),  # The order of a checkpoint's rows then does not depend on the process's hashes.
+            (idempotency, "IDS_MAX", self.ids_max or idempotency.IDS_MAX),
+            (id_runs, "RUN_IDS_MIN", 2),
             (KeyValue, "cleared_rows_max", 1),
             (pysyncobj_engine, "check_pin", lambda: None),
             (pysyncobj.syncobj, "monotonicTime", None),

@@ -19,7 +19,7 @@ class Rule(IntEnum):
     CUT = 6
     """A read of several keys shows one moment, with everything that ended before it began."""
     ONCE = 7
-    """An id has one answer across moves, and an expired key stays gone."""
+    """An id has one answer across moves, or is refused for its mark, and an expired key stays gone."""
     EVEN = 8
     """After peace the placement is as the table says, and even."""
 

@@ -22,7 +22,8 @@ EXERCISED = (
     "deletions of a prefix, frames late, frames lost, frames repeated, holds for readers, ids repeated after a move, "
     "joins, leaves, keys expired, keys moved with a time to live, majorities on disk, pages, replicas closed, "
     "states loaded within a move, states loaded within a transaction, transactions committed, transactions given up, "
-    "transactions resolved with keys held"
+    "transactions resolved with keys held, marks expired before their write, marks expired after their write, "
+    "runs of ids moved"
 )
 
 

@@ -94,6 +94,8 @@ class Truth:
             self._world.tell("group", group, "entry", index, step or command, "→", result)
         if result.code in (Code.ELSEWHERE, Code.BUSY):
             self._counts["commands refused by a group"] += 1
+        elif result.code is Code.MARK_EXPIRED:
+            self._suspect = Rule.ONCE
         elif step is not None:
             self._step(known, step, result.value, index + known.revision_offset)
             self._world.misfortunes.at_step(group, step)
@@ -128,6 +130,8 @@ class Truth:
         version.revision = self._revisions[version.key] = revision
 
     def _step(self, known: Group, step: steps.Step, answer: steps.Vote, revision: int) -> None:
+        if isinstance(step, steps.MarkedCopy):
+            self._counts["runs of ids moved"] += len(step.runs)
         if isinstance(step, Prepare) and answer.kind is VoteKind.READY:
             part, commands = step.part, step.part.commands()
             keys = [each.key for each in commands] + [each.key for _, each in part.compares]

@@ -35,6 +35,8 @@ from tests.sim.shards.watches import Watch
 
 PEACE_S_MAX = 30.0
 """Several times the longest patience in the product."""
+SMALL_TABLES = (2, 5, 12)
+"""``Profile.ids_max`` in every third world."""
 
 
 class World:
@@ -42,7 +44,9 @@ class World:
 
     def __init__(self, seed: int, *, is_told: bool = False, **fixed: Any) -> None:
         self.rng, self.clock, self.counts = random.Random(seed), VirtualClock(), Counter[str]()
-        self.profile = replace(Profile.draw(self.rng), **fixed)
+        ids_max = SMALL_TABLES[seed // 3 % len(SMALL_TABLES)] if seed % 3 == 1 else None
+        self.profile = replace(Profile.draw(self.rng), **{"ids_max": ids_max, **fixed})
+        self.feature_level = features.MARKED_CALLS if self.profile.ids_max else features.TRANSACTIONS
         self.founders, self.keys = NODES[: self.profile.nodes], keys_of(seed % 100)
         self.disks: dict[NodeId, dict[GroupId, Disk]] = {}
         self.processes: dict[NodeId, Process] = {}
@@ -95,7 +99,7 @@ class World:
         await asyncio.gather(*tasks)
 
     async def _story(self, plot: Callable[[], Awaitable[None]]) -> None:
-        clients, level = self.clients, Command(Op.SET, features.KEY, str(features.TRANSACTIONS))
+        clients, level = self.clients, Command(Op.SET, features.KEY, str(self.feature_level))
         await self.operator.insist(lambda at, deadline: at.store.write([level], deadline=deadline))
         await clients.open_accounts()
         await plot()

@@ -1,0 +1,112 @@
+"""Runs: the answers to numbered idempotency ids, packed at about 11 bytes an id instead of 300. Pure.
+
+The commands of a batch have ids like ``HEADER/17`` or ``uuid-17``. Such ids fall into *blocks* of 256 consecutive
+numbers, and a run holds the answers that one entry gave to ids of one block. Only the storage differs: an id in a run
+is found and judged like any other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from dkv.kv.commands import FINGERPRINT_BYTES, Id, Result
+from dkv.kv.structs import Answer, Run
+
+BLOCK_IDS: Final = 256
+"""So that an id's place in its block is one byte."""
+
+RUN_IDS_MIN = 4
+"""A run costs as much as two or three single ids."""
+
+_DIGITS_MAX: Final = 9
+
+
+def block_of(id: Id) -> tuple[Id, int] | None:
+    """The name of a numbered id's block and the id's place in it: ``a/300`` is at 44 in ``a/1``. None for an id that
+    does not end in a slash or a hyphen and a number without leading zeros."""
+    text = id if isinstance(id, str) else id[1]
+    stem = text.rstrip("0123456789")
+    digits = len(text) - len(stem)
+    if not 0 < digits <= _DIGITS_MAX or not (stem.endswith("/") or stem.endswith("-")):  # noqa: PIE810 - compiled
+        return None
+    written = text[len(stem) :]
+    if digits > 1 and written.startswith("0"):
+        return None
+    number = int(written)
+    block = f"{stem}{number // BLOCK_IDS}"
+    return (block if isinstance(id, str) else (id[0], block)), number % BLOCK_IDS
+
+
+def pack(answers: dict[Id, Answer]) -> tuple[dict[Id, Answer], list[Run]]:
+    """The answers of one entry → those that stay single, and runs of the others."""
+    by_block: dict[tuple[Id, int], dict[int, Answer]] = {}
+    singles: dict[Id, Answer] = {}
+    for id, answer in answers.items():
+        found = block_of(id)
+        if found is None or answer.result.value != "":  # That of a transaction is a list, of any length.
+            singles[id] = answer
+            continue
+        key = (found[0], len(answer.fingerprint))
+        members = by_block.get(key)
+        if members is None:
+            members = by_block[key] = {}
+        members[found[1]] = answer
+    runs = []
+    for (block, _), members in by_block.items():
+        if len(members) >= RUN_IDS_MIN:
+            runs.append(_run_of(block, members))
+        else:
+            singles.update({answer.id: answer for answer in members.values()})
+    return singles, runs
+
+
+def _run_of(block: Id, members: dict[int, Answer]) -> Run:
+    numbers: dict[Result, int] = {}
+    outcomes = [numbers.setdefault(answer.result, len(numbers)) for answer in members.values()]
+    fingerprints = b"".join([answer.fingerprint for answer in members.values()])
+    return Run(block, bytes(list(members)), fingerprints, bytes(outcomes), list(numbers))
+
+
+def answer_in(run: Run, id: Id, place: int) -> Answer:
+    """The answer to ``id``, which is at that place of the run's block."""
+    position, width = run.places.index(place), _width(run)
+    return Answer(id, run.fingerprints[position * width : (position + 1) * width], run.results[run.outcomes[position]])
+
+
+def in_slots(run: Run, slots: Collection[int]) -> Run | None:
+    """The part of the run whose ids are kept with one of ``slots``; None if that is empty. An id from before the
+    cluster was sharded goes with every slot."""
+    width = _width(run)
+    if width == FINGERPRINT_BYTES:
+        return run
+    own_slots: bytes = run.fingerprints[FINGERPRINT_BYTES::width]
+    return _part(run, [position for position, slot in enumerate(own_slots) if slot in slots])
+
+
+def without(run: Run, places: bytes) -> Run | None:
+    """The run without the ids at these places of its block; None if nothing is left."""
+    own_places: bytes = run.places
+    return _part(run, [position for position, place in enumerate(own_places) if place not in places])
+
+
+def _part(run: Run, positions: list[int]) -> Run | None:
+    places: bytes = run.places
+    if len(positions) == len(places):
+        return run
+    if not positions:
+        return None
+    width, fingerprints, results, outcomes = _width(run), run.fingerprints, run.results, run.outcomes
+    numbers: dict[int, int] = {}
+    kept_outcomes = [numbers.setdefault(outcomes[position], len(numbers)) for position in positions]
+    return Run(
+        run.block,
+        bytes([places[position] for position in positions]),
+        b"".join([fingerprints[position * width : (position + 1) * width] for position in positions]),
+        bytes(kept_outcomes),
+        [results[number] for number in numbers],
+    )
+
+
+def _width(run: Run) -> int:
+    return len(run.fingerprints) // len(run.places)

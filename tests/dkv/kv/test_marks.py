@@ -1,0 +1,183 @@
+"""An attempt whose id may have been forgotten is refused, and a batch's ids keep their meaning when packed."""
+
+import random
+
+import pytest
+
+from dkv.kv import id_runs, idempotency, locks, transactions
+from dkv.kv.batches import size_bytes
+from dkv.kv.commands import NO_MARK, Batch, Code, Command, MarkedId, Op, Result, encode_batch
+from dkv.kv.idempotency import GROUP_IDS_MAX, ID_AGE_MS_MAX, IDS_MAX, encode_group, weight_of
+from dkv.kv.log_clock import MARK_STEP_MS, MarkClock
+from dkv.kv.state_machine import KeyValue
+from dkv.kv.structs import Answer, Group
+from dkv.kv.transactions import Transaction
+from dkv.store.quota import grows
+
+
+def apply(machine, *commands, time_ms=1):
+    return machine.apply(machine.applied_index + 1, encode_batch(Batch(time_ms, list(commands))))
+
+
+def put(id, mark, value="v", key="k"):
+    return Command(Op.SET, key, value, id=id if mark is None else MarkedId(id, mark))
+
+
+def reloaded(machine):
+    loaded = KeyValue.load(machine.freeze())
+    assert loaded.digest() == loaded.recompute_digest() == machine.digest()
+    return loaded
+
+
+@pytest.fixture
+def two_ids(monkeypatch):
+    monkeypatch.setattr(idempotency, "IDS_MAX", 2)
+
+
+@pytest.mark.usefixtures("two_ids")
+@pytest.mark.parametrize("restart", [lambda machine: machine, reloaded], ids=["running", "from a checkpoint"])
+@pytest.mark.parametrize(
+    ("id", "mark", "wanted"),
+    [
+        ("forgotten", 100, "refused"),
+        ("never sent", 100, "refused"),
+        ("never sent", 99, "refused"),
+        ("never sent", 0, "refused"),
+        ("never sent", 101, "applied"),
+        ("kept", 50, "repeated"),
+        ("kept", 0, "repeated"),
+        ("kept", None, "repeated"),
+        ("forgotten", None, "applied"),
+        ("forgotten", NO_MARK, "applied"),
+    ],
+)
+def test_an_attempt_by_its_id_and_its_mark(id, mark, wanted, restart):
+    machine = KeyValue()
+    for command in (put("forgotten", 100), put("kept", 50), put("newest", 300)):
+        apply(machine, command)
+    machine = restart(machine)
+    (result,) = apply(machine, put(id, mark))
+    assert (result.code, result.revision, machine.get("k").revision) == {
+        "refused": (Code.MARK_EXPIRED, 100, 3),
+        "repeated": (Code.OK, 2, 3),
+        "applied": (Code.OK, 4, 4),
+    }[wanted]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        Command(Op.SET, "k", "v", ttl_ms=5),
+        Command(Op.DELETE, "k"),
+        Command(Op.RENEW, "k", ttl_ms=5),
+        Command(Op.DELETE_PREFIX, "k"),
+        transactions.command_of(Transaction([], [Command(Op.DELETE, "k")])),
+        locks.lock("l", "me", 500),
+    ],
+    ids=lambda command: command.op.name,
+)
+def test_a_command_that_is_refused_for_its_mark_changes_nothing_and_passes_a_full_store(command):
+    machine, now_ms = KeyValue(), ID_AGE_MS_MAX + 1
+    apply(machine, put("aged", 100))
+    apply(machine, Command(Op.CLOCK), time_ms=now_ms)
+    before, late = (
+        machine.digest(),
+        Command(command.op, command.key, command.value, -1, command.ttl_ms, MarkedId("a", 100)),
+    )
+    assert not grows(late, machine), "the store would call it not applied"
+    assert apply(machine, late, time_ms=now_ms) == [Result(Code.MARK_EXPIRED, 100, False, ID_AGE_MS_MAX)]
+    assert machine.digest() == before
+
+
+@pytest.mark.usefixtures("two_ids")
+def test_a_full_table_reaches_back_to_its_oldest_id():
+    machine = KeyValue()
+    for time_ms in (1000, 2000, 3000):
+        apply(machine, put(f"at {time_ms}", 100 + time_ms), time_ms=time_ms)
+    assert apply(machine, put("late", 1100), time_ms=3500)[0].value == 1500
+
+
+def test_without_marks_the_table_has_the_bytes_of_earlier_versions():
+    machine = KeyValue()
+    apply(machine, *(put(f"batch/{place}", None) for place in range(100)))
+    assert [data[0] for data in machine.ids.groups()] == [0x93, 0x93], "arrays of three"
+    assert not machine.ids.has_marks_or_runs
+
+
+def test_the_mark_counts_for_the_size_of_an_entry():
+    command = Command(Op.SET, "k" * 300, "v" * 70_000, 2**53, 2**41, MarkedId(("n" * 128, "é" * 128), 10**18))
+    added = len(encode_batch(Batch(0, [command]))) - len(encode_batch(Batch(0, [])))
+    assert added <= size_bytes(command) < added + 16
+
+
+def test_marks_grow_and_pass_every_floor_that_the_node_has_heard_of():
+    clock, rng, last, greatest_floor = MarkClock(), random.Random(1), 0, 0
+    for step in range(2000):
+        least, floor = rng.randrange(100 * step + 1), rng.randrange(100 * step + 1)
+        mark, greatest_floor = clock.mark(least, floor, step * 0.013), max(floor, greatest_floor)
+        assert mark >= last and mark > greatest_floor and mark > least - MARK_STEP_MS  # noqa: PT018
+        last = mark
+    assert clock.mark(0, 0, 1999 * 0.013 + 60) == pytest.approx(last + 60_000, abs=MARK_STEP_MS)
+
+
+# ---- runs
+
+
+@pytest.mark.parametrize(
+    ("id", "wanted"),
+    [
+        ("a/0", ("a/0", 0)),
+        ("a/300", ("a/1", 44)),
+        ("a-255", ("a-0", 255)),
+        (("books", "/7"), (("books", "/0"), 7)),
+        *((id, None) for id in ("a/007", "a7", "7", "a/", "a/\u0667", "a/1234567890", "a/1x")),
+    ],
+)
+def test_the_block_of_an_id(id, wanted):
+    assert id_runs.block_of(id) == wanted
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_packed_ids_are_answered_as_single_ones_are(seed):
+    rng, single, packed = random.Random(seed), KeyValue(), KeyValue()
+    for entry in range(60):
+        stem, first, scope = rng.choice(("a/", "a-", "a/0", "b/")), rng.randrange(240, 280), rng.choice(("", "", "t"))
+        commands = []
+        for number in rng.sample(range(first, first + 20), rng.choice((1, 3, 12))):
+            id = (scope, f"{stem}{number}") if scope else f"{stem}{number}"
+            op, cas = rng.choice((Op.SET,) * 5 + (Op.DELETE,)), rng.choice((-1,) * 5 + (0,))
+            commands.append((op, f"k{number % 7}", "v", cas, 0, id))
+        wanted = apply(single, *(Command(*each) for each in commands))
+        assert apply(packed, *(Command(*each[:5], MarkedId(each[5], NO_MARK)) for each in commands)) == wanted
+        assert packed.ids_count == single.ids_count
+        packed = reloaded(packed) if entry % 7 == 0 else packed
+    assert packed.ids.size_bytes < single.ids.size_bytes
+    apply(packed, Command(Op.CLOCK), time_ms=ID_AGE_MS_MAX + 1)
+    assert (packed.ids_count, packed.ids.size_bytes, packed.ids.digest, packed.ids._scopes) == (0, 0, 0, {})
+
+
+def test_the_table_holds_ten_times_as_many_ids_of_batches_and_no_more(monkeypatch):
+    monkeypatch.setattr(idempotency, "IDS_MAX", IDS_MAX // 200)
+    machine = KeyValue()
+    for batch in range(1, 15):
+        apply(machine, *(put(f"{batch:032x}-{place}", batch, key=f"k{place}") for place in range(1000)))
+        assert machine.ids.floor == 0 or batch > 10
+    assert 10 * idempotency.IDS_MAX <= machine.ids_count < 12 * idempotency.IDS_MAX
+    assert machine.ids.floor == 3
+    assert machine.ids.size_bytes <= idempotency.IDS_MAX * idempotency.RUN_BYTES_PER_ID
+
+
+def test_no_run_weighs_more_than_a_group_of_single_ids():
+    ids = [("n" * 128, f"{'🟢' * 124}/{place}") for place in range(id_runs.BLOCK_IDS)]
+    answers = {id: Answer(id, b"f" * 9, Result(Code.CAS_MISMATCH, 2**53 - n, True)) for n, id in enumerate(ids)}
+    singles, (run,) = id_runs.pack(answers)
+    assert not singles
+    assert weight_of(0, encode_group(Group(2**53, 2**53, [], 10**18, run))) <= GROUP_IDS_MAX
+
+
+def test_a_part_of_a_run_keeps_the_answers_of_its_ids():
+    answers = {f"a/{n}": Answer(f"a/{n}", bytes([n] * 8 + [n % 3]), Result(Code.OK, n // 2, True)) for n in range(9)}
+    _, (run,) = id_runs.pack(answers)
+    part = id_runs.without(id_runs.in_slots(run, {1, 2}), bytes([2, 3]))
+    assert [id_runs.answer_in(part, f"a/{n}", n) for n in part.places] == [answers[f"a/{n}"] for n in (1, 4, 5, 7, 8)]
+    assert id_runs.in_slots(run, {7}) is None
