@@ -32,9 +32,10 @@ from dkv.client.dialling import tls_for
 from dkv.client.nodes import parse_addresses
 from dkv.client.retry import Retry
 from dkv.client.sync import Client
-from dkv.errors import ClientExit, DkvError, Timeout, UnknownOutcome, Unreachable, exit_codes
+from dkv.errors import ClientExit, DkvError, InternalError, MembershipRefused, NoSpace, UnknownOutcome, exit_codes
 from dkv.protocol.auth import first_token_in
 from dkv.runtime.certificates import explain
+from dkv.runtime.user_files import expand_home
 
 # What the commands print: answers of nodes as text for people, in tables that line up whatever fields a node of
 # another version adds; values as they are.
@@ -334,7 +335,7 @@ def _read_token(path: str | None) -> str | None:
     if path is None:
         return None
     try:
-        with open(path, "rb") as file:
+        with expand_home(path).open("rb") as file:
             token = first_token_in(file.read(STDIN_BYTES_MAX))
         arguments.credentials(token)
     except (OSError, ValueError) as error:
@@ -399,8 +400,13 @@ _COMMON = (
 )
 
 
-def client_command(name: str) -> Callable[[Callable[Concatenate[Options, P], None]], click.Command]:
-    """A command with the common options; errors of the client end it with their sentence and exit code."""
+def client_command(
+    name: str, *, answers_no: bool = False
+) -> Callable[[Callable[Concatenate[Options, P], None]], click.Command]:
+    """A command with the common options; errors of the client end it with their sentence and exit code.
+
+    ``answers_no``: see ``exit_code``.
+    """
 
     def decorate(function: Callable[Concatenate[Options, P], None]) -> click.Command:
         def run(
@@ -418,7 +424,7 @@ def client_command(name: str) -> Callable[[Callable[Concatenate[Options, P], Non
             except ValueError as error:
                 raise click.BadParameter(str(error), param_hint="'--tls-ca'") from error
             options = Options(parse_addresses(addresses), timeout, output == "json", not no_color, access_token, tls)
-            with explained():
+            with explained(answers_no=answers_no):
                 function(options, *args, **more)
 
         command: Any = update_wrapper(run, function)
@@ -433,14 +439,14 @@ def client_command(name: str) -> Callable[[Callable[Concatenate[Options, P], Non
 
 
 @contextmanager
-def explained() -> Iterator[None]:
+def explained(*, answers_no: bool = False) -> Iterator[None]:
     """Errors of the client, and of standard output, end the command with their sentence and exit code."""
     try:
         yield
     except DkvError as error:
         at = f" (node {error.node})" if error.node and error.node not in error.message else ""
         complain(f"{error.message}{at} [{error.code}, {error.outcome}]")
-        raise click.exceptions.Exit(exit_code(error)) from error
+        raise click.exceptions.Exit(exit_code(error, answers_no=answers_no)) from error
     except Unwritten as error:
         if not error.reader_left:
             complain(f"done, but the answer could not be written whole to standard output: {error}")
@@ -452,10 +458,18 @@ def complain(sentence: str) -> None:
         click.echo(f"dkv: {visible(sentence)}", err=True)
 
 
-def exit_code(error: DkvError) -> ClientExit:
+def exit_code(error: DkvError, *, answers_no: bool = False) -> ClientExit:
+    """The code for an error that ends a command. An outage never gets 1, which a script takes for "not there".
+
+    An outage is what the same request may get past later, or a reply that is not dkv's, as a proxy's 502 is. A full
+    disk or store is a refusal, unless ``answers_no``: the command's 1 is an answer about the data, such as "no value".
+    """
     if isinstance(error, UnknownOutcome):
         return ClientExit.UNKNOWN
-    return ClientExit.UNREACHABLE if isinstance(error, Unreachable | Timeout) else ClientExit.REFUSED
+    if isinstance(error, MembershipRefused) or (isinstance(error, NoSpace) and not answers_no):
+        return ClientExit.REFUSED
+    is_outage = error.retryable or isinstance(error, InternalError | NoSpace)
+    return ClientExit.UNREACHABLE if is_outage else ClientExit.REFUSED
 
 
 level_option = click.option(
@@ -474,12 +488,12 @@ _cas = click.option(
 )
 
 
-@client_command("get")
+@client_command("get", answers_no=True)
 @click.argument("key")
 @level_option
 @click.option("--meta", is_flag=True, help="With -o json: also when the key was created, and how long it has to live.")
 def _get(options: Options, key: str, level: str, meta: bool) -> None:
-    """Print the value of KEY. Exit code 1 if it has none.
+    """Print the value of KEY. Exit code 1 if it has none, and 4 if the cluster cannot tell.
 
     A file or a pipe gets the value and nothing else; in a terminal a line end follows, and control characters are shown
     as \\x1b.
@@ -524,13 +538,13 @@ def _set(options: Options, key: str, value: str, cas: int | None, ttl: float | N
       dkv set config - < config.json
       dkv set logo - < logo.png
     """
-    text = _from_stdin() if value == "-" else value
+    text = _from_stdin(options) if value == "-" else value
     with options.changing() as client:
         revision = client.set(key, text, cas=cas, ttl=ttl)
     options.say(f"ok, revision {revision}", {"key": key, "revision": revision})
 
 
-def _from_stdin() -> str | bytes:
+def _from_stdin(options: Options) -> str | bytes:
     if sys.stdin is None:
         raise click.UsageError("standard input is closed; nothing was sent")
     try:
@@ -538,14 +552,23 @@ def _from_stdin() -> str | bytes:
     except OSError as error:  # a folder, say
         raise click.UsageError(f"standard input cannot be read: {error.strerror}; nothing was sent") from error
     if len(data) > STDIN_BYTES_MAX:
-        raise click.UsageError(f"standard input has more than {STDIN_BYTES_MAX} bytes; nothing was sent")
+        with options.client() as client:
+            raise click.UsageError(f"standard input is too large: {value_limit(client)}; nothing was sent")
     try:
         return data.decode()
     except UnicodeDecodeError:
         return data
 
 
-@client_command("renew")
+def value_limit(client: Client) -> str:
+    """A clause that names the cluster's limit for a value, for input that is too large even to be sent."""
+    with suppress(DkvError):
+        if limit := client.status().get("value_bytes_max"):
+            return f"for a value the limit is {limit} bytes"
+    return "a value may have 1 MiB, unless the nodes' --value-bytes-max allows more"
+
+
+@client_command("renew", answers_no=True)
 @click.argument("key")
 @click.option("--ttl", type=_Seconds(arguments.TTL_S_MAX), required=True, metavar="SECONDS", help="From now on.")
 @_cas
