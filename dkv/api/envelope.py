@@ -132,7 +132,8 @@ class Envelope:
         self._seen, self._index, self._index_text = view, view.applied_index, str(view.applied_index)
         if not 0.0 <= now - self._marked < _MARK_KEPT_S:
             mark = self._store.keys.mark()
-            self._marked, self._mark = (0.0, "") if mark is None else (now, f"{marks.HEADER}: {mark}\r\n")
+            self._mark = "" if mark is None else f"{marks.HEADER}: {mark}\r\n"
+            self._marked = now if mark else 0.0  # The first real one is told at once.
         self._composed, self._kept_s = now, min(_MARK_KEPT_S, self._second + 1.0 - now)
         self._shared = f"\r\nDate: {self._date}\r\n{self._origin}{self._mark}X-DKV-Index: "
 

@@ -19,7 +19,7 @@ import msgspec
 from dkv.api.exchange import AUTHORIZATION, CLUSTER, MARK, Exchange
 from dkv.api.routes import Need
 from dkv.errors import BadRequest, Forbidden, MarkExpired, NoLeader, TlsRequired, Unauthorized
-from dkv.kv import features, id_runs
+from dkv.kv import features
 from dkv.kv.commands import NO_MARK, Command, MarkedId, Op, Row, text_of
 from dkv.protocol import cluster_header, marks
 from dkv.protocol.auth import ANYBODY, ROOT, ROW_PREFIX, Grant, TokenRow, bearer, hash_of
@@ -166,13 +166,12 @@ class Guard:
         ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``."""
         name = exchange.grant.name if self._scopes_ids and exchange.grant is not ANYBODY else ""
         header = exchange.headers.get(MARK)
-        if header is None and not name and len(commands) == 1:
-            return commands
-        if not any([each.id for each in commands]):  # noqa: C419 - faster for a single command
-            return commands
-        mark = NO_MARK if header is None else self._mark_in(header)
-        if self._takes_marks and (header is not None or len(commands) >= id_runs.RUN_IDS_MIN):
-            return [_marked(each, name, mark) for each in commands]
+        if header is not None and any([each.id for each in commands]):  # noqa: C419 - faster for a single command
+            mark = self._mark_in(header)
+            if self._takes_marks:
+                return [_marked(each, name, mark) for each in commands]
+        elif len(commands) > 1 and self._takes_marks and (commands[0].id or commands[-1].id):
+            return [_marked(each, name, NO_MARK) for each in commands]  # So that the group may pack the ids.
         if not name:
             return commands
         return [_replace(each, id=(name, text_of(each.id))) if each.id else each for each in commands]

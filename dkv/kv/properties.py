@@ -85,5 +85,5 @@ GROWING: Final = _ops(lambda row: row.space is Space.TAKES)
 FREEING: Final = _ops(lambda row: row.space is Space.FREES)
 LEVEL_OF_ALL: Final = max(row.level for row in PROPERTIES.values())
 """From this feature level on every op may be proposed."""
-LATER_THAN: Final = [frozenset(op for op in Op if PROPERTIES[op].level > level) for level in range(LEVEL_OF_ALL)]
-"""A lower level → the ops that may not be proposed at it."""
+LEVEL_OF_BATCHES: Final = max(PROPERTIES[op].level for op in KEYED)
+"""The same for the ops of a batch. Any other command is a request of its own."""

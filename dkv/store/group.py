@@ -17,7 +17,7 @@ from dkv.kv import features
 from dkv.kv.batches import check_values, form_payloads, validate_request
 from dkv.kv.commands import SYSTEM_PREFIX, Batch, Code, Command, Op, Result, Row, encode_batch
 from dkv.kv.log_clock import MarkClock
-from dkv.kv.properties import FREEING, LATER_THAN, LEVEL_OF_ALL, URGENT
+from dkv.kv.properties import FREEING, LEVEL_OF_ALL, LEVEL_OF_BATCHES, PROPERTIES, URGENT
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol import marks
 from dkv.protocol.levels import Level
@@ -680,12 +680,9 @@ class GroupStore:
 
 
 def _may_need_more(commands: Sequence[Command], level: int) -> bool:
-    """Whether the request is worth the full check of ``features.needed_by``. Groups beside home stay at the level
-    ``SHARDED``, so their writes come here."""
-    if level < features.TRANSACTIONS:
-        return True
-    later = LATER_THAN[level]
-    return any([command.op in later for command in commands])  # noqa: C419 - faster for a single command
+    """Whether the request needs the full check of ``features.needed_by``. Groups beside home stay at the level
+    ``SHARDED``, so all their writes come here."""
+    return level < LEVEL_OF_BATCHES or PROPERTIES[commands[0].op].level > level
 
 
 def _room_needed(commands: Sequence[Command]) -> Room:

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import signal
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from dkv.client import Client, DkvError, Set
-from dkv.client.calls import put
-from dkv.kv.features import LATEST
+from dkv.client.calls import batch, put
+from dkv.kv.features import LATEST, SCOPED_IDS
+from dkv.slots import slot_of
 from tests.system.kept_data import settle
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
 from tests.system.releases import unpacked
@@ -163,3 +167,56 @@ def test_ids_become_each_tokens_own_and_keep_their_answers(start: Start, tmp_pat
     assert [order(books, "{shop}/books"), order(toys, "{shop}/toys")] == [first, second]
     assert isinstance(first, int)
     assert isinstance(second, int)
+
+
+OLD_CLIENT = """
+import sys, dkv, dkv.client
+with dkv.client.Client(sys.argv[1], timeout=60) as client:
+    client.batch([dkv.client.Set(f"old/{number}", "v") for number in range(8)])
+    client.set("old", dkv.__version__)
+"""
+
+
+@pytest.mark.parametrize("groups", [1, 2])
+def test_marks_and_packed_ids_wait_for_the_last_old_node(start: Start, tmp_path: Path, groups: int) -> None:
+    nodes = cluster(released("0.7.0.dev0", start, tmp_path), 2)
+    addresses, answers = [node.ready["rest"] for node in nodes], dict[str, Any]()
+
+    def load_and_repeat(id: str) -> None:
+        """Each batch so far keeps its first answer, also after its slots have moved to and fro."""
+        for each in (*answers, id):
+            commands = [Set(f"{{{number % 2}}}{each}/{number}", "v") for number in range(12)]
+            told = client._run(batch(commands, "none", each))
+            assert answers.setdefault(each, told) == told
+        if groups > 1:
+            client.move_slots([slot_of("{0}")], len(answers) % 2 + 1)
+            settle(client)
+        eventually(lambda: len({node.ask("GET", "/hashkv").json["digest"] for node in nodes}), 1)
+
+    def upgrade(place: int) -> None:
+        assert nodes[place].end() == 0
+        nodes[place] = start(nodes[place].name, rest=addresses[place])
+        assert nodes[place].settled("GET", "/readyz").status == 200
+
+    def marks() -> list[str | None]:
+        return [node.ask("GET", "/livez").headers["X-DKV-Mark"] for node in nodes]
+
+    with Client(addresses, timeout=PATIENCE_S) as client:
+        if groups > 1:
+            client.set_shards(groups=groups)
+            settle(client)
+            client.set_shards(balance=False)
+        load_and_repeat("old")
+        upgrade(0)
+        load_and_repeat("mixed")
+        assert (marks(), [level(node) for node in nodes]) == (["0", None], [SCOPED_IDS] * 2)
+        upgrade(1)
+        eventually(lambda: "0" in marks(), False)
+        for id in ("new", "newer"):
+            load_and_repeat(id)
+
+        environment = {**os.environ, "PYTHONPATH": str(tmp_path / "0.7.0.dev0"), "PYTHONSAFEPATH": "1"}
+        subprocess.run(
+            [sys.executable, "-c", OLD_CLIENT, addresses[0]], env=environment, check=True, timeout=PATIENCE_S
+        )
+        assert (client.get("old"), client.get("old/7")) == ("0.7.0.dev0", "v")

@@ -9,6 +9,8 @@ from dkv.kv.batches import size_bytes
 from dkv.kv.commands import NO_MARK, Batch, Code, Command, MarkedId, Op, Result, encode_batch
 from dkv.kv.idempotency import GROUP_IDS_MAX, ID_AGE_MS_MAX, IDS_MAX, encode_group, weight_of
 from dkv.kv.log_clock import MARK_STEP_MS, MarkClock
+from dkv.kv.sharded import entries
+from dkv.kv.sharded.entries import Branch, Finish, Part, Prepare, TxnId, Verdict
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import Answer, Group
 from dkv.kv.transactions import Transaction
@@ -87,6 +89,26 @@ def test_a_command_that_is_refused_for_its_mark_changes_nothing_and_passes_a_ful
     assert not grows(late, machine), "the store would call it not applied"
     assert apply(machine, late, time_ms=now_ms) == [Result(Code.MARK_EXPIRED, 100, False, ID_AGE_MS_MAX)]
     assert machine.digest() == before
+
+
+@pytest.mark.usefixtures("two_ids")
+@pytest.mark.parametrize("restart", [lambda machine: machine, reloaded], ids=["running", "from a checkpoint"])
+def test_a_batch_over_groups_is_judged_at_the_vote_whatever_is_forgotten_before_it_finishes(restart):
+    machine, txn = KeyValue(), TxnId("n1", 1, 1)
+    apply(machine, entries.command_of(entries.Begin()))
+    known, fresh = put("known", 100, key="a"), put("fresh", 100, key="b")
+    (first,) = apply(machine, known)
+    apply(machine, entries.command_of(Prepare(txn, [1, 2], Part(then=[(0, known), (2, fresh)]))))
+    for id in ("x", "y"):
+        apply(machine, put(id, 200))
+    machine = restart(machine)
+    assert machine.ids.floor == 100
+    (finished,) = apply(machine, entries.command_of(Finish(txn, Verdict(Branch.THEN))))
+    assert finished.value == [(0, first), (2, Result(Code.OK, machine.revision, False))]
+    assert machine.get("a").revision == first.revision
+
+    again = Prepare(TxnId("n1", 2, 1), [1, 2], Part(then=[(0, known), (2, fresh)]))
+    assert apply(machine, entries.command_of(again))[0].value.earlier.code is Code.MARK_EXPIRED
 
 
 @pytest.mark.usefixtures("two_ids")

@@ -201,7 +201,9 @@ class Clients:
         await self._write("deletions of a prefix", [self.command(Op.DELETE_PREFIX, self._rng.choice(PREFIXES))])
 
     async def repeat(self) -> None:
-        await self.send(self._rng.choice(self._with_ids))
+        """A small table forgets soon, so there the newest requests are the ones worth repeating."""
+        requests, ids_max = self._with_ids, self._world.profile.ids_max
+        await self.send(self._rng.choice(requests if ids_max is None else requests[-3 * ids_max :]))
 
     # ---- reads
 
