@@ -17,6 +17,7 @@ from dkv.errors import DkvError, LeadershipLost, NoLeader, NoSpace, NotLeader, O
 from dkv.kv import transactions
 from dkv.kv.batches import check_values, validate_request
 from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, Result, Row
+from dkv.kv.properties import UNROUTED
 from dkv.kv.sharded import votes
 from dkv.kv.sharded.entries import Branch
 from dkv.kv.sharded.key_sets import key_set_of
@@ -42,7 +43,6 @@ SPLIT_SPARE_SHARE: Final = 0.2
 others."""
 
 _SEVERAL: Final[GroupId] = 0
-_LOCK: Final = Op.LOCK
 _TXN: Final = Op.TXN
 _DELETE_PREFIX: Final = Op.DELETE_PREFIX
 
@@ -140,6 +140,11 @@ class ShardedStore:
     def time_ms(self) -> int:
         return self._home.store.time_ms()
 
+    def mark(self, floor: int = 0) -> int:
+        tables = [local.replica.machine.ids for local in self._routing.local.values()]
+        floor = max(floor, *[table.floor for table in tables])
+        return self._home.store.mark_above(floor, max([table.newest_mark for table in tables]))
+
     def check_leader(self) -> None:
         self._home.store.check_leader()
 
@@ -161,7 +166,7 @@ class ShardedStore:
 
     def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
         first = commands[0]
-        if first.op >= _LOCK or first.key.startswith(SYSTEM_PREFIX):
+        if first.op in UNROUTED or first.key.startswith(SYSTEM_PREFIX):
             return self._home.store.begin_write(commands, ticket, deadline=deadline)
         self._check(commands)
         slots = _slots_of(commands)
@@ -233,7 +238,7 @@ class ShardedStore:
                 error.outcome = Outcome.UNKNOWN
             raise
         if first.op not in (_TXN, _DELETE_PREFIX):
-            return votes.in_order(placed)
+            return votes.in_order(placed) if verdict.answer is None else [verdict.answer] * len(commands)
         result = votes.whole(verdict, placed, clears=first.op is _DELETE_PREFIX)
         if verdict.branch is Branch.NONE and isinstance(result.value, list):
             keys = [each.key for each in transactions.commands_in(first) if each.op is Op.GET]
