@@ -19,6 +19,7 @@ from typing import Final
 
 from dkv.errors import ForeignFiles, StartupError
 from dkv.raft.data_directory import unusable
+from dkv.runtime import linux
 from dkv.runtime.files import Files, Overwritable, Readable, Writable, is_named, make_directory
 
 LOCK: Final = "lock"
@@ -80,11 +81,7 @@ class DirectoryLock:
 
     def guard(self, files: Files) -> Files:
         """``files``, for use in this directory while the lock is held."""
-        by_descriptor = f"/proc/self/fd/{self._directory_fd}"
-        with suppress(OSError):
-            if is_named(by_descriptor, self._directory_status):
-                return GuardedFiles(files, self, Path(by_descriptor))
-        return GuardedFiles(files, self, self.directory)
+        return GuardedFiles(files, self, linux.path_of_descriptor(self._directory_fd) or self.directory)
 
     def check(self) -> None:
         """Raises ``ForeignFiles`` unless the directory is still this process's. From any thread.

@@ -117,9 +117,10 @@ class Reconciler:
         routing = self._routing
         self._load.follow(now)
         for group, placement in routing.table.groups.items():
-            if group != HOME and routing.me in placement.hosts and group not in routing.local:
+            is_host = routing.me in placement.hosts
+            if group != HOME and is_host and group not in routing.local:
                 self._begin(group, "replica", partial(self._open, group))
-            elif group != HOME and routing.me not in placement.hosts and self._is_unclosed(group):
+            elif group != HOME and not is_host and self._is_unclosed(group):
                 self._begin(group, "replica", partial(self._close, group))
         for local in routing.local.values():
             if local.replica.can_serve_reads:
