@@ -51,6 +51,14 @@ TABLE_TIMEOUT_S: Final = 0.25
 MARK_TIMEOUT_S: Final = 1.0
 """For a node to tell a mark: as long as connecting to it may take. A write can go with an old mark as well."""
 
+MARK_ASKS_MAX: Final = 3
+"""Nodes that are asked for a mark without a pause. If all are silent, the write still has two thirds of its time."""
+
+MARK_WAIT_S: Final = 0.002
+MARK_WAITS_MAX: Final = 6
+"""While one operation asks for a mark the others of its client wait, twice as long each time and 126 ms in all, before
+they ask too. A thousand tasks that begin together would else open a connection each."""
+
 NEW_MARKS_MAX: Final = 3
 """For one call. One is the rule; more happen where its groups are led by nodes whose marks differ."""
 
@@ -133,7 +141,7 @@ class Operation(Generic[T]):
         self._mark: int = EARLIEST
         self._mark_sent_at: float | None = None
         """When the first attempt with this mark has left; None as long as none has."""
-        self._new_marks = 0
+        self._new_marks = self._mark_waits = 0
         self._asked_for_mark: list[str] = []
         self._awaits_mark = False
 
@@ -159,7 +167,7 @@ class Operation(Generic[T]):
 
     def advance(self, event: Event, now: float) -> Step[T]:
         """The step after ``event``."""
-        if isinstance(event, Reply) and self._only is None and event.status != WrongCluster.status:
+        if isinstance(event, Reply) and event.status != WrongCluster.status and (self._only is None or self._is_marked):
             self._nodes.marks.hear(event.headers, now)
         if self._awaits_mark:
             return self._on_mark(event, now)
@@ -208,7 +216,7 @@ class Operation(Generic[T]):
 
     def _on_mark(self, event: Event, now: float) -> Step[T]:
         """A node that has not even answered this is left alone, if there is another."""
-        self._awaits_mark = False
+        self._awaits_mark = self._nodes.marks.is_asked_for = False
         node = self._asked_for_mark[-1]
         if isinstance(event, Failed) and self._only is None and len(self._nodes) > 1:
             self._nodes.shun(node, now)
@@ -333,7 +341,8 @@ class Operation(Generic[T]):
         if left_s <= least_s or not self._retry.allows(self._attempts):
             return self._give_up()
         if self._is_marked and self._may_choose_mark():
-            if not self._nodes.marks.is_fresh(now) and node not in self._asked_for_mark:
+            asked = self._asked_for_mark
+            if not self._nodes.marks.is_fresh(now) and node not in asked and len(asked) < MARK_ASKS_MAX:
                 return self._ask_for_mark(node, left_s)
             self._mark = self._nodes.marks.newest
         self._attempts += 1
@@ -357,7 +366,11 @@ class Operation(Generic[T]):
         return self._mark == EARLIEST and not self._may_be_applied and self._last_reply is None
 
     def _ask_for_mark(self, node: str, left_s: float) -> Step[T]:
-        self._awaits_mark = True
+        wait_s = MARK_WAIT_S * (1 << self._mark_waits)
+        if self._nodes.marks.is_asked_for and self._mark_waits < MARK_WAITS_MAX and wait_s < left_s / 16:
+            self._mark_waits += 1
+            return Wait(wait_s)
+        self._awaits_mark = self._nodes.marks.is_asked_for = True
         self._asked_for_mark.append(node)
         headers = {name: text for name, text in self._call.request.headers.items() if name == "Authorization"}
         return Send(node, Request("GET", marks.PATH, headers=headers), min(MARK_TIMEOUT_S, left_s / 8))

@@ -27,6 +27,8 @@ class Marks:
 
     def __init__(self) -> None:
         self.newest: int = marks.EARLIEST
+        self.is_asked_for = False
+        """Some operation has asked for a mark, and has no reply yet. It may have been cancelled since."""
         self._text = self._cluster = ""
         self._fresh_until: float | None = None
 

@@ -10,7 +10,7 @@ import pytest
 
 from dkv.client import Set, calls, locks, marks, scans, tokens
 from dkv.client.calls import Call
-from dkv.client.core import NEW_MARKS_MAX, Operation
+from dkv.client.core import MARK_WAITS_MAX, NEW_MARKS_MAX, Operation
 from dkv.client.nodes import Nodes
 from dkv.client.protocol import Answer, Reply
 from dkv.client.retry import Retry
@@ -71,6 +71,22 @@ def test_only_the_first_write_and_one_after_a_long_rest_ask_for_a_mark() -> None
     assert caller.call(SET, reply(300)) == (["200"], DONE)
     caller.now += marks.REST_S
     assert caller.call(SET, reply(400), reply(500)) == (["ask", "400"], DONE)
+
+
+@pytest.mark.parametrize("is_answered", [True, False], ids=["answered", "cancelled"])
+def test_writes_that_begin_together_wait_a_while_for_one_mark(is_answered: bool) -> None:
+    nodes = Caller().nodes
+    first, second = (Operation(SET, nodes, Retry(), random.Random(1), deadline=5) for _ in range(2))
+    asked, steps = first.start(0.0), [second.start(0.0)]
+    assert isinstance(asked, Send)
+    if is_answered:
+        first.advance(reply(100), 0.0)
+    while isinstance(steps[-1], Wait) and len(steps) < 100:
+        steps.append(second.advance(None, 0.0))
+    assert isinstance(steps[-1], Send)
+    request = steps[-1].request
+    wanted = (1, "/", "100") if is_answered else (MARK_WAITS_MAX, marks.PATH, None)
+    assert (len(steps) - 1, request.path, request.headers.get("X-DKV-Mark")) == wanted
 
 
 def test_a_read_brings_the_mark_and_carries_none() -> None:
