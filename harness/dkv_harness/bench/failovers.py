@@ -16,13 +16,13 @@ from functools import partial
 from dkv_harness.bench import traffic
 from dkv_harness.bench.contenders import Contender, Leader
 from dkv_harness.bench.matrix import BUSY
-from dkv_harness.bench.measurements import Cell
 from dkv_harness.bench.run import measure as load
 from dkv_harness.bench.runner import Runner, in_turn
-from dkv_harness.bench.statistics import p99_ms
-from dkv_harness.bench.wording import OURS
 from dkv_harness.cluster import membership
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.measures.measurements import Cell
+from dkv_harness.measures.statistics import p99_ms
+from dkv_harness.measures.wording import OURS
 
 # Start of N nodes, from nothing → the first acknowledged write, start by start, the systems in turn.
 #
@@ -49,8 +49,6 @@ async def first_writes(runner: Runner, systems: Sequence[str], starts: int) -> N
 
 
 NODES = 3
-WORKERS = 4
-"""Threads that try one node."""
 ATTEMPT_EVERY_S = 0.01
 """At one node: the error is up to this. Shorter, and attempts would compete with the election for cores."""
 
@@ -70,7 +68,7 @@ async def _kill(contender: Contender) -> float:
     others = [name for name in contender.system.nodes if name != leader.name]
     began = time.monotonic()
     await contender.system.kill([leader.name])
-    acknowledged = await contender.first_acknowledged(others, ATTEMPT_EVERY_S, WORKERS)
+    acknowledged = await contender.first_acknowledged(others, ATTEMPT_EVERY_S)
     await contender.system.launch([leader.name])
     await contender.wait_settled()
     await contender.pause_all()

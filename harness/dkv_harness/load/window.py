@@ -1,0 +1,114 @@
+"""A window is the stretch of a test that one table tells of: all of it, what follows a reset, or one step. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from typing import Any
+
+from dkv_harness.load.latency import Latencies, rounded
+from dkv_harness.measures import statistics, wording
+
+GENERATOR_SHARE_MAX = 0.8
+"""Of a core: above it a request waits for the generator, and the generator's own queue is in the figures."""
+LATE_MS_MAX = 1.0
+"""Requests of an open loop that leave so soon after their time are punctual, as in ``bench``."""
+LATE_SHARE_MAX = 0.5
+"""Of the latency at the same percentile. A generator that is later makes more of the figure than the cluster does."""
+UNSENT_SHARE_MAX, UNSENT_S_MAX = 0.01, 1.0
+"""A test has made its load if no more is missing than this share, or than is due in this time. The time is for a start,
+an end, and the hand-over from a worker that died."""
+
+
+class Window:
+    """Times are of the wall clock. A worker's window goes to the master by ``encode``, and it begins a new one."""
+
+    def __init__(self, began_s: float) -> None:
+        self.began_s = self.ended_s = began_s
+        self.latencies = Latencies()
+        self.cpu_s: defaultdict[str, float] = defaultdict(float)
+        """Of each process that makes load."""
+        self.late_micros: Counter[int] = Counter()
+        """How long after their time the requests of an open loop left, but for those that were queued."""
+        self.counts: Counter[str] = Counter()
+        """Of an open loop: requests ``queued`` for want of a user, requests ``unsent``, users ``added``."""
+        self.empty: Counter[str] = Counter()
+        """The reads that succeeded and found nothing, by their kind: ``get`` or ``scan``."""
+        self.due = 0.0
+        """The requests that the rate has asked for. It is known only where the rate is decided."""
+
+    @property
+    def seconds(self) -> float:
+        return max(self.ended_s - self.began_s, 1e-9)
+
+    @property
+    def generator_share(self) -> float:
+        """Of a core, for the busiest process."""
+        return max(self.cpu_s.values(), default=0) / self.seconds
+
+    @property
+    def late_p99_ms(self) -> float:
+        return statistics.p99_ms(self.late_micros)
+
+    @property
+    def was_late(self) -> bool:
+        """Whether the generator's own delay decides the median or the p99 of the latencies."""
+        late, took = statistics.histogram(self.late_micros), self.latencies.histogram()
+        return any(
+            late.get_value_at_percentile(at) > max(LATE_MS_MAX * 1e3, LATE_SHARE_MAX * took.get_value_at_percentile(at))
+            for at in (50, 99)
+        )
+
+    def shortfall(self, rate_per_s: float) -> str:
+        """A sentence if an open loop has not made its load, else "". ``rate_per_s`` counts if none was ever offered."""
+        due, made = self.due or rate_per_s * self.seconds, self.late_micros.total() + self.counts["queued"]
+        if due - made <= max(1, due * UNSENT_SHARE_MAX, due / self.seconds * UNSENT_S_MAX):
+            return ""
+        return f"only {made:,} of the {due:,.0f} requests that the rate asks for were sent"
+
+    def sent(self, late_s: float) -> None:
+        """A request leaves so long after its time."""
+        self.late_micros[rounded(int(late_s * 1e6))] += 1
+
+    def encode(self) -> dict[str, Any]:
+        """As plain values."""
+        own = {"cpu_s": dict(self.cpu_s), "late": list(self.late_micros.items()), "loop": dict(self.counts)}
+        return self.latencies.encode() | own | {"empty": dict(self.empty)}
+
+    def add(self, encoded: dict[str, Any]) -> None:
+        """Count in what a worker measured."""
+        self.latencies.add(encoded)
+        for process, cpu_s in encoded["cpu_s"].items():
+            self.cpu_s[process] += cpu_s
+        self.late_micros.update(dict(encoded["late"]))
+        self.counts.update(encoded["loop"])
+        self.empty.update(encoded.get("empty", {}))
+
+    def empty_lines(self) -> Iterator[str]:
+        """Reads that found nothing are quicker than others, whatever the size of the values."""
+        for kind, count in sorted(self.empty.items()):
+            reads = max(count, self.latencies.successes(f"kv:{kind}") + self.latencies.successes("kv:rmw"))
+            yield f"{count:,} of {reads:,} {kind}s ({count / reads:.1%}) found no value, and count as successes"
+
+    def generator_lines(self) -> Iterator[str]:
+        """What the generator used, and how far the figures are its own."""
+        told = [f"{self.generator_share:.0%} of a core"]
+        if self.late_micros:
+            told.append(f"99% of the requests left within {wording.number(self.late_p99_ms)} ms of their time")
+        if added := self.counts["added"]:
+            told.append(f"{wording.count(added, 'user')} added to keep the rate")
+        yield f"load generator: {'; '.join(told)}"
+        if self.generator_share > GENERATOR_SHARE_MAX:
+            less = "a lower --dkv-rate" if self.late_micros else "fewer users, a longer --dkv-think-time"
+            yield "WARNING: the load generator was too busy: these latencies contain its own queue."
+            yield f"Use {less}, or --processes."
+        elif self.was_late:
+            yield "WARNING: the load generator was late, and these latencies contain that. Give it a core of its own."
+        unsent = self.counts["unsent"]
+        if queued := self.counts["queued"]:
+            yield (
+                f"WARNING: no more users could be added: {queued:,} requests waited for one, which their latencies "
+                "contain." + (f" {unsent:,} were never sent." if unsent else "")
+            )
+        elif unsent > self.latencies.successes() / 100:
+            yield f"WARNING: the load generator was behind: {unsent:,} requests were never sent."

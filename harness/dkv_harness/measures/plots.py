@@ -1,0 +1,295 @@
+"""This module draws a chart as SVG, for ``summary``. It alone imports matplotlib, and only when it draws.
+
+Text stays text (sharp, searchable, in the reader's own font) but is measured in DejaVu Sans, which is wider than what
+replaces it. An image brings its own background, and both colours for everything: dark where the page is dark, legible
+where a viewer does not know. The same chart gives the same bytes: fixed salt, no date.
+"""
+
+from __future__ import annotations
+
+import io
+import math
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from dkv_harness.measures import wording
+from dkv_harness.measures.statistics import Interval, Spread
+from dkv_harness.measures.wording import short
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+    from matplotlib.figure import Figure
+
+
+# What a plot shows, as values: ``charts`` makes them of a run, ``plots`` draws them. Pure.
+#
+# ``stem`` is its file's name without the suffix; ``title`` names what is shown, ``finding`` says below it what is
+# seen.
+
+
+@dataclass(frozen=True, slots=True)
+class Point:
+    """A place on the axis, and the rounds there."""
+
+    x: float
+    y: Spread
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    """Of one system. ``curve``: what is drawn instead of straight pieces between the points."""
+
+    system: str
+    points: tuple[Point, ...]
+    curve: tuple[tuple[float, float], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Curves:
+    """Lines over an axis whose places have names."""
+
+    stem: str
+    title: str
+    finding: str
+    x_label: str
+    y_label: str
+    ticks: tuple[tuple[float, str], ...]
+    lines: tuple[Line, ...]
+    log_x: bool = True
+    log_y: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RatioRow:
+    """A cell's ratio."""
+
+    label: str
+    ratio: Spread
+    interval: Interval
+
+
+@dataclass(frozen=True, slots=True)
+class Forest:
+    """Ratios beside one peer, a row a cell."""
+
+    stem: str
+    title: str
+    finding: str
+    x_label: str
+    rows: tuple[RatioRow, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Strip:
+    """How the measurements of something are distributed, a row a system."""
+
+    stem: str
+    title: str
+    finding: str
+    x_label: str
+    rows: tuple[tuple[str, Spread], ...]
+
+
+Chart = Curves | Forest | Strip
+
+
+WIDTH_IN = 8.6
+HEAD_IN = 0.95
+"""Title, finding, legend."""
+FOOT_IN = 0.62
+LEGEND_COLUMNS = 5
+FONT_STACK = "system-ui, -apple-system, 'Segoe UI', Helvetica, Arial, sans-serif"
+FINDING_CHARACTERS_MAX = 112
+
+PAPER, INK, MUTED, GRID = "#ffffff", "#1f2328", "#59636e", "#e4e7eb"
+DARK = {PAPER: "#0d1117", INK: "#f0f6fc", MUTED: "#9198a1", GRID: "#2a313c"}
+
+SETTINGS: Any = {
+    "svg.hashsalt": "dkv", "svg.fonttype": "none", "font.family": ["DejaVu Sans"], "font.size": 10.5,
+    "text.color": INK, "axes.labelcolor": MUTED, "axes.edgecolor": GRID, "axes.facecolor": PAPER,
+    "xtick.color": MUTED, "ytick.color": MUTED, "grid.color": GRID, "figure.facecolor": PAPER,
+    "axes.spines.top": False, "axes.spines.right": False, "axes.spines.left": False, "axes.grid": True,
+    "axes.axisbelow": True, "ytick.left": False, "legend.frameon": False, "path.simplify": False,
+}  # fmt: skip
+
+
+def svg(chart: Chart) -> str:
+    """The image, as it is written to a file. ImportError without matplotlib."""
+    import matplotlib
+    from matplotlib.backends.backend_svg import FigureCanvasSVG
+
+    with matplotlib.rc_context(SETTINGS):
+        figure = _draw(chart)
+        out = io.StringIO()
+        canvas: Any = FigureCanvasSVG(figure)
+        canvas.print_svg(out, metadata={"Date": None, "Creator": None, "Title": chart.title})
+    return themed(out.getvalue())
+
+
+def themed(image: str) -> str:
+    """With the reader's fonts, and with colours for dark pages."""
+    image = re.sub(r"'DejaVu Sans'(, [^;\"]*)?", FONT_STACK, image)
+    colours = DARK | {style.light: style.dark for style in (*wording.SYSTEMS.values(), *wording.OTHER_STYLES)}
+    rules = "".join(
+        f'[style*="{what}: {light}"]{{{what}:{dark}!important}}'
+        for light, dark in colours.items()
+        if light in image
+        for what in ("fill", "stroke")
+    )
+    head, tag, rest = image.partition(" <defs>")
+    return f"{head} <style>@media (prefers-color-scheme:dark){{{rules}}}</style>\n{tag}{rest}"
+
+
+def _draw(chart: Chart) -> Figure:
+    match chart:
+        case Curves():
+            return _curves(chart)
+        case Forest():
+            return _forest(chart)
+        case Strip():
+            return _strip(chart)
+
+
+def _page(chart: Chart, body_in: float, left_in: float, head_in: float = HEAD_IN) -> tuple[Figure, Axes]:
+    """A figure with its head, and one field of this height to draw in."""
+    from matplotlib.figure import Figure
+
+    height_in = head_in + body_in + FOOT_IN
+    figure = Figure(figsize=(WIDTH_IN, height_in))
+    place = (left_in / WIDTH_IN, FOOT_IN / height_in, (WIDTH_IN - left_in - 0.3) / WIDTH_IN, body_in / height_in)
+    axes: Axes = figure.add_axes(place)
+    finding = chart.finding
+    if len(finding) > FINDING_CHARACTERS_MAX:
+        finding = finding[:FINDING_CHARACTERS_MAX].rpartition(",")[0] + ", …"
+    figure.text(0.2 / WIDTH_IN, 1 - 0.3 / height_in, chart.title, fontsize=13, fontweight="bold")
+    figure.text(0.2 / WIDTH_IN, 1 - 0.54 / height_in, finding, fontsize=10.5, color=MUTED)
+    axes.set_xlabel(chart.x_label, labelpad=6)
+    axes.tick_params(length=0, which="both")
+    return figure, axes
+
+
+def _curves(chart: Curves) -> Figure:
+    rows = math.ceil(len(chart.lines) / LEGEND_COLUMNS)
+    figure, axes = _page(chart, 3.3, 0.85, HEAD_IN + (rows - 1) * 0.24)
+    for line in chart.lines:
+        _line(axes, line)
+    if chart.log_x:
+        axes.set_xscale("log")
+    if chart.log_y:
+        axes.set_yscale("log")
+    else:
+        axes.set_ylim(bottom=0)
+    axes.set_xticks([place for place, _ in chart.ticks], [name for _, name in chart.ticks])
+    axes.set_xticks([], minor=True)
+    axes.grid(axis="x", visible=chart.log_y)
+    _numbers(axes.yaxis, chart.log_y)
+    axes.set_ylabel(chart.y_label)
+    _legend(figure, axes)
+    return figure
+
+
+def _line(axes: Axes, line: Line) -> None:
+    """Medians with whiskers from least to greatest; ours is the thickest, and above the others."""
+    style, ours = wording.style(line.system), line.system in (wording.OURS, wording.PER_NODE)
+    finite = [point for point in line.points if math.isfinite(point.y.high)]
+    xs = [point.x for point in finite]
+    ys = [point.y.median for point in finite]
+    whiskers = [
+        [y - point.y.low for y, point in zip(ys, finite, strict=True)],
+        [point.y.high - point.y.median for point in finite],
+    ]
+    common: dict[str, Any] = {"color": style.light, "zorder": 4 if ours else 3}
+    path = line.curve or tuple(zip(xs, ys, strict=True))
+    axes.plot([x for x, _ in path], [y for _, y in path], linewidth=2.4 if ours else 1.5, **common)
+    axes.errorbar(
+        xs, ys, yerr=whiskers, fmt=style.mark, markersize=8 if ours else 7.5, markeredgecolor=PAPER,
+        markeredgewidth=0.7, elinewidth=1.2, capsize=2.5, label=style.label, **common,
+    )  # fmt: skip
+
+
+def _legend(figure: Figure, axes: Axes) -> None:
+    handles: Any
+    handles, labels = axes.get_legend_handles_labels()
+    marks = [handle[0] for handle in handles]
+    height_in = float(figure.get_size_inches()[1])
+    figure.legend(
+        marks, labels, loc="upper left", bbox_to_anchor=(0.1 / WIDTH_IN, 1 - 0.58 / height_in), ncols=LEGEND_COLUMNS,
+        handletextpad=0.2, columnspacing=1.4, borderpad=0.4,
+    )  # fmt: skip
+
+
+def _forest(chart: Forest) -> Figure:
+    """The cells from above downwards, as they come."""
+    figure, axes = _page(chart, 0.25 * len(chart.rows) + 0.25, 3.7)
+    style, rows = wording.style(wording.OURS), chart.rows
+    for place, row in enumerate(rows):
+        clear = row.interval.is_above_one or row.interval.is_below_one
+        axes.plot([row.interval.low, row.interval.high], [place, place], color=style.light, linewidth=2.2, zorder=3)
+        fill = style.light if clear else PAPER
+        axes.plot(
+            [row.ratio.median], [place], style.mark, color=fill, markeredgecolor=style.light, markersize=7, zorder=4,
+            markeredgewidth=1.4,
+        )  # fmt: skip
+    axes.axvline(1, color=MUTED, linewidth=1.2, zorder=2)
+    axes.set_yticks(range(len(rows)), [row.label for row in rows], fontsize=9.5)
+    axes.set_ylim(len(rows) - 0.4, -0.6)
+    _ratio_axis(axes, [1.0, *(end for row in rows for end in (row.interval.low, row.interval.high))])
+    note = "● the interval excludes 1   ○ it does not"
+    height_in = float(figure.get_size_inches()[1])
+    figure.text(0.2 / WIDTH_IN, 1 - 0.78 / height_in, note, fontsize=9.5, color=MUTED)
+    axes.grid(axis="y", visible=False)
+    return figure
+
+
+RATIO_TICKS = (0.01, 0.02, 0.05, 0.1, 0.2, 0.3, 0.5, 0.7, 1, 1.5, 2, 3, 5, 7, 10, 20, 50, 100, 200, 500)
+
+
+TICKS_WIDE = 20
+"""From here on, of an axis's greatest ratio to its least, only 1, 2, 5, 10 … have room for their names."""
+
+
+def _ratio_axis(axes: Axes, ends: Sequence[float]) -> None:
+    """Twice as fast and half as fast are equally far from 1."""
+    finite = [end for end in ends if 0 < end < math.inf]
+    low, high = min(finite) / 1.15, max(finite) * 1.15
+    ticks = [tick for tick in RATIO_TICKS if low <= tick <= high]
+    if high > TICKS_WIDE * low:
+        ticks = [tick for tick in ticks if f"{tick:g}".strip("0.") in ("1", "2", "5")]
+    axes.set_xscale("log")
+    axes.set_xlim(low, high)
+    axes.set_xticks(ticks, [f"{tick:g}×" for tick in ticks])
+    axes.set_xticks([], minor=True)
+
+
+def _strip(chart: Strip) -> Figure:
+    """A box from quartile to quartile, whiskers from least to greatest, a bar at the median."""
+    figure, axes = _page(chart, 0.62 * len(chart.rows) + 0.3, 1.9)
+    finite = [[value for value in values.values if 0 < value < math.inf] for _, values in chart.rows]
+    everything = [value for values in finite for value in values]
+    log = bool(everything) and max(everything) > 5 * min(everything)
+    styles = [wording.style(system) for system, _ in chart.rows]
+    boxes = axes.boxplot(
+        finite, orientation="horizontal", whis=(0, 100), widths=0.5, tick_labels=[style.label for style in styles],
+        patch_artist=True, whiskerprops={"color": MUTED}, capprops={"color": MUTED}, medianprops={"color": INK},
+    )  # fmt: skip
+    for box, style in zip(boxes["boxes"], styles, strict=True):
+        box.set(facecolor=style.light, edgecolor=style.light)
+    axes.invert_yaxis()
+    if log:
+        axes.set_xscale("log")
+    else:
+        axes.set_xlim(0, 1.05 * max(everything) or 1.0)
+    axes.grid(axis="y", visible=False)
+    _numbers(axes.xaxis, log)
+    return figure
+
+
+def _numbers(axis: Any, log: bool) -> None:
+    """12k rather than 12000, 0.05 rather than 5·10⁻²; on log axes 1, 2, 5."""
+    from matplotlib.ticker import FuncFormatter, LogLocator, MaxNLocator, NullFormatter
+
+    axis.set_major_locator(LogLocator(subs=(1.0, 2.0, 5.0)) if log else MaxNLocator(6, steps=[1, 2, 5, 10]))
+    axis.set_minor_formatter(NullFormatter())
+    axis.set_major_formatter(FuncFormatter(lambda value, _: short(value)))
