@@ -1,9 +1,11 @@
-"""A write whose reply is lost while other clients fill the table of ids, at its real size."""
+"""A write whose reply is lost while other clients fill the table of ids."""
 
 from __future__ import annotations
 
 import signal
 from collections.abc import Callable
+from itertools import count
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +13,7 @@ from dkv.client import Client, Set, UnknownOutcome
 from dkv.client.protocol import Reply
 from dkv.client.steps import Failed, Failure, Send
 from dkv.kv.idempotency import IDS_MAX
+from tests.system import kept_data
 from tests.system.processes import PATIENCE_S, Process, Start
 
 pytestmark = pytest.mark.slow
@@ -71,3 +74,43 @@ def test_a_retry_whose_id_is_forgotten_ends_as_unknown_also_after_a_restart(
         lose_first_reply(newcomer, lambda: bob.set("new", "bob"), monkeypatch)
         newcomer.set("new", "newcomer")
         assert [bob.get(key) for key in ("owner", "idle", "new")] == ["bob", "after", "bob"]
+
+
+def test_every_kind_of_write_over_groups_passes_after_an_overflow_and_none_is_repeated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keys = [f"k/{number}" for number in range(12)]
+    writes: list[Callable[[Client, str], object]] = [
+        lambda client, value: client.batch([Set(key, value) for key in keys]),
+        lambda client, value: client.batch([Set(key, value) for key in keys], atomic=False),
+        lambda client, value: client.txn().then(*(Set(key, value) for key in keys)).commit(),
+    ]
+    with (
+        kept_data.node(tmp_path, ("-c", kept_data.FORGETFUL)) as (rest, _),
+        Client(rest, timeout=PATIENCE_S, clock=lambda: 0.0) as alice,
+        Client(rest, timeout=PATIENCE_S, clock=lambda: 0.0) as bob,
+    ):
+
+        def overflow() -> None:
+            for _ in range(len(keys) + 3):  # Enough for a group that has only one of the keys.
+                ids = [f"{next(numbers)}th" for _ in range(kept_data.IDS_MAX)]
+                bob.batch([{**Set(keys[place % len(keys)], "bob"), "id": id} for place, id in enumerate(ids)])
+
+        numbers = count()
+        bob.set_shards(groups=kept_data.GROUPS)
+        kept_data.settle(bob)
+        bob.set_shards(balance=False)
+        for write in writes:
+            alice.get("k/0")
+            overflow()
+            write(alice, "idle")
+            assert {item.value for item in bob.scan("k/")} == {"idle"}
+
+            lose_first_reply(alice, overflow, monkeypatch)
+            try:
+                ends = write(alice, "lost")
+            except UnknownOutcome as error:
+                ends = [error]
+            assert isinstance(ends, list)
+            assert {type(end) for end in ends} == {UnknownOutcome}
+            assert {item.value for item in bob.scan("k/")} == {"bob"}
