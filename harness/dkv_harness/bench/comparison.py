@@ -98,7 +98,8 @@ def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
 
 def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
     """Peers decide nothing, unless neither run has ours."""
-    if any(OURS in {each.system for each in (*run.samples, *run.figures)} for run in (a, b)):
+    systems = {sample.system for sample in a.samples + b.samples} | {figure.system for figure in a.figures + b.figures}
+    if OURS in systems:
         rows = [row for row in rows if row.system == OURS]
     if all(row.verdict is Change.FEW for row in rows):
         return f"nothing that both runs have was measured {ROUNDS_MIN} times or more in each"

@@ -43,7 +43,8 @@ class Edits:
         for name, value in self._fixed.items():
             if str(edited := getattr(self._options, f"dkv_{name}")) != str(value):
                 setattr(self._options, f"dkv_{name}", value)
-                yield f"--dkv-{name.replace('_', '-')} {edited} needs a new test; this one goes on as it began"
+                flag = f"--dkv-{name.replace('_', '-')}"
+                yield f"{flag} {edited} needs a new test; this one goes on as it began"
         if (text := str(self._options.dkv_rate).strip()) != self.rates[-1]:
             try:
                 self._change_rate(text)
