@@ -35,3 +35,22 @@ def test_only_workers_that_can_send_have_a_share(monkeypatch: pytest.MonkeyPatch
     assert ordered(10, a="first") == {"a": 100, "b": 0}
     assert ordered(11, a="first", b="first") == {"a": 50, "b": 50}
     assert ordered(12, a="first", b="second") == {"b": 50}, "a worker that began anew has forgotten its share"
+
+
+def test_users_are_dealt_out_anew_when_a_worker_goes_and_when_it_returns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load import workers
+
+    clients, dealt = SimpleNamespace(ready=[], spawning=[], running=[]), list[int]()
+    runner = SimpleNamespace(clients=clients, state="running", target_user_count=6, spawn_rate=6)
+    runner.register_message, runner.start = lambda *_: None, lambda *_: dealt.append(len(clients.running))
+    turns = iter(["ab", "ab", "a", "a", "ab", ""])
+
+    def sleep(_: float) -> None:
+        clients.running = [SimpleNamespace(id=name) for name in next(turns)]
+
+    sleep(0)
+    monkeypatch.setattr(workers, "gevent", SimpleNamespace(sleep=sleep))
+    with pytest.raises(StopIteration):
+        workers.Workers(runner, lambda _: None).follow()
+    assert dealt == [1, 2]

@@ -12,6 +12,7 @@ import random
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import cycle, islice
 from time import perf_counter
 from typing import Any
 
@@ -40,6 +41,9 @@ COARSE_TICK_S = 0.001
 HANDSHAKES_EVERY_S = 0.02
 """Between two users that open TLS connections while requests are timed. A user's handshakes take this process some
 milliseconds; many at once would delay the answers to all others, for which still more users would be added."""
+TLS_USERS_MIN = 32
+"""With TLS a process has so many users before the timing begins, since later ones come slowly: enough for 3,000
+requests a second that take 10 ms."""
 ADDS_PAUSE_S_MAX = 0.2
 """After a user's handshakes none is added for three times as long as they took, but no longer than this: handshakes
 then take a quarter of the time at most, also on a slow machine."""
@@ -61,7 +65,7 @@ class Pacer:
         """The greenlets of added users before their first turn, with their class."""
         self._connecting = 0
         self._handshakes_from_s = self._adds_from_s = 0.0
-        self._was_ready = False
+        self._was_ready = self._has_spare_users = False
         self._full_s = -math.inf
         """When a request was last due while no user was free and none could be added."""
         self._ticked_s = self._sent_s = 0.0
@@ -70,8 +74,19 @@ class Pacer:
     def is_ready(self) -> bool:
         """Whether the first users are there and connected, so that the timing may begin. It stays true."""
         runner = self._environment.runner
+        if self._adds_from_s and not self._was_ready and not self._has_spare_users:
+            self._add_spare_users()
+            return False
         self._was_ready |= not self._connecting and bool(runner.user_count or runner.state == STATE_RUNNING)
         return self._was_ready
+
+    def _add_spare_users(self) -> None:
+        self._has_spare_users = True
+        runner, classes = self._environment.runner, self._environment.user_classes_by_name
+        ours = [name for name, user in classes.items() if hasattr(user, "take_turn") and not user.fixed_count]
+        names = [name for name in ours if runner.user_classes_count.get(name)]
+        for name in islice(cycle(names), max(0, TLS_USERS_MIN - runner.user_count)):
+            self._add(name)
 
     @contextmanager
     def handshakes(self) -> Iterator[None]:

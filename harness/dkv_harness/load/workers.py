@@ -59,16 +59,18 @@ class Workers:
         return bool(sending)
 
     def follow(self) -> None:
-        """For one test, until it is killed: start the users of a worker that has gone missing at the others. Locust
-        does that for a worker that quits, but for one that dies only after a minute."""
-        runner, replaced = self._runner, set[str]()
+        """For one test, until it is killed: deal the users out anew whenever workers come, go or return. Locust
+        does that for one that dies only after a minute, and for the others not always."""
+        runner, dealt_to = self._runner, self._alive()
         self._ready.clear()
-        while not runner.rebalancing_enabled():
+        while True:
             gevent.sleep(REPORT_S)
-            if runner.state == STATE_RUNNING and not self.are_gone:
-                before, replaced = replaced, {worker.id for worker in runner.clients.missing}
-                if replaced - before:
-                    runner.start(runner.target_user_count, runner.spawn_rate)
+            if runner.state == STATE_RUNNING and (alive := self._alive()) and alive != dealt_to:
+                dealt_to = alive
+                runner.start(runner.target_user_count, runner.spawn_rate)
+
+    def _alive(self) -> set[str]:
+        return {*self._at_work(), *(worker.id for worker in self._runner.clients.ready)}
 
     def collect(self) -> None:
         """Returns when all that the workers have measured so far is here."""
