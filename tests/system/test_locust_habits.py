@@ -16,6 +16,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from dkv_harness.cli.bench import LOADTESTS
+from dkv_harness.cluster import partitions
 from dkv_harness.measures import recording
 
 from dkv.client import Client
@@ -267,3 +268,21 @@ def test_a_read_modify_write_is_one_operation(node: str, tmp_path: Path) -> None
     assert (code, set(re.findall(r"kv:\w+", out)) - {"kv:get"}) == (0, {"kv:rmw"}), out
     with Client([node], PATIENCE_S) as client:
         assert client.get("load:00000004") == "v" * 1_000
+
+
+def test_events_with_workers_give_a_table_and_leave_nothing_slowed(tmp_path: Path) -> None:
+    testbed = Testbed(tmp_path / "run")
+    flags = "--headless --only-summary --processes 2 --dkv-rate 40 --dkv-timeout 60 --dkv-out out --dkv-require"
+    more = ("1.write-stall<300ms", "--dkv-events", "at 1s slow-disk leader 300ms")
+    try:
+        testbed.up(1)
+        command = (*LOCUST, "-f", str(LOADTESTS), "WriteHeavyUser", *flags.split(), *more)
+        code, out = run(tmp_path, *command, "--dkv-run-dir", str(testbed.run_dir.path))
+        assert partitions.look(testbed.run_dir).sentences() == []
+        refused = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "--headless", *more[1:], "-H", testbed.addresses[0])
+    finally:
+        testbed.down()
+    assert (code, "requirement MISSED: 1.write-stall<300ms (was " in out) == (1, True), out
+    (stall,) = recording.read(tmp_path / "out").figures
+    assert (stall.name, stall.value >= 300) == ("stall of slow-disk leader 300ms (1)", True), out
+    assert (refused[0], "the testbed does not run the nodes" in refused[1]) == (1, True), refused

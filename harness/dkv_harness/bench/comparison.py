@@ -20,7 +20,7 @@ from dkv.errors import CompareExit
 from dkv_harness.bench import machine, whole_runs
 from dkv_harness.bench.summary import figure_label
 from dkv_harness.measures import statistics, wording
-from dkv_harness.measures.measurements import HIGHEST_RATE, LIMIT_GAP, Cell, Figure, Loop, Sample
+from dkv_harness.measures.measurements import EVENT_STALL, HIGHEST_RATE, LIMIT_GAP, Cell, Figure, Loop, Sample
 from dkv_harness.measures.recording import Recording
 from dkv_harness.measures.statistics import ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
 from dkv_harness.measures.wording import OURS
@@ -30,8 +30,11 @@ MATTERS = 0.05
 """A difference below is not called one, however sure: two runs of one and the same program differ by as much."""
 UNDECIDED = 2
 """The exit code if nothing could be judged, or an event that both runs have could not be."""
-EVENTS = ("failover",)
-"""The figures that tell what an event costs."""
+EVENTS = ("failover", EVENT_STALL)
+"""How the names of the figures begin that tell what an event costs."""
+STALL_FACTOR, STALL_MS = 2.0, 250.0
+"""An event happens once in a load test. Its stall differs if it is so many times the other and so much longer: the
+timeouts of elections are drawn between one length and twice that, and a busy machine adds a tenth of a second."""
 NO_INTERVAL = Interval(0.0, 0.0, 0.0)
 
 
@@ -91,7 +94,7 @@ def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
     """Everything that both have."""
     if differ := _differences(*(run.manifest.get("definition", {}) for run in (a, b))):
         return Comparison(a, b, (), (), f"the runs define their load differently ({differ}): repeat one of them")
-    rows = [*_cells(a.samples, b.samples, rng), *_figures(a.figures, b.figures, rng), *_limits(a, b)]
+    rows = [*_cells(a.samples, b.samples, rng), *_figures(a, b, rng), *_limits(a, b)]
     rows.sort(key=lambda row: wording.order(row.system))  # stable: ours in the order of its cells, then the peers
     return Comparison(a, b, tuple(rows), tuple(_warnings(a, b, rows)), _undecided(a, b, rows))
 
@@ -103,9 +106,9 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
         rows = [row for row in rows if row.system == OURS]
     if all(row.verdict is Change.FEW for row in rows):
         return f"nothing that both runs have was measured {ROUNDS_MIN} times or more in each"
-    events = {figure_label(key) for key in statistics.by_figure(a.figures) if key.name in EVENTS}
+    events = {figure_label(key) for key in statistics.by_figure(a.figures) if key.name.startswith(EVENTS)}
     if unjudged := [row.what for row in rows if row.what in events and row.verdict is Change.FEW]:
-        return f"measured fewer than {ROUNDS_MIN} times in one of the runs: {'; '.join(unjudged)}"
+        return f"one of the runs has too few measurements of: {'; '.join(unjudged)}"
     return "" if _have_alike_limits(a, b) is not False else "the searches for the limit differ, or one did not end"
 
 
@@ -188,11 +191,27 @@ def _cell(cell: Cell, system: str, peer: str, a: Systems, b: Systems, rng: Rando
     return _row(wording.place(cell), system, "ms p99" if open_loop else "/s", values, peer, beside, not open_loop, rng)
 
 
-def _figures(a: Sequence[Figure], b: Sequence[Figure], rng: Random) -> Iterator[ComparedRow]:
-    of_a, of_b = statistics.by_figure(a), statistics.by_figure(b)
+def _figures(a: Recording, b: Recording, rng: Random) -> Iterator[ComparedRow]:
+    of_a, of_b = statistics.by_figure(a.figures), statistics.by_figure(b.figures)
     for key in [key for key in of_a if key in of_b and key.name != HIGHEST_RATE]:
         for system in sorted(of_a[key].keys() & of_b[key].keys(), key=wording.order):
-            yield _figure(key, system, of_a[key][system], of_b[key][system], rng)
+            if key.name.startswith(EVENT_STALL):
+                yield _stall(key, of_a[key][system][0], of_b[key][system][0], _loads(a.samples) == _loads(b.samples))
+            else:
+                yield _figure(key, system, of_a[key][system], of_b[key][system], rng)
+
+
+def _loads(samples: Sequence[Sample]) -> set[Cell]:
+    return {sample.cell for sample in samples}
+
+
+def _stall(key: FigureKey, a: Figure, b: Figure, has_one_load: bool) -> ComparedRow:
+    verdict = Change.SAME
+    if a.note or b.note or not has_one_load:
+        verdict = Change.FEW
+    elif max(a.value, b.value) > max(STALL_FACTOR * (less := min(a.value, b.value)), less + STALL_MS):
+        verdict = Change.SLOWER if b.value > a.value else Change.FASTER
+    return ComparedRow(figure_label(key), a.system, key.unit, a.value, b.value, NO_INTERVAL, "", None, None, verdict)
 
 
 def _figure(key: FigureKey, system: str, a: Sequence[Figure], b: Sequence[Figure], rng: Random) -> ComparedRow:

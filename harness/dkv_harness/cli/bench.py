@@ -120,7 +120,7 @@ def compare(context: click.Context, /, before: Path, after: Path, output: str | 
 
     Intervals are bootstrapped from the rounds. Runs of different hours differ by themselves: where both have a peer,
     the ratios to it are compared. A load test is judged as a whole: its rate, its failures, the percentiles of all its
-    requests, the limit that it found. The exit code is 2 if nothing could be judged, or a failover or a limit that both
+    requests, the limit that it found. The exit code is 2 if nothing could be judged, or an event or a limit that both
     runs have could not be.
     """
     from dkv_harness.bench import commands
@@ -137,7 +137,7 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
     They load the nodes of --host, else the cluster that `up` started, else the nodes of DKV_NODES, else at a terminal
     a temporary cluster. Of their flags Locust's own --help tells nothing: --dkv-rate, --dkv-require, --dkv-find-limit,
     --dkv-step-time, --dkv-workload, --dkv-out, --dkv-nodes, --dkv-run-dir, --dkv-system, --dkv-ramp, --dkv-keys,
-    --dkv-zipf, --dkv-value-size, --dkv-level, --dkv-think-time, --dkv-timeout.
+    --dkv-zipf, --dkv-value-size, --dkv-level, --dkv-think-time, --dkv-timeout, --dkv-events.
 
     \b
     Examples:

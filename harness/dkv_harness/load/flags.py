@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dkv_harness.load import limit
+from dkv_harness.load.event_list import Event, parse_events
 from dkv_harness.load.requirement import RATE, Term, parse_requirement
 from dkv_harness.load.schedule import RATE_PER_S_MAX, RATE_PER_S_MIN
 from dkv_harness.load.stages import Stage, mean_level, parse_stages
@@ -17,6 +18,10 @@ from dkv_harness.workloads import ycsb
 NODES = 3
 """Of a cluster that is started here, unless ``--dkv-nodes`` says otherwise."""
 NO_WORKLOAD = "none"
+EVENTS_RATE_PER_S = 500
+"""Of a test with events and without a rate: a tenth of what two cores serve, and a request every 2 ms."""
+EVENT_S, EVENT_REQUESTS_MAX = 5, 5_000_000
+"""About how long a window lasts; and how many requests the table may be made of, which takes a gigabyte."""
 VALUE_BYTES, RECORD_BYTES, VALUE_BYTES_MAX = 100, 1_000, 64 * 1024 * 1024
 """Unless a size is given: of a value, and of a workload's record, which in YCSB has ten fields of 100 bytes."""
 LIMITS: dict[str, tuple[float, float]] = {
@@ -44,6 +49,8 @@ def add_flags(parser: Any) -> None:
     add("--dkv-out", "keep the run and its plots in this directory", on_page=False, default="", metavar="DIR")
     ramp = "in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none"
     add("--dkv-ramp", ramp, on_page=False, default="", metavar="TIME:USERS,…")
+    events = "churn, slow, all, @FILE, or the testbed's commands, such as 'kill leader; start all'"
+    add("--dkv-events", events, on_page=False, default="", metavar="LIST")
     workloads = (NO_WORKLOAD, *ycsb.WORKLOADS)
     add("--dkv-workload", "in place of the users' own mix", type=_workload, default=NO_WORKLOAD, choices=workloads)
     add("--dkv-keys", "how many there are", type=int, default=10_000)
@@ -85,6 +92,7 @@ class Plan:
     finds_limit: bool = False
     workload: ycsb.Workload | None = None
     value_bytes: int = VALUE_BYTES
+    events: tuple[Event, ...] = ()
 
 
 def plan_of(options: Any) -> Plan:
@@ -94,6 +102,7 @@ def plan_of(options: Any) -> Plan:
             raise ValueError(f"--{name.replace('_', '-')} {value}: expected a number from {least:g} to {most:.15g}")
     (rate_per_s, stages), required = parse_rate(options.dkv_rate), options.dkv_require.strip()
     terms = parse_requirement(required) if required else ()
+    events = _events(options, rate_per_s or EVENTS_RATE_PER_S, terms)
     if options.dkv_find_limit:
         if stages:
             raise ValueError("--dkv-find-limit chooses the rates itself: give --dkv-rate only the first, and no ramp")
@@ -107,7 +116,22 @@ def plan_of(options: Any) -> Plan:
         )
     workload = _chosen_workload(options)
     value_bytes = _value_bytes(str(options.dkv_value_size).strip() or str(RECORD_BYTES if workload else VALUE_BYTES))
-    return Plan(rate_per_s, terms, options.dkv_find_limit, workload, value_bytes)
+    return Plan(rate_per_s, terms, options.dkv_find_limit, workload, value_bytes, events)
+
+
+def _events(options: Any, rate_per_s: float, terms: tuple[Term, ...]) -> tuple[Event, ...]:
+    events = parse_events(options.dkv_events) if options.dkv_events else ()
+    if beyond := [term.text for term in terms if term.event is not None and max(term.event, 1) > len(events)]:
+        raise ValueError(f"--dkv-require: {beyond[0]!r} is about an event that --dkv-events does not have")
+    if not events:
+        return ()
+    if options.dkv_find_limit or options.dkv_ramp or ":" in str(options.dkv_rate):
+        raise ValueError("--dkv-events compares windows at one rate: leave out the ramp or --dkv-find-limit")
+    if options.dkv_system != "dkv":
+        raise ValueError("--dkv-events is for clusters of dkv: leave out --dkv-system")
+    if rate_per_s * (max(event.at_s or 0 for event in events) + EVENT_S * len(events)) > EVENT_REQUESTS_MAX:
+        raise ValueError(f"--dkv-events keeps {EVENT_REQUESTS_MAX:,} requests at most: lower the rate")
+    return events
 
 
 def _value_bytes(text: str) -> int:

@@ -2,19 +2,30 @@
 
 from __future__ import annotations
 
+import math
 import operator
 import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from dkv_harness.load.event_costs import Cost
 from dkv_harness.load.latency import Latencies
 from dkv_harness.measures import wording
 
 EXAMPLE = "p99<20ms,failures<0.1%,rate>2000"
 REQUESTS = ("get", "set", "delete", "scan", "txn", "rmw", "watch", "event")
 RATE, FAILURES = "rate", "failures"
+SLOW = "slow"
+EVENT_TIMES = {
+    "stall": "stall_ms",
+    "write-stall": "write_stall_ms",
+    "read-stall": "read_stall_ms",
+    "recovery": "recovery_ms",
+}
+"""Times that only an event has, and their fields in ``Cost``."""
+EACH_EVENT = 0
 
-_TERM = re.compile(r"(?:([a-z]+)\.)?([a-z]+[\d.]*)\s*(<=|>=|<|>|=)\s*(\d{1,12}(?:\.\d+)?|\.\d+)\s*(\S*)")
+_TERM = re.compile(r"(?:([a-z]+|[1-9]\d{0,3})\.)?([a-z-]+[\d.]*)\s*(<=|>=|<|>|=)\s*(\d{1,12}(?:\.\d+)?|\.\d+)\s*(\S*)")
 _PERCENTILE = re.compile(r"p[1-9]\d?(\.\d+)?")
 _SIGNS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge, "=": operator.eq}
 _MICROS = {"us": 1, "µs": 1, "ms": 1_000, "s": 1_000_000}
@@ -29,6 +40,8 @@ class Term(NamedTuple):
     sign: str
     limit: float
     unit: str
+    event: int | None = None
+    """The row of the events' table that it is about, or EACH_EVENT; None for the whole test."""
 
     @property
     def limit_ms(self) -> float | None:
@@ -41,6 +54,8 @@ class Finding(NamedTuple):
 
     term: Term
     value: float | None
+    where: str = ""
+    """The event that has this value, if the term is about each."""
 
     @property
     def held(self) -> bool:
@@ -48,10 +63,10 @@ class Finding(NamedTuple):
 
     def __str__(self) -> str:
         if self.value is None:
-            return f"{self.term.text} (nothing to measure)"
+            return f"{self.term.text} (nothing to measure{self.where})"
         is_count = self.term.measure == FAILURES and not self.term.unit
         shown = f"{self.value:.0f}" if is_count else wording.number(self.value)
-        return f"{self.term.text} (was {shown}{self.term.unit})"
+        return f"{self.term.text} (was {shown}{self.term.unit}{self.where})"
 
 
 def parse_requirement(text: str) -> tuple[Term, ...]:
@@ -65,7 +80,9 @@ def _term(text: str) -> Term:
         raise ValueError(f"--dkv-require: {text!r} is no comparison; a requirement looks like '{EXAMPLE}'")
     name, measure, sign, limit, unit = match.groups()
     term = Term(text, name and f"kv:{name}", measure, sign, float(limit), unit)
-    if name and name not in REQUESTS:
+    if name == "events" or (name or "").isdigit() or (not name and measure in (*EVENT_TIMES, SLOW)):
+        term = term._replace(name=None, event=int(name) if name and name.isdigit() else EACH_EVENT)
+    elif name and name not in REQUESTS:
         raise ValueError(f"--dkv-require: {text!r} names no kind of request: there are {', '.join(REQUESTS)}")
     if flaw := _flaw(term):
         raise ValueError(f"--dkv-require: {text!r} {flaw}")
@@ -79,15 +96,44 @@ def _flaw(term: Term) -> str:
     if term.measure == FAILURES:
         is_right = term.unit in ("", "%") and term.sign in (("<", "<=") if term.limit else ("<=", "="))
         return "" if is_right else "must give the most that may fail, as in failures<0.1%, failures<10 or failures=0"
-    if term.measure in ("mean", "max") or _PERCENTILE.fullmatch(term.measure):
+    of_event = term.event is not None
+    if of_event and term.measure == SLOW:
+        is_right = term.unit == "%" and term.sign in (("<", "<=") if term.limit else ("<=", "="))
+        return "" if is_right else "must give the greatest share of slow requests, as in slow<1%"
+    if of_event and term.measure not in (*EVENT_TIMES, "p99"):
+        return f"is no figure of an event: there are {', '.join(EVENT_TIMES)}, slow, p99, failures and rate"
+    if of_event or term.measure in ("mean", "max") or _PERCENTILE.fullmatch(term.measure):
         is_right = term.sign in ("<", "<=") and term.unit in _MICROS and term.limit > 0
         return "" if is_right else f"must give the longest time in us, ms or s, as in {term.measure}<20ms"
     return "measures nothing that is known: there are percentiles such as p50 and p99.9, mean, max, failures and rate"
 
 
-def judge(terms: Iterable[Term], latencies: Latencies, seconds: float) -> list[Finding]:
-    """Latencies and the rate are of the requests that succeeded."""
-    return [Finding(term, _value(term, latencies, seconds)) for term in terms]
+def judge(terms: Iterable[Term], latencies: Latencies, seconds: float, costs: Sequence[Cost] = ()) -> list[Finding]:
+    """Latencies and the rate are of the requests that succeeded. ``costs``: the events' table, with its quiet row."""
+    return [
+        Finding(term, _value(term, latencies, seconds)) if term.event is None else _of_events(term, costs)
+        for term in terms
+    ]
+
+
+def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
+    """The worst of the events that the term is about."""
+    if term.event != EACH_EVENT:
+        return Finding(term, _of_event(term, costs[term.event or 0]))
+    each = [Finding(term, _of_event(term, cost), f" in event {number}") for number, cost in enumerate(costs) if number]
+    sign = -1 if term.measure == RATE else 1
+    return max(each, key=lambda found: math.inf if found.value is None else sign * found.value)
+
+
+def _of_event(term: Term, cost: Cost) -> float | None:
+    if not cost.requests:
+        return None
+    if term.measure == FAILURES:
+        return cost.failures.total() * (100 / cost.requests if term.unit else 1)
+    if term.measure in (RATE, SLOW):
+        return cost.rate_per_s if term.measure == RATE else cost.slow_per_cent
+    ms: float | None = getattr(cost, EVENT_TIMES.get(term.measure, "p99_ms"))
+    return None if ms is None else ms * 1_000 / _MICROS[term.unit]
 
 
 def _value(term: Term, latencies: Latencies, seconds: float) -> float | None:

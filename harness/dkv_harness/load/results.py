@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import os
 from base64 import b64encode
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from html import escape
@@ -20,13 +21,14 @@ import msgspec
 
 from dkv_harness.errors import how_to_install
 from dkv_harness.load import chart, limit
+from dkv_harness.load.event_costs import Cost
 from dkv_harness.load.flags import Plan
 from dkv_harness.load.limit import Step
 from dkv_harness.load.requirement import Term
 from dkv_harness.load.timeline import Timeline
 from dkv_harness.load.window import Window
 from dkv_harness.measures import plots, statistics, wording
-from dkv_harness.measures.measurements import HIGHEST_RATE, Cell, Figure, Loop, Sample
+from dkv_harness.measures.measurements import EVENT_STALL, HIGHEST_RATE, Cell, Figure, Loop, Sample
 from dkv_harness.measures.plots import Curves, Line, Point
 from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
 from dkv_harness.workloads import ycsb
@@ -53,6 +55,7 @@ class Outcome:
     lines: Sequence[str]
     steps: Sequence[Step] = ()
     terms: Sequence[Term] = ()
+    costs: Sequence[Cost] = ()
 
 
 def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
@@ -69,6 +72,7 @@ def load_of(options: Any) -> dict[str, Any]:
     """The flags that shape the load and have no place in a cell. ``compare`` says if they differ."""
     load = {name: getattr(options, f"dkv_{name}") for name in ("zipf", "think_time", "timeout", "ramp")}
     load |= {"require": options.dkv_require} if options.dkv_find_limit else {}
+    load |= {"events": options.dkv_events} if options.dkv_events else {}
     return load | {name: sorted(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags")}
 
 
@@ -111,6 +115,8 @@ def write(path: Path, outcome: Outcome) -> None:
         files.sample(sample)
     if outcome.steps:
         files.figure(_highest_rate(outcome))
+    for figure in _stalls(outcome):
+        files.figure(figure)
     write_atomically(path / SECONDS, b"".join(msgspec.json.encode(row) + b"\n" for row in _seconds(outcome.timeline)))
     images = {"timeline": chart.svg(outcome.timeline)} if outcome.timeline.users else {}
     lacking = ""
@@ -124,6 +130,19 @@ def write(path: Path, outcome: Outcome) -> None:
         write_atomically(path / PLOTS / f"{stem}.svg", image.encode())
     write_atomically(path / PAGE, page(outcome, images, lacking).encode())
     write_atomically(path / SUMMARY, _summary(outcome, list(images)).encode())
+
+
+def _stalls(outcome: Outcome) -> Iterator[Figure]:
+    """The longest stall of each event, by its command and how often that came before. JSON has no infinity, so a stall
+    that never ended counts as long as the test."""
+    seen = Counter[str]()
+    for cost in outcome.costs[1:]:
+        seen[cost.command] += 1
+        yield Figure(
+            system=outcome.system, name=f"{EVENT_STALL}{cost.command} ({seen[cost.command]})", round=1, unit="ms",
+            value=min(cost.stall_ms or 0, outcome.window.seconds * 1e3), nodes=outcome.cell.nodes,
+            keys=outcome.cell.keys, note=cost.error or ("" if cost.requests else "no request ended"),
+        )  # fmt: skip
 
 
 def _highest_rate(outcome: Outcome) -> Figure:

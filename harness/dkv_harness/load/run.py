@@ -19,9 +19,10 @@ from locust.runners import STATE_INIT, MasterRunner, WorkerRunner
 from dkv.client.nodes import Nodes
 from dkv_harness.cluster import builds
 from dkv_harness.errors import HarnessError
-from dkv_harness.load import choices, flags, limit, results
+from dkv_harness.load import choices, event_costs, event_list, flags, limit, results
 from dkv_harness.load.chart import with_timeline
 from dkv_harness.load.edits import Edits
+from dkv_harness.load.event_driver import EventDriver
 from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.latency import Latencies
 from dkv_harness.load.limit import Step
@@ -58,6 +59,7 @@ class Run:
         self.plan = flags.plan_of(self.options)
         self.pacer: Pacer | None = None
         self.records: Records | None = None
+        self._events: EventDriver | None = None
         self._is_worker = isinstance(environment.runner, WorkerRunner)
         self._master = Master(environment.runner, self.send, self._offer_here) if self._is_worker else None
         self._workers = (
@@ -109,12 +111,19 @@ class Run:
 
     def _prepare(self, *, may_start: bool = True) -> None:
         options = self.options
+        if options.dkv_events and not self._is_worker and not str(options.dkv_rate).strip():
+            options.dkv_rate = str(flags.EVENTS_RATE_PER_S)
+            self._say(f"dkv: events are measured at {options.dkv_rate} requests a second; --dkv-rate chooses another")
         self.plan = plan = flags.plan_of(options)
         if options.dkv_system != "dkv" and plan.workload and ycsb.Operation.SCAN in plan.workload.per_cent:
             raise ValueError(f"--dkv-workload {options.dkv_workload} needs scans, which an adapter does not have")
         self.zipf, self.value = Zipf(options.dkv_keys, options.dkv_zipf), "v" * plan.value_bytes
         if sentence := self.cluster.aim(may_start=may_start):
             self._say(sentence)
+        if plan.events and not self._is_worker:
+            roster = self.cluster.owned().load()
+            event_list.check_names(plan.events, list(roster.names) if roster else [])
+            options.dkv_events = "; ".join(map(str, plan.events))  # A worker may not have the file.
         wanted = (self.environment.host, options.dkv_keys, plan.value_bytes)
         if plan.workload and not self._is_worker and self._filled != wanted:
             self._say(f"{options.dkv_workload} ({plan.workload.title}): writing {options.dkv_keys:,} records first")
@@ -158,6 +167,8 @@ class Run:
         if self._is_observed:
             self._tasks.spawn(self._look_on)
             self._tasks.spawn(self._watch_usage)
+        if plan.events:
+            self._events = EventDriver(plan.events, self.cluster.owned(), self._say)
         if plan.rate_per_s:
             self._tasks.spawn(self._drive, plan.rate_per_s)
 
@@ -177,6 +188,8 @@ class Run:
         self._cpu_s = time.process_time()
         self._users_max = self._added_before = 0
         self._edits, self._lost_workers = Edits(self.options), False
+        self._requests = event_costs.RequestLog()
+        self._events = None
 
     # While it runs.
 
@@ -188,6 +201,9 @@ class Run:
             return
         else:
             self.window.latencies.succeeded(name, response_time / 1e3)
+        if self.plan.events:
+            took_s = (response_time or 0) / 1e3
+            self._requests.note(name, time.time() - took_s, took_s, "" if exception is None else str(exception))
         if self._is_observed:
             self.timeline.request(time.time(), response_time or 0, failed=exception is not None)
 
@@ -196,12 +212,14 @@ class Run:
         self._count_cpu()
         window, self.window = self.window, Window(time.time())
         data["dkv"] = {**window.encode(), "seconds": self.timeline.take(), "nodes": self.timeline.shares.take()}
+        data["dkv"]["requests"] = self._requests.take()
 
     def receive(self, data: dict[str, Any], **_: Any) -> None:
         """At the master. A worker reports as soon as it is connected, which may be before it has this class."""
         if measured := data.get("dkv"):
             self.window.add(measured)
             self.timeline.shares.add(measured["nodes"])
+            self._requests.add(measured.get("requests", ((), ())))
             if self._is_observed:
                 self.timeline.add(measured["seconds"])
 
@@ -298,7 +316,11 @@ class Run:
             self._count_cpu()
             self.window.cpu_s.clear()
             self.window.began_s = time.time()  # No user had anything to send before.
-            rates.follow(self._edits.rate_at)
+            if self._events is None:
+                rates.follow(self._edits.rate_at)
+            else:
+                self._tasks.spawn(rates.follow, self._edits.rate_at)
+                self._tasks.spawn(self._events.run).join()  # Also if it raises: the events left count as missed.
         runner = self.environment.runner
         spawn(runner.quit if self.environment.web_ui is None else runner.stop)
 
@@ -324,6 +346,8 @@ class Run:
         self.stopping()
         if self.pacer:
             self.pacer.join()
+        if self._events:
+            self._events.finish()
         if self._master:
             self._master.report()
         elif self.environment.web_ui is not None:
@@ -340,7 +364,8 @@ class Run:
         self.decide()
 
     def _verdict(self) -> Verdict:
-        return Verdict(self.plan, self.window, self.steps, self._lost_workers, self._edits.rate_varies)
+        costs = event_costs.costs(self._requests.requests(), self._events.windows) if self._events else ()
+        return Verdict(self.plan, self.window, self.steps, self._lost_workers, self._edits.rate_varies, costs)
 
     def decide(self) -> None:
         """Set the exit code by the requirement. A failure that a locustfile has set stays."""
@@ -370,7 +395,15 @@ class Run:
         manifest = {**self._manifest, "load": results.load_of(options), "held": verdict.held}
         manifest["definition"] = results.definition_of(options, self._edits.rates if verdict.rate_varies else ())
         outcome = results.Outcome(
-            options.dkv_system, cell, manifest, self.window, self.timeline, lines, self.steps, self.plan.terms
+            options.dkv_system,
+            cell,
+            manifest,
+            self.window,
+            self.timeline,
+            lines,
+            self.steps,
+            self.plan.terms,
+            verdict.costs,
         )
         path = results.free_place(self._out or Path("runs", time.strftime("%Y-%m-%d-%H%M%S-limit")))
         try:

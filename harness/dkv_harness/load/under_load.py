@@ -70,7 +70,7 @@ class UnderLoad:
         try:
             target = targets.find_target(environment.host, options.dkv_run_dir, os.environ)
         except NoneNamed:
-            if not (options.dkv_nodes or (may_start and _is_at_terminal())):
+            if not (options.dkv_nodes or options.dkv_events or (may_start and _is_at_terminal())):
                 raise
             if self._temporary is None:
                 self._temporary = Temporary(options.dkv_nodes or flags.NODES)
@@ -109,6 +109,15 @@ class UnderLoad:
             self.foreign.stop()
         if self._temporary is not None:
             self._temporary.stop()
+
+    def owned(self) -> RunDir:
+        """The run directory, for events. Raises NoCluster if the testbed does not run these nodes."""
+        if self._run_dir is None:
+            raise NoCluster(
+                "--dkv-events: the testbed does not run the nodes of --host or DKV_NODES, so it cannot break them. "
+                "Name a cluster of `dkv-harness up` by --dkv-run-dir, or none for a temporary one"
+            )
+        return self._run_dir
 
     def renew_routes(self) -> None:
         """Fetch the table of slots if replies have shown that it is old. This is no request of the test."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from dkv_harness.load import limit
+from dkv_harness.load import event_costs, limit
 from dkv_harness.load.flags import Plan
 from dkv_harness.load.limit import Step
 from dkv_harness.load.requirement import FAILURES, Finding, judge, verdict_lines
@@ -22,6 +22,8 @@ class Verdict:
     lost_workers: bool = False
     """The test was cut short because its last worker was gone."""
     rate_varies: bool = False
+    costs: Sequence[event_costs.Cost] = ()
+    """The table of ``--dkv-events``."""
 
     @property
     def shortfall(self) -> str:
@@ -34,19 +36,21 @@ class Verdict:
     def findings(self) -> list[Finding]:
         if self.plan.finds_limit:
             return limit.findings(self.steps, self.plan.terms)
-        return judge(self.plan.terms, self.window.latencies, self.window.seconds)
+        return judge(self.plan.terms, self.window.latencies, self.window.seconds, self.costs)
 
     @property
     def held(self) -> bool:
         has_limit = not self.plan.finds_limit or limit.best(self.steps) is not None
-        return has_limit and not self.shortfall and all(finding.held for finding in self.findings)
+        is_whole = not self.shortfall and not any(cost.error for cost in self.costs)
+        return has_limit and is_whole and all(finding.held for finding in self.findings)
 
     def exit_code(self, *, is_broken: bool) -> int | None:
-        """None leaves it to Locust, whose code is 1 after any failure. A requirement that allows some overrules that,
-        unless a task or a listener raised an exception (``is_broken``)."""
+        """None leaves it to Locust, whose code is 1 after any failure. Events overrule that, and so does a
+        requirement that allows some, unless a task or a listener raised an exception (``is_broken``)."""
         if not self.held:
             return 1
         allows = self.plan.finds_limit or any(term.measure == FAILURES and not term.name for term in self.plan.terms)
+        allows |= bool(self.plan.events)
         return 0 if allows and not is_broken else None
 
     def lines(self, cluster: str, shares: Sequence[str]) -> list[str]:
@@ -60,6 +64,8 @@ class Verdict:
             loop = f"open loop, {window.due / window.seconds:,.0f} a second offered on average"
         lines = [f"{cluster}, {window.seconds:.1f} s, {loop}", *window.latencies.lines(window.seconds)]
         lines += [*window.empty_lines(), *shares, *window.generator_lines()]
+        if self.costs:
+            lines += ["", *event_costs.lines(self.costs)]
         if self.plan.finds_limit:
             by_rate = sorted(self.steps, key=lambda step: step.rate_per_s)
             lines += ["", limit.HEAD, *map(limit.row, by_rate), *limit.conclusion(self.steps)]

@@ -12,6 +12,8 @@ import msgspec
 
 HIGHEST_RATE = "highest-rate"
 """The figure of a load test's search for the limit. With a ``note`` the search did not come to its end."""
+EVENT_STALL = "stall of "
+"""Begins the name of a load test's figure for one event. With a ``note`` the event was not measured."""
 LIMIT_GAP = 1.15
 """A search ends when the rate that failed is at most so many times the one that held: runs differ by as much."""
 

@@ -10,7 +10,7 @@ import pytest
 from dkv_harness.bench import whole_runs
 from dkv_harness.bench.comparison import compare, text
 from dkv_harness.measures import statistics
-from dkv_harness.measures.measurements import HIGHEST_RATE, Figure, Loop, Sample
+from dkv_harness.measures.measurements import EVENT_STALL, HIGHEST_RATE, Figure, Loop, Sample
 from dkv_harness.measures.recording import Recording
 
 from tests.harness.bench import synthetic
@@ -90,3 +90,12 @@ def test_two_definitions_are_not_judged() -> None:
     found = compare(run(*[QUIET] * 3), run(*[DEAD] * 3, definition={"workload": "other"}), Random(1))
     assert (found.rows, found.exit_code) == ((), 2)
     assert "undecided: the runs define their load differently (workload none → other)" in text(found)
+
+
+@pytest.mark.parametrize(("stall_ms", "note", "code"), [(200, "", 0), (1_000, "", 1), (0, "nobody leads", 2)])
+def test_each_event_of_a_load_test_is_judged(stall_ms: float, note: str, code: int) -> None:
+    def stalled(value: float, note: str = "") -> Recording:
+        figure = Figure(system="dkv", name=f"{EVENT_STALL}kill leader (1)", round=1, value=value, unit="ms", note=note)
+        return run(*[QUIET] * 3, figures=(figure,))
+
+    assert compare(stalled(40), stalled(stall_ms, note), Random(1)).exit_code == code

@@ -1,0 +1,70 @@
+"""What ``--dkv-events`` reads, and what it refuses before any load."""
+
+from argparse import Namespace
+from pathlib import Path
+
+import pytest
+from dkv_harness.cli.main import verbs
+from dkv_harness.load import flags
+from dkv_harness.load.event_list import COMMANDS, Event, check_names, parse_events
+
+
+def test_events_are_commands_of_the_testbed() -> None:
+    assert set(COMMANDS) <= set(verbs.commands)
+    assert parse_events("all") == parse_events("churn; slow")
+
+
+def test_a_file_with_comments_and_times_is_read_as_workers_get_it(tmp_path: Path) -> None:
+    (tmp_path / "list").write_text(
+        "\ufeff# first\r\nat 10s  kill n1,leader:2 ; add\n\nat 1.5m slow n1 any 5ms # last\n"
+    )
+    events = parse_events(f"@{tmp_path}/list")
+    assert events == (Event("kill n1,leader:2", 10), Event("add"), Event("slow n1 any 5ms", 90))
+    assert parse_events("; ".join(map(str, events))) == events
+
+
+@pytest.mark.parametrize(
+    ("text", "told"),
+    [
+        (";", "expected 1 to 200"),
+        ("all;" * 6, "expected 1 to 200"),
+        ("explode", "is no event"),
+        ("at soon kill leader", "is no event"),
+        ("kill", "expected kill SELECTOR"),
+        ("kill boss", "expected kill SELECTOR"),
+        ("add n4", "expected add."),
+        ("slow-disk leader long", "is no duration"),
+        ("throttle leader 0%", "is no share"),
+        ("at 9s add; at 5s add", "times must rise"),
+        ("at 0s add", "times must rise"),
+        ("@no-such-file", "cannot be read"),
+    ],
+)
+def test_a_list_that_cannot_be_read(text: str, told: str) -> None:
+    with pytest.raises(ValueError, match=f"^--dkv-events: .*{told}"):
+        parse_events(text)
+
+
+def test_a_node_must_be_there_or_have_been_added() -> None:
+    check_names(parse_events("kill n1; add; kill n2"), ["n1"])
+    with pytest.raises(ValueError, match="there is no n2, only n1"):
+        check_names(parse_events("partition n1/n2; add"), ["n1"])
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"dkv_find_limit": True},
+        {"dkv_rate": "5s:5"},
+        {"dkv_rate": "1000000", "dkv_events": "churn"},
+        {"dkv_system": "etcd"},
+        {"dkv_require": "2.stall<1s"},
+        {"dkv_require": "stall<1s", "dkv_events": ""},
+        {"dkv_require": "events.p50<1s"},
+        {"dkv_require": "get.stall<1s"},
+        {"dkv_require": "slow<5"},
+    ],
+)
+def test_flags_that_do_not_go_with_the_events(options: dict[str, object]) -> None:
+    with pytest.raises(ValueError, match=r"^--dkv-"):
+        flags.plan_of(flags.completed(Namespace(**{"dkv_events": "add", **options})))
