@@ -175,6 +175,14 @@ class Compacted(DkvError):
     code, status = "COMPACTED", 410
 
 
+class MarkExpired(DkvError):
+    """The cluster has forgotten idempotency ids since the call began. This attempt was not applied, and whether an
+    earlier one was is unknown. The Python clients raise ``UnknownOutcome`` for it."""
+
+    code, status = "MARK_EXPIRED", 410
+    default_outcome = Outcome.UNKNOWN
+
+
 class PreconditionFailed(DkvError):
     """The key is not as an ``If-Match`` or ``If-None-Match`` header asks."""
 
@@ -290,6 +298,10 @@ class FatalError(Exception):
     """A broken invariant, or a disk that did not keep its word: the process ends rather than go on (never caught)."""
 
 
+class ForeignFiles(FatalError):
+    """The data directory of a running node, or a file in it, is no longer this node's. The text says what to do."""
+
+
 class StartupError(Exception):
     """The node cannot start: wrong flags, a port in use, somebody else's data directory. One line, exit code 2."""
 
@@ -336,7 +348,7 @@ class ClientExit(ExitCode):
     REFUSED = 1, "not found or refused"
     USAGE = 2, "wrong usage"
     UNKNOWN = 3, "outcome unknown"
-    UNREACHABLE = 4, "nobody answered"
+    UNREACHABLE = 4, "no node could serve"
     UNWRITTEN = 5, "answer not written"
     INTERRUPTED = 130, "interrupted, nothing changed"
 
@@ -415,6 +427,9 @@ def exit_codes(command: str) -> str:
 
 def die(error: BaseException) -> NoReturn:
     """End this node at once: it may send and answer nothing more. The diagnosis goes to stderr, past every queue."""
-    diagnosis = "".join(traceback.format_exception(error))
-    print(f"dkv: this node is broken and stops: {error}\n{diagnosis}", file=sys.stderr, flush=True)
+    if isinstance(error, ForeignFiles):
+        text = f"this node stops: {error}"
+    else:
+        text = f"this node is broken and stops: {error}\n{''.join(traceback.format_exception(error))}"
+    print(f"dkv: {text}", file=sys.stderr, flush=True)
     os._exit(NodeExit.BROKEN)

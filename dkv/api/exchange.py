@@ -11,8 +11,9 @@ from multidict import CIMultiDict, CIMultiDictProxy, istr
 
 from dkv.api.limits import Admission, Limits
 from dkv.api.parameters import Parameters, parse_flag, parse_integer, parse_query, parse_timeout
-from dkv.errors import BadRequest, SlowRequest, TooLarge
-from dkv.protocol import auth, cluster_header, pipelining
+from dkv.errors import BadRequest, SlowRequest
+from dkv.kv.commands import BeyondCeiling
+from dkv.protocol import auth, cluster_header, marks, pipelining
 from dkv.runtime.counters import RouteMeter
 
 # istr: header lookups that need not fold their case again.
@@ -20,6 +21,7 @@ ACCEPT: Final = istr("Accept")
 TIMEOUT: Final = istr("X-DKV-Timeout")
 MIN_INDEX: Final = istr("X-DKV-Min-Index")
 IDEMPOTENCY_KEY: Final = istr("Idempotency-Key")
+MARK: Final = istr(marks.HEADER)
 REQUEST_ID: Final = istr("X-Request-Id")
 FORWARDED_BY: Final = istr("X-DKV-Forwarded-By")
 CONTENT_TYPE: Final = istr("Content-Type")
@@ -272,7 +274,7 @@ class StreamedExchange(Exchange):
     def _check_size(self, size_bytes: int) -> None:
         limit = self._limits.body_bytes_max
         if size_bytes > limit:
-            raise TooLarge(f"The body has more than {limit} bytes, which is the limit. Nothing was done.")
+            raise BeyondCeiling(f"The body has more than the {limit} bytes that a request may have. Nothing was done.")
         if size_bytes > SMALL_BODY_BYTES and size_bytes > self.reserved_bytes:
             self._admission.reserve(size_bytes - self.reserved_bytes)
             self.reserved_bytes = size_bytes

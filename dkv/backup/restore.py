@@ -23,7 +23,7 @@ from dkv.protocol import backup_format
 from dkv.protocol.backup_format import BadBackup
 from dkv.raft.checkpoint import FORMAT, FORMAT_OF_SEED, FileCheckpoints, OpenCheckpoint
 from dkv.raft.contracts import NO_OP, CheckpointHeader, Entry
-from dkv.raft.data_directory import open_directory
+from dkv.raft.directory_lock import open_directory
 from dkv.raft.log_database import INDEX_BITS
 from dkv.raft.storage import Storage
 from dkv.runtime.files import OS_FILES
@@ -161,8 +161,8 @@ def from_survivors(found: Survivors) -> Source:
         found.nodes[0].identity.cluster,
         found.revision,
         found.term,
-        copies.Survey(found.keys, found.home.locks.token, found.feature_level),
-        int(found.written_s * 1000),
+        copies.Survey(found.keys, found.greatest, found.feature_level),
+        int(found.complete_s * 1000),
         partial(found.blocks, without=bootstrap.LEFT_BEHIND),
         groups=len(found.table.groups),
     )

@@ -47,18 +47,38 @@ Id = str | tuple[str, str]
 """An idempotency id: the client's text, or from feature level 5 on the name of the client's token and that text."""
 
 
-def text_of(id: Id) -> str:
+NO_MARK: Final = -1
+
+
+class MarkedId(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True, rename={"id": "i", "mark": "m"}):
+    """An idempotency id with the mark of when its call began (``idempotency``), from feature level 6 on. The ids of a
+    batch have this form even with ``NO_MARK``: it tells a group, which may not know the level, that it may pack them.
+    """
+
+    id: Id
+    mark: int
+
+
+def unmarked(id: Id | MarkedId) -> Id:
+    """The id under which the answer is remembered."""
+    return id.id if isinstance(id, MarkedId) else id
+
+
+def text_of(id: Id | MarkedId) -> str:
     """The id as the client wrote it."""
+    id = unmarked(id)
     return id if isinstance(id, str) else id[1]
 
 
 class Op(IntEnum):
     """``GET`` is a read through the log (``level=strong``); ``CLOCK`` only moves time on, for expiry. ``TXN`` has a
-    transaction (``transactions``) for its value. From it on, nodes need feature level 2 (``features``).
+    transaction (``transactions``) for its value.
     ``DELETE_PREFIX`` has the prefix for its key, and an entry of its own (``deletions``).
 
     ``RENEW`` gives a key another time to live, and nothing else changes. The others are about locks (``locks``), whose
-    names are no keys. ``SHARD`` has a step between groups (``steps``) for its value."""
+    names are no keys. ``SHARD`` has a step between groups (``sharded.entries``) for its value.
+
+    The numbers stand in the log and mean nothing else: each op has a row in ``properties``."""
 
     SET = 0
     DELETE = 1
@@ -85,7 +105,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
     value: Value = ""
     cas: Annotated[int, msgspec.Meta(ge=ANY_REVISION, le=REVISION_MAX)] = ANY_REVISION
     ttl_ms: Annotated[int, msgspec.Meta(ge=0, le=TTL_MS_MAX)] = 0
-    id: Id = ""
+    id: Id | MarkedId = ""
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -112,6 +132,9 @@ class Code(IntEnum):
     LOCK_LOST = 7
     ELSEWHERE = 8
     """A key of the request is in another group, or a transaction over several groups holds it."""
+    MARK_EXPIRED = 9
+    """The command was not executed, and an earlier attempt may have been: the table of ids does not reach back to the
+    command's mark. It is no answer that an id is remembered with."""
 
 
 class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -127,6 +150,9 @@ class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
     Of a TXN that ran a branch: the entry's index, whether it was ``then``, and a list of that branch's results; of one
     that did not (``TXN_FAILED``) the compared key's present revision, whether it has a value, and the place of the
     comparison.
+
+    Of ``MARK_EXPIRED``: the greatest mark that is refused, and in ``value`` for how many milliseconds back no id has
+    been forgotten.
     """
 
     code: Code
@@ -198,7 +224,7 @@ def validate(command: Command) -> None:
     validate_key(command.key)
     value_bytes = _utf8_size("value", command.value)
     if value_bytes > VALUE_BYTES_MOST:
-        raise value_too_large(value_bytes, VALUE_BYTES_MOST)
+        raise BeyondCeiling(value_too_large(value_bytes, VALUE_BYTES_MOST).message, value_bytes)
     if not ANY_REVISION <= command.cas <= REVISION_MAX:
         raise BadRequest(
             f"cas is {command.cas}; it is a revision (0: only if the key is absent), at most {REVISION_MAX}."
@@ -218,6 +244,23 @@ def validate_id(id: str) -> None:
 def value_too_large(value_bytes: int, limit: int) -> TooLarge:
     """For a value beyond ``limit``."""
     return TooLarge(f"The value has {value_bytes} bytes; the limit is {limit} bytes, of text in UTF-8.")
+
+
+class BeyondCeiling(TooLarge):
+    """A value, batch or body that no cluster takes, whatever its settings.
+
+    It is refused before the cluster's own limit for a value is looked at, which may be lower. The HTTP edge adds that
+    limit, so that a user who cuts the value down is not refused again. ``value_bytes``: 0 unless one value is at fault.
+    """
+
+    def __init__(self, message: str, value_bytes: int = 0) -> None:
+        super().__init__(message)
+        self.value_bytes = value_bytes
+
+    def with_limit(self, value_bytes_max: int) -> TooLarge:
+        if self.value_bytes:
+            return value_too_large(self.value_bytes, value_bytes_max)
+        return TooLarge(f"{self.message} For one value the limit is {value_bytes_max} bytes.")
 
 
 def _is_plain(command: Command) -> bool:

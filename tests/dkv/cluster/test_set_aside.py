@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from dkv.cluster import set_aside
 from dkv.cluster.set_aside import PLAN, RECORD, SetAside
 from dkv.errors import StartupError
-from dkv.raft.data_directory import DirectoryLock
 from dkv.runtime.files import OsFiles
 
 PLANNED = SetAside(node="n1", cluster="c2", elder="c1", keys=3, at="2026-01-01T00:00:00+00:00")
@@ -66,20 +65,12 @@ def test_killed_at_every_operation(data_dir: Path) -> None:
     assert lives > len(DATA)
     folder = data_dir / "set-aside-c2"
     assert names(folder) == {*DATA, RECORD}
-    assert names(data_dir) == {*NODE, "lock", "set-aside-c0", folder.name}
+    assert names(data_dir) == {*NODE, "set-aside-c0", folder.name}
     assert all((folder / name).read_text() == name for name in DATA)
     assert set_aside.list_all(data_dir) == [(folder, PLANNED)]
     set_aside.finish(data_dir)
     set_aside.finish(folder)
     assert names(folder) == {*DATA, RECORD}, "whoever looks into it finds it as it was"
-
-
-def test_a_directory_in_use_is_left_alone(data_dir: Path) -> None:
-    lock = DirectoryLock(data_dir)
-    with pytest.raises(StartupError, match="in use by another process"):
-        set_aside.finish(data_dir)
-    lock.release()
-    assert names(data_dir) >= {*DATA, PLAN}
 
 
 def damaged(data_dir: Path) -> None:
@@ -122,3 +113,17 @@ def test_damaged_data_take_bounded_space_and_others_are_never_deleted(data_dir: 
         "set-aside-c2",
         "set-aside-n1.00000005",
     }
+
+
+def test_a_full_disk_names_damaged_data_and_never_the_only_copy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for plan in (PLANNED, replace(PLANNED, identity="n1.00000001", damage="a bad block")):
+        assert set_aside.room_advice(tmp_path) == ""
+        set_aside.begin(tmp_path, plan)
+        set_aside.finish(tmp_path)
+    monkeypatch.setattr(OsFiles, "free_bytes", lambda files, directory: 2**40)
+    assert set_aside.with_room_advice("It failed.", tmp_path) == "It failed."
+    monkeypatch.setattr(OsFiles, "free_bytes", lambda files, directory: 0)
+    told = set_aside.with_room_advice("It failed.", tmp_path)
+    assert told.startswith(f"It failed. To make room, move or delete {tmp_path / 'set-aside-n1.00000001'}: ")
