@@ -1,7 +1,16 @@
-"""Checkpoints as files ``checkpoint-<group>-<index>`` in the data directory, and snapshots on their way in.
+"""Reads and writes the files ``checkpoint-<group>-<index>``: this node's own checkpoints, and received snapshots.
 
-A file is written under another name, fsynced, renamed, and the rename fsynced (``PartFile``): whatever
-bears the name is complete, or was damaged since. Which of the complete ones counts: ``recovery``.
+The format is a prologue, a header, blocks and a footer::
+
+  "dkv-ckpt" version:u32 | header record | block record ... | footer
+  record = length:u32 crc:u32 bytes
+
+Each record has a CRC-32, so a flipped bit is found where it is. The footer holds the file's length and a hash of
+everything before it, so a short, torn or patched file is refused. A snapshot is the same bytes, and nothing in them is
+trusted before it is checked.
+
+A file is written under another name, fsynced, renamed, and the rename is fsynced (``PartFile``). So a file with the
+final name is complete, or was damaged since. ``recovery`` chooses among the complete ones.
 
 Invariant: a checkpoint of another cluster is never loaded, overwritten or deleted. It is ignored until its name is
 needed, and then renamed to ``foreign-checkpoint-…``.
@@ -29,29 +38,22 @@ from dkv.raft.contracts import CheckpointCorrupt, CheckpointFile, CheckpointHead
 from dkv.raft.data_directory import UNREADABLE, PartFile, disk_errors, passing
 from dkv.runtime.files import OS_FILES, Files
 
-# The bytes of a checkpoint: prologue, header, blocks, footer.
-#
-# Pure. Every part is a record (length, CRC-32, bytes), so a flipped bit is found where it is; the footer at the end
-# holds the file's length and a BLAKE2b of everything before it, so a short, torn or patched file is no checkpoint.
-# The same bytes travel as a snapshot: nothing in them is believed before it was checked.
-#
-# "dkv-ckpt" version:u32 | header record | block record ... | footer record = length:u32 crc:u32 bytes
-
-
 MAGIC = b"dkv-ckpt"
 FORMAT = 1
 FORMAT_OF_SEED = 2
-"""The first checkpoint of a restored cluster, whose blocks older versions cannot load. It has XXH3 in the place of
-BLAKE2b, which would take as long as all the rest of a restore."""
+"""The format of a restored cluster's first checkpoint, whose blocks older versions cannot load. Its hash is XXH3,
+because BLAKE2b, the hash of ``FORMAT``, would take as long as all the rest of a restore.
+"""
 RECORD_BYTES_MAX = 16 * 1024 * 1024
-"""Blocks are meant to be of 128 KiB, a header holds two entries of at most 4 MiB: four times as much is
-garbage, and is refused before memory is set aside for it."""
+"""The size limit of a record. Blocks are meant to have 128 KiB, and a header holds two entries of at most 4 MiB. A
+length beyond four times that is garbage, and is refused before memory is allocated for it.
+"""
 
 PROLOGUE = struct.Struct("<8sI")
 RECORD = struct.Struct("<II")
 _FOOTER = struct.Struct("<IQQ32s")
 _FOOTER_MARK = 0xFFFFFFFF
-"""Stands where a block's length would: no block is that long."""
+"""Marks the footer. It stands where a block's length would, and no block is that long."""
 FOOTER_BYTES = _FOOTER.size + 4
 
 _header_decoder = msgspec.msgpack.Decoder(CheckpointHeader)
@@ -60,7 +62,7 @@ log = logging.getLogger(__name__)
 
 
 class Footer(msgspec.Struct, frozen=True):
-    """``size_bytes``: of the whole file. ``digest``: of everything before the footer."""
+    """The end of a checkpoint. ``size_bytes`` is the whole file's size; ``digest`` covers all before the footer."""
 
     block_count: int
     size_bytes: int
@@ -68,7 +70,7 @@ class Footer(msgspec.Struct, frozen=True):
 
 
 class Digest:
-    """Hash and length of what was written or read so far."""
+    """The running hash, length and block count of a checkpoint that is being written or read."""
 
     def __init__(self, file_format: int) -> None:
         self._hash = hashlib.blake2b(digest_size=32) if file_format == FORMAT else xxh3_128()
@@ -76,12 +78,12 @@ class Digest:
         self.block_count = 0
 
     def add(self, data: bytes) -> None:
-        """Bytes of prologue or header."""
+        """Add bytes of the prologue or the header."""
         self._hash.update(data)
         self.size_bytes += len(data)
 
     def add_block(self, head: bytes, block: bytes) -> None:
-        """A block with its record head."""
+        """Add a block with its record head."""
         self.add(head)
         self.add(block)
         self.block_count += 1
@@ -92,13 +94,13 @@ class Digest:
 
 
 def encode_record_head(data: bytes) -> bytes:
-    """What precedes ``data`` in the file."""
+    """Return the length and CRC that precede ``data`` in the file."""
     assert len(data) <= RECORD_BYTES_MAX, f"a block of {len(data)} bytes (at most {RECORD_BYTES_MAX})"
     return RECORD.pack(len(data), zlib.crc32(data))
 
 
 def decode_record_head(head: bytes) -> tuple[int, int] | None:
-    """Length and CRC of the bytes that follow; None where the footer begins instead."""
+    """Return the length and CRC of the record that follows, or None if the footer begins here."""
     if len(head) < RECORD.size:
         raise CheckpointCorrupt("it ends within a block")
     length, crc = RECORD.unpack(head)
@@ -116,7 +118,7 @@ def check_record(data: bytes | memoryview, length: int, crc: int) -> None:
 
 
 class Records:
-    """Finds and checks the records in bytes that come in chunks of any size. ``count`` is of those found so far."""
+    """Splits a stream of chunks of any size into checked records. ``count`` is the number found so far."""
 
     def __init__(self) -> None:
         self._pending = b""
@@ -124,11 +126,11 @@ class Records:
 
     @property
     def pending_bytes(self) -> int:
-        """Of a record that has begun."""
+        """The bytes received so far of a record that is not complete."""
         return len(self._pending)
 
     def feed(self, chunk: bytes) -> list[memoryview]:
-        """The records that end in ``chunk``. Raises ``CheckpointCorrupt``."""
+        """Return the records that end in ``chunk``. Raises ``CheckpointCorrupt``."""
         data, offset, found = memoryview(self._pending + chunk), 0, []
         while (start := offset + RECORD.size) <= len(data):
             length, crc = RECORD.unpack_from(data, offset)
@@ -145,14 +147,16 @@ class Records:
 
 
 def encode_start(header: CheckpointHeader, file_format: int = FORMAT) -> bytes:
-    """Prologue and header record."""
+    """Return the prologue and the header record."""
     data = msgspec.msgpack.encode(header)
     return PROLOGUE.pack(MAGIC, file_format) + encode_record_head(data) + data
 
 
 def check_prologue(data: bytes) -> int:
-    """The format. Raises ``CheckpointCorrupt``, also for a newer one: that comes with a newer log, which is refused
-    first, so here it is a flipped bit."""
+    """Return the file's format, or raise ``CheckpointCorrupt``.
+
+    An unknown newer format counts as a flipped bit: a real one comes with a newer log, which is refused first.
+    """
     if len(data) < PROLOGUE.size or data[: len(MAGIC)] != MAGIC:
         raise CheckpointCorrupt("it is no checkpoint at all")
     version: int = PROLOGUE.unpack(data[: PROLOGUE.size])[1]
@@ -164,10 +168,10 @@ def check_prologue(data: bytes) -> int:
 
 
 def decode_header(data: bytes) -> CheckpointHeader:
-    """The header's own bytes, without the record head.
+    """Decode a header from its record's bytes, without the record head. Raises ``CheckpointCorrupt``.
 
-    Its two entries end up in the log, so a change of voters among them must be canonical:
-    ``configuration``'s law.
+    The header's two entries end up in the log, so a change of voters among them must be canonical (see
+    ``configuration``).
     """
     try:
         header = _header_decoder.decode(data)
@@ -182,13 +186,13 @@ def decode_header(data: bytes) -> CheckpointHeader:
 
 
 def encode_footer(footer: Footer) -> bytes:
-    """The last ``FOOTER_BYTES`` of the file."""
+    """Return the last ``FOOTER_BYTES`` of the file."""
     data = _FOOTER.pack(_FOOTER_MARK, footer.block_count, footer.size_bytes, footer.digest)
     return data + zlib.crc32(data).to_bytes(4, "little")
 
 
 def decode_footer(data: bytes, size_bytes: int) -> Footer:
-    """From the last bytes of a file that is ``size_bytes`` long."""
+    """Decode and check the footer of a file that is ``size_bytes`` long. Raises ``CheckpointCorrupt``."""
     if len(data) != FOOTER_BYTES or zlib.crc32(data[:-4]) != int.from_bytes(data[-4:], "little"):
         raise CheckpointCorrupt("its end is missing")
     mark, block_count, written_bytes, digest = _FOOTER.unpack(data[:-4])
@@ -198,12 +202,12 @@ def decode_footer(data: bytes, size_bytes: int) -> Footer:
 
 
 def is_seed(file: CheckpointFile) -> bool:
-    """Whether ``dkv restore`` wrote it, with a backup for its blocks."""
+    """Whether ``dkv restore`` wrote this checkpoint, whose blocks then come from a backup."""
     return check_prologue(file.read(0, PROLOGUE.size)) == FORMAT_OF_SEED
 
 
 def blocks_span(file: CheckpointFile) -> tuple[int, int, int]:
-    """Where the records of the blocks begin and end, and how many they are."""
+    """Return the offsets at which the blocks' records begin and end, and the number of blocks."""
     header_bytes, _ = RECORD.unpack(file.read(PROLOGUE.size, RECORD.size))
     footer_at = file.size_bytes - FOOTER_BYTES
     footer = decode_footer(file.read(footer_at, FOOTER_BYTES), file.size_bytes)
@@ -211,10 +215,10 @@ def blocks_span(file: CheckpointFile) -> tuple[int, int, int]:
 
 
 class FileCheckpoints:
-    """The checkpoints of one group of one cluster; a ``contracts.CheckpointStore``.
+    """The checkpoint files of one group of one cluster; a ``contracts.CheckpointStore``.
 
-    One per group, and only while the directory is locked: the constructor removes what a crash left unfinished,
-    unless it ``only_reads``. The methods may be called from different threads.
+    Create one per group, and only while the directory is locked: unless ``only_reads`` is set, the constructor removes
+    the files that a crash left unfinished. The methods may be called from different threads.
     """
 
     def __init__(
@@ -237,7 +241,7 @@ class FileCheckpoints:
                 self._files.unlink(directory / name)
 
     def headers(self) -> list[CheckpointHeader]:
-        """Of all complete ones, newest first."""
+        """Return the headers of all complete checkpoints, newest first."""
         headers = []
         for index in self._indexes():
             try:
@@ -249,7 +253,7 @@ class FileCheckpoints:
         return headers
 
     def open(self, index: int) -> OpenCheckpoint:
-        """The one at ``index``, header and length checked. Raises ``CheckpointCorrupt`` or ``DiskFull``."""
+        """Open the checkpoint at ``index``, checking header and length. Raises ``CheckpointCorrupt``, ``DiskFull``."""
         try:
             file = OpenCheckpoint(self.path(index), self._files)
         except FileNotFoundError:
@@ -263,20 +267,20 @@ class FileCheckpoints:
         return file
 
     def foreign(self) -> list[Path]:
-        """The files with the name of a checkpoint of this group that are of another cluster."""
+        """Return the files that are named like checkpoints of this group but belong to another cluster."""
         return [self.path(index) for index in self._indexes() if self._is_foreign(index)]
 
     def create(self, header: CheckpointHeader, file_format: int = FORMAT) -> PartialCheckpoint:
-        """Begin to write one. ``DiskFull``."""
+        """Begin to write a checkpoint. Raises ``DiskFull``."""
         assert (header.cluster, header.group) == (self._cluster, self._group), f"not of this store: {header}"
         return PartialCheckpoint(self._begin_part(), header, self._admit, self._hit, file_format)
 
     def receive(self) -> ReceivedCheckpoint:
-        """Begin to receive one. ``DiskFull``."""
+        """Begin to receive a snapshot. Raises ``DiskFull``."""
         return ReceivedCheckpoint(self._begin_part(), self._admit, self._files, self._hit)
 
     def discard(self, indexes: Collection[int]) -> None:
-        """Delete these, and damaged ones that a newer one supersedes. Whoever has one open may go on reading."""
+        """Delete these checkpoints, and damaged ones older than a complete one. Open files stay readable."""
         named, whole = self._indexes(), [header.last.index for header in self.headers()]
         indexes = [*indexes, *(each for each in named if each < max(whole, default=0) and each not in whole)]
         indexes = [each for each in indexes if not self._is_foreign(each)]
@@ -297,7 +301,7 @@ class FileCheckpoints:
         return PartFile(self._directory / f"checkpoint-{self._group}-part-{next(self._part_numbers)}", self._files)
 
     def _is_foreign(self, index: int) -> bool:
-        """By its header alone, so also while it is still being copied."""
+        """Whether the file belongs to another cluster. Only its header is read, so it may still be being copied."""
         try:
             with closing(self._files.open(self.path(index))) as file:
                 length, crc = decode_record_head(file.read_at(PROLOGUE.size, RECORD.size)) or (0, 0)
@@ -312,7 +316,7 @@ class FileCheckpoints:
             return False
 
     def _admit(self, header: CheckpointHeader) -> Path:
-        """The path for a new checkpoint, with no file of another cluster at it."""
+        """Return the path for a new checkpoint, after renaming any file of another cluster that is there."""
         if (header.cluster, header.group) != (self._cluster, self._group):
             raise CheckpointCorrupt(f"a snapshot of group {header.group} of cluster {header.cluster}, not of ours")
         path = self.path(header.last.index)
@@ -327,15 +331,14 @@ class FileCheckpoints:
 
 
 class OpenCheckpoint:
-    """A complete checkpoint, open for reading; a ``contracts.CheckpointFile``. Survives the removal of its
-    name.
+    """A complete checkpoint, open for reading; a ``contracts.CheckpointFile``. It stays readable when unlinked.
 
-    Constructor: checks prologue, header and length, whatever the size. ``CheckpointCorrupt``, ``DiskFull`` (there is
-    no descriptor for it); ``FileNotFoundError``.
+    The constructor checks prologue, header and length, and reads no blocks. It raises ``CheckpointCorrupt``,
+    ``FileNotFoundError``, or ``DiskFull`` if no file descriptor is free.
     """
 
     def __init__(self, path: Path, files: Files = OS_FILES, *, within: tuple[int, int] | None = None) -> None:
-        """``within``: the offset and length of the checkpoint, where it is a part of the file, as in a backup."""
+        """``within`` gives the checkpoint's offset and length if it is only a part of the file, as in a backup."""
         self._path = path
         try:
             self._file = files.open(path)
@@ -357,7 +360,7 @@ class OpenCheckpoint:
             raise
 
     def read(self, offset: int, size_bytes: int) -> bytes:
-        """Bytes from ``offset`` on, fewer only at the end. From any thread."""
+        """Read ``size_bytes`` from ``offset`` on, fewer only at the end. May be called from any thread."""
         try:
             return self._file.read_at(self._start + offset, max(0, min(size_bytes, self.size_bytes - offset)))
         except OSError as error:
@@ -366,7 +369,7 @@ class OpenCheckpoint:
             raise
 
     def blocks(self) -> Iterator[bytes]:
-        """Every block, checked before it is handed out; the file as a whole is checked at the end."""
+        """Yield every block after checking it, and check the hash of the whole file at the end."""
         digest = Digest(self._format)
         with _naming(self._path):
             digest.add(self.read(0, self._blocks_at))
@@ -377,7 +380,7 @@ class OpenCheckpoint:
                 raise CheckpointCorrupt("its blocks are not those that were written")
 
     def close(self) -> None:
-        """Let go; an unnamed file's bytes are freed now."""
+        """Close the file, which frees its disk space if it has been unlinked."""
         self._file.close()
 
     def _record(self, offset: int) -> tuple[bytes, bytes] | None:
@@ -391,7 +394,7 @@ class OpenCheckpoint:
 
 
 class PartialCheckpoint:
-    """A checkpoint in the making; a ``contracts.CheckpointWriter``. After any error it is aborted."""
+    """A checkpoint that is being written; a ``contracts.CheckpointWriter``. Any error of the disk aborts it."""
 
     def __init__(
         self,
@@ -408,14 +411,14 @@ class PartialCheckpoint:
         part.write(start)
 
     def add(self, block: bytes) -> None:
-        """One more block. ``DiskFull``."""
+        """Append a block. Raises ``DiskFull``."""
         head = encode_record_head(block)
         self._digest.add_block(head, block)
         self._part.write(head)
         self._part.write(block)
 
     def finish(self) -> None:
-        """Make it durable and visible. ``DiskFull``."""
+        """Write the footer, and make the file durable under its final name. Raises ``DiskFull``."""
         self._part.write(encode_footer(self._digest.footer()))
         self._part.sync()
         self._hit("checkpoint.before_rename")
@@ -427,24 +430,24 @@ class PartialCheckpoint:
         self._hit("checkpoint.after_rename")
 
     def abort(self) -> None:
-        """Forget it. Harmless when it has ended already."""
+        """Remove the unfinished file. Does nothing after ``finish`` or another ``abort``."""
         self._part.abort()
 
 
 class ReceivedCheckpoint:
-    """A snapshot that arrives in order; a ``contracts.SnapshotSink``. After any error it is aborted."""
+    """A snapshot that is being received, in order; a ``contracts.SnapshotSink``. Any error of the disk aborts it."""
 
     def __init__(self, part: PartFile, admit: Callable[[CheckpointHeader], Path], files: Files, hit: Hit) -> None:
         self._part, self._admit, self._files, self._hit = part, admit, files, hit
         self.received_bytes = 0
 
     def write(self, data: bytes) -> None:
-        """The next bytes. ``DiskFull``."""
+        """Append the next bytes. Raises ``DiskFull``."""
         self._part.write(data)
         self.received_bytes += len(data)
 
     def finish(self) -> OpenCheckpoint:
-        """Check every byte, then make it durable and visible. ``CheckpointCorrupt``, ``DiskFull``."""
+        """Check every byte, and give the durable file its final name. Raises ``CheckpointCorrupt``, ``DiskFull``."""
         self._part.sync()
         try:
             file = OpenCheckpoint(self._part.path, self._files)
@@ -465,7 +468,7 @@ class ReceivedCheckpoint:
         return file
 
     def abort(self) -> None:
-        """Forget it. Harmless when it has ended already."""
+        """Remove the unfinished file. Does nothing after ``finish`` or another ``abort``."""
         self._part.abort()
 
 

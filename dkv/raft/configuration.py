@@ -1,9 +1,8 @@
-"""Who votes: the configuration entries, their bytes, and what they add up to.
+"""The configuration entries, which add and remove voters: their encoding, and the voters that result from them.
 
-pysyncobj unpickles a configuration entry's command on every node. So there is exactly one encoding per
-change, built from a template here, byte for byte what ``pickle.dumps(["add", "n1.3f9a2c1b"], 2)`` gives;
-anything else is refused before the library sees it (law: pickle bytes that are not spelt out here are never
-unpickled).
+pysyncobj unpickles a configuration entry's command on every node. So there is exactly one encoding per change, built
+from a template here, byte for byte what ``pickle.dumps(["add", "n1.3f9a2c1b"], 2)`` gives. Anything else is refused
+before the library sees it. Invariant: pickle bytes that are not spelt out here are never unpickled.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""What the Raft room asks of its surroundings: the log on disk, the state machine, the checkpoints.
+"""The interfaces that Raft needs from its surroundings: the log on disk, the state machine and the checkpoints.
 
-Two implementations stand behind each: the real one (``storage``, ``checkpoint``, ``dkv.kv``) and the simulator's.
-Words: an *entry* is one element of the Raft log; a *checkpoint* is the applied state on disk with the index that it
-belongs to; a *snapshot* is a checkpoint on its way to another node.
+Each has two implementations: the real one (``storage``, ``checkpoint``, ``dkv.kv``) and the simulator's.
+
+An *entry* is one element of the Raft log. A *checkpoint* is the applied state on disk, with the index of its last
+entry. A *snapshot* is a checkpoint that is sent to another node.
 """
 
 from __future__ import annotations
@@ -26,13 +27,15 @@ class Entry(NamedTuple):
     """One log entry, in pysyncobj's order of fields. ``command[:1]`` is its kind (``messages.py``)."""
 
     command: bytes
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed here
     term: int
 
 
 NO_OP = b"\x01"
 GENESIS: tuple[Entry, Entry] = (Entry(NO_OP, 0, 0), Entry(NO_OP, 1, 0))
-"""Every log begins with two agreed entries: pysyncobj wants two base entries, so an empty log is not a special case."""
+"""The two entries that every log begins with. pysyncobj needs two base entries, so an empty log is not a special
+case.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,14 +46,16 @@ class LoggedState:
     term: int
     vote: NodeId | None
     commit_index: int
-    """A lower bound: the last one that was written along with something else."""
+    """A lower bound of the commit index, which is usually stored only along with other changes."""
     base_voters: tuple[NodeId, ...]
     """The voters as of the first entry (before any later configuration entry)."""
 
 
 class GroupState(msgspec.Struct, frozen=True):
-    """All of a group's log that is not an entry. Entries ``first_index..last_index`` are the log; others are
-    debris."""
+    """The stored metadata of a group's log.
+
+    Entries ``first_index..last_index`` are the log. Stored entries outside that range are left over, and ignored.
+    """
 
     term: int
     vote: NodeId | None
@@ -61,8 +66,10 @@ class GroupState(msgspec.Struct, frozen=True):
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What one commit does to one group's log: it gets this state, and these entries in the place of any others from
-    their index on."""
+    """The change that one disk commit makes to one group's log.
+
+    ``state`` replaces the stored metadata. ``entries`` replace all stored entries from the first one's index on.
+    """
 
     group: GroupId
     state: GroupState
@@ -70,12 +77,15 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def kept_index(self) -> int:
-        """The log's former entries behind this one go."""
+        """The last index up to which the log's former entries are kept."""
         return self.entries[0].index - 1 if self.entries else self.state.last_index
 
 
 class LogStore(Protocol):
-    """The files beneath ``Storage``. What writes is durable on return, or raises ``DiskFull`` or ``FatalError``."""
+    """The on-disk format beneath ``Storage``, which holds the logs of all groups.
+
+    A method that writes is durable on return, or raises ``DiskFull`` or ``FatalError``.
+    """
 
     @property
     def identity(self) -> bytes | None: ...
@@ -85,41 +95,41 @@ class LogStore(Protocol):
 
     @property
     def has_work(self) -> bool:
-        """The next turn should ``write`` though it has no changes: there is something to delete or to repair."""
+        """Whether the next turn should call ``write`` even without changes, to delete or to repair something."""
         ...
 
     @property
     def owed_bytes(self) -> int:
-        """Room on the disk that the commits so far have yet to take."""
+        """The disk space that past commits will still take up, beyond what they take now."""
         ...
 
     def be_sparing(self, sparing: bool) -> None: ...
 
     def raise_format(self, to: int) -> None:
-        """Versions that know only lower formats refuse the files from now on. The format never falls."""
+        """Raise the files' format, so that versions that know only lower formats refuse them. It never falls."""
         ...
 
     def read(self, group: GroupId) -> list[Entry]:
-        """The whole log. Raises ``Damaged``."""
+        """Return the group's whole log. Raises ``Damaged``."""
         ...
 
     def write(self, changes: Sequence[Change]) -> None:
-        """All or none of them. The first change of a group founds it."""
+        """Write the changes atomically. The first change of a group creates its log."""
         ...
 
     def write_identity(self, identity: bytes) -> None: ...
 
     def replace(self, identity: bytes, change: Change) -> None:
-        """Forget all groups and found one, under another identity, in one step."""
+        """Atomically replace the node's identity, drop all groups, and create the one group of ``change``."""
         ...
 
     def close(self) -> None: ...
 
 
 class GroupLog(Protocol):
-    """One group's view of the node's log file. Calls are buffered; ``Storage.commit`` makes all durable at once.
+    """One group's view of the node's log. Calls are buffered, and ``Storage.commit`` makes them all durable at once.
 
-    Order duty: nothing that these calls record may be promised to anybody before that commit has returned.
+    Invariant: nothing that these calls record is acknowledged to a peer or a client before that commit has returned.
     """
 
     def load(self) -> LoggedState: ...
@@ -132,40 +142,46 @@ class GroupLog(Protocol):
 
 
 class StateMachine(Protocol):
-    """Deterministic and total: the same entries give the same state and results on every node, and none raises."""
+    """The replicated state, to which committed entries are applied.
+
+    It is deterministic and total: the same entries give the same state and results on every node, and no entry raises.
+    """
 
     @property
     def size_bytes(self) -> int:
-        """About as many as a checkpoint takes."""
+        """The approximate size of a checkpoint of this state."""
         ...
 
     def apply(self, index: int, payload: bytes) -> Sequence[Any]:
-        """The entry at ``index`` → a result for each of its commands."""
+        """Apply the entry at ``index``, and return a result for each of its commands."""
         ...
 
     def tidy(self) -> bool:
-        """After each turn: a step of some milliseconds of what nobody waits for. False: call again, a turn later."""
+        """Do a few milliseconds of housekeeping after a turn. Returns False if more is left for the next turn."""
         ...
 
     def prepare(self) -> bool:
-        """A step of a few milliseconds towards a ``freeze`` that costs nothing. False: call again, a turn later."""
+        """Do a few milliseconds of the work that makes ``freeze`` cheap. Returns False if more is left."""
         ...
 
     def freeze(self) -> Iterator[bytes]:
-        """The state as of now, as blocks of about 128 KiB; ``apply`` may go on between two blocks.
+        """Serialise the state as of now into blocks of about 128 KiB. ``apply`` may go on between two blocks.
 
-        One iterator at a time. Each ``next`` takes a few milliseconds at most, whatever the size of the state.
+        Only one iterator exists at a time. Each ``next`` takes a few milliseconds at most, whatever the state's size.
         """
         ...
 
     def retire(self) -> Iterator[None]:
-        """Take a machine apart that a snapshot replaced, in small steps: freeing 1e6 rows at once stalls the loop."""
+        """Free a machine that is no longer used, in small steps: freeing 1e6 rows at once stalls the event loop."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class CheckpointHeader:
-    """What a checkpoint is the state *of*: everything up to and including ``last``."""
+    """The place of a checkpoint in its group's log: the checkpoint holds all entries up to and including ``last``.
+
+    ``previous`` and ``last`` become the log's two base entries when the checkpoint is installed as a snapshot.
+    """
 
     cluster: str
     group: GroupId
@@ -176,33 +192,33 @@ class CheckpointHeader:
 
 
 class CheckpointFile(Protocol):
-    """A durable checkpoint, readable by offset, for sending. Reading stays possible after it was superseded."""
+    """A durable checkpoint, open for reading. It stays readable after a newer one has replaced it."""
 
     header: CheckpointHeader
     size_bytes: int
 
     def read(self, offset: int, size_bytes: int) -> bytes: ...
     def blocks(self) -> Iterator[bytes]:
-        """The blocks of ``StateMachine.freeze``, each verified; raises ``CheckpointCorrupt``."""
+        """Yield the blocks that ``StateMachine.freeze`` made, each verified. Raises ``CheckpointCorrupt``."""
         ...
 
     def close(self) -> None: ...
 
 
 class CheckpointWriter(Protocol):
-    """A checkpoint in the making. Invisible until ``finish`` returned; a crash before that leaves a stray file."""
+    """A checkpoint that is being written. It is invisible until ``finish``; a crash before leaves a stray file."""
 
     def add(self, block: bytes) -> None: ...
 
     def finish(self) -> None:
-        """Flush, fsync, give the file its name, fsync the directory. Slow: runs in a thread."""
+        """Flush and fsync the file, give it its final name, and fsync the directory. Slow, so it runs in a thread."""
         ...
 
     def abort(self) -> None: ...
 
 
 class SnapshotSink(Protocol):
-    """A checkpoint that arrives from another node, chunk by chunk, in order."""
+    """The file for a snapshot that arrives from another node, chunk by chunk and in order."""
 
     @property
     def received_bytes(self) -> int: ...
@@ -210,7 +226,7 @@ class SnapshotSink(Protocol):
     def write(self, data: bytes) -> None: ...
 
     def finish(self) -> CheckpointFile:
-        """Verify everything, fsync, name it. Slow: runs in a thread. Raises ``CheckpointCorrupt``."""
+        """Verify and fsync the file and give it its final name. Runs in a thread. Raises ``CheckpointCorrupt``."""
         ...
 
     def abort(self) -> None: ...
@@ -220,38 +236,42 @@ class CheckpointStore(Protocol):
     """The checkpoints of one group on this node's disk."""
 
     def headers(self) -> list[CheckpointHeader]:
-        """Of all complete ones, newest first."""
+        """Return the headers of all complete checkpoints, newest first."""
         ...
 
     def open(self, index: int) -> CheckpointFile:
-        """``DiskFull``: not now, for want of a file descriptor."""
+        """Open the checkpoint at ``index``. Raises ``DiskFull`` if no file descriptor is free at the moment."""
         ...
 
     def create(self, header: CheckpointHeader) -> CheckpointWriter: ...
     def receive(self) -> SnapshotSink: ...
 
     def discard(self, indexes: Collection[int]) -> None:
-        """Delete these. Order duty: only once a newer one, and the log that goes with it, are durable."""
+        """Delete these checkpoints. Call only once a newer one, and the log that goes with it, are durable."""
         ...
 
 
 class Ticket(Protocol):
-    """Whoever waits for the end of an operation. Called at most once, and only after the turn's commit."""
+    """The callback for an operation's outcome. It is called at most once, and only after the turn's commit."""
 
     def complete(self, value: Any) -> None: ...
     def fail(self, error: DkvError) -> None: ...
 
 
 class DiskFull(Exception):
-    """There is no room for what should be written, or no descriptor for its file. Nothing that was written before is
-    harmed; try again later."""
+    """The disk has no room for a write, or no file descriptor is free.
+
+    Nothing that was written before is harmed, and the caller may try again later.
+    """
 
 
 class Damaged(StartupError):
-    """This node has lost something that it had flushed, or holds a wrong state. It may have forgotten a vote or an
-    acknowledged entry, so it must never take part under its identity again (``dkv.node.mending``).
+    """This node has lost data that it had flushed, or holds a wrong state.
 
-    ``group`` is given where a start has lost entries or the checkpoint of that group, but no term and no vote. If the
+    The node may have forgotten a vote or an acknowledged entry, so it must never take part under its identity again
+    (``dkv.node.mending``).
+
+    ``group`` is given if the start found entries or the checkpoint of that group lost, but no term and no vote. If the
     group has moved to other nodes meanwhile, the node may go on.
     """
 

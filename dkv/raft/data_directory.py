@@ -1,7 +1,7 @@
-"""Writing into the node's data directory, and what a failed write means.
+"""Helpers for writing into the node's data directory, and the translation of failed writes into dkv's errors.
 
-Invariant: a full disk is a state to live with (``DiskFull``: nothing happened, try again later), and so is a lack of
-file descriptors; any other failure of a write or an fsync leaves unknown bytes on the disk and ends the process
+Invariant: the node survives a full disk and a lack of file descriptors (``DiskFull``: nothing happened, try again
+later). Any other failure of a write or an fsync leaves unknown bytes on the disk, and ends the process
 (``FatalError``).
 """
 
@@ -26,24 +26,24 @@ RESERVE_SHARE = 0.05
 times what the log's files grow by at once; a small disk gives a share instead."""
 
 NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
-"""Disk full, quota used up, file size limit reached: errors that pass when somebody makes room."""
+"""Disk full, quota used up, file size limit reached: the errors that end when space is freed."""
 
 
 NO_DESCRIPTOR = frozenset({errno.EMFILE, errno.ENFILE})
-"""This process, or the whole system, has as many files open as it may: that passes as well."""
+"""The process or the whole system has reached its limit of open files. These errors are temporary as well."""
 
 
 UNREADABLE = frozenset({errno.EIO, errno.EBADMSG})
-"""A bad sector, or a checksum of the file system that fails: to read so is to find damage."""
+"""A bad sector, or a failed checksum of the file system. A read that fails with these has found damage."""
 
 
 def disk_full(path: Path) -> DiskFull:
-    """For people: what could not be written, and what to do."""
+    """Return the ``DiskFull`` error that says what could not be written, and what to do."""
     return DiskFull(f"no room on the disk for {path}: nothing stored so far is harmed; make room, and it goes on")
 
 
 def passing(path: Path, error: OSError) -> DiskFull | None:
-    """``error`` as one to live with, if it is one."""
+    """Return ``error`` as ``DiskFull`` if it is temporary, and otherwise None."""
     if error.errno in NO_ROOM:
         return disk_full(path)
     if error.errno in NO_DESCRIPTOR:
@@ -52,7 +52,7 @@ def passing(path: Path, error: OSError) -> DiskFull | None:
 
 
 def disk_error(path: Path, error: OSError) -> DiskFull | FatalError:
-    """What it means that writing ``path`` failed."""
+    """Translate the error of a failed write to ``path``."""
     return passing(path, error) or FatalError(
         f"writing {path} failed ({error}): nobody knows what is on disk until it is read again"
     )
@@ -60,7 +60,7 @@ def disk_error(path: Path, error: OSError) -> DiskFull | FatalError:
 
 @contextmanager
 def disk_errors(path: Path) -> Iterator[None]:
-    """``OSError`` while writing ``path`` → ``DiskFull`` or ``FatalError``."""
+    """Translate an ``OSError`` while writing ``path`` into ``DiskFull`` or ``FatalError``."""
     try:
         yield
     except OSError as error:
@@ -68,9 +68,9 @@ def disk_errors(path: Path) -> Iterator[None]:
 
 
 class PartFile:
-    """A file in the making, under a name that nobody looks for until it is complete and durable.
+    """A file that is written under a temporary name, and renamed once it is complete and durable.
 
-    It is open for writing at ``path`` until ``rename`` or ``abort``; any error aborts it. Every method raises
+    It is open for writing at ``path`` until ``rename`` or ``abort``, and any error aborts it. Every method raises
     ``DiskFull``, or ``FatalError`` for any other failure of the disk.
     """
 
@@ -82,24 +82,24 @@ class PartFile:
         self._is_open = True
 
     def write(self, data: bytes) -> None:
-        """Add ``data``."""
+        """Append ``data``."""
         with self._aborting():
             self._file.write(data)
 
     def sync(self) -> None:
-        """Everything written is on disk on return; the name is not yet."""
+        """Flush the content to disk. The file's name is not durable yet."""
         with self._aborting():
             self._file.sync()
 
     def rename(self, path: Path) -> None:
-        """The end: give it its name, for good on return. Only after ``sync``."""
+        """Give the file its final name, durably, and close it. Call only after ``sync``."""
         with self._aborting():
             self._files.rename(self.path, path)
             self._files.fsync_directory(path.parent)
         self._close()
 
     def abort(self) -> None:
-        """The other end: remove it. Harmless when it has ended already."""
+        """Remove and close the file. Does nothing after ``rename`` or another ``abort``."""
         if self._is_open:
             with suppress(FileNotFoundError):
                 self._files.unlink(self.path)
@@ -120,16 +120,16 @@ class PartFile:
 
 
 def default_reserve_bytes(directory: Path) -> int:
-    """The room below which writes should be refused."""
+    """Return the free space below which writes should be refused."""
     disk = os.statvfs(directory)
     return min(RESERVE_BYTES_MAX, int(disk.f_blocks * disk.f_frsize * RESERVE_SHARE))
 
 
 def has_room(directory: Path, offset: int, size_bytes: int) -> bool:
-    """Try it: can a file of this directory have ``size_bytes`` at ``offset``? For errors that name no cause.
+    """Test whether a file in ``directory`` can take ``size_bytes`` at ``offset``. For errors that name no cause.
 
-    The file is sparse up to ``offset``: it meets the size limit of the file that failed and costs only its
-    tail.
+    The test file is sparse up to ``offset``, so it meets the same size limit as the file that failed, but takes space
+    only for its tail.
     """
     probe = directory / "room.probe"
     fd = os.open(probe, os.O_CREAT | os.O_WRONLY | os.O_TRUNC, 0o600)
@@ -147,7 +147,7 @@ def has_room(directory: Path, offset: int, size_bytes: int) -> bool:
 
 
 def unusable(path: Path, error: OSError) -> StartupError:
-    """For people: what keeps a node from using ``path``, and whose fault it is where that is known."""
+    """Return the error that says why the node cannot use ``path``, with owner and mode if permission was denied."""
     text = f"{path}: {error.strerror}"
     if error.errno not in (errno.EACCES, errno.EPERM):
         return StartupError(f"{text}. The node cannot keep its data there; nothing was changed.")
@@ -167,12 +167,11 @@ def _user(number: int) -> str:
 
 
 def check_access(directory: Path) -> None:
-    """Whether this process may do in its data directory what it will do there, if there is one already. Raises
-    ``StartupError``.
+    """Raise ``StartupError`` if the data directory exists and this process lacks a permission that it needs there.
 
-    Asked by trying, before the rest of the program is imported and anybody hears of this node: a file that belongs to
-    somebody else (dkv ran as root once) would else be met in the middle of its work. Not while this process has the log
-    open: to close a file gives up SQLite's locks on it.
+    The check opens the files, before the rest of the program is imported and before the node contacts any peer.
+    Otherwise a file of another user (dkv once ran as root) would fail in the middle of the node's work. Do not call
+    this while the process has the log open: closing a file drops SQLite's locks on it.
     """
     probe = directory / "access.probe"
     _try_open(directory, probe, os.O_CREAT | os.O_WRONLY)

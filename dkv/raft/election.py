@@ -1,7 +1,10 @@
-"""Becoming the leader, and deciding who else may: pre-votes, votes and terms, around the library's own election.
+"""Leader election: the randomised timer (Raft §5.2), pre-vote (thesis §9.6) and leader stickiness (thesis §4.2.3).
 
-The library counts votes and decides; here is what it lacks: pre-vote, loyalty to a leader that is heard, one vote a
-voter, and telling a deposed leader that its term is over.
+The library counts votes and decides. This module adds what the library lacks: pre-vote, stickiness, one vote per voter,
+and telling a deposed leader that its term is over.
+
+Stickiness means that a node refuses votes and pre-votes while it has heard a leader within the minimum election
+timeout. So a node that receives nothing, was paused or was removed cannot depose a working leader.
 """
 
 from __future__ import annotations
@@ -23,25 +26,20 @@ if TYPE_CHECKING:
     import random
 
 
-# When to ask for votes: a randomised timer, pre-vote, and loyalty to a leader that is still heard.
-#
-# Raft §5.2; pre-vote as in the thesis §9.6; a node that heard a leader within the minimum election timeout refuses
-# votes and pre-votes (thesis §4.2.3), so that a node that is deaf, paused, or was removed cannot depose a working
-# leader.
-
-
 QUICK, QUICK_TRIES = 4, 3
-"""After the leader's process closed its links all stand at about the same time, and votes may be split: the first
-few tries follow each other at a quarter of the timeout, which is many round trips of any network this is made for."""
+"""After the leader's process has closed its links, the election timeout is divided by ``QUICK`` for ``QUICK_TRIES``
+tries. All followers then stand at about the same time, and the vote may be split. A quarter of the timeout is still
+many round trips of any network that dkv is made for.
+"""
 
 
 def is_majority(agreeing: Collection[NodeId], voters: Collection[NodeId]) -> bool:
-    """More than half of ``voters`` agree; strangers among ``agreeing`` do not count."""
+    """Whether more than half of ``voters`` are in ``agreeing``. Non-voters do not count."""
     return 2 * sum(1 for node in voters if node in agreeing) > len(voters)
 
 
 class Elections:
-    """The timer and the pre-vote round of one replica. Clock times in seconds."""
+    """The election timer and the pre-vote round of one replica. Times are the clock's seconds."""
 
     def __init__(self, options: Options, rng: random.Random, now: float) -> None:
         self._options = options
@@ -55,52 +53,52 @@ class Elections:
         self.rearm(now)
 
     def rearm(self, now: float) -> None:
-        """A new random timeout, from now on."""
+        """Restart the timer with a new random timeout."""
         low, high = self._options.election_timeout_min_s, self._options.election_timeout_max_s
         if self._quick_tries:
             low, high = low / QUICK, high / QUICK
         self.deadline = now + low + (high - low) * self._rng.random()
 
     def heard_leader(self, now: float) -> None:
-        """A message of the current term's leader came in."""
+        """Note a message from the current term's leader: cancel the pre-vote and restart the timer."""
         self._leader_heard = now
         self.pre_vote_term = None
         self._quick_tries = 0
         self.rearm(now)
 
     def voted(self, now: float) -> None:
-        """Our vote went to somebody else: do not stand against them."""
+        """Note a vote for another node: cancel the pre-vote and restart the timer, so as not to compete with it."""
         self.pre_vote_term = None
         self.rearm(now)
 
     def lost_leader(self, now: float) -> None:
-        """The leader's process closed its connection: loyalty ends, and the timer is cut short."""
+        """Note that the leader's process closed its connection: end the stickiness and cut the timer short."""
         self._leader_heard = float("-inf")
         self._quick_tries = QUICK_TRIES
         self.deadline = min(self.deadline, now + self._options.leader_lost_jitter_s * self._rng.random())
 
     def hears_leader(self, now: float) -> bool:
-        """Whether there is still a leader to name. At the latest when this ends, the timer has run out as well."""
+        """Whether the leader was heard within the maximum election timeout, and may still be named as the leader."""
         return now - self._leader_heard < self._options.election_timeout_max_s
 
     def is_loyal(self, now: float) -> bool:
-        """A leader was heard so recently that nobody else deserves a vote."""
+        """Whether the leader was heard within the minimum election timeout, so that votes are refused."""
         return now - self._leader_heard < self._options.election_timeout_min_s
 
     def begin_pre_vote(self, term: int, me: NodeId, now: float) -> None:
-        """Start asking for ``term``; the timer runs anew, for the next try."""
+        """Start a pre-vote round for ``term``, and restart the timer for the next try."""
         self.rearm(now)
         self._quick_tries = max(0, self._quick_tries - 1)
         self.pre_vote_term = term
         self._grants = {me}
 
     def granted(self, term: int, node: NodeId) -> None:
-        """``node`` would vote for us in ``term``."""
+        """Count that ``node`` would vote for this replica in ``term``."""
         if term == self.pre_vote_term:
             self._grants.add(node)
 
     def pre_vote_won(self, voters: Collection[NodeId]) -> bool:
-        """True once: a majority would vote for us, so the real election may begin."""
+        """Whether a majority has granted the pre-vote, so that the election may begin. True once per round."""
         if self.pre_vote_term is None or not is_majority(self._grants, voters):
             return False
         self.pre_vote_term = None
@@ -108,7 +106,10 @@ class Elections:
 
 
 class Candidate:
-    """``send(node, message)`` queues for after the commit."""
+    """Starts a replica's elections and handles the messages about votes and terms, in every role.
+
+    ``send(node, message)`` queues a message in the turn's outbox.
+    """
 
     def __init__(
         self,
@@ -130,17 +131,17 @@ class Candidate:
         self._transferred = False
         self.elections = Elections(options, rng, clock.now())
         if log.voters == (me,):
-            self.elections.deadline = clock.now()  # a lone voter has nobody to wait for
+            self.elections.deadline = clock.now()  # A lone voter need not wait for a leader.
 
     @property
     def is_loyal(self) -> bool:
-        """There is a leader, ourselves or one that was just heard: nobody else deserves a vote."""
+        """Whether votes are refused, because this replica leads or has just heard a leader."""
         return self._library.is_leader or self.elections.is_loyal(self._clock.now())
 
     def step(self, now: float, last_tick_at: float) -> None:
-        """Before the library's tick: start a pre-vote that is due, or the election that was won in advance."""
-        # Without a tick for so long it was we who were away: what the others sent meanwhile is still to be read. A lone
-        # voter has no others: it was busy with its recovery, and would wait a second for nobody.
+        """Start a pre-vote that is due, or the election after a won pre-vote or a TimeoutNow. Call before the tick."""
+        # After so long without a tick this node was paused, and the leader's messages may still be unread. A lone voter
+        # is exempt: it was busy with its recovery, and would wait a second for no reason.
         if now - last_tick_at > self._options.election_timeout_min_s / 2 and self._log.voters != (self._me,):
             self.elections.rearm(now)
         if self._library.is_leader or self._me not in self._log.voters:
@@ -157,12 +158,12 @@ class Candidate:
             self._campaign(transferred=told)
 
     def heard_leader(self) -> None:
-        """A message of the current term's leader."""
+        """Note a message from the current term's leader."""
         self._transferred = False
         self.elections.heard_leader(self._clock.now())
 
     def on_pre_vote(self, sender: NodeId, request: PreVote) -> None:
-        """Answer without changing anything here."""
+        """Answer a pre-vote, without changing any state."""
         up_to_date = LogPosition(request.last_term, request.last_index) >= self._log.last_position
         granted = request.next_term > self._library.term and up_to_date and not self.is_loyal
         self._send(sender, PreVoteReply(self._library.term, request.next_term, granted))
@@ -186,19 +187,19 @@ class Candidate:
             self._told_to_stand = True
 
     def on_higher_term(self, sender: NodeId, term: int) -> None:
-        """Only from those who have a say, or who would otherwise never follow us."""
+        """Adopt a higher term, but only from a voter, or from a learner, which would otherwise never follow us."""
         if term > self._library.term and (sender in self._log.voters or sender in self._learners):
             self._library.adopt_term(sender, term)
 
     def refuses_old(self, sender: NodeId, term: int) -> bool:
-        """A message of an old term: tell the sender that its time is over (the library would say nothing)."""
+        """Whether ``term`` is outdated. If so, send ``HigherTerm``, since the library would not answer at all."""
         if term >= self._library.term:
             return False
         self._send(sender, HigherTerm(self._library.term))
         return True
 
     def sends(self, node: NodeId, message: RequestVote | Vote) -> None:
-        """The library's own votes and requests, on their way out."""
+        """Send one of the library's votes or vote requests, and mark the requests of a leadership transfer."""
         if isinstance(message, Vote):
             self.elections.voted(self._clock.now())
         else:
@@ -206,7 +207,7 @@ class Candidate:
         self._send(node, message)
 
     def _campaign(self, *, transferred: bool) -> None:
-        # Without a link the library would keep the election in mind, and hold it whenever one comes back.
+        # Without a link the library would postpone the election, and hold it whenever a link comes back.
         if self._is_connected() or self._log.voters == (self._me,):
             self._transferred = transferred
             self._library.campaign()

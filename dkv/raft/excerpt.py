@@ -1,8 +1,8 @@
-"""A replica's state in the form in which it is at hand: the newest checkpoint, and the applied entries behind it.
+"""Streams a replica's state as it is stored: the newest checkpoint, and the applied entries after it.
 
-Its bytes are records as a checkpoint has them: first the checkpoint's blocks, then the command of each entry. Nothing
-is decoded to make them. The file stays readable when a newer checkpoint replaces it, and entries never change, so an
-excerpt holds up nothing for however long it is kept.
+The bytes are records in the format of a checkpoint: first the checkpoint's blocks, then the command of each entry.
+Nothing is decoded to make them. The file stays readable when a newer checkpoint replaces it, and entries never change,
+so an excerpt blocks nothing, however long it is kept.
 """
 
 from __future__ import annotations
@@ -15,14 +15,17 @@ from dkv.raft.checkpoint import RECORD, Records, blocks_span, encode_record_head
 from dkv.raft.contracts import CheckpointCorrupt, CheckpointFile, Entry
 
 CHUNK_ENTRIES_MAX: Final = 2000
-"""To frame so many takes about a millisecond."""
+"""The limit of the entries in one chunk. Framing this many takes about a millisecond."""
 
 
 class Excerpt:
-    """It is read once: ``read`` and ``check`` in turn while ``has_blocks``, then ``log``. ``close`` is owed."""
+    """A checkpoint and the entries after it, to be read once.
+
+    Call ``read`` and ``check`` alternately while ``has_blocks``, then iterate over ``log``. Always call ``close``.
+    """
 
     def __init__(self, file: CheckpointFile | None, entries: list[Entry]) -> None:
-        """Without a ``file`` the entries begin behind ``GENESIS``. Raises ``CheckpointCorrupt`` or ``OSError``."""
+        """Without a ``file`` the entries begin after ``GENESIS``. Raises ``CheckpointCorrupt`` or ``OSError``."""
         self._file, self._entries = file, entries
         self._offset, self._end, self.block_count = (0, 0, 0) if file is None else blocks_span(file)
         self._records = Records()
@@ -35,12 +38,12 @@ class Excerpt:
         return self._offset < self._end
 
     def read(self, size_bytes: int) -> bytes:
-        """The next bytes of the checkpoint. This waits for the disk, and may run in a thread."""
+        """Return the next bytes of the checkpoint, without advancing. Waits for the disk, and may run in a thread."""
         assert self._file is not None, "there are no blocks without a file"
         return self._file.read(self._offset, min(size_bytes, self._end - self._offset))
 
     def check(self, chunk: bytes) -> None:
-        """Go on behind what ``read`` returned. Raises ``CheckpointCorrupt`` if the disk has changed it."""
+        """Verify the chunk that ``read`` returned, and advance past it. Raises ``CheckpointCorrupt``."""
         self._records.feed(chunk)
         self._offset += len(chunk)
         is_whole = self._records.count == self.block_count and not self._records.pending_bytes
@@ -48,7 +51,7 @@ class Excerpt:
             raise CheckpointCorrupt("its blocks are not those that were written")
 
     def log(self, size_bytes: int) -> Iterator[bytes]:
-        """The entries, in chunks of at most ``size_bytes``."""
+        """Yield the entries' records, in chunks of at most ``size_bytes``."""
         pending = bytearray()
         for number, entry in enumerate(self._entries, 1):
             pending += encode_record_head(entry.command)

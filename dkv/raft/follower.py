@@ -1,4 +1,4 @@
-"""What a replica does at a leader's word: appends and snapshot notices, judged before the library hears of them."""
+"""Handles AppendEntries and snapshot notices from the leader, which the guard checks before the library sees them."""
 
 from __future__ import annotations
 
@@ -18,11 +18,15 @@ from dkv.runtime.clock import NEVER, Clock
 M = TypeVar("M", bound=StateMachine)
 
 ATTENTION_S: Final = 1.0
-"""For so long after a read a replica expects the next one."""
+"""How long after a read a follower expects another, and so applies entries at once and asks for every round."""
 
 
 class Follower(Generic[M]):
-    """``send(node, message)`` queues for after the commit. ``heard_at``: clock time of a leader's last word."""
+    """The follower's side of replication: accepts entries and snapshots, and decides when entries are applied.
+
+    ``send(node, message)`` queues a message in the turn's outbox. ``heard_at`` is the clock time of the last message
+    from a leader.
+    """
 
     def __init__(
         self,
@@ -41,18 +45,18 @@ class Follower(Generic[M]):
         self._answering: Judged | None = None
         self.heard_at = float("-inf")
         self.was_read = False
-        """Since the last reply. A flag costs a read less than a look at the clock."""
+        """Whether a client has read here since the last reply. A flag costs a read less than asking the clock."""
         self._read_at = float("-inf")
         self.apply_s = apply_s
         self._applied_at = float("-inf")
         self.deferred_index = 0
-        """The commit index when the last tick left entries unapplied, which a read has to wait for."""
+        """The commit index at the last tick that left entries unapplied. A read has to wait for this index."""
         self.owes_tick = False
         self.ticked_index = log.last_index
-        """Where the log ended with the last tick."""
+        """The log's last index at the last tick."""
 
     def defers(self, now: float) -> bool:
-        """Whether this tick leaves committed entries to a later one, since nobody waits for them here."""
+        """Whether this tick should leave committed entries unapplied, because no client reads at this follower."""
         library = self._library
         if library.is_leader or library.commit_index <= library.applied_index or self.owes_tick:
             return False
@@ -64,13 +68,13 @@ class Follower(Generic[M]):
 
     @property
     def apply_due(self) -> float:
-        """For what was deferred. A follower of a busy leader has a turn before that, and needs no timer."""
+        """When deferred entries are applied at the latest. Under a busy leader a turn comes before this timer."""
         return self._applied_at + 2 * self.apply_s if self.deferred_index > self._library.applied_index else NEVER
 
     def answers_first(self) -> bool:
-        """Whether to leave the tick to the next turn, which follows at once (``owes_tick``).
+        """Whether to postpone the tick to the next turn, which then follows at once (``owes_tick``).
 
-        The leader waits for new entries to be written; older ones are applied behind that.
+        The leader waits for the new entries to be written, so older entries are applied after the reply.
         """
         self.owes_tick = (
             not self.owes_tick
@@ -81,25 +85,28 @@ class Follower(Generic[M]):
         return self.owes_tick
 
     def on_append(self, sender: NodeId, message: AppendEntries) -> None:
-        """Raises ``BadMessage`` for entries that the library must not see, ``FatalError`` for contradictions,
-        and ``Damaged``."""
+        """Check an append and pass it to the library.
+
+        Raises ``BadMessage`` for entries that the library must not see, ``FatalError`` if the leader contradicts a
+        committed entry, and ``Damaged`` if this replica has lost entries that it acknowledged.
+        """
         if self._candidacy.refuses_old(sender, message.term):
             return
         self._guard.check_entries(message)
         self._guard.check_memory(message, self._log, self._library.term)
         self._hear()
         judged = self._guard.judge_append(message, self._log, self._library.commit_index)
-        self._answering = judged  # the library replies from within deliver(), so a reply knows what it answers
+        self._answering = judged  # The library replies from within deliver(), so judge() can see what it answers.
         self._library.deliver(sender, judged.message)
         self._answering = None
 
     def on_snapshot_notice(self, sender: NodeId, notice: SnapshotNotice) -> None:
-        """The leader's log begins behind our end: install a snapshot that is ready, or pull one."""
+        """Install a snapshot that is ready, or start pulling one: the leader's log begins after the end of ours."""
         if self._candidacy.refuses_old(sender, notice.term):
             return
         self._hear()
         self._library.deliver(sender, notice)
-        # The library is silent here; without an answer the leader would think that it lost its quorum.
+        # The library does not answer a notice, and without an answer the leader would think its quorum lost.
         self._send(sender, AppendReply(notice.term, 0, success=False, reset=False))
         ready = self._state.take_ready()
         if ready is None:
@@ -107,8 +114,8 @@ class Follower(Generic[M]):
         elif self._guard.wants_snapshot(ready.header.last, self._log, self._library.applied_index):
             self._install(sender, notice, ready)
         elif self._log.term_at(ready.header.last.index) == ready.header.last.term:
-            # We have its last entry, so we have what is committed up to there (Log Matching). Saying so lets the leader
-            # go on behind it; silence would bring the same notice for ever.
+            # Our log has the snapshot's last entry, and so all entries before it (Log Matching). Acknowledging that
+            # lets the leader go on from there; otherwise it would send the same notice for ever.
             last = ready.header.last
             self.on_append(sender, AppendEntries(notice.term, last.index, last.term, last.index, []))
 
@@ -120,7 +127,7 @@ class Follower(Generic[M]):
         self._state.install(ready)
 
     def judge(self, reply: AppendReply) -> AppendReply | None:
-        """The library's reply to what is being delivered, as it may leave; None if nobody waits for it."""
+        """Return the library's reply to the current append as corrected by the guard, or None if none is needed."""
         if reply.success and self._answering is not None and self._answering.quiet:
             return None
         if self.was_read:

@@ -1,8 +1,8 @@
-"""Judges every message before pysyncobj sees it, and every reply before a peer does. Pure; each rule a method.
+"""Checks and corrects the messages that go into pysyncobj and the replies that come out. Pure; one method per rule.
 
-pysyncobj 0.3.17 cuts matching log tails, believes commit indexes it did not check, sends replies without a term, and
-counts votes instead of voters; any of these loses acknowledged writes. ``docs/raft.md`` tells each hole and the rule
-here that closes it. The library still decides: it is only never shown a message that it would take wrongly.
+pysyncobj 0.3.17 cuts matching log tails, believes commit indexes that it did not check, sends replies without a term,
+and counts votes instead of voters. Any of these loses acknowledged writes. ``docs/raft.md`` lists each fault with the
+rule here that prevents it. The library still decides, but is never shown a message that it would handle wrongly.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from dkv.raft.messages import CONFIGURATION, NO_OP, REGULAR, AppendEntries, Appe
 
 
 class LogView(Protocol):
-    """What the guard may ask of the log."""
+    """The part of the log's interface that the guard reads."""
 
     @property
     def first_index(self) -> int: ...
@@ -29,21 +29,21 @@ class LogView(Protocol):
 
 
 class Judged(msgspec.Struct, frozen=True, gc=False):
-    """An append as the library may see it, and what a reply to it may claim.
+    """An append as corrected for the library, with what the reply to it may claim.
 
-    ``proven_index``: our log equals the leader's up to here, if the library accepts. ``mismatch``: the library will
-    refuse, because the logs differ (or ours ends) at ``previous_index``.
+    ``proven_index``: our log equals the leader's up to here, if the library accepts the append.
+    ``mismatch``: the library will refuse, because the logs differ at ``previous_index``, or ours ends before it.
     """
 
     message: AppendEntries
     proven_index: int
     mismatch: bool
     quiet: bool = False
-    """An acceptance is not worth a message."""
+    """Whether the leader expects no reply if the append is accepted."""
 
 
 class Guard:
-    """The rules for one replica. ``commit_index`` is always this node's own at the time of the call."""
+    """Applies the rules for one replica. ``commit_index`` is always this replica's own at the time of the call."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
@@ -52,9 +52,9 @@ class Guard:
     # ---- appends
 
     def check_entries(self, message: AppendEntries) -> None:
-        """Raise ``BadMessage`` unless the entries follow each other and are ones that the library may see.
+        """Raise ``BadMessage`` unless the entries are consecutive and of a known kind.
 
-        It unpickles configuration entries, so only our own canonical bytes pass (``configuration.decode_change``).
+        The library unpickles configuration entries, so only canonical bytes pass (``configuration.decode_change``).
         """
         index, term = message.previous_index, message.previous_term
         for entry in message.entries:
@@ -71,10 +71,10 @@ class Guard:
                     raise BadMessage(str(error)) from None
 
     def check_memory(self, message: AppendEntries, log: LogView, term: int) -> None:
-        """Raise ``Damaged`` if the leader knows of an acknowledgement that our log and ``term`` do not bear out.
+        """Raise ``Damaged`` if this replica has acknowledged more to the leader than its log and ``term`` now hold.
 
-        Within a term no log loses what it has confirmed. So this one was put back, as by a snapshot of a virtual
-        machine, and its files are consistent in themselves: only the leader can tell.
+        Within a term no log loses what it has confirmed. So the files were rolled back, for example to a snapshot of a
+        virtual machine. They are consistent in themselves, and only the leader can tell.
         """
         if message.acknowledged_index > log.last_index or (message.acknowledged_index and term < message.term):
             raise Damaged(
@@ -83,7 +83,7 @@ class Guard:
             )
 
     def judge_append(self, message: AppendEntries, log: LogView, commit_index: int) -> Judged:
-        """Cut off what we have already, refuse contradictions of what is committed, limit what may be committed."""
+        """Correct an append: drop known entries, refuse changes to committed ones, and limit its commit index."""
         proven = message.previous_index + len(message.entries)
         message = self.skip_compacted(message, log)
         if message.previous_index > log.last_index:
@@ -96,7 +96,7 @@ class Guard:
         return Judged(self.limit_commit(message, proven), proven, mismatch=False, quiet=quiet)
 
     def skip_compacted(self, message: AppendEntries, log: LogView) -> AppendEntries:
-        """What lies before our first entry is committed, hence identical: begin at our first entry."""
+        """Drop the entries up to our log's first one. They are committed, and so identical to ours."""
         known = log.first_index - message.previous_index
         if known <= 0:
             return message
@@ -105,9 +105,9 @@ class Guard:
         return _following(message, log.first_index, term, message.entries[known:])
 
     def skip_matching(self, message: AppendEntries, log: LogView, commit_index: int) -> AppendEntries:
-        """Hand over from the first entry that differs (Raft §5.3: delete only on conflict, Figure 2 step 3).
+        """Drop the entries that our log has already (Raft §5.3, Figure 2 step 3: delete only on conflict).
 
-        The library deletes whatever follows ``previous_index`` first. A repeated message would make it forget entries
+        The library first deletes whatever follows ``previous_index``. A repeated message would make it forget entries
         that were acknowledged through a later one.
         """
         matching = 0
@@ -133,7 +133,7 @@ class Guard:
         return _with_commit(message, proven_index)
 
     def refuse_contradiction(self, index: int, commit_index: int) -> None:
-        """A leader that would have us change a committed entry breaks Leader Completeness: stop, do not go on."""
+        """Raise ``FatalError`` if a conflict is at a committed entry: the leader then breaks Leader Completeness."""
         if index <= commit_index:
             raise FatalError(
                 f"{self._me}: a leader contradicts entry {index}, which is committed here (up to {commit_index}); "
@@ -144,7 +144,7 @@ class Guard:
     # ---- replies to appends
 
     def judge_reply(self, reply: AppendReply, judged: Judged | None, commit_index: int) -> AppendReply:
-        """Claim what this append proved and no more; answer a refusal with the first index that may differ."""
+        """Correct the library's reply: claim only what the append proved, or name the first index that may differ."""
         if judged is None:
             return reply
         if reply.success:
@@ -154,29 +154,30 @@ class Guard:
         return reply
 
     def claim_proven(self, reply: AppendReply, judged: Judged) -> AppendReply:
-        """The library would claim its own last entry, also those that this leader never sent."""
+        """Acknowledge up to ``proven_index``. The library would include entries that this leader never sent."""
         return AppendReply(reply.term, judged.proven_index + 1, success=True, reset=False)
 
     def reset_to_commit(self, reply: AppendReply, commit_index: int) -> AppendReply:
-        """Committed entries are identical by definition, so the leader may go on right behind them: one round trip.
+        """Ask the leader to resend from just after the commit index, up to which the logs are identical.
 
-        The library steps back one entry a heartbeat, or bounces between two answers for ever.
+        That takes one round trip. The library steps back one entry a heartbeat, or alternates between two answers for
+        ever.
         """
         return AppendReply(reply.term, commit_index + 1, success=False, reset=True)
 
     def accepts_reply(self, reply: AppendReply, sender: NodeId, term: int, audience: Collection[NodeId]) -> bool:
-        """Only answers to this leadership count, and only from those whom it replicates to."""
+        """Whether a reply counts: it must be of this term, and from a peer that the leader replicates to."""
         return reply.term == term and sender in audience
 
     # ---- votes
 
     def accepts_vote(self, vote_term: int, sender: NodeId, term: int) -> bool:
-        """One voter, one vote a term.
+        """Whether a vote counts: it must be of this term, and the sender's first in it.
 
-        Who the sender is need not be asked. A vote answers a request of its term; requests go out once a term, to the
-        voters of the candidate's log; and a candidate's log, hence who votes, cannot change before its term is over or
-        it follows a leader, when the library counts no votes. That the library asks the log's voters and nobody else is
-        what the simulator checks after each turn.
+        The sender need not be checked against the voters. A vote answers a request of its term, and requests go out
+        once a term, to the voters of the candidate's log. That log, and so its voters, cannot change before the term is
+        over or the candidate follows a leader, when the library counts no votes. The simulator checks after each turn
+        that the library asks exactly the log's voters.
         """
         ballot = (vote_term, sender)
         if vote_term != term or ballot in self._votes:
@@ -187,7 +188,10 @@ class Guard:
     # ---- snapshots
 
     def wants_snapshot(self, last: Entry, log: LogView, applied_index: int) -> bool:
-        """Only what is news: a log that holds the snapshot's last entry also holds acknowledged ones behind it."""
+        """Whether to install a snapshot that ends with ``last``: only if that entry is neither applied nor in the log.
+
+        A log that holds the entry may also hold acknowledged entries after it, which an install would drop.
+        """
         return last.index > applied_index and log.term_at(last.index) != last.term
 
 

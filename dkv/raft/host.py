@@ -1,10 +1,18 @@
-"""The turn: everything that Raft does on this node, for those of its groups that have work, in one order.
+"""Drives all Raft groups of this node in *turns*, which share one disk commit and one write to each peer.
 
-deliver what came in → take what the sources hold → tick → send what promises nothing → *one* commit → send the rest →
-settle → again if need be. Invariant: no promise leaves before the commit returned; a leader's appends promise nothing,
-so all disks write at once. Turns are driven by events (``wake``) and by the replicas' own timers; at most one is
-scheduled, so frames and proposals that arrive before it share it, and its fsync. A full disk *stalls* the node: nothing
-is sent or answered until the very same commit succeeds. A broken invariant ends it.
+A turn runs these steps for the groups that have work:
+
+1. Deliver the messages that came in, and take the sources' proposals and reads.
+2. Tick the replicas.
+3. Send the messages that do not rest on the disk (``messages.EARLY``), so that all nodes' disks write at once.
+4. Commit the logs of all groups to disk, once.
+5. Send the other messages, and deliver the tickets' outcomes.
+
+Invariant: no vote, reply to an append or result leaves before the commit has returned.
+
+Events (``wake``) and the replicas' timers cause turns. At most one turn is scheduled, so frames and proposals that
+arrive before it share it and its fsync. A full disk *stalls* the node: nothing is sent or answered until the same
+commit succeeds. A broken invariant ends the node.
 """
 
 from __future__ import annotations
@@ -36,30 +44,37 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 INBOX_BYTES_MAX = 64 * 1024 * 1024
-"""What may wait for a turn. A turn takes it all, so only a stalled or slow commit fills it: room for the
-largest frames of several peers; beyond that the node is seconds behind, and Raft sends again what was dropped."""
+"""The limit of the frames that wait for a turn. A turn takes them all, so only a stalled or slow commit reaches it. It
+holds the largest frames of several peers; beyond that the node is seconds behind, and Raft resends what is dropped.
+"""
 
 STALL_RETRY_S = 0.1
 """How often a commit that found the disk full is tried again."""
 
 COMMIT_S_MAX, SLOW_FOR_S = 0.1, 5.0
-"""A disk whose commit took longer counts as slow for a while."""
+"""After a commit that took longer than ``COMMIT_S_MAX``, the disk counts as slow for ``SLOW_FOR_S``."""
 
 BACKGROUND_THREADS: Final = 2
-"""One checkpoint being written and one snapshot being verified; more would only fight for the disk."""
+"""One thread to flush a checkpoint and one to verify a snapshot. More would only compete for the disk."""
 
 ALL_GROUPS: GroupId = -1
 COMPANY_S: Final = 0.03
-"""When a timer rings, the groups that would be due within this time take part too, and so stay in step: an idle node
-then makes one turn, and one write to each peer, for all of them."""
+"""When the timer fires, groups that are due within this time join the turn, and so stay in step. An idle node then
+makes one turn, and one write to each peer, for all its groups.
+"""
 TIMER_STEP_S: Final = 0.001
-"""uvloop's timers count in milliseconds. A shorter one would ring at once, again and again until its time has come."""
+"""The shortest timer. uvloop counts in milliseconds, so a shorter one would fire at once, repeatedly, until it is
+due.
+"""
 LINGER_PASSES, LINGER_PASSES_MAX = 2, 8
-"""A turn waits only while passes of the loop bring more writes, so the node never sleeps for it. It allows them two,
-because what comes by TLS is served a pass after it was read. A commit costs as much as twenty sets; eight passes bring
-back nearly all clients that the last one has answered."""
+"""A turn waits ``LINGER_PASSES`` passes of the event loop after the last write, and ``LINGER_PASSES_MAX`` in all.
+
+It waits only while passes bring more writes, so the node never sleeps for it. Two passes, because a request over TLS is
+served one pass after it was read. A commit costs as much as twenty sets, and eight passes bring back nearly all clients
+that the last commit answered.
+"""
 FOLLOW_S: Final = 0.08
-"""Turns that only pass messages on call ``after_turn`` no more often. It would be a third of their cost."""
+"""Turns that only pass messages on call ``after_turn`` at most this often. The calls would be a third of their cost."""
 
 
 class Durable(Disk, Protocol):
@@ -71,7 +86,7 @@ class Durable(Disk, Protocol):
 
 
 class Source(Protocol):
-    """Who brings a group's proposals and reads (the store)."""
+    """The supplier of a group's proposals and reads, which is the group's store."""
 
     def hand_over(self, replica: Replica[Any]) -> None:
         """Propose and read what was collected since the last turn."""
@@ -82,12 +97,12 @@ class Source(Protocol):
         ...
 
     def next_timer(self, replica: Replica[Any]) -> float:
-        """When it wants a turn though nothing arrived: clock seconds, ``inf`` for never."""
+        """When the source needs a turn even if nothing arrives, in the clock's seconds; ``inf`` for never."""
         ...
 
 
 class Channel(Protocol):
-    """Who gets the frames of a number that is no Raft group's."""
+    """The receiver of frames whose group number belongs to another protocol than Raft."""
 
     def deliver(self, sender: NodeId, body: bytes) -> None: ...
 
@@ -95,7 +110,7 @@ class Channel(Protocol):
 
 
 class _Seat:
-    """A group in the turn. It takes part in the next one if it ``has_work``, or its timer is ``due``."""
+    """A group's replica and source. The group joins the next turn if it ``has_work``, or if its timer is ``due``."""
 
     __slots__ = ("applied_index", "due", "has_work", "lacking_bytes", "leads", "replica", "source")
 
@@ -106,7 +121,7 @@ class _Seat:
 
 
 class _Letter:
-    """A message that waits for the turn."""
+    """A received message that waits for the next turn."""
 
     __slots__ = ("message", "replica", "sender")
 
@@ -119,7 +134,7 @@ class _Letter:
 
 
 class _Call:
-    """Anything else that waits for the turn. It goes with its ``group``, and then its ``waiter`` is told."""
+    """A callback that waits for the next turn. If its ``group`` is removed first, its ``waiter`` is failed."""
 
     __slots__ = ("call", "group", "waiter")
 
@@ -128,17 +143,17 @@ class _Call:
 
 
 class Phase(StrEnum):
-    """Where the turn stands."""
+    """The state of the host's turn."""
 
     IDLE = "idle"
     WRITING = "writing"
-    """A slow disk: its commit runs beside the loop."""
+    """The disk is slow, and the commit runs in a thread."""
     STALLED = "stalled"
     ENDED = "ended"
 
 
 class Host:
-    """The groups of this node and their turn. Every method is called on the loop's thread."""
+    """Holds this node's replicas and runs their turns. Its methods are called on the event loop's thread."""
 
     def __init__(
         self,
@@ -150,7 +165,7 @@ class Host:
         die: Callable[[BaseException], object],
         faults: Faults | None = None,
     ) -> None:
-        """``die`` gets the diagnosis after which no turn follows, and ends the node."""
+        """``die`` is called with a fatal error, after which no turn follows, and must end the node."""
         self._loop = asyncio.get_running_loop()
         self._storage = storage
         self._send = send
@@ -160,17 +175,17 @@ class Host:
         self._hit: Hit = pass_by if faults is None else faults.points.hit
         self._seats: dict[GroupId, _Seat] = {}
         self._active: list[_Seat] = []
-        """Those that take part in the present turn."""
+        """The groups that take part in the current turn."""
         self._up: dict[NodeId, None] = {}
         self._working: dict[GroupId, int] = {}
         self.channels: dict[GroupId, Channel] = {}
         self._inbox: list[_Letter | _Call] = []
         self._inbox_bytes = 0
         self._awaiting_end: list[asyncio.Future[None]] = []
-        """Those who wait for the end of a turn."""
+        """The futures that are resolved when a turn ends."""
         self._again = False
         self._lingers = 0
-        """For how many more passes of the loop."""
+        """For how many more passes of the event loop the scheduled turn waits."""
         self._phase = Phase.IDLE
         self._turn_handle: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -183,43 +198,46 @@ class Host:
         self._slow_commit_s, self._slow_until = 0.0, float("-inf")
         self.waiters = Waiters(clock, self._loop)
         self.refused_frames: dict[str, int] = {}
-        """Reason → how many."""
+        """The number of dropped frames, by reason."""
         self.after_turn: list[Callable[[], None]] = []
-        """Called at the end of a turn that applied entries, changed who leads, or was asked for by ``wake()``, and
-        else every ``FOLLOW_S`` that has turns. They must be cheap."""
+        """Callbacks for the end of a turn that applied entries, won or lost a leadership, or was asked for by
+        ``wake()``. Other turns call them once every ``FOLLOW_S``. They must be cheap.
+        """
         self.now_and_then: list[Callable[[], None]] = []
-        """The same for those that need not hear of each entry: applying alone does not call them."""
+        """Like ``after_turn``, but applying entries is no reason to call these."""
         self._follow_due = -NEVER
 
-    # ---- what comes in, at any time
+    # ---- groups, frames and link events
 
     def add(self, replica: Replica[Any], source: Source) -> None:
-        """Take a group into the turn."""
+        """Add a group, which takes part from the next turn on."""
         assert replica.group not in self._seats, f"group {replica.group} is already on this node"
         self._seats[replica.group] = _Seat(replica, source)
         self._inbox += [_Call(replica.group, partial(replica.peer_up, node)) for node in self._up]
         self.wake(replica.group)
 
     async def between_turns(self) -> None:
-        """Until the caller awaits anything else, all that the groups have recorded is on disk."""
+        """Wait until no turn is running. Until the caller's next ``await``, all that the groups recorded is on disk."""
         while self._phase is not Phase.IDLE:
             await self._end_of_turn()
 
     def _end_of_turn(self) -> asyncio.Future[None]:
-        """Whoever awaits it goes on before the next turn. Polling would not do: on a slow disk a busy node is between
-        two turns for a single pass of the loop."""
+        """Return a future whose awaiter resumes after a turn, before the next one.
+
+        Polling would not do: on a slow disk a busy node is between two turns for a single pass of the event loop.
+        """
         ended = self._loop.create_future()
         self._awaiting_end.append(ended)
         return ended
 
     async def remove(self, group: GroupId, error: DkvError) -> None:
-        """Take a group out, and give ``error`` to all who wait for it. On return nothing touches its files any more."""
+        """Remove a group and fail its waiting operations with ``error``. On return nothing touches its files."""
         while self._phase is not Phase.IDLE or self._working.get(group):
             await self._end_of_turn()
         seat = self._seats.pop(group)
         ours = [each for each in self._inbox if each.group == group]
         self._inbox = [each for each in self._inbox if each.group != group]
-        for each in ours:  # To Raft, the letters among them are lost messages.
+        for each in ours:  # To Raft, the messages among them are simply lost.
             if isinstance(each, _Call) and each.waiter is not None:
                 each.waiter.fail(error)
         seat.source.refuse(error)
@@ -227,7 +245,7 @@ class Host:
             await asyncio.sleep(0)
 
     def deliver(self, sender: NodeId, group: GroupId, body: bytes) -> None:
-        """A frame from a peer. What cannot be taken is dropped and counted: to Raft it is a lost message."""
+        """Take a frame from a peer. A frame that cannot be taken is dropped and counted: to Raft it is lost."""
         if group in self.channels:
             self.channels[group].deliver(sender, body)
             return
@@ -264,13 +282,13 @@ class Host:
         self.refused_frames[reason] = self.refused_frames.get(reason, 0) + 1
 
     def peer_up(self, node: NodeId) -> None:
-        """Our sending link to ``node`` is established."""
+        """Tell all groups that the sending link to ``node`` is established."""
         self._up[node] = None
         for group, seat in self._seats.items():
             self._call(group, partial(seat.replica.peer_up, node))
 
     def peer_down(self, node: NodeId, *, reset: bool) -> None:
-        """Our sending link to ``node`` ended; ``reset``: its process closed it."""
+        """Tell all groups and channels that the sending link to ``node`` ended. ``reset``: its process closed it."""
         self._up.pop(node, None)
         for group, seat in self._seats.items():
             self._call(group, partial(seat.replica.peer_down, node, reset=reset))
@@ -278,7 +296,7 @@ class Host:
             channel.lost(node)
 
     def peer_lost(self, node: NodeId) -> None:
-        """The process of ``node`` closed the link by which it sent to us."""
+        """Tell all groups and channels that the process of ``node`` closed the link on which it sent to this node."""
         for group, seat in self._seats.items():
             self._call(group, partial(seat.replica.peer_lost, node))
         for channel in self.channels.values():
@@ -287,8 +305,10 @@ class Host:
     def background(
         self, work: Callable[[], T], done: Callable[[T | Exception], None], group: GroupId = ALL_GROUPS
     ) -> None:
-        """Run ``work`` in a thread, then ``done`` with its result, or its exception, between two turns. The ``group``
-        whose work it is stays until then."""
+        """Run ``work`` in a thread, then ``done`` with its result or exception between two turns.
+
+        ``remove`` waits for the background work of its ``group``.
+        """
         self._working[group] = self._working.get(group, 0) + 1
         future = self._threads.submit(work)
         future.add_done_callback(partial(self._worked, partial(self._done, group, done)))
@@ -316,10 +336,10 @@ class Host:
         self._inbox.append(_Call(group, call, waiter))
         self.wake()
 
-    # ---- what callers ask for
+    # ---- requests
 
     def begin_wait_applied(self, group: GroupId, index: int, deadline: float, ticket: Ticket) -> Waiter:
-        """Read your writes: the ticket completes once ``index`` is applied here."""
+        """Complete the ticket once ``index`` is applied here (read your writes)."""
         call = partial(self._seats[group].replica.wait_applied, index)
         return self._begin(group, f"wait for index {index}", deadline, call, ticket, appends=False)
 
@@ -330,7 +350,7 @@ class Host:
         await self._ask(group, "removal of a voter", deadline, partial(self._seats[group].replica.remove_voter, node))
 
     async def transfer(self, group: GroupId, target: NodeId | None, deadline: float) -> None:
-        """Completes when another leader is known."""
+        """Hand the group's leadership over, and return when another leader is known."""
         call = partial(self._seats[group].replica.transfer, target)
         await self._ask(group, "transfer of the leadership", deadline, call)
 
@@ -366,11 +386,11 @@ class Host:
 
     @property
     def slow_commit_s(self) -> float:
-        """How long the last slow commit took, if that was lately; else 0."""
+        """The duration of the last slow commit, if it was within ``SLOW_FOR_S``; otherwise 0."""
         return self._slow_commit_s if self._clock.now() < self._slow_until else 0.0
 
     def wake(self, group: GroupId = ALL_GROUPS) -> None:
-        """Let a turn follow soon, in which ``group`` takes part."""
+        """Schedule a turn in which ``group`` takes part."""
         if group in self._seats:
             self._seats[group].has_work = True
         elif group == ALL_GROUPS:
@@ -386,7 +406,7 @@ class Host:
             self._turn_handle = self._loop.call_soon(self._turn_or_linger, 0)
 
     def linger(self) -> None:
-        """More requests are likely with the next passes of the loop, and the turn that is due should take them too."""
+        """Delay the scheduled turn by a few passes of the event loop, which are likely to bring more requests."""
         self._lingers = LINGER_PASSES
 
     def _turn_or_linger(self, passes: int) -> None:
@@ -398,7 +418,7 @@ class Host:
             self._turn()
 
     def wake_by(self, due: float, group: GroupId) -> None:
-        """Let a turn follow at ``due`` (clock seconds), unless one comes earlier."""
+        """Schedule a turn for ``group`` at ``due`` (clock seconds), unless one comes earlier."""
         seat = self._seats.get(group)
         if seat is not None and due < seat.due:
             seat.due = due
@@ -435,10 +455,11 @@ class Host:
             seat.replica.tick()
 
     def _commit(self) -> None:
-        # On the loop's thread: handing it to another one and waking up again costs 6 to 10 % of the sets a second. Not
-        # so while the disk is slow: whoever asks how this node is must not wait for it.
+        # The commit runs on the loop's thread, because a handover to another thread costs 6 to 10 % of the sets a
+        # second. While the disk is slow it does run in a thread, so that requests for the node's status need not wait.
         started = self._clock.now()
-        self.space.room()  # looks now and then, on followers too: their logs have to become sparing in time
+        # Checks the free space now and then, on followers too, whose logs must also begin to save space in time.
+        self.space.room()
         if started < self._slow_until:
             self._phase = Phase.WRITING
             future = self._writer.submit(self._storage.commit)
@@ -462,12 +483,12 @@ class Host:
             self._finish(self._clock.now() - started if wrote else None)
 
     def _finish(self, commit_s: float | None) -> None:
-        # The commit has returned: from here on, and only from here on, others may learn of it.
+        # The commit has returned. Only from here on may peers and clients learn of what it recorded.
         if self.space.full:
             log.warning("there is room on the disk again: this node goes on")
         self._phase, self.space.full = Phase.IDLE, False
         self.turns += 1
-        while self._awaiting_end:  # They come first in the loop's queue, before anything here schedules a turn.
+        while self._awaiting_end:  # Resolved first, so that they run before any turn that is scheduled below.
             ended = self._awaiting_end.pop()
             if not ended.cancelled():
                 ended.set_result(None)
@@ -520,7 +541,7 @@ class Host:
         if frames:
             self._hit("send.after")
 
-    # ---- a full disk, a broken node
+    # ---- a full disk, and fatal errors
 
     def _stall(self, error: DiskFull) -> None:
         if not self.space.full:
@@ -552,7 +573,7 @@ class Host:
         return due
 
     def _arm(self, due: float) -> None:
-        # A timer that rings too early costs less than one that is set anew after every turn.
+        # A timer that fires too early costs less than one that is set anew after every turn.
         if due >= self._timer_due:
             return
         if self._timer is not None:
@@ -561,7 +582,7 @@ class Host:
         self._timer = self._loop.call_later(max(self._clock.until(due), TIMER_STEP_S), self._ring)
 
     def clock_changed(self) -> None:
-        """The clock jumped or runs at another rate: what the timer was set for may be due already, or later."""
+        """Drop the timer and run a turn, because the clock has jumped or changed its rate."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self._timer_due = None, float("inf")
@@ -579,10 +600,10 @@ class Host:
             seat.has_work = seat.has_work or seat.due <= now + COMPANY_S
         self._schedule()
 
-    # ---- the end
+    # ---- shutdown
 
     def halt(self) -> None:
-        """No turn follows, so nothing more is sent. Whoever still waits is told."""
+        """Stop all turns, so that nothing more is sent, and fail the waiting operations with ``ShuttingDown``."""
         self._phase = Phase.ENDED
         for handle in (self._turn_handle, self._timer):
             if handle is not None:
@@ -593,7 +614,7 @@ class Host:
         self.waiters.fail_all(stopping)
 
     async def stop(self) -> None:
-        """``halt``, and wait for the work of the background that is under way."""
+        """Call ``halt``, and wait for the background work that is running."""
         self.halt()
         for threads in (self._threads, self._writer):
             await asyncio.to_thread(threads.shutdown, cancel_futures=True)

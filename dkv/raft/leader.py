@@ -1,4 +1,4 @@
-"""What a replica knows and does as the leader, around the library: replies, progress, whether it may serve reads."""
+"""The leader's work around the library: replication (``Leader``), proposals, and leadership transfer (``Handover``)."""
 
 from __future__ import annotations
 
@@ -22,11 +22,17 @@ from dkv.raft.thrifty_quorum import ThriftyQuorum
 from dkv.runtime.clock import Clock
 
 EARLY_SHARE: Final = 0.3
-"""A tick sends the heartbeat up to this much of its period early, so that the groups of one node beat together."""
+"""The share of its period by which a tick may send a heartbeat early, so that one node's groups send theirs
+together.
+"""
 
 
 class Leader:
-    """``up``: the peers that we have a sending link to."""
+    """Decides when appends are sent and to which followers, and tracks the followers' replies.
+
+    ``up`` holds the peers to which this node has a sending link. A *patient* follower is one without readers, which a
+    busy leader may leave out of a round (``thrifty_quorum``).
+    """
 
     def __init__(
         self,
@@ -48,16 +54,16 @@ class Leader:
         self._term_start = 0
         self._sent_index = self._told_commit_index = 0
         self.owes_news = False
-        """Of a commit, to the followers: with the next turn, which should follow at once."""
+        """Whether the followers are to be sent the commit index in the next turn, which should follow at once."""
         self._replied_at: dict[NodeId, float] = {}
 
     @property
     def can_serve_reads(self) -> bool:
-        """We lead and know what was committed before us, because an entry of our own term is (Raft §8)."""
+        """Whether this replica leads and has committed an entry of its term, so knows all earlier commits (Raft §8)."""
         return self._library.is_leader and self._library.commit_index >= self._term_start
 
     def crowned(self) -> None:
-        """We just became the leader; the library appends the term's first entry next."""
+        """Reset the state for a new leadership. The library appends the term's first entry next."""
         self._term_start = self._sent_index = self._log.last_index + 1
         self._outbox.forget_sent()
         self._patient = []
@@ -65,10 +71,10 @@ class Leader:
         self._replied_at = dict.fromkeys(self._log.voters, self._clock.now())
 
     def replicate(self, now: float, *, hurries: bool) -> None:
-        """Behind the library's tick: new entries leave at once, news of a commit one turn later.
+        """Send new entries at once, and a new commit index one turn later. Call after the library's tick.
 
-        Whoever was just answered often writes again at once, and then the news rides with those entries. A leader that
-        ``hurries`` leaves nobody out.
+        A client that was just answered often writes again at once, and the commit index then goes with those entries.
+        With ``hurries``, no follower is left out.
         """
         last_index, commit_index = self._log.last_index, self._library.commit_index
         thrifty_quorum = self._thrifty_quorum
@@ -84,7 +90,7 @@ class Leader:
                 return
             if thrifty_quorum.is_busy:
                 spared = self._patient
-            if spared and len(spared) == len(self._log.voters) - 1:  # Nobody waits for the news.
+            if spared and len(spared) == len(self._log.voters) - 1:  # No follower waits for the commit index.
                 thrifty_quorum.addressed(now, everybody=False)
                 self.owes_news = False
                 return
@@ -96,17 +102,17 @@ class Leader:
         self._library.replicate(spared)
 
     def next_timer(self) -> float:
-        """For the next heartbeat, or for those who were left out."""
+        """When the next heartbeat is due, or the round for the followers that were left out."""
         return min(self._library.heartbeat_due, self._thrifty_quorum.due)
 
     def hurry(self, node: NodeId) -> None:
-        """Somebody waits at ``node``: it gets what it lacks with this turn."""
+        """Stop leaving ``node`` out, as a client waits there. It is sent what it lacks without the usual delay."""
         if node in self._patient:
             self._patient.remove(node)
             self.owes_news = self.owes_news or (self._thrifty_quorum.is_owing and self._library.is_leader)
 
     def lost(self, node: NodeId) -> None:
-        """Our link to ``node`` is gone, so the others may be needed."""
+        """Note that the link to ``node`` is gone. The other followers may now be needed, so none is left out."""
         self._thrifty_quorum.lost(node)
         self._hurry_all()
 
@@ -115,11 +121,11 @@ class Leader:
             self.hurry(patient)
 
     def deposed(self) -> None:
-        """Somebody else tells the news."""
+        """Note the end of this leadership. The next leader will announce the commit index."""
         self.owes_news = False
 
     def on_append_reply(self, sender: NodeId, reply: AppendReply) -> None:
-        """Count what this leadership's audience has."""
+        """Record a reply and pass it to the library, if it is of this term and from a connected voter or learner."""
         audience = [sender] if sender in self._up and (sender in self._log.voters or sender in self._learners) else []
         if not self._library.is_leader or not self._guard.accepts_reply(reply, sender, self._library.term, audience):
             return
@@ -139,45 +145,45 @@ class Leader:
         self._library.deliver(sender, reply)
 
     def is_late(self, sender: NodeId, reply: AppendReply) -> bool:
-        """For entries that a majority has confirmed already, from a peer that nobody waits for."""
+        """Whether ``reply`` can wait for the next turn: its entries are committed, and no sending depends on it."""
         is_confirmed = reply.success and reply.next_index <= self._library.commit_index + 1
         return is_confirmed and not self._outbox.is_paused(sender) and self._learners.is_empty
 
     def progress(self) -> dict[NodeId, PeerProgress]:
-        """Of every peer that we replicate to; empty if we do not lead."""
+        """Return the progress of every peer that this leader replicates to; empty if the replica does not lead."""
         if not self._library.is_leader:
             return {}
         now, matches = self._clock.now(), self._library.match_indexes()
         return {node: PeerProgress(match, now - self._replied_at.get(node, now)) for node, match in matches.items()}
 
 
-# Proposals on their way: not yet with the library, or waiting for their entry to be applied.
-#
-# Only a leader proposes. The library's own reasons for a refusal all mean that the command is in no log, so they are
-# told as "not applied"; a leader that is deposed first does not know, and says so.
-
-
 class Proposals:
-    """``end(ticket, result, error)`` reports an end, to be told after the commit."""
+    """Tracks a leader's proposals, from their arrival until their entry is applied or has failed.
+
+    Each of the library's reasons for a failure means that the command is in no log, so the outcome is "not applied". If
+    the leader is deposed before the library reports, the outcome is unknown.
+
+    ``end(ticket, result, error)`` records an outcome, which is delivered after the turn's commit.
+    """
 
     def __init__(self, library: Library, end: Callable[[Ticket, Any, DkvError | None], None]) -> None:
         self._library, self._end = library, end
         self._waiting: list[tuple[bytes, Ticket]] = []
-        self._pending: dict[Ticket, None] = {}  # in order, so that a seed replays
+        self._pending: dict[Ticket, None] = {}  # An ordered set, so that a simulation's seed replays.
 
     def add(self, command: bytes, ticket: Ticket) -> None:
-        """To be appended in the next tick."""
+        """Queue a command for the next tick."""
         self._waiting.append((command, ticket))
 
     def hand_over(self) -> None:
-        """Give all to the library, which appends them in this tick."""
+        """Pass all queued commands to the library, which appends them in this tick."""
         waiting, self._waiting = self._waiting, []
         for command, ticket in waiting:
             self._pending[ticket] = None
             self._library.propose(command, self._ended(ticket))
 
     def deposed(self) -> None:
-        """What the library has may yet be committed by the next leader; what it has not, never."""
+        """Fail all proposals. The next leader may still commit those that the library has, but never the queued."""
         pending, self._pending = self._pending, {}
         for ticket in pending:
             self._end(ticket, None, LeadershipLost("The leader was deposed before the write was confirmed."))
@@ -199,12 +205,6 @@ def _overruled() -> LeadershipLost:
     return LeadershipLost(text, outcome=Outcome.NOT_APPLIED)
 
 
-# Leadership transfer (thesis §3.10): bring one voter level, tell it to start an election, wait for its victory.
-#
-# While it runs the leader holds proposals back, because under load nobody would ever be level. If no other leader is
-# known within one election timeout the transfer is given up and everything goes on as before.
-
-
 @dataclass(slots=True)
 class _Transfer:
     target: NodeId | None
@@ -214,7 +214,12 @@ class _Transfer:
 
 
 class Handover:
-    """At most one transfer at a time. ``finish(ticket, error or None)`` reports its end."""
+    """Transfers the leadership (thesis §3.10): lets a voter catch up, sends it TimeoutNow, and waits for its victory.
+
+    One transfer runs at a time. Meanwhile the replica holds proposals back, because under load no voter would ever
+    catch up. If no other leader is known within one election timeout, the transfer is given up and everything goes on
+    as before. ``finish(ticket, error or None)`` reports the outcome.
+    """
 
     def __init__(self, library: Library, options: Options, finish: Callable[[Ticket, DkvError | None], None]) -> None:
         self._library, self._options, self._finish = library, options, finish
@@ -225,7 +230,7 @@ class Handover:
         return self._transfer is not None
 
     def begin(self, target: NodeId | None, voters: tuple[NodeId, ...], me: NodeId, ticket: Ticket, now: float) -> None:
-        """Hand the leadership to ``target``, or to whoever is furthest."""
+        """Start a transfer to ``target``, or with None to the voter whose log is furthest."""
         if target == me:
             self._finish(ticket, None)
         elif self._transfer is not None:
@@ -239,7 +244,7 @@ class Handover:
             self._transfer = _Transfer(target, ticket, deadline)
 
     def step(self, now: float) -> None:
-        """Ask as soon as somebody is level; end when another leader is known, or when time is up."""
+        """Send TimeoutNow once the target has caught up. End when another leader is known, or at the deadline."""
         transfer = self._transfer
         if transfer is None:
             return

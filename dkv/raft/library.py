@@ -1,6 +1,6 @@
-"""pysyncobj's engine in our words: our messages in and out, and a tick only when one can do something.
+"""The adapter to pysyncobj's engine: translates messages in both directions, and skips ticks that would do nothing.
 
-``pysyncobj_engine`` has the classes that meet the library's own, which cannot be compiled; this file can.
+The subclasses of pysyncobj's own classes cannot be compiled, so they are in ``pysyncobj_engine``. This file can be.
 """
 
 from __future__ import annotations
@@ -19,15 +19,19 @@ from dkv.raft.pysyncobj_engine import FAIL_REASON, LEADER, Peer, assemble
 from dkv.runtime.clock import Clock
 
 REST_S: Final = 0.02
-"""With nothing new, a leader's tick could only find that its quorum is gone. It is left out if the last one was this
-recent."""
+"""A leader with no new input skips a tick if the last one was this recent. Such a tick could only find that the quorum
+is gone.
+"""
 
 LibraryMessage = AppendEntries | AppendReply | RequestVote | Vote | TimeoutNow | SnapshotNotice
-"""Those of our messages that the library itself knows."""
+"""The message types that have a counterpart in the library."""
 
 
 def from_library(message: dict[str, Any], term: int) -> LibraryMessage | None:
-    """The library's → ours, or None for what is not to be sent. ``term``: stamped on replies, at their creation."""
+    """Translate a message of the library into ours, or return None if it is not to be sent.
+
+    The library's replies to appends have no term, so they get ``term``, the term at the time of their creation.
+    """
     kind = message["type"]
     if kind == "append_entries":
         if "prevLogIdx" not in message:
@@ -55,7 +59,7 @@ def from_library(message: dict[str, Any], term: int) -> LibraryMessage | None:
 
 
 def to_library(message: LibraryMessage) -> dict[str, Any]:
-    """Ours → the library's."""
+    """Translate one of our messages into the library's."""
     match message:
         case AppendEntries():
             return {
@@ -89,9 +93,9 @@ def to_library(message: LibraryMessage) -> dict[str, Any]:
             return {"type": "timeout_now", "term": message.term}
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)  # The tests of those who use it have a double.
+@mypyc_attr(allow_interpreted_subclasses=True)  # Tests replace this class with a double.
 class Library:
-    """One member of one group, as pysyncobj plays it. Messages in and out are ours; the guard stands outside."""
+    """Wraps the pysyncobj engine of one replica in dkv's types. Callers check messages with ``Guard`` first."""
 
     def __init__(
         self,
@@ -107,11 +111,11 @@ class Library:
     ) -> None:
         self._send, self.apply, self.peer_joined = send, apply, peer_joined
         self.is_leader = False
-        """Kept, because everybody asks: the library reports each change of its state at once."""
+        """Cached, because it is read often. The library reports each change of its role at once."""
         self._role_changed = role_changed
         self._clock, self._ticked_at = clock, clock.now()
         self._is_stirred = True
-        """Whether the library was told anything since its last tick that a tick acts on."""
+        """Whether the library has had any input since its last tick that a tick acts on."""
         self._append_bytes = options.append_bytes
         self._engine: Any = assemble(self, me, log, options, clock)
         self._seam = self._engine.seam
@@ -147,7 +151,7 @@ class Library:
 
     @property
     def heartbeat_due(self) -> float:
-        """Leader: a heartbeat's time after the last appends, whether a tick or ``replicate`` sent them."""
+        """When a leader's next heartbeat is due: one period after the last appends, from a tick or ``replicate``."""
         return float(self._engine._SyncObj__newAppendEntriesTime)
 
     @property
@@ -155,17 +159,19 @@ class Library:
         return {node.id for node in self._engine.otherNodes}
 
     def match_indexes(self) -> dict[NodeId, int]:
-        """Leader: up to where each peer's log is known to equal ours. Through the public status: not for hot paths."""
+        """Return each peer's match index at a leader. Goes through the library's status, so too slow for hot paths."""
         prefix = "match_idx_server_"
         return {k[len(prefix) :]: v for k, v in self._engine.getStatus().items() if k.startswith(prefix)}
 
     # ---- events
 
     def tick(self, *, applies: bool = True) -> None:
-        """Elections decided outside, commits, applies, appends what was proposed, heartbeats. Unless it ``applies``, a
-        follower's tick that would do nothing else is left out."""
+        """Let the library start a requested election, commit, apply, append proposals and send heartbeats.
+
+        With ``applies`` false, a follower's tick is skipped if it would only apply entries.
+        """
         now = self._clock.now()
-        if self.is_leader:  # A lone voter commits without a word from anybody.
+        if self.is_leader:  # A lone voter commits without any message.
             is_alone = len(self._log.voters) == 1
             has_work = not 0 <= now - self._ticked_at < REST_S or (
                 is_alone and self.applied_index < self._log.last_index
@@ -177,7 +183,7 @@ class Library:
             self._engine.doTick(0)
 
     def replicate(self, spared: Sequence[NodeId] = ()) -> None:
-        """Leader: send all but the ``spared`` what they lack, or else the commit index."""
+        """As the leader, send each peer except the ``spared`` the entries that it lacks, or else the commit index."""
         connected: set[object] = self._engine._SyncObj__connectedNodes
         hidden = [peer for node in spared if (peer := Peer(node)) in connected]
         connected.difference_update(hidden)
@@ -185,7 +191,7 @@ class Library:
         connected.update(hidden)
 
     def propose(self, command: bytes, done: Callable[[Any, int], None]) -> None:
-        """Append ``command`` in the next tick; ``done(result, FAIL_REASON)`` when it was applied, or not at all."""
+        """Append ``command`` in the next tick. ``done(result, FAIL_REASON)`` follows once it is applied or fails."""
         assert len(command) < self._append_bytes, f"a command of {len(command)} bytes would be fragmented"
         self._is_stirred = True
         self._engine._applyCommand(command, done, None)
@@ -199,16 +205,18 @@ class Library:
         self._seam._onReadonlyNodeDisconnected(peer) if learner else self._seam._onNodeDisconnected(peer)
 
     def campaign(self) -> None:
-        """Start an election in the next tick: the library's own TimeoutNow, as if from the leader (None is fine)."""
+        """Start an election in the next tick, by a TimeoutNow that seems to come from the leader (which may be
+        None).
+        """
         self._tell(self._engine._SyncObj__raftLeader, {"type": "timeout_now", "term": self.term})
 
     def adopt_term(self, node: NodeId, term: int) -> None:
-        """Learn that ``term`` exists: a vote request that nobody can grant (its log ends in term -1)."""
+        """Make the library adopt ``term``, by a vote request that it cannot grant (from a log that ends in term -1)."""
         impossible = {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": -1}
         self._tell(Peer(node), impossible)
 
     def transfer(self, target: NodeId | None) -> bool:
-        """Send TimeoutNow to ``target`` (None: whoever is furthest); False if none is level with us."""
+        """Send TimeoutNow to ``target`` (None: the voter that is furthest). False if that has not caught up."""
         reasons: list[int] = []
         node = None if target is None else Peer(target)
         self._engine.transferLeadership(node, lambda _, reason: reasons.append(reason))
@@ -228,7 +236,7 @@ class Library:
             raise FatalError(f"the snapshot at {header.last.index} was not installed")
 
     def deliver(self, sender: NodeId, message: LibraryMessage) -> None:
-        """One judged message."""
+        """Pass a checked message to the library."""
         self._tell(Peer(sender), to_library(message))
 
     def _tell(self, sender: object, message: dict[str, Any]) -> None:
@@ -236,7 +244,7 @@ class Library:
         self._seam._onMessageReceived(sender, message)
 
     def outgoing(self, node: NodeId, message: dict[str, Any]) -> None:
-        """One of the library's own messages, as it asks for it to be sent."""
+        """Translate and send a message that the library wants sent."""
         ours = from_library(message, self.term)
         if ours is not None:
             self._send(node, ours)

@@ -1,8 +1,8 @@
-"""The Raft log in memory, in step with its buffered writes to disk, and the voters that it implies.
+"""The Raft log in memory, kept in step with its buffered writes to disk, and the voters that it implies.
 
 The log always holds at least two entries (``contracts.GENESIS``, or the two base entries of a checkpoint). Every change
-goes to the ``GroupLog`` at once and is durable at the turn's commit. The voters are a fold over the configuration
-entries, committed or not: a configuration counts from the moment it is in the log (Raft §6, thesis §4.1).
+goes to the ``GroupLog`` at once and is durable at the turn's commit. The voters follow from the configuration entries,
+committed or not: a configuration counts from the moment it is in the log (Raft §6, thesis §4.1).
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from dkv.raft.contracts import Entry, GroupLog, LoggedState, NodeId
 
 @dataclass(frozen=True, slots=True, order=True)
 class LogPosition:
-    """The end of a log; ordered as Raft §5.4.1 compares logs."""
+    """The term and index of a log's last entry, ordered as Raft §5.4.1 compares logs."""
 
     term: int
     index: int
 
 
 class Log:
-    """Entries ``first_index .. last_index`` without gaps."""
+    """A replica's entries ``first_index .. last_index``, without gaps, with its term, vote and commit index."""
 
     def __init__(self, disk: GroupLog, state: LoggedState) -> None:
-        """``state``: what ``disk.load()`` returned."""
+        """``state`` is what ``disk.load()`` returned."""
         self._disk = disk
         self.entries: list[Entry] = list(state.entries)
         assert len(self.entries) >= 2, f"a log has at least its two base entries, this one has {len(self.entries)}"
@@ -49,7 +49,7 @@ class Log:
         return LogPosition(self.entries[-1].term, self.entries[-1].index)
 
     def term_at(self, index: int) -> int | None:
-        """Term of the entry at ``index``; None where the log does not have it."""
+        """Return the term of the entry at ``index``, or None if the log does not have it."""
         offset = index - self.entries[0].index
         return self.entries[offset].term if 0 <= offset < len(self.entries) else None
 
@@ -64,7 +64,7 @@ class Log:
         return voters_at(self._base_voters, self.entries, index)
 
     def append(self, entry: Entry) -> None:
-        """One entry more, right behind the last."""
+        """Append an entry, whose index must follow the last one's."""
         assert entry.index == self.last_index + 1, f"entry {entry.index} does not follow {self.last_index}"
         self.entries.append(entry)
         self.size_bytes += len(entry.command)
@@ -73,7 +73,7 @@ class Log:
             self.voters = self.voters_at(entry.index)
 
     def truncate_from(self, index: int) -> None:
-        """Drop ``index`` and everything behind it: entries that a later leader overruled, so never committed ones."""
+        """Drop the entries from ``index`` on. They conflict with a later leader's, so they are never committed ones."""
         if index > self.last_index:
             return
         assert index > self.commit_index, f"truncation at {index} would drop committed entries ({self.commit_index})"
@@ -85,7 +85,7 @@ class Log:
         self.voters = self.voters_at(self.last_index)
 
     def trim_to(self, index: int) -> None:
-        """Forget everything before ``index``; two entries stay in any case."""
+        """Drop the entries before ``index``, but always keep the last two."""
         index = min(index, self.last_index - 1)
         cut = index - self.first_index
         if cut <= 0:
@@ -97,7 +97,7 @@ class Log:
         self._disk.trim_to(index, self._base_voters)
 
     def reset(self, base: Sequence[Entry], voters: Sequence[NodeId]) -> None:
-        """Start over from a snapshot's two base entries."""
+        """Replace the whole log with a snapshot's two base entries."""
         assert [entry.index - base[0].index for entry in base] == [0, 1], f"not a base: {[e[1:] for e in base]}"
         self.entries[:] = base  # The library holds on to this very list.
         self._base_voters = tuple(voters)
@@ -106,14 +106,14 @@ class Log:
         self.voters = self.voters_at(self.last_index)
 
     def set_hard_state(self, term: int, vote: NodeId | None) -> None:
-        """Raft Figure 2, persistent state: must be on disk before any answer that rests on it."""
+        """Record term and vote (Raft Figure 2), which must be on disk before any answer that rests on them."""
         assert term >= self.term, f"the term went back from {self.term} to {term}"
         assert term > self.term or self.vote in (None, vote), f"a second vote in term {term}: {self.vote}, then {vote}"
         self.term, self.vote = term, vote
         self._disk.set_hard_state(term, vote)
 
     def set_commit_index(self, index: int) -> None:
-        """A lower bound for the next start; rides along with the next write."""
+        """Record the commit index as a lower bound for the next start. It is stored with the next write."""
         if index != self.commit_index:
             self.commit_index = index
             self._disk.set_commit_index(index)

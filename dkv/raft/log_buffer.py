@@ -1,9 +1,8 @@
-"""What one group's log is to become at the next commit: buffered calls, folded into at most one cut and one
-append.
+"""Buffers the changes to one group's log until the next commit, as at most one truncation and one append. Pure.
 
-Pure. Everything stays in the buffer until ``written`` says that it is on disk, so a commit that found no
-room is simply tried again. Its assertions are Raft's own: a term never falls, nobody votes twice in one,
-what is committed is never cut.
+Everything stays in the buffer until ``written`` says that it is on disk, so a commit that found the disk full is simply
+tried again. The assertions are Raft's own: a term never falls, a node votes once per term, and committed entries are
+never cut.
 """
 
 from __future__ import annotations
@@ -17,12 +16,13 @@ import msgspec
 from dkv.raft.contracts import GENESIS, Change, Entry, GroupId, GroupState, LoggedState, NodeId
 
 COMMIT_INDEX_TURNS_MAX: Final = 64
-"""The commit index is only a head start for the next boot, so it costs no fsync of its own, unless that many
-turns brought nothing else to write (some seconds of heartbeats)."""
+"""After this many turns with nothing else to write (some seconds of heartbeats), a new commit index is written alone.
+It only speeds up the next start, so it does not usually get an fsync of its own.
+"""
 
 
 class Deed(StrEnum):
-    """What a commit does to a group's log, as those speak who must survive it."""
+    """A kind of change that a commit makes to a group's log. The fault points around a commit are named after these."""
 
     APPEND = "append"
     VOTE = "vote"
@@ -33,18 +33,21 @@ class Deed(StrEnum):
 
 
 def genesis_state(base_voters: Sequence[NodeId]) -> GroupState:
-    """Of a log that holds ``GENESIS``."""
+    """Return the metadata of a new log, which holds only ``GENESIS``."""
     first, last = GENESIS
     return GroupState(0, None, last.index, tuple(base_voters), first.index, last.index)
 
 
 class LogBuffer:
-    """A ``GroupLog`` over ``state``, which is on disk. ``read()`` fetches its entries from there."""
+    """A ``GroupLog`` that collects changes in memory, for ``Storage`` to commit.
+
+    ``state`` is the log's metadata on disk, and ``read()`` fetches its entries from there.
+    """
 
     def __init__(self, group: GroupId, state: GroupState, read: Callable[[], list[Entry]]) -> None:
         self.group = group
         self.state = state
-        """As it will be after the next commit."""
+        """The metadata as it will be after the next commit."""
         self.appended: list[Entry] = []
         self._read = read
         self._dirty = False
@@ -54,13 +57,13 @@ class LogBuffer:
     # ---- dkv.raft.contracts.GroupLog
 
     def load(self) -> LoggedState:
-        """What is on disk. Only before anything was buffered."""
+        """Read the log from disk. Allowed only before any change was buffered."""
         assert not self._dirty, f"group {self.group}: the log is loaded once, before it is changed"
         state = self.state
         return LoggedState(self._read(), state.term, state.vote, state.commit_index, state.base_voters)
 
     def append(self, entry: Entry) -> None:
-        """Add at the end."""
+        """Add an entry at the end."""
         assert entry.index == self.state.last_index + 1, (
             f"group {self.group}: entry {entry.index} does not follow {self.state.last_index}"
         )
@@ -78,8 +81,7 @@ class LogBuffer:
         self._become(last_index=index - 1)
 
     def trim_to(self, index: int, base_voters: Sequence[NodeId]) -> None:
-        """Let the log begin at ``index``, where the voters are ``base_voters``: a checkpoint covers what
-        goes."""
+        """Drop the entries before ``index``, which a checkpoint covers. ``base_voters`` are those at ``index``."""
         state = self.state
         assert state.first_index <= index < state.last_index, (
             f"group {self.group}: cannot trim to {index}: two entries stay of {state.first_index}..{state.last_index}"
@@ -87,7 +89,7 @@ class LogBuffer:
         self._become(first_index=index, base_voters=tuple(base_voters))
 
     def reset(self, base: Sequence[Entry], base_voters: Sequence[NodeId]) -> None:
-        """The log becomes ``base``: the last two entries that an installed snapshot covers."""
+        """Replace the log with ``base``, the last two entries that an installed snapshot covers."""
         previous, last = base
         assert previous.index + 1 == last.index, f"group {self.group}: {previous.index}, {last.index} are no base"
         assert last.index >= max(self.state.commit_index, self.state.first_index + 1), (
@@ -103,7 +105,7 @@ class LogBuffer:
         )
 
     def set_hard_state(self, term: int, vote: NodeId | None) -> None:
-        """Record the current term, and for whom this node voted in it."""
+        """Record the current term, and this node's vote in it."""
         state = self.state
         assert term >= state.term, f"group {self.group}: the term cannot fall from {state.term} to {term}"
         assert term > state.term or state.vote is None or vote == state.vote, (
@@ -113,23 +115,23 @@ class LogBuffer:
             self._become(term=term, vote=vote)
 
     def set_commit_index(self, index: int) -> None:
-        """Remember a lower bound; a smaller one is no news (a restarted replica counts up again)."""
+        """Record a lower bound of the commit index. A smaller one is ignored: a restarted replica counts up again."""
         assert index <= self.state.last_index, (
             f"group {self.group}: commit index {index} beyond the log's end {self.state.last_index}"
         )
         if index > self.state.commit_index:
             self.state = msgspec.structs.replace(self.state, commit_index=index)
 
-    # ---- the storage's side
+    # ---- called by the storage
 
     def end_turn(self) -> bool:
-        """Count a turn; whether it must write."""
+        """Count a turn, and return whether this turn has to write the buffer."""
         if self.state is not self._stored:
             self._commit_index_turns += 1
         return self._dirty or self._commit_index_turns >= COMMIT_INDEX_TURNS_MAX
 
     def deeds(self) -> list[Deed]:
-        """What the next commit will do, in a fixed order."""
+        """Return the kinds of change that the next commit will make, in a fixed order."""
         now, stored = self.state, self._stored
         is_install = bool(self.appended) and self.appended[0].index == now.first_index
         does = {
@@ -145,7 +147,7 @@ class LogBuffer:
         return Change(self.group, self.state, self.appended)
 
     def written(self) -> None:
-        """All of it is on disk."""
+        """Empty the buffer, because its changes are on disk."""
         self.appended = []
         self._dirty = False
         self._commit_index_turns = 0

@@ -1,11 +1,11 @@
 """The log of all groups below feature level 4: one SQLite database, ``log.db``, which every version reads.
 
 ``Storage`` commits through it until the cluster is upgraded. A commit is one transaction in WAL mode with
-``synchronous=FULL``. One row per entry, with a CRC that is checked at load (SQLite's pages have none). A trim only
-moves a group's floor; the rows below it are debris, ignored at load and swept in portions.
+``synchronous=FULL``. Each entry is a row, with a CRC that is checked at load (SQLite's pages have none). A trim only
+raises a group's first index; the rows below it are ignored at load, and deleted in portions by later commits.
 
-SQLite takes a damaged frame of its WAL for a torn write, and silently drops the commits behind it. So this store,
-unlike ``log_files``, may open with less than it had acknowledged.
+SQLite takes a damaged frame of its WAL for a torn write, and silently drops the commits after it. So this store, unlike
+``log_files``, may open with less than it had acknowledged.
 """
 
 from __future__ import annotations
@@ -46,14 +46,14 @@ new blocks); hence a limit of twice as much, which cuts off only what an unusual
 """
 
 SPARE_PAGES: Final = 16
-"""Of the WAL's file: a small commit takes two of them."""
+"""While space is short, the WAL is copied this many pages before the end of its file. A small commit takes two."""
 
 BUSY_TIMEOUT_MS: Final = 1000
-"""Somebody who only looks at the file (a backup) may keep a start waiting for so long."""
+"""How long a start waits for another reader of the file, such as a backup."""
 
 PRAGMAS = (
     f"page_size = {PAGE_BYTES}",
-    # Nobody else may open the file: no reader can hold up the copying of the WAL; no shared memory.
+    # No other connection may open the file, so no reader holds up the copying of the WAL, and no shared memory is used.
     "locking_mode = EXCLUSIVE",
     # On macOS a plain fsync leaves the data in the drive's cache. Elsewhere this changes nothing.
     "fullfsync = ON",
@@ -65,26 +65,27 @@ PRAGMAS = (
 )
 
 DAMAGED: Final = (apsw.CorruptError, apsw.NotADBError, apsw.SQLError, UnicodeDecodeError)
-"""The errors that speak of the file's content. The last two come of a damaged schema."""
+"""The errors that mean damaged content. The last two come from a damaged schema."""
 
 Binding = int | bytes
 
 
 class Database:
-    """The connection, open from construction to ``close`` and locked against every other. One caller at a time.
+    """An exclusive SQLite connection, open from construction to ``close``. For one caller at a time.
 
-    The WAL is copied into the database here and not by SQLite, which would keep a failure of the disk to itself.
+    This class copies the WAL into the database, because SQLite's automatic copying would not report a disk's failure.
     """
 
     def __init__(self, path: Path, disk: DiskFaults | None) -> None:
-        """Raises ``apsw.Error``, ``DiskFull``, ``StartupError``. ``disk``: the faulty one of a node under test."""
+        """Raises ``apsw.Error``, ``DiskFull`` or ``StartupError``. ``disk`` injects faults in a node under test."""
         if not _is_utf8(path):
             raise StartupError(f"{str(path)!a} is not UTF-8, which SQLite's paths must be: choose another --data-dir")
         self._path = path
         self._wal_pages = 0
         self.is_sparing = False
-        """The WAL is copied before its file would have to grow: a small commit takes 16 KiB of it, and what is new in
-        them is some 100 bytes of the database. On the last of a disk a few commits become thousands."""
+        """Whether to copy the WAL before its file would have to grow. A small commit takes 16 KiB of the WAL but only
+        some 100 bytes of the database, so a nearly full disk then takes thousands of commits instead of a few.
+        """
         self._vfs = None if disk is None else FaultyVfs(disk)
         try:
             self._connection = apsw.Connection(str(path), vfs=self._vfs.name if self._vfs else None)
@@ -96,7 +97,7 @@ class Database:
             self._connection.set_busy_timeout(BUSY_TIMEOUT_MS)
             for pragma in PRAGMAS:
                 self.select(f"PRAGMA {pragma}")
-            # In the place of SQLite's own hook, which copies; the pragma for that would take this one away again.
+            # This replaces SQLite's own hook, which copies the WAL. The pragma that turns that off would remove ours.
             self._connection.set_wal_hook(self._follow_wal)
         except apsw.FullError as error:
             self.close()
@@ -106,11 +107,11 @@ class Database:
             raise
 
     def select(self, query: str, bindings: tuple[Binding, ...] = ()) -> list[tuple[Any, ...]]:
-        """All rows."""
+        """Run a query and return all its rows."""
         return self.execute(query, bindings).fetchall()
 
     def transact(self, write: Callable[[], T]) -> T:
-        """What ``write`` executes is on disk on return. ``DiskFull``: nothing was written; ``FatalError``."""
+        """Run ``write`` in one transaction, durable on return. Raises ``FatalError``, or ``DiskFull`` (unwritten)."""
         try:
             self.execute("BEGIN IMMEDIATE")
             written = write()
@@ -125,7 +126,7 @@ class Database:
         return written
 
     def close(self) -> None:
-        """Give the file back. What cannot be copied from the WAL now stays there for the next start."""
+        """Close the connection. What cannot be copied from the WAL now stays there for the next start."""
         with suppress(apsw.Error):
             self._connection.close(force=True)
         self._unregister()
@@ -143,14 +144,17 @@ class Database:
         return min(WAL_PAGES, max(SPARE_PAGES, file_pages - SPARE_PAGES))
 
     def copy_wal(self) -> None:
-        """The database alone has everything on return. Raises ``DiskFull`` or ``FatalError``."""
+        """Copy the whole WAL into the database. Raises ``DiskFull`` or ``FatalError``."""
         try:
             self._connection.wal_checkpoint()
         except apsw.Error as error:
             raise self._meaning(error) from error
 
     def _meaning(self, error: apsw.Error) -> Exception:
-        """SQLite names a full disk, but no used-up quota or file size limit: those are found by trying."""
+        """Translate an error to ``DiskFull`` or ``FatalError``.
+
+        SQLite reports a full disk as such, but not a used-up quota or file size limit. A trial write finds those.
+        """
         code = getattr(error, "extendedresult", None)
         if code == apsw.SQLITE_FULL:
             return disk_full(self._path)
@@ -171,9 +175,11 @@ def _is_utf8(path: Path) -> bool:
 
 
 FORMAT: Final = 1
-"""In which a new file begins."""
+"""The format of a new database."""
 FORMAT_MAX: Final = 3
-"""The tables are the same; their commands are not all known to who knows format 1 only (``raise_format``)."""
+"""The highest format of this store. All have the same tables, but higher formats may hold commands that older versions
+do not know (``raise_format``).
+"""
 APPLICATION_ID: Final = int.from_bytes(b"dkv\x01", "big")
 
 INDEX_BITS: Final = 40
@@ -183,9 +189,9 @@ million groups fit above."""
 
 SWEEP_ROWS_MAX = 2000
 SWEEP_BYTES_MAX = 1024 * 1024
-"""Debris deleted with one commit at most. Measured on a busy machine: 2,000 rows of 100 B make a commit 3 ms
-longer (at worst 11 ms), 2 MiB in rows of 6 KiB 9 ms (at worst 23 ms). A trim of 100,000 rows takes 50
-commits."""
+"""The limits of the trimmed rows that one commit deletes. Measured on a busy machine: 2,000 rows of 100 B make a commit
+3 ms longer (at worst 11 ms), 2 MiB in rows of 6 KiB 9 ms (at worst 23 ms). A trim of 100,000 rows takes 50 commits.
+"""
 
 SCHEMA: Final = (
     "CREATE TABLE node (name TEXT PRIMARY KEY, value BLOB NOT NULL, crc INTEGER NOT NULL)",
@@ -197,14 +203,14 @@ SCHEMA: Final = (
 )
 
 MARKER_BYTES_MAX: Final = 16 * 1024
-"""A marker has three pages of 512 bytes, and more only with a very long identity."""
+"""The size limit of a ``marker``, which has three pages of 512 bytes, and more only with a very long identity."""
 
 _PAGE_BYTES_AT, _VERSION_AT, _APPLICATION_AT = 16, 60, 68
-"""In SQLite's file header: ``page_size``, ``user_version`` and ``application_id``."""
+"""The offsets of ``page_size``, ``user_version`` and ``application_id`` in SQLite's file header."""
 
 
 def entry_crc(group: GroupId, entry: Entry) -> int:
-    """CRC-32 over everything that a row means, its place included."""
+    """Return the CRC-32 of an entry's group, index, term and command."""
     return zlib.crc32(entry.command, zlib.crc32(struct.pack("<qqq", group, entry.index, entry.term)))
 
 
@@ -214,7 +220,10 @@ def state_crc(group: GroupId, state: bytes) -> int:
 
 
 class LogDatabase:
-    """A ``contracts.LogStore``. The constructor raises ``Damaged``, another ``StartupError``, or ``DiskFull``."""
+    """The ``contracts.LogStore`` in SQLite.
+
+    The constructor raises ``Damaged``, another ``StartupError``, or ``DiskFull``.
+    """
 
     owed_bytes = 0
 
@@ -223,7 +232,7 @@ class LogDatabase:
         self.identity: bytes | None = None
         self.states: dict[GroupId, GroupState] = {}
         self._swept_to: dict[GroupId, int] = {}
-        """Rows below this index are gone; those from here to the log's first entry are debris."""
+        """For each group, the index below which all rows are deleted. Rows from there to the log's start are next."""
         try:
             self._db = Database(path, disk)
             try:
@@ -298,13 +307,13 @@ class LogDatabase:
         self._swept_to = {change.group: change.state.first_index}
 
     def raise_format(self, to: int) -> None:
-        """Versions that know lower formats only do not open the file any more. Durable on return."""
+        """Raise the format, so that versions that know only lower formats refuse the file. Durable on return."""
         assert to <= FORMAT_MAX, f"format {to} is none of SQLite's"
         if self._db.select("SELECT * FROM pragma_user_version")[0][0] < to:
             self._db.transact(partial(self._db.execute, f"PRAGMA user_version = {to}"))
 
     def empty_wal(self) -> None:
-        """The WAL may be deleted from now on, if nothing more is written."""
+        """Copy the WAL into the database, so that the WAL may be deleted if nothing more is written."""
         self._db.copy_wal()
 
     def close(self) -> None:
@@ -362,13 +371,13 @@ class LogDatabase:
         self._db.execute("DELETE FROM entries WHERE key BETWEEN ? AND ?", (first_key, last_key))
 
     def _littered(self, states: dict[GroupId, GroupState]) -> GroupId | None:
-        """A group that may still have rows below its first entry."""
+        """Return a group that may still have rows below its first entry, if any."""
         return next(
             (group for group, state in states.items() if self._swept_to.get(group, 0) < state.first_index), None
         )
 
     def _sweep(self, group: GroupId, first_index: int) -> int:
-        """Delete one portion of a log's debris. Returns the index below which nothing is left."""
+        """Delete one portion of a group's trimmed rows. Returns the index below which no row is left."""
         start, floor = _key(group, self._swept_to.get(group, 0)), _key(group, first_index)
         # SQLite knows a blob's length without reading it.
         rows = self._db.select(
@@ -383,9 +392,9 @@ class LogDatabase:
 
 
 def marker(identity: bytes, file_format: int) -> bytes:
-    """The ``log.db`` of a directory that has left SQLite: a database that older versions refuse as a newer one's.
+    """Return the ``log.db`` for a directory whose log has left SQLite: a database that older versions refuse.
 
-    It has the node's identity as well, for a start that finds the log damaged.
+    It holds the node's identity as well, for a start that finds the log damaged.
     """
     with closing(apsw.Connection(":memory:")) as connection:
         connection.execute("PRAGMA page_size = 512")
@@ -397,19 +406,22 @@ def marker(identity: bytes, file_format: int) -> bytes:
 
 
 def is_marker(head: bytes) -> bool:
-    """Whether a file that begins so is the marker of the format that follows SQLite's."""
+    """Whether a file that begins with ``head`` is the ``marker`` of the format that follows SQLite's."""
     version, application = (int.from_bytes(head[at : at + 4]) for at in (_VERSION_AT, _APPLICATION_AT))
     return (version, application) == (FORMAT_MAX + 1, APPLICATION_ID)
 
 
 def is_log(head: bytes) -> bool:
-    """Whether a file that begins so is a log in SQLite, and no marker. One bad bit cannot make it so: the sizes of
-    their pages differ in two. The rest of a log's header may still be in its WAL."""
+    """Whether a file that begins with ``head`` is a log in SQLite, and not a marker.
+
+    The page size tells them apart. It differs in two bits, so one flipped bit cannot turn a marker into a log. The rest
+    of a log's header may still be in its WAL.
+    """
     return head.startswith(b"SQLite format 3\0") and int.from_bytes(head[_PAGE_BYTES_AT:][:2]) == PAGE_BYTES
 
 
 def identity_in(data: bytes) -> bytes | None:
-    """What a marker has; None if ``data`` is none, or is damaged."""
+    """Return the identity in a marker, or None if ``data`` is not a marker or is damaged."""
     if is_marker(data):
         with suppress(apsw.Error, UnicodeDecodeError), closing(apsw.Connection(":memory:")) as connection:
             connection.deserialize("main", data)

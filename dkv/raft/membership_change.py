@@ -1,8 +1,8 @@
-"""One change of the voters at a time, and learners that catch up before they count (thesis §4.1, §4.2.1).
+"""Changes the voters one at a time, and lets a new voter catch up as a learner first (thesis §4.1, §4.2.1).
 
 Single-server changes are safe only if the next one begins after the last one is committed, and only after the leader
-committed an entry of its own term (the erratum to thesis §4.1). pysyncobj meant to check the first and never does;
-its own check of the second works, and its refusal is tried again here.
+has committed an entry of its own term (the erratum to thesis §4.1). pysyncobj's check of the first condition never
+takes effect, so it is made here. Its check of the second works, and a change that it refuses is proposed again.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from dkv.raft.options import Options
 from dkv.raft.pysyncobj_engine import FAIL_REASON
 
 CAUGHT_UP_ENTRIES: Final = 8
-"""A learner this close to the commit index has the rest before its promotion is committed: a few turns' worth."""
+"""A learner this close to the commit index gets the rest before its promotion is committed: a few turns' worth."""
 
 FOREVER: Final = float("inf")
 
 
 class Learners:
-    """Peers that get the log and have no vote: joiners until they are added, removed voters until they know it.
+    """The peers that get the log but have no vote: joiners until they are added, and removed voters for a while.
 
     To pysyncobj they are read-only nodes, which it never counts. It keeps one list of links, so a peer is attached
     either as a learner or as a voter.
@@ -47,14 +47,14 @@ class Learners:
         return tuple(sorted(self._until))
 
     def attach(self, node: NodeId, until: float = FOREVER) -> None:
-        """Replicate to ``node`` until then, without counting it."""
+        """Replicate to ``node`` until the clock time ``until``, without counting it towards a majority."""
         if node not in self._until and self._is_up(node):
             self._library.disconnected(node)
             self._library.connected(node, learner=True)
         self._until[node] = until
 
     def detach(self, node: NodeId) -> None:
-        """Order duty: before its promotion is appended, because the library forgets its indexes here."""
+        """Stop treating ``node`` as a learner. Call before appending its promotion: the library drops its indexes."""
         if self._until.pop(node, None) is not None and self._is_up(node):
             self._library.disconnected(node, learner=True)
             self._library.connected(node)
@@ -79,7 +79,10 @@ class _Change:
 
 
 class Changes:
-    """The leader's workflow. ``finish(ticket, error or None)`` reports an end, to be told after the commit."""
+    """Carries out the leader's change of the voters, of which there is at most one at a time.
+
+    ``finish(ticket, error or None)`` records the outcome, which is delivered after the turn's commit.
+    """
 
     def __init__(
         self,
@@ -103,9 +106,9 @@ class Changes:
         return None if self._change is None else self._change.node
 
     def begin(self, op: ChangeOp, node: NodeId, ticket: Ticket, now: float) -> None:
-        """Start to "add" or "rem" ``node``; refuses a second change, the leader's own removal and the last voter's.
+        """Start to add or remove ``node``. Refuses a second change, and the removal of the leader or the last voter.
 
-        A removal does not wait for a learner that is still catching up: it may be the way out for a dead one.
+        A removal cancels an addition whose learner is still catching up, because that learner may be dead.
         """
         refusal = self._refusal(op, node)
         if refusal is not None:
@@ -127,7 +130,7 @@ class Changes:
         return None
 
     def step(self, now: float) -> None:
-        """One look a tick: propose as soon as it is due."""
+        """Propose the pending change once it is ready, or give up on its learner. Call once a tick."""
         self._learners.detach_expired(now)
         change = self._change
         if change is None or change.proposed:
@@ -143,14 +146,14 @@ class Changes:
         self._library.propose(encode_change(change.op, change.node), self._proposed(change, now))
 
     def deposed(self) -> None:
-        """Whether the change will be committed is the next leader's to know."""
+        """Fail the pending change with an unknown outcome, since the next leader may still commit it."""
         change, self._change = self._change, None
         self._learners.detach_all()
         if change is not None:
             self._finish(change.ticket, LeadershipLost("The leader was deposed while it changed the members."))
 
     def _is_so_already(self, change: _Change) -> bool:
-        """In the log, that is; the change ends once that is committed, because until then it may be overruled."""
+        """Whether the log has the change already. It succeeds only once committed, as it may be overwritten before."""
         if (change.op == "add") != (change.node in self._log.voters):
             return False
         if self._log.voters == self._log.voters_at(self._library.commit_index):
@@ -163,7 +166,7 @@ class Changes:
         match_index = self._library.match_indexes().get(change.node, 0)
         if match_index != change.match_index:
             change.match_index, change.progress_at = match_index, now
-        # 0 is "has not answered yet": a young cluster's commit index alone would let a dead joiner in.
+        # 0 means that the learner has not answered. In a young cluster the distance alone would admit a dead joiner.
         return match_index > 0 and match_index >= self._library.commit_index - CAUGHT_UP_ENTRIES
 
     def _give_up(self, why: str) -> None:

@@ -1,7 +1,7 @@
-"""What Raft peers say to each other, and its bytes (MessagePack arrays, validated on receipt).
+"""The messages between Raft peers and their encoding: MessagePack arrays, validated on receipt.
 
-Names follow the Raft paper (Figure 2), its thesis (§4.2.3 pre-vote stickiness, §6.4 ReadIndex, §9.6 pre-vote) where
-they have one. Nothing from the network is ever unpickled. Every message names its sender's term.
+Names follow the Raft paper (Figure 2) and thesis (§4.2.3 leader stickiness, §6.4 ReadIndex, §9.6 pre-vote) where those
+have one. Decoding never unpickles. Every message carries its sender's term.
 """
 
 from __future__ import annotations
@@ -14,11 +14,15 @@ import msgspec
 from dkv.raft.contracts import Entry
 
 REGULAR, NO_OP, CONFIGURATION = 0, 1, 2
-"""First byte of an entry's command (pysyncobj's ``_COMMAND_TYPE``): payload, leader's first entry, change of voters."""
+"""The first byte of an entry's command (pysyncobj's ``_COMMAND_TYPE``): a payload for the state machine, a new leader's
+first entry, or a change of voters.
+"""
 
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
-"""Terms, indexes, offsets: what the log's files can hold. ``Guard.check_entries`` bounds those of entries."""
+"""A term, index or offset in the range that the log's files can hold. ``Guard.check_entries`` bounds those of
+entries.
+"""
 
 
 class _Message(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", gc=False):
@@ -26,11 +30,11 @@ class _Message(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", g
 
 
 class AppendEntries(_Message, frozen=True, tag=1):
-    """Entries that follow (``previous_index``, ``previous_term``), and how far the leader has committed.
+    """The leader's entries that follow (``previous_index``, ``previous_term``), and its commit index.
 
-    ``quiet``: it has no entries, and nobody waits for an answer, unless that is a refusal.
-    ``acknowledged_index``: how far the receiver has confirmed its log to this leader. It is told first on a link and
-    after a refusal, and is 0 otherwise.
+    ``quiet``: the message has no entries, and the receiver answers only if it refuses.
+    ``acknowledged_index``: how far the receiver has confirmed its log to this leader, by which the receiver notices
+    that it has lost entries. It is set in the first message on a link and after a refusal, and is 0 otherwise.
     """
 
     previous_index: Number
@@ -42,9 +46,11 @@ class AppendEntries(_Message, frozen=True, tag=1):
 
 
 class AppendReply(_Message, frozen=True, tag=2):
-    """``success``: the log equals the leader's before ``next_index``. ``reset``: send from ``next_index`` on.
+    """A follower's answer to ``AppendEntries`` or ``SnapshotNotice``.
 
-    ``patient``: nobody reads or watches at this replica, so it may be left out of rounds (``thrifty_quorum``).
+    ``success``: the follower's log equals the leader's before ``next_index``.
+    ``reset``: the leader should send again from ``next_index`` on.
+    ``patient``: no client reads or watches at this follower, so it may be left out of rounds (``thrifty_quorum``).
     """
 
     next_index: Number
@@ -54,7 +60,10 @@ class AppendReply(_Message, frozen=True, tag=2):
 
 
 class RequestVote(_Message, frozen=True, tag=3):
-    """``transfer``: the leader itself asked for this election, so stickiness does not apply (thesis §4.2.3)."""
+    """A candidate's request for a vote.
+
+    ``transfer``: the leader itself asked for this election, so leader stickiness does not apply (thesis §4.2.3).
+    """
 
     last_index: Number
     last_term: Number
@@ -62,11 +71,11 @@ class RequestVote(_Message, frozen=True, tag=3):
 
 
 class Vote(_Message, frozen=True, tag=4):
-    """Granted; a refusal is not sent."""
+    """A granted vote. A refusal is not sent."""
 
 
 class PreVote(_Message, frozen=True, tag=5):
-    """Would you vote for me in ``next_term``? Changes nothing at the receiver (thesis §9.6)."""
+    """Asks whether the receiver would vote for the sender in ``next_term``, and changes nothing there (thesis §9.6)."""
 
     next_term: Number
     last_index: Number
@@ -74,58 +83,58 @@ class PreVote(_Message, frozen=True, tag=5):
 
 
 class PreVoteReply(_Message, frozen=True, tag=6):
-    """The answer, for ``next_term``."""
+    """The answer to the ``PreVote`` for ``next_term``."""
 
     next_term: Number
     granted: bool
 
 
 class HigherTerm(_Message, frozen=True, tag=7):
-    """Your term is over: mine (``term``) is higher."""
+    """Tells a peer that its term is over, because the sender's ``term`` is higher."""
 
 
 class TimeoutNow(_Message, frozen=True, tag=8):
-    """Leadership transfer (thesis §3.10): start an election at once."""
+    """Tells a follower to start an election at once, for a leadership transfer (thesis §3.10)."""
 
 
 class ReadProbe(_Message, frozen=True, tag=9):
-    """ReadIndex (thesis §6.4): am I still the leader of ``term``?"""
+    """Asks a voter to confirm that the sender is still the leader of ``term`` (ReadIndex, thesis §6.4)."""
 
     round: Number
 
 
 class ReadProbeReply(_Message, frozen=True, tag=10):
-    """As far as I know you are."""
+    """Confirms a ``ReadProbe``: the sender knows of no higher term."""
 
     round: Number
 
 
 class ReadIndexRequest(_Message, frozen=True, tag=11):
-    """A follower's readers want an index; ``ticket`` comes back."""
+    """A follower's request for a read index. The reply repeats ``ticket``."""
 
     ticket: Number
 
 
 class ReadIndexReply(_Message, frozen=True, tag=12):
-    """``index``: everything acknowledged before the request arrived lies at or before it."""
+    """The leader's read index: every write acknowledged before the request arrived lies at or before ``index``."""
 
     ticket: Number
     index: Number
 
 
 class SnapshotNotice(_Message, frozen=True, tag=13):
-    """What you need next is no longer in my log: pull a snapshot. Also says that the leader lives."""
+    """Tells a follower to pull a snapshot, as its next entry has left the leader's log. Also counts as a heartbeat."""
 
 
 class SnapshotPull(_Message, frozen=True, tag=14):
-    """Send me bytes from ``offset`` of the checkpoint at ``index`` (0: of your newest)."""
+    """Asks for the bytes from ``offset`` on of the checkpoint at ``index``. Index 0 means the newest checkpoint."""
 
     index: Number
     offset: Number
 
 
 class SnapshotChunk(_Message, frozen=True, tag=15):
-    """``data`` at ``offset`` of the checkpoint at ``index`` that is ``size_bytes`` long."""
+    """The bytes at ``offset`` of the checkpoint at ``index``. ``size_bytes`` is the size of the whole checkpoint."""
 
     index: Number
     offset: Number
@@ -152,25 +161,27 @@ Message = (
 )
 
 EARLY = (AppendEntries, SnapshotNotice, ReadProbe, ReadProbeReply, ReadIndexRequest, ReadIndexReply)
-"""They vouch for nothing but their sender's term, so they may leave while the disk writes what else the turn decided
-(thesis §10.2.1: a leader sends entries that are not on its own disk yet). What is counted against a promise, votes and
-replies to appends, may not."""
+"""The messages that may be sent while the turn's commit is still being written.
+
+They rest on nothing but the sender's term (thesis §10.2.1: a leader sends entries that are not on its own disk yet).
+Votes and replies to appends count towards a majority, so they must wait for the disk.
+"""
 
 NAMES: dict[int, str] = {kind.__struct_config__.tag: kind.__name__ for kind in get_args(Message)}
-"""Tag → what a message is called."""
+"""The name of each message type, by its tag."""
 
 _decoder: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
 
 
 class BadMessage(Exception):
-    """Bytes that are no message of ours."""
+    """The bytes are not a valid Raft message."""
 
 
 encode: Final[Callable[[Message], bytes]] = msgspec.msgpack.Encoder().encode
 
 
 def decode(data: bytes) -> Message:
-    """Bytes → message. Raises ``BadMessage``; checks types and shapes, not yet what an entry may contain."""
+    """Decode a message, or raise ``BadMessage``. Checks types and shapes; ``Guard`` checks the entries' content."""
     try:
         return _decoder.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:  # RecursionError: deep nesting
@@ -178,5 +189,5 @@ def decode(data: bytes) -> Message:
 
 
 def name_of(data: bytes) -> str:
-    """What the message in ``data`` is called, unread: one of ``NAMES``, or "" if it cannot be a message."""
-    return NAMES.get(data[1], "") if len(data) > 1 else ""  # an array's length, then the tag: a byte each
+    """Return the name of the message in ``data`` without decoding it: one of ``NAMES``, or "" if it has none."""
+    return NAMES.get(data[1], "") if len(data) > 1 else ""  # one byte for the array's length, then one for the tag

@@ -1,62 +1,73 @@
-"""The knobs of one Raft group, with the formula or the reason of each."""
+"""The settings of one Raft group, with the formula or the reason of each."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
 PROPOSAL_BYTES_MAX = 3 * 1024 * 1024
-"""An entry's payload: a batch of at most 2 MiB or one command of at most ~1 MiB, with slack below an append's size."""
+"""The limit of an entry's payload: a batch of at most 2 MiB or one command of about 1 MiB, well below
+``append_bytes``.
+"""
 
 
 CHECKPOINT_LAG_MAX = 0.5
-"""The log that a start applies again grows by as much."""
+"""The limit of ``Options.checkpoint_lag``. The log that a restart has to replay grows by the same share."""
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """Times in seconds. Raft §5.6: heartbeat << election timeout << mean time between failures."""
+    """The timeouts and size limits of a replica.
+
+    Raft §5.6 requires heartbeat << election timeout << mean time between failures.
+    """
 
     heartbeat_s: float = 0.1
     election_timeout_min_s: float = 0.6
     """Six heartbeats: a busy machine delays one or two of them without an election."""
     election_timeout_max_s: float = 1.2
     check_quorum_s: float = 1.2
-    """A leader that a majority has not answered for so long steps down (thesis §6.2)."""
+    """A leader steps down when no majority has answered it for this long (thesis §6.2)."""
     leader_lost_jitter_s: float = 0.05
-    """The leader's process closed its links: candidates still spread over this much, lest they split the vote."""
+    """When the leader's process closes its links, followers wait a random time up to this, to avoid a split vote."""
     append_bytes: int = 4 * 1024 * 1024
-    """Entries in one message. pysyncobj cuts a single entry of this size or more into fragments, and reassembles them
-    wrongly, so every proposal stays below."""
+    """The limit of the entries in one message. pysyncobj cuts a single entry of this size or more into fragments and
+    reassembles them wrongly, so every proposal stays below it.
+    """
     window_bytes: int = 8 * 1024 * 1024
-    """Entries under way to one peer before the next is held back: two full appends."""
+    """The limit of unacknowledged entries to one peer, beyond which sending pauses: two full appends."""
     spare_s: float = 0.02
     busy_rounds: int = 16
-    """After so many rounds in a row, each within half a heartbeat of the last, a leader addresses the followers that
-    it does not need only every ``spare_s`` (``thrifty_quorum``; 0: always). That is some ten rounds of a saturated
-    leader."""
+    """After this many rounds in a row, each within half a heartbeat of the last, a leader is busy. It then sends to the
+    followers that it does not need for a majority only every ``spare_s`` (see ``thrifty_quorum``; 0 turns this off).
+    ``spare_s`` is some ten rounds of a saturated leader.
+    """
     apply_s: float = 0.02
-    """A follower at which nobody reads applies its entries no more often (0: always at once), and so saves a turn for
-    each of them."""
+    """A follower without readers applies entries at most this often, which saves a turn per entry. 0: always at
+    once.
+    """
     read_patience_s: float = 1.0
-    """How long a linearizable read waits for a leader to appear before it is told that there is none."""
+    """How long a linearizable read waits for a leader before it fails with ``NoLeader``."""
     checkpoint_bytes: int = 32 * 1024 * 1024
     checkpoint_entries: int = 100_000
-    """A checkpoint is due after so much log (or half as much as the last checkpoint was large, whichever is more:
-    writing the state costs its size, so that adds at most twice the log to what is written). All log since then is in
-    memory, and is applied again at the next start."""
+    """A checkpoint is due after this many entries or ``checkpoint_bytes`` of log.
+
+    The byte limit rises to half the size of the last checkpoint: a checkpoint costs the size of the state, so it then
+    adds at most twice the log to what is written. All log since the last checkpoint is in memory, and is replayed at
+    the next start.
+    """
     checkpoint_lag: float = 0.0
-    """By how much later (0 to ``CHECKPOINT_LAG_MAX`` of both) this node's own are due: ``staggered``."""
+    """The share, 0 to ``CHECKPOINT_LAG_MAX``, by which this node raises both limits. See ``staggered``."""
     keep_entries: int = 10_000
     keep_bytes: int = 16 * 1024 * 1024
-    """Log kept behind a checkpoint, so that a peer that was away for a moment needs no snapshot."""
+    """How much log is kept before a checkpoint's index, so that a peer that was briefly away needs no snapshot."""
     snapshot_chunk_bytes: int = 256 * 1024
     snapshot_retry_s: float = 1.0
     snapshot_idle_s: float = 30.0
-    """A checkpoint stays open for a puller that was silent for so long."""
+    """The sender of a snapshot closes its file when no peer has pulled from it for this long."""
     learner_patience_s: float = 30.0
-    """A learner whose log made no progress for so long is given up: longer than any snapshot takes to load."""
+    """A learner is given up when its log makes no progress for this long: longer than any snapshot takes to load."""
     farewell_s: float = 5.0
-    """A removed voter still gets the log for so long, so that it learns of its removal."""
+    """A removed voter still gets the log for this long, so that it learns of its removal."""
 
     def __post_init__(self) -> None:
         assert self.heartbeat_s * 3 < self.election_timeout_min_s < self.election_timeout_max_s, (
@@ -72,10 +83,10 @@ class Options:
 
 
 def staggered(options: Options, name: str) -> Options:
-    """With a lag that comes from the node's name, unless it was given one.
+    """Return ``options`` with a ``checkpoint_lag`` derived from the node's name, unless one is set already.
 
-    All nodes have the same log. Were they to write their checkpoints at the same index, no majority would be left that
-    answers as fast as ever. Names that count up (n1, n2, n3) are spread evenly: Fibonacci hashing, Knuth 6.4.
+    All nodes have the same log. If they wrote their checkpoints at the same index, no majority would be left that
+    answers at full speed. Names that count up (n1, n2, n3) are spread evenly: Fibonacci hashing, Knuth 6.4.
     """
     if options.checkpoint_lag:
         return options
@@ -84,7 +95,7 @@ def staggered(options: Options, name: str) -> Options:
 
 
 def shared(options: Options, groups: int) -> Options:
-    """For one of so many groups. Their logs are in memory, and together take what one log would."""
+    """Return the options for one of ``groups`` groups, whose logs together take as much memory as one log would."""
     return replace(
         options,
         checkpoint_bytes=max(1, options.checkpoint_bytes // groups),

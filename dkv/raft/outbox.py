@@ -1,4 +1,4 @@
-"""What one turn sends, held until the turn is durable; appends to one peer become few and large messages."""
+"""Collects the messages that a replica sends in one turn, with merging and flow control of the appends to each peer."""
 
 from __future__ import annotations
 
@@ -13,41 +13,45 @@ from dkv.raft.options import Options
 from dkv.runtime.clock import NEVER
 
 CONTACT_S: Final = 0.45
-"""A leader hears a level peer at least so often, and twice within ``check_quorum_s``. The heartbeats between ask for no
-reply, which saves an idle node of six groups a quarter of its work. Heirs are chosen by a contact within a second."""
+"""The longest time between two replies from a follower that has caught up, unless half of ``check_quorum_s`` is less.
 
-# What the leader has under way to one peer: nothing twice on one link, a bounded window, few and large messages.
-#
-# pysyncobj rewinds to the acknowledged index with every reply and sends everything behind it again (measured: 13
-# times the traffic at 5 ms). On an ordered link that is waste, so what the link carries already is cut off here. A
-# reply with ``reset``, a new link or a new term forget it.
+The heartbeats in between ask for no reply, which saves an idle node of six groups a quarter of its work. A leader's
+successor is chosen among the followers that have replied within a second.
+"""
 
 
 @dataclass(slots=True)
 class Outflow:
-    """One peer's link, seen from the leader."""
+    """The leader's flow control for one peer: sends no entry twice on one link, and limits the bytes in flight.
+
+    With every reply pysyncobj rewinds to the acknowledged index and sends all later entries again (measured: 13 times
+    the traffic at 5 ms). On an ordered link that is waste, so entries that were sent already are cut off here. A reply
+    with ``reset``, a new link or a new term clears that record.
+    """
 
     window_bytes: int
     term: int = -1
     sent_index: int = -1
-    """The link carries entries of ``term`` up to here."""
+    """The last index that was sent on this link in ``term``."""
     in_flight_bytes: int = 0
     told_commit_index: int = -1
-    """How far the peer may have committed by what the link carries."""
+    """The commit index that was last sent on this link."""
     paused_until: float | None = None
-    """While set, the library believes the peer disconnected, so that it stops sending."""
+    """The end of a pause for a full window. Meanwhile the library takes the peer for disconnected, and sends
+    nothing.
+    """
     quiet_until: float = -NEVER
-    """The peer has confirmed all that the link carries, and need not say so again before this time."""
+    """Until this time heartbeats ask for no reply, because the peer has confirmed all that was sent."""
 
     def forget(self) -> None:
-        """What was sent may be lost: the next append goes out whole."""
+        """Forget what was sent, as it may be lost. The next append goes out whole."""
         self.term, self.sent_index, self.told_commit_index, self.quiet_until = -1, -1, -1, -NEVER
 
     def admit(self, message: AppendEntries, now: float) -> AppendEntries:
-        """``message`` without the entries that are under way already; counts the rest.
+        """Return ``message`` without the entries that were sent already, and count the rest as in flight.
 
-        What is left with nothing but the news of a commit needs no answer; a heartbeat, which has none, does,
-        unless the peer has just given one.
+        A message without entries is marked ``quiet`` if it carries a new commit index, or if the peer has just replied.
+        Any other heartbeat asks for a reply.
         """
         end = message.previous_index + len(message.entries)
         if message.term == self.term and message.entries and message.previous_index < self.sent_index:
@@ -66,22 +70,22 @@ class Outflow:
         return message
 
     def acknowledged(self) -> None:
-        """Any reply: the peer has caught up with (most of) what was under way."""
+        """Reopen the window on any reply, which shows that the peer has received most of what was in flight."""
         self.in_flight_bytes = 0
 
     @property
     def is_full(self) -> bool:
-        """More under way than the window allows."""
+        """Whether more bytes are in flight than the window allows."""
         return self.in_flight_bytes > self.window_bytes
 
 
 def size_bytes(entries: list[Entry]) -> int:
-    """Of the entries' commands."""
+    """Return the total size of the entries' commands."""
     return sum(len(entry.command) for entry in entries)
 
 
 def merged(first: AppendEntries, second: AppendEntries, bytes_max: int) -> AppendEntries | None:
-    """Both as one message, where the second continues the first and the sum stays within ``bytes_max``."""
+    """Join two appends into one. None unless the second continues the first and both fit into ``bytes_max``."""
     if first.term != second.term or first.previous_index + len(first.entries) != second.previous_index:
         return None
     if size_bytes(first.entries) + size_bytes(second.entries) > bytes_max:
@@ -91,29 +95,29 @@ def merged(first: AppendEntries, second: AppendEntries, bytes_max: int) -> Appen
 
 
 class Outbox:
-    """Messages in order, and per peer what is under way."""
+    """Holds a replica's outgoing messages in order until the turn sends them, and an ``Outflow`` for each peer."""
 
     def __init__(self, options: Options) -> None:
         self._options = options
-        # The heartbeat that asks may be one period later, and its reply may wait for the turn of the next.
+        # The heartbeat that asks for a reply may come one period later, and the reply may wait for the next one's turn.
         self._quiet_s = min(CONTACT_S, options.check_quorum_s / 2) - 2 * options.heartbeat_s
         self._messages: list[tuple[NodeId, Message]] = []
         self._last_append: dict[NodeId, int] = {}
         self._flows: dict[NodeId, Outflow] = {}
         self._acknowledged: dict[NodeId, int] = {}
-        """The last index that each peer has confirmed to this leadership. It outlasts the links."""
+        """The last index that each peer has confirmed to this leadership. It is kept when a link is lost."""
 
     def put(self, node: NodeId, message: Message) -> None:
-        """Anything but an append; it keeps its place behind the appends before it."""
+        """Queue a message that is not an append. Later appends are not merged past it, so the order is kept."""
         self._last_append.pop(node, None)
         self._messages.append((node, message))
 
     def append(self, node: NodeId, message: AppendEntries | SnapshotNotice, now: float) -> bool:
-        """Queue what of ``message`` is not under way yet; True: the peer's window is full, the sender should pause."""
+        """Queue the part of ``message`` that was not sent yet. True if the peer's window has just become full."""
         position = self._last_append.get(node)
         previous = self._messages[position][1] if position is not None else None
         if isinstance(previous, SnapshotNotice):
-            return False  # one notice a turn, and nothing behind it: the peer cannot use it
+            return False  # One notice a turn, and no append after it, which the peer could not use.
         if isinstance(message, SnapshotNotice):
             self._place(node, message)
             return False
@@ -134,7 +138,7 @@ class Outbox:
         return False
 
     def replied(self, node: NodeId, *, lost: bool) -> bool:
-        """``node`` answered an append (``lost``: it lacks what was sent); True: it was paused and may go on."""
+        """Note a reply to an append; ``lost`` if ``node`` lacks what was sent. True if this ends a pause."""
         flow = self._flow(node)
         flow.acknowledged()
         if lost:
@@ -143,20 +147,20 @@ class Outbox:
         return paused
 
     def confirmed(self, node: NodeId, index: int) -> None:
-        """``node`` has the log up to ``index`` on its disk."""
+        """Note that ``node`` has the log up to ``index`` on its disk."""
         self._acknowledged[node] = index
 
     def found_level(self, node: NodeId, now: float) -> None:
-        """``node`` has just confirmed the whole log."""
+        """Note that ``node`` has just confirmed the whole log, so the next heartbeats need no reply."""
         self._flow(node).quiet_until = now + self._quiet_s
 
     def is_paused(self, node: NodeId) -> bool:
-        """Its window was full: the sender waits for a reply."""
+        """Whether sending to ``node`` waits for a reply, because its window was full."""
         flow = self._flows.get(node)
         return flow is not None and flow.paused_until is not None
 
     def take_resumed(self, now: float) -> list[NodeId]:
-        """Peers whose pause is over without an answer: replies may have been lost."""
+        """End the pauses that have run out without a reply, which may have been lost, and return their peers."""
         resumed = [
             node for node, flow in self._flows.items() if flow.paused_until is not None and flow.paused_until <= now
         ]
@@ -165,9 +169,9 @@ class Outbox:
         return resumed
 
     def take_early(self, durable_term: int) -> list[tuple[NodeId, Message]]:
-        """What may leave before the turn's commit; the rest stays, in order.
+        """Remove and return the messages that may be sent before the turn's commit. The rest stay, in order.
 
-        Only in a term that is on disk: a node that forgot it could lead it a second time, with other entries.
+        Their term must be on disk: a node that forgot a term could lead it a second time, with other entries.
         """
         early: list[tuple[NodeId, Message]] = []
         if not self._messages:
@@ -180,24 +184,24 @@ class Outbox:
         return early
 
     def take(self) -> list[tuple[NodeId, Message]]:
-        """All of it, in order."""
+        """Remove and return all messages, in order."""
         if not self._messages:
             return []
         messages, self._messages, self._last_append = self._messages, [], {}
         return messages
 
     def link_up(self, node: NodeId) -> None:
-        """A new link carries nothing."""
+        """Reset the flow control for a new link, on which nothing has been sent."""
         self._flows[node] = Outflow(self._options.window_bytes)
 
     def link_down(self, node: NodeId) -> None:
-        """Messages to ``node`` have nowhere to go."""
+        """Drop the flow control and the queued messages for ``node``."""
         self._flows.pop(node, None)
         self._messages = [(other, message) for other, message in self._messages if other != node]
         self._last_append = {}
 
     def forget_sent(self) -> None:
-        """A new leadership: nothing of it is under way."""
+        """Forget what was sent and acknowledged, at the start of a new leadership."""
         self._acknowledged = {}
         for flow in self._flows.values():
             flow.forget()

@@ -1,8 +1,9 @@
-"""pysyncobj, and the only file that names it: its engine without its threads, sockets, files and pickles.
+"""Builds pysyncobj's engine without its threads, sockets, files and pickles. No other file imports pysyncobj.
 
-Four seams, all checked at start: a ``Transport`` (public), ``createJournal`` and ``Serializer`` and ``monotonicTime``
-(module-level names of ``pysyncobj.syncobj``), the private methods that ``_Engine`` overrides. Version and
-source are pinned, because the guard's rules were written against these very lines. ``docs/raft.md`` has the reasons.
+dkv hooks into the library in these places: a ``Transport`` (public); ``createJournal``, ``Serializer`` and
+``monotonicTime`` (module-level names of ``pysyncobj.syncobj``); and the private methods that ``_Engine`` overrides. The
+library's version and source are pinned and checked at start, because these hooks and the guard's rules were written
+against those very lines. ``docs/raft.md`` has the reasons.
 """
 
 from __future__ import annotations
@@ -53,9 +54,11 @@ def check_pin() -> None:
 
 
 class _Peer(Node):
-    """A node by its identity alone. Its hash is the same in every process, so that seeds replay."""
+    """The library's ``Node`` for a node id. Its hash is the same in every process, so that a simulation's seed
+    replays.
+    """
 
-    __slots__ = ("__hash__",)  # A built-in method in a slot answers without a frame of the interpreter.
+    __slots__ = ("__hash__",)  # A built-in method in a slot is called without an interpreter frame.
     id: Any = property(attrgetter("_id"))
 
     def __init__(self, id: NodeId, **kwargs: Any) -> None:
@@ -64,20 +67,22 @@ class _Peer(Node):
 
 
 Peer = lru_cache(maxsize=256)(_Peer)
-"""One object for each identity: the library looks its nodes up in sets and dictionaries, some thirty times an entry."""
+"""Returns one cached object per node id: the library looks nodes up in sets and dictionaries some thirty times an
+entry.
+"""
 
 
 class _NoSockets(Poller):
-    """The library's poller: it would ask the kernel about no sockets at all, once a tick."""
+    """A poller that does nothing. The library's own would make a system call in each tick, for no sockets at all."""
 
     def poll(self, timeout: float) -> None:
         pass
 
 
 class _LogJournal(Journal):
-    """The library's view of our log: tuples by offset, changes by offset."""
+    """Presents ``Log`` as the library's ``Journal``, which addresses entries by their offset."""
 
-    # The first two get the list's own methods, since the library asks some thirty times an entry.
+    # The first two are bound to the list's own methods, since the library calls them some thirty times an entry.
     __slots__ = ("__getitem__", "__len__", "log", "snapshot")
 
     def __init__(self, log: Log) -> None:
@@ -87,7 +92,7 @@ class _LogJournal(Journal):
 
     def add(self, command: bytes, index: int, term: int) -> None:
         if index <= self.log.last_index:
-            # Behind clear() the library re-adds the two base entries, which reset() has already put there.
+            # After clear() the library adds the two base entries again, which reset() has already put there.
             assert self.log.entry(index) == (command, index, term), f"another base entry {index}"
             return
         self.log.append(Entry(command, index, term))
@@ -123,10 +128,11 @@ class _LogJournal(Journal):
 
 
 class _NoDumps(os.PathLike[str]):
-    """Stands in for the library's ``Serializer``: states travel and rest outside of it, see ``snapshots``.
+    """Replaces the library's ``Serializer``, because dkv stores and transfers states itself (see ``snapshots``).
 
-    It is a path to an existing file (this one) because only then does the library ask it, at its first tick, what the
-    log begins with. Returning None as transmission data would make the library spin; a constant makes it a notice.
+    It is also a path to an existing file (this one), because only then does the library ask it, at its first tick, what
+    the log begins with. None as transmission data would make the library spin; the constant becomes a
+    ``SnapshotNotice``.
     """
 
     def __init__(self, journal: _LogJournal, me: NodeId) -> None:
@@ -161,7 +167,7 @@ class _NoDumps(os.PathLike[str]):
 
 
 class _Seam(Transport):
-    """Hands the library's dictionaries out as our messages, at once and in order."""
+    """The library's ``Transport``, which passes each outgoing message to ``Library``, at once and in order."""
 
     def __init__(self, library: Library) -> None:
         super().__init__(None, None, None)
@@ -182,6 +188,8 @@ class _Seam(Transport):
 
 
 class _Engine(SyncObj):
+    """``SyncObj``, changed to apply entries through ``Library`` and never to compact its log."""
+
     def __init__(self, library: Library, *args: Any, **kwargs: Any) -> None:
         self._library = library
         super().__init__(*args, **kwargs)
@@ -190,7 +198,8 @@ class _Engine(SyncObj):
         pass  # It is never due.
 
     def _checkCommandsToApply(self) -> None:
-        # The library learns of an empty queue by an exception, at each tick. It stops early after a heartbeat's time.
+        # Skips the exception by which the library finds its queue empty in each tick. The library's loop over the queue
+        # stops early after a heartbeat's time.
         if self._SyncObj__commandsQueue._FastQueue__queue:
             super()._checkCommandsToApply()
 
@@ -222,7 +231,7 @@ def _install_seams(clock: Clock) -> None:
 
 
 def assemble(library: Library, me: NodeId, log: Log, options: Options, clock: Clock) -> _Engine:
-    """An engine over ``log`` that reports to ``library``. It has not ticked yet."""
+    """Return an engine over ``log`` that reports to ``library``. It has not ticked yet."""
     check_pin()
     _install_seams(clock)
     journal, seam = _LogJournal(log), _Seam(library)

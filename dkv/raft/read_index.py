@@ -1,7 +1,11 @@
-"""All who read at this replica, whoever leads: from the first word to the moment when the state is new enough.
+"""Linearizable reads by ReadIndex (Raft §8, thesis §6.4), at the leader and at followers.
 
-At the leader a reader takes part in a round (``ReadRounds``); elsewhere the leader is asked for an index
-(``RemoteReads``). With the index known, it waits until so much is applied here.
+The leader notes its commit index, and has a majority confirm its term *after* the read arrived (``ReadRounds``). A
+follower asks the leader for that index (``RemoteReads``). Either way, the read then waits until the index is applied on
+its own node (``Readers``).
+
+A leader answers only after its term's first entry is committed, because until then it does not know what earlier
+leaders committed.
 """
 
 from __future__ import annotations
@@ -19,14 +23,6 @@ from dkv.raft.options import Options
 from dkv.raft.thrifty_quorum import ThriftyQuorum
 from dkv.runtime.clock import NEVER
 
-# ReadIndex: who waits for which index, confirmed by whom (Raft §8, thesis §6.4).
-#
-# A read that arrives at the leader notes the commit index; it may be served once a majority confirmed, *after* it
-# came, that the leader's term still stands. One round is under way at a time and serves all reads that began before
-# it was sent; the next round takes everybody who came meanwhile. A leader answers only after its term's first entry
-# committed, because until then it does not know what was committed before it.
-
-
 R = TypeVar("R")
 
 
@@ -37,7 +33,11 @@ class _Round(Generic[R]):
 
 
 class ReadRounds(Generic[R]):
-    """The leader's side. ``R``: whoever waits for an index."""
+    """The leader's side of ReadIndex: rounds of probes in which a majority confirms the leader's term.
+
+    One round runs at a time, and serves all reads that arrived before it was sent. Reads that arrive meanwhile share
+    the next round. ``R`` is the type of a waiting reader.
+    """
 
     def __init__(self, me: NodeId) -> None:
         self.me = me
@@ -46,11 +46,11 @@ class ReadRounds(Generic[R]):
         self._last_number = 0
 
     def begin(self, reader: R) -> None:
-        """A read arrived; the next round serves it."""
+        """Queue a reader for the next round."""
         self._waiting.append(reader)
 
     def next_round(self, commit_index: int, now: float) -> int | None:
-        """The number of the round to send now, if readers wait and none is under way."""
+        """Start a round and return its number, if readers wait and no round is running."""
         if self._running is not None or not self._waiting:
             return None
         self._last_number += 1
@@ -59,14 +59,14 @@ class ReadRounds(Generic[R]):
         return self._last_number
 
     def resend(self, now: float, patience_s: float) -> int | None:
-        """The number of a round that got no majority for ``patience_s``: a probe or a reply was lost."""
+        """Return the running round's number if it should be sent again, because a probe or a reply may be lost."""
         if self._running is None or now - self._running.sent_at < patience_s:
             return None
         self._running.sent_at = now
         return self._running.number
 
     def confirm(self, node: NodeId, number: int) -> None:
-        """``node`` answered round ``number`` in our term."""
+        """Count that ``node`` has answered round ``number`` in the current term."""
         if self._running is not None and number == self._running.number:
             self._running.confirmed_by.add(node)
 
@@ -75,43 +75,46 @@ class ReadRounds(Generic[R]):
         return self._running is not None and number == self._running.number
 
     def take_served(self, voters: Collection[NodeId]) -> tuple[int, list[R]] | None:
-        """(index, readers) of the round under way, once a majority confirmed it."""
+        """End the running round if a majority has confirmed it, and return its read index and its readers."""
         if self._running is None or not is_majority(self._running.confirmed_by, voters):
             return None
         done, self._running = self._running, None
         return done.commit_index, done.readers
 
     def take_all(self) -> list[R]:
-        """Everybody who waits, because we lead no longer."""
+        """Remove and return all waiting readers, when the leadership ends."""
         running = self._running.readers if self._running is not None else []
         waiting, self._waiting, self._running = self._waiting, [], None
         return running + waiting
 
     @property
     def idle(self) -> bool:
-        """Nobody waits."""
+        """Whether no reader waits."""
         return self._running is None and not self._waiting
 
 
 class RemoteReads(Generic[R]):
-    """The follower's side: one question to the leader at a time serves all that came before it was asked."""
+    """The follower's side of ReadIndex: asks the leader for a read index.
+
+    One request is in flight at a time, and serves all reads that arrived before it was first sent.
+    """
 
     def __init__(self, first_ticket: int) -> None:
         self._ticket = first_ticket
-        """Of the last question; begins where no earlier life of this node was."""
+        """The number of the last request. It starts at a random value: see ``TICKET_BITS``."""
         self._waiting: list[tuple[float, R]] = []
         self._asked: list[tuple[float, R]] = []
         self._asked_at = 0.0
 
     def begin(self, reader: R, now: float) -> None:
-        """A read arrived at this follower."""
+        """Queue a reader for the next request."""
         self._waiting.append((now, reader))
 
     def next_question(self, now: float, patience_s: float) -> int | None:
-        """The ticket to ask the leader with, if readers wait and no question is under way.
+        """Return the ticket of the request to send now, if readers wait and no request is in flight.
 
-        A question without an answer for ``patience_s`` is repeated under its old ticket: an answer to any of its copies
-        serves, however slow the link is, because all were asked after these readers came.
+        A request that times out is repeated with the same ticket. An answer to any of its copies is valid, however slow
+        the link is, because all were sent after these readers arrived.
         """
         if self._asked and now - self._asked_at >= patience_s:
             self._asked_at = now
@@ -123,50 +126,54 @@ class RemoteReads(Generic[R]):
         return self._ticket
 
     def ask_again(self) -> None:
-        """Another leader is there: all wait for the next question."""
+        """Queue the readers of the request in flight for a new request, because the leader has changed."""
         self._waiting, self._asked = self._asked + self._waiting, []
 
     def answered(self, ticket: int) -> list[R]:
-        """The readers that the answer to ``ticket`` serves; none if it is an old one."""
+        """Remove and return the readers that the answer to ``ticket`` serves; none if the ticket is outdated."""
         if ticket != self._ticket:
             return []
         served, self._asked = [reader for _, reader in self._asked], []
         return served
 
     def take_older_than(self, time: float) -> list[R]:
-        """Readers that began before ``time`` and are not under way: nobody leads whom one could ask."""
+        """Remove and return the queued readers that arrived by ``time``. For use while no leader is known."""
         old = [reader for began, reader in self._waiting if began <= time]
         if old:
             self._waiting = [(began, reader) for began, reader in self._waiting if began > time]
         return old
 
     def take_all(self) -> list[R]:
-        """Everybody who waits, because we lead ourselves now."""
+        """Remove and return all waiting readers, when this replica becomes the leader or is closed."""
         everybody = [reader for _, reader in self._asked + self._waiting]
         self._asked, self._waiting = [], []
         return everybody
 
     @property
     def idle(self) -> bool:
-        """Nobody waits."""
+        """Whether no reader waits."""
         return not self._asked and not self._waiting
 
 
 TICKET_BITS = 62
-"""A life's questions start at a random number of so many bits: an answer to a question of an earlier life of this node
-must not be taken for the answer to one of this life's (it may come over the new link, and its index may be too old)."""
+"""A replica numbers its requests from a random number of this many bits. An answer to a request from before a restart
+may come over the new link with too old an index, and must not be taken for the answer to a new request.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class RemoteReader:
-    """A follower that asked on behalf of its own readers."""
+    """A follower's request for a read index, as a reader in the leader's rounds."""
 
     node: NodeId
     ticket: int
 
 
 class Readers:
-    """``send(node, message)`` queues for after the commit; served tickets are returned by ``take_served``."""
+    """Tracks all reads at one replica, in any role, from their arrival until their read index is applied.
+
+    ``send(node, message)`` queues a message in the turn's outbox. ``take_served`` returns the reads that may go on.
+    """
 
     def __init__(
         self, me: NodeId, options: Options, send: Callable[[NodeId, Message], None], *, first_ticket: int
@@ -180,32 +187,32 @@ class Readers:
         self._leader: NodeId | None = None
 
     def begin(self, ticket: Ticket, *, leading: bool, now: float) -> None:
-        """A linearizable read arrived at this node."""
+        """Queue a linearizable read that arrived at this node."""
         if leading:
             self._rounds.begin(ticket)
         else:
             self._remote.begin(ticket, now)
 
     def asked(self, node: NodeId, ticket: int) -> None:
-        """A follower asks us, the leader."""
+        """Queue a follower's request for this leader's next round."""
         self._rounds.begin(RemoteReader(node, ticket))
 
     def confirmed(self, node: NodeId, number: int) -> None:
-        """A voter stands by our term."""
+        """Count a voter's reply to the probe of round ``number``."""
         if self._rounds.awaits(number):
             self._thrifty_quorum.answered(node)
         self._rounds.confirm(node, number)
 
     def next_timer(self) -> float:
-        """When the round under way goes to those who were left out of it."""
+        """When the running round must be sent to the voters that were left out of it."""
         return NEVER if self._rounds.idle else self._thrifty_quorum.due
 
     def is_late(self, number: int) -> bool:
-        """Whether this round has had its majority already."""
+        """Whether round ``number`` is over already."""
         return not self._rounds.awaits(number)
 
     def answered(self, ticket: int, index: int) -> None:
-        """The leader's answer to our question."""
+        """Handle the leader's answer to a request: its readers now wait for ``index`` to be applied."""
         for reader in self._remote.answered(ticket):
             self.await_applied(index, reader)
 
@@ -215,7 +222,7 @@ class Readers:
         heapq.heappush(self._awaiting, (index, self._sequence, ticket))
 
     def lead(self, term: int, commit_index: int, voters: Collection[NodeId], me: NodeId, now: float) -> None:
-        """One step of a leader whose term's first entry is committed."""
+        """Serve a confirmed round, and start or repeat one. Only for a leader whose term's first entry is committed."""
         if self._rounds.idle:
             return
         self._serve(term, voters)
@@ -243,7 +250,7 @@ class Readers:
                 self.await_applied(index, reader)
 
     def follow(self, term: int, leader: NodeId | None, now: float) -> list[Ticket]:
-        """One step of a replica that does not lead; the readers that waited too long for a leader."""
+        """Ask the leader for a read index if one is needed. Returns the readers that waited too long for a leader."""
         if leader != self._leader:
             self._leader = leader
             self._remote.ask_again()
@@ -255,24 +262,24 @@ class Readers:
         return []
 
     def deposed(self, now: float) -> None:
-        """We lead no longer: our own readers ask the next leader; other nodes ask again by themselves."""
+        """Queue this node's readers for a request to the next leader. Followers repeat their requests by themselves."""
         for reader in self._rounds.take_all():
             if not isinstance(reader, RemoteReader):
                 self._remote.begin(reader, now)
 
     def crowned(self) -> None:
-        """We lead now: whoever waited for another leader's answer takes part in our rounds."""
+        """Move the readers that waited for another leader's answer into this replica's own rounds."""
         for reader in self._remote.take_all():
             self._rounds.begin(reader)
 
     def abandon(self) -> list[Ticket]:
-        """Everybody who waits at this node, because its replica is closed."""
+        """Remove and return all readers of this node, because the replica is being closed."""
         self.deposed(0.0)
         awaiting, self._awaiting = self._awaiting, []
         return [*self._remote.take_all(), *[ticket for _, _, ticket in awaiting]]
 
     def take_served(self, applied_index: int) -> list[tuple[Ticket, int]]:
-        """(ticket, its index) of everybody whose index is applied."""
+        """Remove and return (ticket, read index) for every reader whose index is applied."""
         served = []
         while self._awaiting and self._awaiting[0][0] <= applied_index:
             index, _, ticket = heapq.heappop(self._awaiting)
@@ -281,7 +288,7 @@ class Readers:
 
 
 def no_leader() -> NoLeader:
-    """What a reader or writer is told while nobody leads."""
+    """Return the error for a read or write at a node that knows of no leader."""
     return NoLeader(
         "This node knows of no leader at the moment: an election is running, or too few nodes are up. "
         "Nothing was changed; try again shortly.",

@@ -1,11 +1,13 @@
-"""The two files' recovery rule: which checkpoint, with this log, is the state that the node stopped with.
+"""Chooses the checkpoint from which a replica starts: the newest one that matches its log. Pure.
 
-Pure. The log is the judge, because its transactions are the decisions: - A node's own checkpoint at i is
-begun after the commit that made i durable: i lies in the log, and matches it. - A snapshot's file is durable
-*before* the log is reset, in one transaction, to exactly the snapshot's two base entries. So a checkpoint
-beyond the log's end, or beside it (another term at its index), is an install that did not happen. - Older
-checkpoints are deleted, and the log is trimmed, only after a newer one is durable; the log keeps the two
-entries that a checkpoint ends with. So a log that begins above ``GENESIS`` has its checkpoint.
+The log decides, because of the order in which the files are written:
+
+- A node's own checkpoint at index i is begun after the commit that made i durable. So i lies in the log, and the
+  checkpoint matches it.
+- A snapshot's file is durable *before* the log is reset, in one transaction, to exactly the snapshot's two base
+  entries. So a checkpoint beyond the log's end, or with another term at its index, is an install that did not happen.
+- Older checkpoints are deleted, and the log is trimmed, only after a newer checkpoint is durable, and the log keeps the
+  two entries that a checkpoint ends with. So a log that begins above ``GENESIS`` has its checkpoint.
 """
 
 from __future__ import annotations
@@ -18,29 +20,33 @@ from typing import Final
 from dkv.raft.contracts import GENESIS, NO_OP, CheckpointHeader, CheckpointStore, Damaged, Entry, LoggedState
 
 LOST_TERM: Final = -1
-"""The term of what stands in for an entry that a start could not read, until ``without_lost`` has decided."""
+"""The term of the placeholder for an entry that could not be read at the start. See ``without_lost``."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPoint:
-    """Where a replica starts. ``checkpoint`` None: from the empty state, applying everything after
-    ``GENESIS``."""
+    """The checkpoint and commit index from which a replica starts.
+
+    If ``checkpoint`` is None, the replica starts from the empty state and applies every entry after ``GENESIS``.
+    """
 
     checkpoint: CheckpointHeader | None
     commit_index: int
-    """The best lower bound: what a checkpoint holds was committed."""
+    """The best lower bound: the log's commit index or the checkpoint's index, as a checkpoint holds only commits."""
     discarded: tuple[int, ...]
     """Indexes of the checkpoints that are to be deleted."""
 
     @property
     def applied_index(self) -> int:
-        """Everything up to here is in the state."""
+        """The index of the last entry that the starting state holds."""
         return self.checkpoint.last.index if self.checkpoint else GENESIS[-1].index
 
 
 def recovery_point(logged: LoggedState, checkpoints: Sequence[CheckpointHeader]) -> RecoveryPoint:
-    """``checkpoints``: the headers of all complete ones, in any order. ``Damaged`` if none is left to
-    start from."""
+    """Choose the starting point, given the headers of all complete checkpoints in any order.
+
+    Raises ``Damaged`` if the log has been trimmed and no checkpoint matches it.
+    """
     entries = logged.entries
     assert len(entries) >= len(GENESIS), f"a log keeps two entries at least, this one has {len(entries)}"
     matching = [header for header in checkpoints if _lies_in(header, entries)]
@@ -54,11 +60,11 @@ def recovery_point(logged: LoggedState, checkpoints: Sequence[CheckpointHeader])
 
 
 def without_lost(logged: LoggedState, checkpoints: Sequence[CheckpointHeader]) -> LoggedState | None:
-    """The log trimmed to a checkpoint that covers all its lost entries; None if no checkpoint does.
+    """Return the log trimmed to a checkpoint that covers all its lost entries, or None if no checkpoint does.
 
-    The checkpoint must be shown to lie in this log, or it might be a snapshot that was never installed, behind which
-    the log's entries do not belong. It does if the log is committed that far, or has an entry of the checkpoint's term
-    at its index or right behind it (Raft §5.3, Log Matching).
+    The checkpoint must be shown to match this log. Otherwise it might be a snapshot that was never installed, which the
+    log's entries do not continue. It matches if the log is committed that far, or has an entry of the checkpoint's term
+    at the checkpoint's index or right after it (Raft §5.3, Log Matching).
     """
     entries = logged.entries
     lost_index = max(entry.index for entry in entries if entry.term == LOST_TERM)
@@ -73,14 +79,17 @@ def without_lost(logged: LoggedState, checkpoints: Sequence[CheckpointHeader]) -
 
 
 def emptied(logged: LoggedState) -> LoggedState:
-    """What is kept of a closed replica's log that has lost entries: no checkpoint lies in it, so ``recovery_point``
-    raises ``Damaged`` if the replica is ever opened again, in every version."""
+    """Return a stub of two entries to replace a closed replica's log that has lost entries.
+
+    No checkpoint matches the stub, so in every version ``recovery_point`` raises ``Damaged`` if the replica is opened
+    again.
+    """
     last_index = max(logged.entries[-1].index, len(GENESIS))
     return replace(logged, entries=[Entry(NO_OP, last_index - 1, 0), Entry(NO_OP, last_index, 0)])
 
 
 def read_through(checkpoints: CheckpointStore, index: int) -> Iterator[int]:
-    """The sizes of a checkpoint's blocks, as each is read and checked. Raises ``CheckpointCorrupt`` or ``DiskFull``."""
+    """Verify a checkpoint block by block, yielding each size. Raises ``CheckpointCorrupt`` or ``DiskFull``."""
     with closing(checkpoints.open(index)) as file:
         yield from map(len, file.blocks())
 

@@ -1,9 +1,11 @@
-"""One member of one Raft group: the library, the guard before it, and what the library lacks around it.
+"""A member of one Raft group: joins the library, the guard in front of it, and the parts that the library lacks.
 
-Driven from outside and deterministic: messages, proposals and link events in; after ``tick`` and the caller's durable
-commit, messages and completed tickets out. It has no thread, socket or clock of its own, so the simulator runs this
-very class. Invariant: nothing that ``tick`` or ``receive`` produced leaves before the commit (``take_messages``,
-``settle``), but for what promises nothing (``take_early_messages``).
+A replica is deterministic and driven from outside. Messages, proposals and link events go in; after ``tick`` and the
+caller's durable commit, messages and completed tickets come out. It has no thread, socket or clock of its own, so the
+simulator runs this very class.
+
+Invariant: nothing that ``tick`` or ``receive`` produced leaves before the commit (``take_messages``, ``settle``),
+except the messages that do not rest on it (``take_early_messages``).
 """
 
 from __future__ import annotations
@@ -33,11 +35,12 @@ from dkv.raft.state import State
 from dkv.raft.status import ReplicaStatus, Role
 from dkv.runtime.clock import Clock
 
-# Who takes which message, and which ones need no turn of their own.
-
 
 class Dispatch:
-    """``send(node, message)`` queues for after the commit."""
+    """Routes each incoming message to the part of the replica that handles it.
+
+    ``send(node, message)`` queues a message in the turn's outbox.
+    """
 
     def __init__(
         self,
@@ -54,7 +57,7 @@ class Dispatch:
         self._readers, self._state, self._clock, self._send = readers, state, clock, send
 
     def receive(self, sender: NodeId, message: m.Message) -> None:
-        """One message from a member of the cluster. ``FatalError`` if it breaks an invariant."""
+        """Handle a message from a member of the cluster. Raises ``FatalError`` if it breaks an invariant."""
         match message:
             case m.AppendEntries():
                 self._following.on_append(sender, message)
@@ -91,7 +94,7 @@ class Dispatch:
                 self._state.take(sender, message, self._library.term, self._clock.now())
 
     def can_wait(self, sender: NodeId, message: m.Message) -> bool:
-        """Whether ``message`` changes nothing that anybody waits for: the next turn, whenever it is, will do."""
+        """Whether ``message`` is a late reply that nothing waits for, so that it needs no turn of its own."""
         if isinstance(message, m.ReadProbeReply):
             return self._readers.is_late(message.round)
         return isinstance(message, m.AppendReply) and self._leading.is_late(sender, message)
@@ -108,7 +111,11 @@ _ROLES: Final = (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)
 
 
 class Replica(Generic[M]):
-    """``M``: the state machine."""
+    """This node's member of one Raft group. ``M`` is the type of its state machine.
+
+    In each turn the caller passes in messages and requests, and then calls ``tick``, ``take_early_messages``, the
+    storage's commit, ``take_messages`` and ``settle``, in that order.
+    """
 
     def __init__(
         self,
@@ -125,7 +132,7 @@ class Replica(Generic[M]):
         options: Options,
         background: Background,
     ) -> None:
-        """Open and recover: checkpoint, then the log behind it. Blocking; raises ``Damaged``."""
+        """Open the log and load the checkpoint; ticks apply the entries after it. Blocks; raises ``Damaged``."""
         self.group, self.me = group, me
         self._clock, self._options = clock, options
         logged = log.load()
@@ -205,19 +212,19 @@ class Replica(Generic[M]):
 
     @property
     def machine(self) -> M:
-        """As applied so far; another object after a snapshot was installed, so never keep it."""
+        """The state machine as applied so far. Installing a snapshot replaces it, so do not keep a reference."""
         return self._state.machine
 
     # ---- links
 
     def peer_up(self, node: NodeId) -> None:
-        """Our sending link to ``node`` is established; it carries nothing yet."""
+        """Note that the sending link to ``node`` is established. Nothing has been sent on it yet."""
         self._up.add(node)
         self._outbox.link_up(node)
         self._library.connected(node, learner=node in self._learners)
 
     def peer_down(self, node: NodeId, *, reset: bool) -> None:
-        """Our sending link to ``node`` is gone. ``reset``: the other side closed it, so its process may have died."""
+        """Note that the sending link to ``node`` is gone. ``reset``: the peer closed it, so it may have died."""
         if node in self._up:
             self._up.discard(node)
             self._outbox.link_down(node)
@@ -227,7 +234,7 @@ class Replica(Generic[M]):
             self.peer_lost(node)
 
     def peer_lost(self, node: NodeId) -> None:
-        """The peer's process closed a link to us: if it leads, there is no point in waiting for its heartbeat."""
+        """Note that the peer's process closed a link. If that peer leads, do not wait out the election timeout."""
         if node == self._library.leader:
             self.elections.lost_leader(self._clock.now())
 
@@ -238,34 +245,34 @@ class Replica(Generic[M]):
     # ---- messages
 
     def receive(self, sender: NodeId, message: m.Message) -> None:
-        """One message from a member of the cluster. ``FatalError`` if it breaks an invariant."""
+        """Handle a message from a member of the cluster. Raises ``FatalError`` if it breaks an invariant."""
         self._hearing.receive(sender, message)
 
     # ---- requests
 
     def can_wait(self, sender: NodeId, message: m.Message) -> bool:
-        """Whether ``message`` needs no turn of its own: the next one, whenever it is, will do."""
+        """Whether ``message`` needs no turn of its own, and can wait for whichever turn comes next."""
         return self._hearing.can_wait(sender, message) and not self._handover.is_pending
 
     def confirms(self, probe: m.ReadProbe) -> bool:
-        """Between two turns: whether the probe may be answered at once. That changes nothing here."""
+        """Whether the probe may be confirmed between two turns: its term is ours and on disk. Changes no state."""
         return probe.term == self._durable_term == self._library.term
 
     def attend(self) -> None:
-        """Somebody reads or watches here, so the leader should keep this replica level."""
+        """Note that a client reads or watches here, so that the leader keeps this replica up to date."""
         self._following.was_read = True
 
     def apply_eagerly(self) -> None:
-        """From now on, though nobody reads here."""
+        """Apply committed entries at once from now on, even if no client reads here."""
         self._following.apply_s = 0.0
 
     @property
     def deferred_index(self) -> int:
-        """Entries up to here are committed, and may have been left unapplied because nobody read."""
+        """The index up to which entries are committed but may have been left unapplied, because no client read."""
         return self._following.deferred_index
 
     def propose(self, payload: bytes, ticket: Ticket) -> None:
-        """Append ``payload`` in this turn, if we lead; the ticket gets what ``StateMachine.apply`` returned."""
+        """Append ``payload`` if this replica leads. The ticket gets what ``StateMachine.apply`` returns for it."""
         assert len(payload) <= PROPOSAL_BYTES_MAX, f"a payload of {len(payload)} bytes is beyond the limit"
         if self._library.is_leader:
             self._proposals.add(_REGULAR + payload, ticket)
@@ -273,25 +280,25 @@ class Replica(Generic[M]):
             self._finish(ticket, self._not_leading())
 
     def read(self, ticket: Ticket) -> None:
-        """A linearizable read at this node, whoever leads; the ticket gets its index once that is applied here."""
+        """Begin a linearizable read, in any role. The ticket gets the read index once that is applied here."""
         self.attend()
         self._readers.begin(ticket, leading=self._library.is_leader, now=self._clock.now())
 
     def wait_applied(self, index: int, ticket: Ticket) -> None:
-        """The ticket completes once ``index`` is applied here (read your writes)."""
+        """Complete the ticket once ``index`` is applied here (read your writes)."""
         self.attend()
         self._readers.await_applied(index, ticket)
 
     def add_voter(self, node: NodeId, ticket: Ticket) -> None:
-        """Leader: replicate to ``node`` as a learner, make it a voter once it caught up."""
+        """As the leader, replicate to ``node`` as a learner, and make it a voter once it has caught up."""
         self._change("add", node, ticket)
 
     def remove_voter(self, node: NodeId, ticket: Ticket) -> None:
-        """Leader: take ``node``'s vote away; it still gets the log for a moment, so that it knows."""
+        """As the leader, remove ``node`` from the voters. It gets the log a little longer, to learn of that."""
         self._change("rem", node, ticket)
 
     def transfer(self, target: NodeId | None, ticket: Ticket) -> None:
-        """Leader: hand the leadership to ``target``, None for whoever is furthest."""
+        """As the leader, hand the leadership to ``target``, or with None to the voter whose log is furthest."""
         if self._library.is_leader:
             self._handover.begin(target, self._log.voters, self.me, ticket, self._clock.now())
         else:
@@ -311,7 +318,7 @@ class Replica(Generic[M]):
     # ---- the turn
 
     def tick(self) -> None:
-        """Timers, elections, commits, applies, appends; everything that the turn decides."""
+        """Do the turn's work: run timers and elections, commit and apply entries, and queue appends and probes."""
         now = self._clock.now()
         defers = self._following.defers(now)
         if not defers and self._following.answers_first():
@@ -334,18 +341,18 @@ class Replica(Generic[M]):
         self._following.ticked_index = self._log.last_index
 
     def take_early_messages(self) -> list[tuple[NodeId, m.Message]]:
-        """What may leave while the turn is being written: appends above all, so that all disks write at once.
+        """Return the messages that may be sent before the commit: above all appends, so that all disks write at once.
 
-        The leader counts its own copy with the replies, which are read in a later turn: after the commit.
+        The leader counts its own copy together with the replies, which are read in a later turn, after the commit.
         """
         return self._outbox.take_early(self._durable_term)
 
     def take_messages(self) -> list[tuple[NodeId, m.Message]]:
-        """What may leave now that the turn is durable."""
+        """Return the remaining messages. Call after the turn's commit."""
         return self._outbox.take()
 
     def settle(self, *, short_of_room: bool = False) -> None:
-        """After the commit: tell those who wait, and write down a slice of the state where that is due."""
+        """Deliver the tickets' outcomes, and write a part of a checkpoint if one is due. Call after the commit."""
         self._durable_term = self._log.term
         ends, self._ends = self._ends, []
         for ticket, value, error in ends:
@@ -357,44 +364,44 @@ class Replica(Generic[M]):
         self._state.want_checkpoint(index)
 
     def rewrite_checkpoint(self, index: int, error: Exception) -> None:
-        """The checkpoint at ``index`` is damaged: if it is still the newest, have another written from memory."""
+        """Replace the damaged checkpoint at ``index`` with one written from memory, if it is still the newest."""
         self._state.rewrite_checkpoint(index, error)
 
     @property
     def has_bad_checkpoint(self) -> bool:
-        """Until that one is durable."""
+        """Whether the newest checkpoint is damaged and its replacement is not durable yet."""
         return self._state.has_bad_checkpoint
 
     @property
     def repairs(self) -> int:
-        """How many damaged checkpoints this replica has met."""
+        """How many damaged checkpoints this replica has found."""
         return self._state.repairs
 
     def open_checkpoint(self) -> CheckpointFile:
-        """The newest durable one, which the caller closes."""
+        """Open the newest durable checkpoint. The caller closes it."""
         return self._state.open_checkpoint()
 
     def applied_since(self, index: int) -> list[Entry] | None:
-        """The applied entries behind ``index``, or None if the log does not reach back to them."""
+        """Return the applied entries after ``index``, or None if the log does not reach back that far."""
         first = self._log.first_index
         return self._log.entries[index + 1 - first : self.applied_index + 1 - first] if index >= first else None
 
     def make_room(self) -> None:
-        """The commit found the disk full: give back what unfinished files take of it."""
+        """Remove unfinished checkpoint and snapshot files, because a commit found the disk full."""
         self._state.make_room()
 
     @property
     def lacking_bytes(self) -> int:
-        """What the next checkpoint takes, if the last attempt found no room for it; else 0."""
+        """The disk space that the next checkpoint needs, if the last attempt found the disk full; otherwise 0."""
         return self._state.lacking_bytes
 
     def more_to_do(self) -> bool:
-        """Another turn should follow at once: there is progress to make without any input."""
+        """Whether another turn should follow at once, because there is progress to make without any input."""
         alone_and_behind = self._is_alone and self._log.last_index > self._library.commit_index
         return alone_and_behind or self._state.has_more_to_do or self._following.owes_tick or self._leading.owes_news
 
     def next_timer(self) -> float:
-        """Clock time at which a tick is due even if nothing comes in."""
+        """The clock time at which a tick is due even if nothing comes in."""
         heartbeat_s = self._options.heartbeat_s
         regular = self._last_tick_at + heartbeat_s / 2
         if self._library.is_leader:
@@ -412,7 +419,7 @@ class Replica(Generic[M]):
 
     @property
     def _is_rearranging(self) -> bool:
-        """Voters come or go, or the leadership does."""
+        """Whether a leadership transfer or a change of voters is in progress, or there are learners."""
         return self._handover.is_pending or self._changes.node is not None or not self._learners.is_empty
 
     def _read_step(self, now: float) -> None:
@@ -425,7 +432,7 @@ class Replica(Generic[M]):
         for ticket, index in self._readers.take_served(self._library.applied_index):
             self._end(ticket, index, None)
 
-    # ---- what the library asks of us
+    # ---- callbacks from the library
 
     def _library_sends(self, node: NodeId, message: LibraryMessage) -> None:
         match message:
@@ -480,7 +487,7 @@ class Replica(Generic[M]):
 
     @property
     def can_serve_reads(self) -> bool:
-        """We lead and know what was committed before us, because an entry of our own term is (Raft §8)."""
+        """Whether this replica leads and has committed an entry of its term, so knows all earlier commits (Raft §8)."""
         return self._leading.can_serve_reads
 
     @property
@@ -493,10 +500,10 @@ class Replica(Generic[M]):
 
     @property
     def leader(self) -> NodeId | None:
-        """Who leads, as long as that node is heard: whoever tells of a leader asks here.
+        """The current leader, or None once it is no longer heard. Everything that reports a leader uses this.
 
-        The library remembers the leader of a term until the next one begins, which never comes without a majority. And
-        a leader whose turn stands still (a full disk) is silent: the others have given it up, though it cannot know.
+        The library remembers a term's leader until the next term begins, which never happens without a majority. A
+        leader whose turns have stalled (on a full disk) sends nothing, so it assumes that the others have given it up.
         """
         now = self._clock.now()
         if self._library.is_leader:
@@ -514,11 +521,11 @@ class Replica(Generic[M]):
 
     @property
     def changing(self) -> NodeId | None:
-        """Whom this leader is adding or removing."""
+        """The node that this leader is adding or removing, if any."""
         return self._changes.node
 
     def close(self, error: DkvError) -> Iterator[None]:
-        """No turn follows. Readers get ``error``; the steps that are returned take the state apart."""
+        """Fail waiting readers with ``error``, and return the steps that free the state. No turn may follow."""
         for ticket in self._readers.abandon():
             ticket.fail(error)
         return self._state.close()
@@ -531,7 +538,7 @@ class Replica(Generic[M]):
         return Role.FOLLOWER if self._role is Role.LEADER and self.leader is None else self._role
 
     def status(self) -> ReplicaStatus:
-        """Everything at once; not for hot paths."""
+        """Return the replica's whole status. Too slow for hot paths."""
         library, log, now, leader = self._library, self._log, self._clock.now(), self.leader
         heard_at = self._last_tick_at if library.is_leader else self._following.heard_at
         return ReplicaStatus(

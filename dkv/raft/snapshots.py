@@ -1,9 +1,9 @@
-"""State transfer to a peer whose next entry is no longer in the log (Raft §7), pulled by the one who needs it.
+"""Transfers a snapshot to a follower whose next entry is no longer in the leader's log (Raft §7).
 
-A snapshot is the leader's newest checkpoint file, sent by offset: the puller asks for the next chunk when it has the
-last, so flow control needs no window, a lost chunk is asked for again, and the sender keeps nothing but an open file.
-The puller stages the bytes, verifies all of them, makes a second state machine from them in the background, and only
-then installs log base and machine in one turn.
+A snapshot is the leader's newest checkpoint file, which the follower pulls by offset. The follower asks for the next
+chunk when it has the last, so flow control needs no window, a lost chunk is asked for again, and the sender keeps
+nothing but an open file. The follower stores the bytes, verifies all of them, and loads a second state machine from
+them in the background. Only then does it replace its log and its machine, in one turn.
 """
 
 from __future__ import annotations
@@ -28,11 +28,13 @@ from dkv.raft.options import Options
 M = TypeVar("M", bound=StateMachine)
 
 Background = Callable[[Callable[[], object], Callable[[object], None]], None]
-"""``background(work, done)``: run ``work`` beside the loop; ``done(its result or exception)`` between two turns."""
+"""``background(work, done)`` runs ``work`` in a thread, then ``done`` with its result or exception between two
+turns.
+"""
 
 
 class SnapshotSender:
-    """Answers pulls. A superseded checkpoint stays readable while it is being pulled."""
+    """Answers followers' pulls with chunks of a checkpoint. A superseded checkpoint stays open while it is pulled."""
 
     def __init__(self, store: CheckpointStore, options: Options) -> None:
         self._store, self._options = store, options
@@ -41,8 +43,10 @@ class SnapshotSender:
         self._has_doubt = False
 
     def answer(self, pull: SnapshotPull, newest_index: int, term: int, now: float) -> SnapshotChunk | None:
-        """The chunk that ``pull`` asks for, or the first of the newest if that one is gone; None if there is none.
-        Raises ``CheckpointCorrupt``."""
+        """Return the requested chunk, or the newest checkpoint's first chunk if the requested checkpoint is gone.
+
+        Returns None if there is nothing to send. Raises ``CheckpointCorrupt``.
+        """
         index = pull.index if pull.index in self._open else newest_index
         offset = pull.offset if index == pull.index else 0
         if not index:
@@ -62,12 +66,15 @@ class SnapshotSender:
         return SnapshotChunk(term, index, offset, file.size_bytes, data)
 
     def take_doubt(self) -> bool:
-        """Whether a checkpoint has just been sent once more. The puller may have refused it, and would for ever."""
+        """Whether the same checkpoint has just been sent to its end again; the flag is cleared.
+
+        The follower may have refused it as damaged and would do so for ever, so the caller verifies the file.
+        """
         has_doubt, self._has_doubt = self._has_doubt, False
         return has_doubt
 
     def close_idle(self, now: float) -> None:
-        """Close what nobody asked for lately."""
+        """Close the checkpoints that no peer has pulled from for ``snapshot_idle_s``."""
         if not self._open:
             return
         for index, (file, used_at) in list(self._open.items()):
@@ -89,14 +96,14 @@ class _Transfer:
 
 @dataclass(frozen=True, slots=True)
 class ReadySnapshot(Generic[M]):
-    """Durable under its name, verified, and loaded: what remains is to install it."""
+    """A received snapshot that is durable under its final name, verified and loaded, but not yet installed."""
 
     header: CheckpointHeader
     machine: M
 
 
 class SnapshotReceiver(Generic[M]):
-    """Pulls one snapshot at a time."""
+    """Pulls one snapshot at a time from the leader, stores it, and verifies and loads it in the background."""
 
     def __init__(
         self,
@@ -110,7 +117,7 @@ class SnapshotReceiver(Generic[M]):
         self._ready: ReadySnapshot[M] | None = None
 
     def needed(self, leader: NodeId, term: int, now: float) -> SnapshotPull | None:
-        """The leader says that its log cannot help us; the first pull, unless a transfer from it is under way."""
+        """Start a transfer from ``leader`` and return its first pull. None if a usable one is running or ready."""
         if self._ready is not None:
             return None
         if self._transfer is not None:
@@ -121,7 +128,7 @@ class SnapshotReceiver(Generic[M]):
         return SnapshotPull(term, 0, 0)
 
     def chunk(self, sender: NodeId, chunk: SnapshotChunk, term: int, now: float) -> SnapshotPull | None:
-        """Take the next bytes; the pull for those that follow."""
+        """Store a chunk and return the pull for the next one. After the last chunk, start the verification."""
         transfer = self._transfer
         if transfer is None or sender != transfer.leader or transfer.verifying:
             return None
@@ -140,7 +147,7 @@ class SnapshotReceiver(Generic[M]):
         return None
 
     def resend(self, term: int, now: float) -> tuple[NodeId, SnapshotPull] | None:
-        """The last pull again, when nothing came for a while."""
+        """Return the last pull and its addressee again, if it has had no answer for ``snapshot_retry_s``."""
         transfer = self._transfer
         if transfer is None or transfer.verifying or now - transfer.asked_at < self._options.snapshot_retry_s:
             return None
@@ -148,22 +155,22 @@ class SnapshotReceiver(Generic[M]):
         return transfer.leader, SnapshotPull(term, transfer.index, transfer.offset)
 
     def take_ready(self) -> ReadySnapshot[M] | None:
-        """What can be installed now, once."""
+        """Remove and return the snapshot that is ready to install, if any."""
         ready, self._ready = self._ready, None
         return ready
 
     @property
     def is_busy(self) -> bool:
-        """Bytes come in, are verified, or wait for the leader's next word."""
+        """Whether a snapshot is being received or verified, or waits for the leader's next notice to be installed."""
         return self._transfer is not None or self._ready is not None
 
     def make_room(self) -> None:
-        """Give back what has come so far; what is being verified is whole, and makes room by itself."""
+        """Abort an incomplete transfer to free disk space. A complete snapshot is kept: installing it frees space."""
         if self._transfer is not None and not self._transfer.verifying:
             self.abort()
 
     def abort(self) -> None:
-        """Forget the transfer; the next notice begins another."""
+        """Drop the transfer and its file. The next notice starts another."""
         transfer, self._transfer = self._transfer, None
         if transfer is not None and transfer.sink is not None:
             transfer.sink.abort()

@@ -1,7 +1,7 @@
-"""How much the disk still takes: new values, only deletes, only what keeps the cluster together, or nothing at all.
+"""Decides from the disk's free space which writes are accepted: all, only deletes, only Raft's own, or none.
 
-Deletes bring room back, but not at once: they are entries of the log, and what they free goes with the checkpoint
-behind them. So the last of a disk is kept for them, and the last of that for terms, votes and changes of members.
+Deletes free space, but not at once: they are entries of the log, and the space comes back with the next checkpoint. So
+the last part of a disk is kept for deletes, and the last part of that for terms, votes and changes of members.
 """
 
 from __future__ import annotations
@@ -14,42 +14,49 @@ from dkv.runtime.clock import Clock
 
 CHECK_S = 0.25
 CHECK_BYTES: Final = 512 * 1024
-"""How old the answer to "how much room is there?" may be, and how much may be appended on its word: asking costs a
-system call, but a fast writer fills what a small disk keeps in reserve within a quarter of a second."""
+"""The free space is measured again after ``CHECK_S``, or after this many appended bytes. Measuring costs a system call,
+but a fast writer fills a small disk's reserve within a quarter of a second.
+"""
 
 
 class Room(IntEnum):
-    """What still fits; each word includes those below it."""
+    """Which writes the disk still has space for. Each level includes those below it."""
 
     NONE = 0
     """A commit found the disk full: this node neither sends nor answers until there is room."""
     UPKEEP = 1
-    """The log's own entries, terms and votes, and the members' rows."""
+    """Only Raft's own entries, terms and votes, and the members' rows."""
     DELETES = 2
     ALL = 3
 
 
 SHARES: Final = ((Room.ALL, 1.0), (Room.DELETES, 0.25))
-"""Of the disk's reserve, what has to be free. While the log is sparing, a delete costs its key and some 100 bytes: what
-lies between the two is good for thousands of them even where the reserve is as small as 600 KB (a disk of 12 MB)."""
+"""The share of the disk's reserve that has to be free for each level.
+
+While the log saves space, a delete costs its key and some 100 bytes. So the space between the two levels holds
+thousands of deletes, even where the reserve is as small as 600 KB (a disk of 12 MB).
+"""
 
 COPIES = 3
-"""Of what is appended, on the disk at most: in the write-ahead log, in the log, and whole pages around them."""
+"""An append takes at most this many times its size: in the write-ahead log, in the log, and as whole pages."""
 
 AGAIN: Final = 1.25
-"""So much more has to be free before what was refused is taken again: no flicker at the edge."""
+"""Hysteresis: returning to a level takes this many times the free space at which the level was left."""
 
 REFUSALS: Final = {
     Room.NONE: "disk is full: writes are refused until there is room",
     Room.UPKEEP: "disk is all but full: writes, deletes too, are refused until there is room",
     Room.DELETES: "disk is nearly full: sets are refused until there is room, deletes go on",
 }
-"""What goes on after "this node's", or a node's name and "'s"."""
+"""The text for each level that refuses writes. It follows "This node's" or "n1's"."""
 
 
 def room_on(free_bytes: int, reserve_bytes: int, checkpoint_bytes: int, before: Room) -> Room:
-    """``checkpoint_bytes``: of one that found no room, so that the log cannot be shortened before it has some; else 0.
-    ``before``: the last answer."""
+    """Return the level for ``free_bytes`` of free space, given that the last level was ``before``.
+
+    ``checkpoint_bytes`` is the size of a checkpoint that found the disk full, or else 0. The log cannot be trimmed
+    until that checkpoint fits, so sets are refused until then.
+    """
     for room, share in SHARES:
         needed_bytes = max(reserve_bytes * share, checkpoint_bytes if room is Room.ALL else 0)
         if free_bytes >= needed_bytes * (1.0 if before >= room else AGAIN):
@@ -58,23 +65,28 @@ def room_on(free_bytes: int, reserve_bytes: int, checkpoint_bytes: int, before: 
 
 
 def no_space(room: Room) -> NoSpace:
-    """What is refused, and what goes on."""
+    """Return the error for a write that is refused at this level."""
     return NoSpace(f"This node's {REFUSALS[room]}. Nothing was changed.")
 
 
 class Disk(Protocol):
+    """What ``Space`` needs of the node's storage."""
+
     reserve_bytes: int
-    """The last of the disk, where sets are refused."""
+    """Sets are refused when less than this is free."""
 
     def free_bytes(self) -> int: ...
 
     def be_sparing(self, sparing: bool) -> None:
-        """Rather write slowly than take new room."""
+        """Switch on or off the mode in which the log writes more slowly in order to take less new space."""
         ...
 
 
 class Space:
-    """``full`` is the turn's to set: a commit found no room at all; and ``checkpoint_bytes``: see ``room_on``."""
+    """Tracks the ``Room`` level of the node's disk, and refuses the writes that do not fit.
+
+    The host sets ``full`` while a commit finds no space at all, and ``checkpoint_bytes`` (see ``room_on``).
+    """
 
     def __init__(self, disk: Disk, clock: Clock) -> None:
         self.full = False
@@ -85,7 +97,7 @@ class Space:
         self._unchecked_bytes = 0
 
     def room(self, size_bytes: int = 0) -> Room:
-        """Before ``size_bytes`` are appended."""
+        """Return the level for an append of ``size_bytes``, measuring the free space again if that is due."""
         now = self._clock.now()
         self._unchecked_bytes += size_bytes
         is_old = now - self._checked_at > CHECK_S or self._unchecked_bytes > CHECK_BYTES
@@ -98,7 +110,7 @@ class Space:
         self._room = room_on(free_bytes, reserve_bytes, self.checkpoint_bytes, before)
         if (before is Room.ALL) != (self._room is Room.ALL):
             self._disk.be_sparing(self._room is not Room.ALL)
-        # What is too large for the rest of a disk leaves room for others.
+        # The size counts for this append alone, so one that is too large does not lower the level for others.
         return room_on(free_bytes - COPIES * size_bytes, reserve_bytes, self.checkpoint_bytes, self._room)
 
     def fits(self, file_bytes: int) -> bool:
@@ -106,7 +118,7 @@ class Space:
         return room_on(self._disk.free_bytes() - file_bytes, self._disk.reserve_bytes, 0, self._room) is Room.ALL
 
     def check(self, size_bytes: int = 0, needs: Room = Room.ALL) -> None:
-        """Raises ``NoSpace`` if there is no room for what ``needs`` so much."""
+        """Raise ``NoSpace`` if the level for an append of ``size_bytes`` is below ``needs``."""
         room = self.room(size_bytes)
         if room < needs:
             raise no_space(room)

@@ -1,4 +1,13 @@
-"""A replica's applied state: the machine, its checkpoints on disk, snapshots out to peers and in from a leader."""
+"""A replica's applied state: its state machine, the checkpoints of it, and the snapshots that it sends and receives.
+
+A checkpoint begins when enough log has come since the last one, at a different index on each node. So as not to delay
+the log, it is written one block a turn and flushed in a thread. Then the log that it covers is trimmed, except for a
+tail for peers that were briefly away. On a nearly full disk a checkpoint is written as soon as deletes have made the
+state smaller than the last one, because only that frees their space.
+
+Invariant: checkpoints are written after a turn's commit, so one at index i never becomes visible before the log up to i
+is durable.
+"""
 
 from __future__ import annotations
 
@@ -25,28 +34,24 @@ from dkv.raft.options import Options
 from dkv.raft.recovery import RecoveryPoint, read_through
 from dkv.raft.snapshots import Background, ReadySnapshot, SnapshotReceiver, SnapshotSender
 
-# When the applied state is written down, and what may be forgotten once it is.
-#
-# Rare, in slices between turns, never in the way of the log: a checkpoint begins when enough log has come since the
-# last one (not at the same index on all nodes), freezes the machine, takes one block a turn, and is flushed beside
-# the loop. Then the log behind it goes, but for a tail for peers that were away for a moment. Everything here runs
-# after a turn's commit: a checkpoint of index i never becomes visible before the log up to i is durable. On a disk
-# that is nearly full one is written early, as soon as deletes have made it smaller than the last: that is what gives
-# their room back.
-
-
 PAUSE_TURNS: Final = 1000
-"""After one that found no room, unless there is room again before: seconds under load, a minute without."""
+"""How many turns to wait after a checkpoint found the disk full, unless space is freed earlier: seconds under load, a
+minute when idle.
+"""
 
 SHRUNK: Final = 1 / 32
-"""Of the last checkpoint's bytes: what the next one has to give back to be written early."""
+"""The share by which the state must have shrunk since the last checkpoint for an early one on a nearly full disk."""
 
 log = logging.getLogger(__name__)
 
 
 class Checkpointing:
-    """The checkpoints of one replica. ``index``: of the newest durable one, 0 if there is none. ``written_bytes``: the
-    state's size then. ``found_no_room``: the last attempt."""
+    """Decides when a replica writes a checkpoint, writes it step by step, and then trims the log.
+
+    ``index``: the index of the newest durable checkpoint, 0 if there is none.
+    ``written_bytes``: the size of the state in that checkpoint.
+    ``found_no_room``: whether the last attempt failed on a full disk.
+    """
 
     def __init__(
         self,
@@ -62,9 +67,9 @@ class Checkpointing:
         self._cluster, self._group = cluster, group
         self.index = index
         self.wanted_index = 0
-        """A backup waits for a checkpoint that holds this entry."""
+        """The index that a backup needs a checkpoint to cover."""
         self.is_bad = False
-        """The newest one was found damaged, so another is due at once, even at the same index."""
+        """Whether the newest checkpoint was found damaged. Another is then due at once, even at the same index."""
         self._state_bytes = 0
         self._blocks: Iterator[bytes] | None = None
         self._writer: CheckpointWriter | None = None
@@ -77,11 +82,11 @@ class Checkpointing:
 
     @property
     def is_writing(self) -> bool:
-        """It is prepared, or blocks are still to be taken: another turn should follow soon."""
+        """Whether a checkpoint is being prepared or has blocks left to write, so that a turn should follow soon."""
         return self._preparing or self._blocks is not None
 
     def step(self, applied_index: int, machine: StateMachine, *, short_of_room: bool = False) -> None:
-        """After a turn's commit: begin, or go on with, or leave it."""
+        """Write the next block, or begin a checkpoint if one is due. Call after a turn's commit."""
         if self._was_short and not short_of_room:
             self._pause_turns = 0
         self._was_short = short_of_room
@@ -93,13 +98,13 @@ class Checkpointing:
                 self._begin(applied_index, machine)
 
     def installed(self, index: int) -> None:
-        """A snapshot took the place of state and log; its file is the newest checkpoint. Call after the commit."""
+        """Take an installed snapshot's file as the newest checkpoint. Call after the turn's commit."""
         self.abort()
         self.index, self.found_no_room, self.is_bad = index, False, False
         self._background(lambda: self._discard_older(index), _raise_unless_full)
 
     def make_room(self) -> None:
-        """A commit found the disk full, perhaps by what is written here."""
+        """Abort the checkpoint that is being written, because a commit found the disk full."""
         if self._writer is not None:
             self.abort()
             self._has_no_room()
@@ -108,7 +113,7 @@ class Checkpointing:
         self.found_no_room, self._pause_turns = True, PAUSE_TURNS
 
     def abort(self) -> None:
-        """The machine that is being written was replaced."""
+        """Stop writing the current checkpoint, if any, and remove its file."""
         blocks, writer = self._blocks, self._writer
         self._blocks = self._writer = self._header = None
         self._preparing = False
@@ -139,7 +144,7 @@ class Checkpointing:
         return self._log.size_bytes >= bytes_due + self._kept_bytes()
 
     def _kept_bytes(self) -> int:
-        """Log behind the last checkpoint does not count again."""
+        """The allowance for log that the last checkpoint covers, which does not count towards the next one."""
         return self._options.keep_bytes if self.index else 0
 
     def _begin(self, applied_index: int, machine: StateMachine) -> None:
@@ -186,17 +191,17 @@ class Checkpointing:
         self.found_no_room, self.written_bytes = False, self._frozen_bytes
         self.is_bad = self.is_bad and index < self.index
         if index <= self.index:
-            return  # a snapshot from the leader overtook it, or it took the place of a bad one
+            return  # A snapshot from the leader overtook this checkpoint, or it replaced a damaged one.
         self.index = index
         self._background(lambda: self._discard_older(index), _raise_unless_full)
         self._trim(index)
 
     def _discard_older(self, index: int) -> None:
-        # Older ones only: these calls may overtake each other, and the newest must survive all of them.
+        # Only older ones: these background calls may run in any order, and the newest must survive all of them.
         self._store.discard([header.last.index for header in self._store.headers() if header.last.index < index])
 
     def _trim(self, index: int) -> None:
-        """Forget log before the checkpoint's two base entries, but for the tail that peers may still ask for."""
+        """Trim the log before the checkpoint's two base entries, except for the tail that peers may still ask for."""
         keep_from = min(index - 1, self._log.last_index - self._options.keep_entries)
         size_bytes = 0
         for position in range(index - 1, max(keep_from, self._log.first_index), -1):
@@ -208,7 +213,7 @@ class Checkpointing:
 
 
 def _raise_unless_full(outcome: object) -> None:
-    if not isinstance(outcome, DiskFull):  # then it is done the next time
+    if not isinstance(outcome, DiskFull):  # After DiskFull the work is done the next time.
         _raise_if_failed(outcome)
 
 
@@ -221,7 +226,10 @@ M = TypeVar("M", bound=StateMachine)
 
 
 class State(Generic[M]):
-    """``machine`` is another object after an install: never keep it."""
+    """Owns a replica's state machine: applies entries, writes checkpoints, and sends and installs snapshots.
+
+    Installing a snapshot replaces ``machine``, so callers must not keep a reference to it.
+    """
 
     def __init__(
         self,
@@ -237,12 +245,12 @@ class State(Generic[M]):
         background: Background,
         send: Callable[[NodeId, Message], None],
     ) -> None:
-        """Load what ``start`` says. Blocking; raises ``Damaged``."""
+        """Load the checkpoint that ``start`` names, if any, and delete the others. Blocks; raises ``Damaged``."""
         self._send, self._checkpoints, self._background = send, checkpoints, background
         self.repairs = 0
-        """How often a checkpoint was found bad while this process ran."""
+        """How often this process has found a damaged checkpoint."""
         self.applied_count = 0
-        """Commands, by this process, whoever proposed them."""
+        """How many commands this process has applied, whichever node proposed them."""
         self.machine: M = new_machine()
         if start.checkpoint is not None:
             self.machine = _load(checkpoints, start.applied_index, load_machine)
@@ -259,16 +267,16 @@ class State(Generic[M]):
 
     @property
     def checkpoint_index(self) -> int:
-        """Of the newest durable checkpoint, 0 for none."""
+        """The index of the newest durable checkpoint, 0 if there is none."""
         return self._checkpointing.index
 
     @property
     def has_more_to_do(self) -> bool:
-        """A checkpoint is being written, or what is no longer needed taken apart: another turn should follow."""
+        """Whether another turn should follow, to go on writing a checkpoint or freeing memory."""
         return self._checkpointing.is_writing or bool(self._retiring) or not self._is_tidy
 
     def apply(self, index: int, payload: bytes) -> Any:
-        """The machine's results; None for what the checkpoint that we started from holds already."""
+        """Apply an entry and return its results, or None if the loaded checkpoint holds the entry already."""
         if index <= self._machine_index:
             return None
         results = self.machine.apply(index, payload)
@@ -276,7 +284,7 @@ class State(Generic[M]):
         return results
 
     def settle(self, applied_index: int, *, short_of_room: bool) -> None:
-        """After a turn's commit: one slice of whatever is under way."""
+        """Do one step each of checkpointing, freeing old machines and housekeeping. Call after a turn's commit."""
         if self._installed is not None:
             self._checkpointing.installed(self._installed)
             self._checkpointing.written_bytes = self.machine.size_bytes
@@ -287,22 +295,22 @@ class State(Generic[M]):
         self._is_tidy = self.machine.tidy()
 
     def make_room(self) -> None:
-        """Remove what is half written: a checkpoint, or a snapshot on its way in."""
+        """Free disk space by removing a half-written checkpoint and a half-received snapshot."""
         self._checkpointing.make_room()
         self._receiver.make_room()
 
     @property
     def lacking_bytes(self) -> int:
-        """See ``Replica``."""
+        """See ``Replica.lacking_bytes``."""
         return self.machine.size_bytes if self._checkpointing.found_no_room else 0
 
     @property
     def is_receiving(self) -> bool:
-        """A snapshot is on its way in."""
+        """Whether a snapshot is being received or waits to be installed."""
         return self._receiver.is_busy
 
     def close(self) -> Iterator[None]:
-        """See ``Replica``."""
+        """Abort unfinished files, close open ones, and return the steps that free the machine."""
         self.make_room()
         self._sender.close_idle(float("inf"))
         return self.machine.retire()
@@ -310,11 +318,11 @@ class State(Generic[M]):
     # ---- backups
 
     def want_checkpoint(self, index: int) -> None:
-        """See ``Replica``."""
+        """See ``Replica.want_checkpoint``."""
         self._checkpointing.wanted_index = max(index, self._checkpointing.wanted_index)
 
     def open_checkpoint(self) -> CheckpointFile:
-        """See ``Replica``."""
+        """See ``Replica.open_checkpoint``."""
         return self._checkpoints.open(self._checkpointing.index)
 
     # ---- snapshots
@@ -342,7 +350,7 @@ class State(Generic[M]):
         return self._checkpointing.is_bad
 
     def rewrite_checkpoint(self, index: int, error: Exception) -> None:
-        """See ``Replica``."""
+        """See ``Replica.rewrite_checkpoint``."""
         if index == self._checkpointing.index and not self._checkpointing.is_bad:
             log.warning("%s; nothing is lost, and it is written anew", error)
             self._checkpointing.is_bad = True
@@ -350,26 +358,26 @@ class State(Generic[M]):
             self._sender.close_idle(float("inf"))
 
     def need(self, leader: NodeId, term: int, now: float) -> None:
-        """Our log ends before the leader's begins: pull its state."""
+        """Start pulling a snapshot from ``leader``, whose log begins after the end of ours."""
         self._send_if(leader, self._receiver.needed(leader, term, now))
 
     def take(self, sender: NodeId, chunk: SnapshotChunk, term: int, now: float) -> None:
-        """The next bytes of what we pull."""
+        """Store a chunk of the snapshot that is being pulled, and ask for the next."""
         self._send_if(sender, self._receiver.chunk(sender, chunk, term, now))
 
     def tick(self, term: int, now: float) -> None:
-        """Ask again for what was lost; close what nobody reads any more."""
+        """Repeat a pull that got no answer, and close the checkpoint files that no peer pulls any more."""
         pull = self._receiver.resend(term, now)
         if pull is not None:
             self._send(*pull)
         self._sender.close_idle(now)
 
     def take_ready(self) -> ReadySnapshot[M] | None:
-        """A snapshot that is durable, verified and loaded."""
+        """Return a received snapshot that is durable, verified and loaded, if there is one."""
         return self._receiver.take_ready()
 
     def install(self, snapshot: ReadySnapshot[M]) -> None:
-        """Put its machine in the place of ours; the log was reset in this very turn."""
+        """Replace the state machine with the snapshot's. The log must have been reset in the same turn."""
         self._checkpointing.abort()
         self._retiring.append(self.machine.retire())
         self.machine = snapshot.machine

@@ -1,4 +1,4 @@
-"""How one member of a group stands, in values."""
+"""The status of a replica, as plain values."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dkv.raft.contracts import GroupId, NodeId
 
 
 class Role(StrEnum):
-    """What a member is, in words."""
+    """A replica's role in its group."""
 
     FOLLOWER = "follower"
     CANDIDATE = "candidate"
@@ -20,7 +20,7 @@ class Role(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class PeerProgress:
-    """The leader's view of a peer. ``last_contact_s``: seconds since its last reply."""
+    """The leader's view of a peer. ``last_contact_s`` is the time since the peer's last reply."""
 
     match_index: int
     last_contact_s: float
@@ -28,10 +28,11 @@ class PeerProgress:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaStatus:
-    """Everything that a person, a metric or the membership may want to know.
+    """A replica's state at one moment, for status pages, metrics and membership decisions.
 
-    ``leader``: as long as it is heard. ``can_serve_reads``: a leader whose term's first entry is committed.
-    ``leader_contact_s``: seconds since a leader was heard, 0 at the leader itself, ``inf`` before the first one.
+    ``leader``: None once the leader is no longer heard.
+    ``can_serve_reads``: whether this replica leads and its term's first entry is committed.
+    ``leader_contact_s``: the time since a leader was heard; 0 at the leader itself, ``inf`` before the first one.
     """
 
     group: GroupId
@@ -52,6 +53,6 @@ class ReplicaStatus:
     can_serve_reads: bool
     leader_contact_s: float
     applied_count: int = 0
-    """Commands that this process has applied, whoever proposed them."""
+    """How many commands this process has applied, whichever node proposed them."""
     is_receiving: bool = False
-    """A snapshot, because the leader's log begins behind the end of ours."""
+    """Whether a snapshot is being received, because the leader's log begins after the end of this one."""

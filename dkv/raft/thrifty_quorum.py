@@ -1,11 +1,12 @@
-"""A thrifty quorum leaves the slower followers out of a busy leader's rounds. The leader asks it whom to address. Pure.
+"""Lets a busy leader leave its slower followers out of most rounds of appends or read probes. Pure.
 
-A commit or a read needs a majority, and a round costs each follower far more than the commands in it. So a leader that
-makes round after round addresses only those who completed the last ones, and everybody once every ``spare_s``. Paxos
-calls that being thrifty. To the others it looks like a link with that delay, so no promise rests on this file.
+A commit or a read needs only a majority, and a round costs each follower far more than the commands in it. So a leader
+that makes round after round sends only to the followers that completed the last ones, and to all once every
+``spare_s``. Paxos calls that being thrifty. To the others it looks like a link with that delay, so safety does not rest
+on this file.
 
-Invariant: who was left out is addressed by ``due``. A follower that stalls therefore holds a round up once, for
-``spare_s`` at most, and whoever answers in its place takes its place.
+Invariant: a follower that was left out is sent to by ``due``. A follower that stalls therefore delays one round, for
+``spare_s`` at most, and the follower that answers instead takes its place.
 """
 
 from __future__ import annotations
@@ -18,14 +19,16 @@ from dkv.raft.options import Options
 from dkv.runtime.clock import NEVER
 
 RIDING_SHARE: Final = 0.75
-"""A round this far into ``spare_s`` goes to everybody, which saves the others a round of their own."""
+"""A round that begins this far into ``spare_s`` goes to all followers, which saves an extra round for those left
+out.
+"""
 
 
 class ThriftyQuorum:
-    """For one kind of round: appends, or read probes."""
+    """Chooses the followers for one kind of round: appends, or read probes."""
 
     def __init__(self, options: Options) -> None:
-        # Who is left out misses heartbeats too.
+        # At most a heartbeat's period, because a follower that is left out misses heartbeats too.
         self._spare_s = min(options.spare_s, options.heartbeat_s)
         self._busy_rounds, self._gap_s = options.busy_rounds, options.heartbeat_s / 2
         self._quickest: list[NodeId] = []
@@ -39,11 +42,11 @@ class ThriftyQuorum:
 
     @property
     def is_owing(self) -> bool:
-        """Whether somebody was left out and has not been addressed since."""
+        """Whether a follower was left out and has not been sent to since."""
         return self.due < NEVER
 
     def begin(self, voters: Collection[NodeId], now: float) -> list[NodeId] | None:
-        """A round begins: the followers that make a majority with the leader, or None if it is everybody's turn."""
+        """Begin a round. Returns the followers that make a majority with the leader, or None to send to all."""
         self._rounds = self._rounds + 1 if now - self._round_at < self._gap_s else 0
         self._round_at = now
         if not self.is_busy or now - self._everybody_at >= self._spare_s * RIDING_SHARE:
@@ -58,7 +61,7 @@ class ThriftyQuorum:
         self.due = NEVER if everybody else self._everybody_at + self._spare_s
 
     def answered(self, node: NodeId) -> None:
-        """In time: the round had no majority yet."""
+        """Rank ``node`` first, because it answered before the round had its majority."""
         if not self._quickest or self._quickest[0] != node:
             self.lost(node)
             self._quickest.insert(0, node)

@@ -1,8 +1,8 @@
-"""Those who wait for an outcome: a ``Ticket`` in front of another, which adds a deadline.
+"""Deadlines for the operations that wait on a ``Ticket``.
 
-Strategy: a timer per request costs more than the request's own bookkeeping, so one sweep every ``SWEEP_S``
-looks at all who wait. Invariant: a deadline that passes before the operation was handed to the log means "not applied";
-after that, "unknown". Whoever waits hears once.
+A timer per request would cost more than the rest of the request's bookkeeping, so one sweep every ``SWEEP_S`` checks
+all deadlines. Invariant: a deadline that passes before the operation was handed to the log means "not applied", and
+after that "unknown". Each ticket gets one outcome.
 """
 
 from __future__ import annotations
@@ -16,17 +16,20 @@ from dkv.raft.contracts import Ticket
 from dkv.runtime.clock import Clock
 
 SWEEP_S = 0.02
-"""How late a time-out may be noticed: far below any deadline that a person sets; 50 sweeps a second are cheap."""
+"""How late a timeout may be noticed: far below any deadline that a person sets, and 50 sweeps a second are cheap."""
 
 
 class Waiter:
-    """A ticket with a deadline. ``appended``: whether the operation may by now be in the log. ``done``: answered,
-    failed, timed out or abandoned, so that nobody needs the outcome any more."""
+    """Wraps a ticket, and adds a deadline to it.
+
+    ``appended``: whether the operation may be in the log by now.
+    ``done``: whether the operation has completed, failed, timed out or been abandoned. Later outcomes are ignored.
+    """
 
     __slots__ = ("_ticket", "appended", "deadline", "done", "what")
 
     def __init__(self, what: str, deadline: float, ticket: Ticket) -> None:
-        """``what`` names the operation in the time-out's sentence; ``deadline`` is in the clock's seconds."""
+        """``what`` names the operation in the timeout's message. ``deadline`` is in the clock's seconds."""
         self.what = what
         self.deadline = deadline
         self.appended = False
@@ -42,13 +45,13 @@ class Waiter:
             self._end().fail(error)
 
     def _end(self) -> Ticket:
-        """The request is let go at once. Until the next sweep hundreds would pile up and fill the processor's cache."""
+        """Mark the waiter done and release its ticket: by the next sweep hundreds would fill the CPU's cache."""
         ticket, self._ticket, self.done = self._ticket, None, True
         assert ticket is not None, "a waiter that had ended was opened again"
         return ticket
 
     def expire(self) -> None:
-        """The deadline passed."""
+        """Fail with ``Timeout``, whose outcome is unknown if the operation may be in the log."""
         if self.appended:
             text = f"The {self.what} was not confirmed within its deadline; it may still take effect."
             self.fail(Timeout(text, outcome=Outcome.UNKNOWN))
@@ -58,7 +61,7 @@ class Waiter:
 
 
 class FutureTicket:
-    """For coroutines: the outcome as a future's."""
+    """A ticket that puts the outcome into a future, for coroutines to await."""
 
     __slots__ = ("future",)
 
@@ -75,7 +78,7 @@ class FutureTicket:
 
 
 class Waiters:
-    """All who wait on one node, and the sweep that tells them when their time is up."""
+    """Holds the waiters of one node, and expires those whose deadline has passed."""
 
     def __init__(self, clock: Clock, loop: asyncio.AbstractEventLoop) -> None:
         self._clock = clock
@@ -87,13 +90,13 @@ class Waiters:
         return sum(not waiter.done for waiter in self._waiting)
 
     def add(self, waiter: Waiter) -> None:
-        """From now on its deadline counts."""
+        """Start watching the waiter's deadline."""
         self._waiting.append(waiter)
         if self._timer is None:
             self._timer = self._loop.call_later(SWEEP_S, self._sweep)
 
     async def outcome(self, begin: Callable[[Ticket], Waiter | None]) -> Any:
-        """What ``begin``'s ticket completes with; raises what it fails with. Cancelled: its waiter is abandoned."""
+        """Call ``begin`` with a ticket, and return its result or raise its error. Cancelling abandons the waiter."""
         ticket = FutureTicket(self._loop)
         waiter = begin(ticket)
         try:
@@ -103,7 +106,7 @@ class Waiters:
                 waiter.done = True
 
     def fail_all(self, error: DkvError) -> None:
-        """The node stops: nobody is left waiting. What may be in the log keeps its unknown outcome."""
+        """Fail all waiters because the node stops. An operation that may be in the log gets an unknown outcome."""
         for waiter in list(self._waiting):
             outcome = Outcome.UNKNOWN if waiter.appended else Outcome.NOT_APPLIED
             waiter.fail(type(error)(error.message, outcome=outcome))
