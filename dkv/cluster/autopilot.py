@@ -1,10 +1,13 @@
-"""What the leader does about its members by itself, and why: the autopilot, in Consul's sense. It decides, and no more.
+"""Decides which members the leader promotes or removes by itself, like Consul's autopilot. Pure.
 
-A node that stands in the directory is *promoted* (gets a vote) once gossip has had it alive for a while without a
-break. One that left is *removed* at once, one that failed after a long time, and a removal that would cost the quorum
-is not done, which is told as well. A leader whose disk is nearly full gives its office to a voter that has room.
-Invariant: at most one change at a time; nothing but waiting for whoever is of another cluster, or another incarnation;
-a voter that answers is never removed for what gossip thinks of it; never the leader.
+A node in the directory is *promoted* (gets a vote) once gossip has had it alive for a while without a break. A node
+that left is *removed* at once, and one that failed after a long time. A removal that would cost the quorum is reported
+instead. A leader whose disk is nearly full hands the leadership to a voter that has room.
+``membership.AutopilotRunner`` carries the decisions out.
+
+Invariants: there is at most one change at a time. Gossip about another cluster's node, or another incarnation of a
+member, causes no change. A voter that answers is never removed because gossip thinks it failed. The leader is never
+removed.
 """
 
 from __future__ import annotations
@@ -20,17 +23,20 @@ from dkv.gossip.wire.internal_queries import Status
 from dkv.raft.contracts import NodeId
 
 CRAMPED_S: Final = 1.0
-"""A leader whose disk is nearly full hands over when it has been so for this long: a checkpoint may just be ending."""
+"""How long a leader's disk must be nearly full before it hands over: a checkpoint may be just about to free space."""
 
 TENURE_S: Final = 5.0
-"""And not before it has led for so long: where all disks are about to fill, the office must not go round in a ring."""
+"""How long a node leads at least before it hands over. If all disks are filling up, the leadership must not circle."""
 
 ASK_AGAIN_S: Final = 5.0
-"""After no other voter had room, or the handing over failed."""
+"""The pause before the next attempt to hand over, after no other voter had room or the transfer failed."""
 
 
 class Kind(StrEnum):
-    """``TRANSFER``: of the leadership. ``KEEP``: a removal or a transfer that is due, and not possible now."""
+    """What the autopilot has decided.
+
+    ``TRANSFER`` hands the leadership over. ``KEEP`` reports a removal or a transfer that is due but not possible now.
+    """
 
     PROMOTE = "promote"
     REMOVE = "remove"
@@ -39,7 +45,7 @@ class Kind(StrEnum):
 
 
 class Decision(NamedTuple):
-    """About the member with that identity. ``reason`` goes on after "because"."""
+    """A decision about one member. ``reason`` is a clause that follows "because" in the log."""
 
     kind: Kind
     member: NodeId
@@ -48,10 +54,12 @@ class Decision(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Picture:
-    """How it stands at the leader ``me``.
+    """The autopilot's input: the state of the cluster as the leader ``me`` sees it.
 
-    ``members``: who is in the directory. ``linked``: to whom the link is up. ``live``: who answers, see
-    ``refusal_to_remove``. ``sightings``: gossip's, of any cluster.
+    ``members``: the nodes that have a row in the directory.
+    ``linked``: the members to which the leader's link is up.
+    ``live``: the leader and the peers that have answered it lately (see ``refusal_to_remove``).
+    ``sightings``: the nodes that gossip knows, of any cluster.
     """
 
     me: NodeId
@@ -64,14 +72,20 @@ class Picture:
 
 
 class Look(NamedTuple):
-    """``change``: the one to carry out now. ``news``: what was decided now and not at the look before."""
+    """The result of one evaluation by the autopilot.
+
+    ``change`` is the change to carry out now, if any. ``news`` holds the decisions that have not been reported before.
+    """
 
     change: Decision | None
     news: tuple[Decision, ...]
 
 
 class Autopilot:
-    """One leader's, for one term of office: whom it has missed since when, what it tried, what it told."""
+    """Chooses the next promotion or removal. A leader has one instance for each time that it leads.
+
+    It remembers since when each member has been missing, which changes have failed, and what it has reported.
+    """
 
     def __init__(self, stabilization_s: float, remove_failed_after_s: float) -> None:
         self._stabilization_s, self._remove_failed_after_s = stabilization_s, remove_failed_after_s
@@ -80,7 +94,7 @@ class Autopilot:
         self._told: dict[NodeId, Kind] = {}
 
     def look(self, picture: Picture, now: float) -> Look:
-        """What to do, if anything. Carry ``change`` out, and say if that ``failed``, before the next look."""
+        """Decide what to do now. Carry out ``change``, and call ``failed`` if that fails, before the next call."""
         seen = {each.member.identity: each for each in picture.sightings if each.cluster == picture.cluster}
         self._miss(picture, seen, now)
         due = {decision.member: decision for decision in self._due(picture, seen, now)}
@@ -88,7 +102,7 @@ class Autopilot:
             for member in past.keys() - due.keys():
                 del past[member]
         changes = [decision for decision in due.values() if decision.kind is not Kind.KEEP]
-        # Whoever could not be helped goes behind the others; min takes the first of equals.
+        # A change that has failed goes behind the others. Among equals, min takes the first, which is the most urgent.
         change = min(changes, key=lambda decision: self._attempts.get(decision.member, 0), default=None)
         made = [decision for decision in due.values() if decision is change or decision.kind is Kind.KEEP]
         news = tuple(decision for decision in made if self._told.get(decision.member) is not decision.kind)
@@ -96,17 +110,20 @@ class Autopilot:
         return Look(change, news)
 
     def failed(self, change: Decision) -> None:
-        """It was tried in vain; it will be again, after the others."""
+        """Note that ``change`` has failed. It will be tried again after the other changes."""
         self._attempts[change.member] = self._attempts.get(change.member, 0) + 1
 
     def _miss(self, picture: Picture, seen: dict[NodeId, Sighting], now: float) -> None:
-        """Any sign of life counts. Gossip need not know the missed ones: it forgets the dead after a day."""
+        """Update since when each member has shown no sign of life, in gossip or in Raft.
+
+        A missing member need not be known to gossip, which forgets dead nodes after a day.
+        """
         present = {node for node, each in seen.items() if each.status in (Status.ALIVE, Status.LEAVING)}
         missing = {*picture.members} - present - {*picture.linked} - {*picture.live} - {picture.me}
         self._missed = {node: self._missed.get(node, now) for node in missing}
 
     def _due(self, picture: Picture, seen: dict[NodeId, Sighting], now: float) -> Iterator[Decision]:
-        """In the order of urgency, at most one for each member."""
+        """Yield the decisions that are due, the most urgent first, and at most one for each member."""
         left = [node for node, each in seen.items() if each.status is Status.LEFT]
         for node in sorted({*left} & {*picture.members} - {picture.me}):
             yield _removal(node, "it left", picture)
@@ -128,16 +145,16 @@ def _removal(node: NodeId, why: str, picture: Picture) -> Decision:
 
 
 class Tenure:
-    """One leader's term of office, as its disk allows: when to look for a successor."""
+    """Decides when a leader whose disk is nearly full should seek a successor. One instance per leadership."""
 
     def __init__(self, now: float) -> None:
         self._may_end_at = now + TENURE_S
         self.was_told = False
-        """That there is no successor: once is enough."""
+        """Whether the lack of a successor has been reported, which is done once."""
         self._cramped_since: float | None = None
 
     def is_over(self, now: float, *, has_room: bool) -> bool:
-        """Look for a successor now. Whoever does not find one is told again, ``ASK_AGAIN_S`` later."""
+        """Whether to seek a successor now. After True, the next True comes ``ASK_AGAIN_S`` later at the earliest."""
         if has_room:
             self._cramped_since = None
             return False
@@ -149,7 +166,10 @@ class Tenure:
 
 
 def refusal_to_remove(leaver: NodeId, voters: Sequence[NodeId], live: Collection[NodeId]) -> str | None:
-    """Why ``leaver``'s vote must not be taken away, or None. ``live``: as the leader sees it, itself included."""
+    """Return why ``leaver`` must stay a voter, or None if a majority of the other voters is alive.
+
+    ``live`` holds the nodes that answer the leader, and the leader itself.
+    """
     staying = [voter for voter in voters if voter != leaver]
     if not staying:
         return (

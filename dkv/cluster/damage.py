@@ -1,8 +1,8 @@
-"""This module finds out at a start whether the data directory still holds all that the node had flushed.
+"""Checks at a start whether the data directory still holds all that the node had flushed.
 
-``Node`` and the offline commands open the log through here. What the log and the checkpoints can tell by themselves
-they tell as ``Damaged``. This module adds what only the directory as a whole shows: a log that is gone though other
-files prove a membership, and the verdict that an earlier run has left.
+``Node`` and the offline commands open the log through this module. The log and the checkpoints raise ``Damaged`` for
+what they can detect by themselves. This module adds what only the directory as a whole shows: a log that is gone
+although other files prove a membership, and damage that an earlier run has recorded.
 
 Invariant: a directory with any trace of membership never counts as empty, so its node never founds a cluster.
 """
@@ -31,10 +31,10 @@ from dkv.runtime.files import Files, replace_file
 from dkv.slots import HOME
 
 VERDICT: Final = "damaged.json"
-"""Written when damage was found that the files do not show: a wrong state, or a log that was put back."""
+"""The file that records damage which the other files do not show: a wrong state, or a log that was rolled back."""
 
 TRACES: Final = ("checkpoint-", "members.json")
-"""How the names of files begin that only a member with a log writes."""
+"""The name prefixes of the files that only a member with a log writes."""
 
 log = logging.getLogger(__name__)
 
@@ -44,12 +44,12 @@ class _Verdict(msgspec.Struct, frozen=True):
 
 
 def record(directory: Path, damage: Damaged, files: Files) -> None:
-    """Every later start finds ``damage`` again. Durable on return; raises ``OSError``."""
+    """Record ``damage``, so that every later start raises it again. Durable on return; raises ``OSError``."""
     replace_file(files, directory / VERDICT, msgspec.json.encode(_Verdict(damage.what)))
 
 
 def open_storage(directory: Path, faults: Faults | None, lock: DirectoryLock | None = None) -> Storage:
-    """The log of a node that is whole, or new. It shares ``lock``. Raises ``Damaged`` or another ``StartupError``."""
+    """Open the log of an undamaged or new node, sharing ``lock``. Raises ``Damaged`` or another ``StartupError``."""
     names = os.listdir(directory) if os.path.isdir(directory) and os.access(directory, os.R_OK) else []
     if VERDICT in names:
         raise Damaged(_recorded(directory / VERDICT))
@@ -75,9 +75,9 @@ def _recorded(path: Path) -> str:
 
 
 def read_replica(storage: Storage, checkpoints: FileCheckpoints, group: GroupId) -> Iterator[int]:
-    """Read what a start of the group's replica would, without building its state. Yields the size of each block.
+    """Verify what the group's replica would read at a start, without building its state. Yields each block's size.
 
-    The log is taken as of this call. Raises ``Damaged``, or ``DiskFull`` for want of a file descriptor.
+    The log is taken as of this call. Raises ``Damaged``, or ``DiskFull`` if no file descriptor is free.
     """
     state = storage.group(group).state
     logged = LoggedState(storage.entries(group), state.term, state.vote, state.commit_index, state.base_voters)
@@ -96,8 +96,11 @@ def _read_checkpoint(logged: LoggedState, checkpoints: FileCheckpoints, group: G
 
 
 def check_replicas(storage: Storage, cluster: str) -> None:
-    """Read the replicas that this node has, but home, which is loaded at once. The others are opened later, and by then
-    the node has voted and counted as a healthy member. Blocking; raises as ``read_replica`` does."""
+    """Verify this node's replicas, except that of the home group, which is loaded at once anyway.
+
+    The others are opened later, when the node has already voted and counted as a healthy member. Blocks, and raises as
+    ``read_replica`` does.
+    """
     for group in storage.groups:
         checkpoints = storage.checkpoints(cluster, group, only_reads=True)
         for path in checkpoints.foreign():

@@ -1,7 +1,8 @@
-"""The nodes of dkv among gossip's members: what a node's tags say of it, written and read.
+"""Writes and reads the gossip tags by which dkv's nodes recognise each other.
 
-Anybody may gossip. A member is a node of dkv only if its tags are whole, and it counts as one of a cluster only once it
-says so itself, which it does after it was let in. Everybody else (a plain ``serf agent``) is seen and left alone.
+Any program may take part in gossip. A member counts as a dkv node only if its tags are complete and valid. It counts as
+part of a cluster only once its tags say so, which they do after it was admitted. Other members, such as a plain ``serf
+agent``, are ignored.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from dkv.gossip.agent.views import MemberView
 from dkv.gossip.wire.internal_queries import Status
 
 ROLE: Final = "dkv"
-"""The tag ``role``: tells nodes from plain agents."""
+"""The value of the tag ``role``, which tells dkv nodes from plain agents."""
 
 IDENTITY_TAG: Final = "id"
 """By this tag gossip recognizes a node that comes back at another address."""
@@ -27,9 +28,13 @@ _NUMBER: Final = re.compile("[0-9]{1,18}")
 
 @dataclass(frozen=True, slots=True)
 class Sighting:
-    """A node as gossip has it. ``cluster``: its id, empty as long as the node belongs to none. ``since``: see
-    ``MemberView``. ``version``: of dkv, empty where it does not say.
-    ``state_bytes_max``: how much it can hold, 0 where it does not say."""
+    """A dkv node as gossip sees it.
+
+    ``cluster``: the id of its cluster, empty while the node belongs to none.
+    ``since``: see ``MemberView``.
+    ``version``: its version of dkv, empty if it names none.
+    ``state_bytes_max``: the largest state that it can hold, 0 if it names none.
+    """
 
     member: MemberInfo
     cluster: str
@@ -44,7 +49,7 @@ class Sighting:
 
 
 class Gossip(Protocol):
-    """What the node's own components ask of ``dkv.gossip.agent.Agent``."""
+    """The part of ``dkv.gossip.agent.Agent`` that the node's other components use."""
 
     def members(self) -> Sequence[MemberView]: ...
     def force_leave(self, name: str) -> None: ...
@@ -52,14 +57,14 @@ class Gossip(Protocol):
 
 
 def tags_of(member: MemberInfo, version: str, cluster: str = "", *, state_bytes_max: int = 0) -> dict[str, str]:
-    """What a node says of itself, as ``Sighting`` has it."""
+    """Return the tags by which a node describes itself. ``sighting`` reads them."""
     tags = {"role": ROLE, IDENTITY_TAG: member.identity, "rest": member.rest, "raft": member.raft, "version": version}
     more = {"cluster": cluster, "room": str(state_bytes_max or "")}
     return tags | {tag: text for tag, text in more.items() if text}
 
 
 def sighting(view: MemberView) -> Sighting | None:
-    """None: no node of dkv, or none that says who and where it is."""
+    """Read a member's tags. Returns None if it is not a dkv node, or lacks a valid identity or address."""
     if view.tags.get("role") != ROLE:
         return None
     identity, rest, raft = (view.tags.get(tag, "") for tag in (IDENTITY_TAG, "rest", "raft"))
@@ -79,5 +84,5 @@ def sighting(view: MemberView) -> Sighting | None:
 
 
 def sightings(views: Iterable[MemberView]) -> list[Sighting]:
-    """Of all nodes."""
+    """Return the dkv nodes among gossip's members."""
     return [seen for view in views if (seen := sighting(view)) is not None]

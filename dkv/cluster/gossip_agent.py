@@ -1,7 +1,7 @@
-"""The node in gossip: its agent's life. It says who we are and hears who the others are.
+"""Runs the node's gossip agent: starts it, sets its tags, restarts it after a conflict or a new address, and stops it.
 
-Invariant: a node goes on without gossip. If the others know somebody else under its name (itself before it lost its
-data, until they have given that up), it is silent for a while and then tries anew.
+Invariant: a node goes on without gossip. The others may know another member under this node's name, such as the node
+itself before it lost its data, until they give that member up. The agent then stops for a while and tries again.
 """
 
 from __future__ import annotations
@@ -36,23 +36,24 @@ if TYPE_CHECKING:
 
 
 RECLAIM_S: Final = 5.0
-"""memberlist's DeadNodeReclaimTime: the name of a dead member may have another address so soon after its death. Who a
-node is, its incarnation tells, not where it is; without this one that moved and was wiped waits for half a minute."""
+"""How soon a dead member's name may have another address (memberlist's DeadNodeReclaimTime). A node is identified by
+its incarnation, not its address. Without this, a node that moved and was wiped would wait for half a minute.
+"""
 
 SILENCE_S: Final = 5.0
-"""After our name was found to be somebody else's."""
+"""How long the agent stays stopped after it found its name, or its port, taken."""
 
 LOOK_UP_AGAIN_S: Final = 2.0
-"""Between two look-ups of our own name. It is less than the others take to give up a member that does not answer."""
+"""The interval at which the node resolves its own host name: less than the others take to give up a silent member."""
 
 LEAVE_S: Final = 5.0
-"""For the others to hear that we leave; Serf takes about two seconds."""
+"""How long to wait for the others to hear that this node leaves. Serf takes about two seconds."""
 
 log = logging.getLogger(__name__)
 
 
 class GossipAgent:
-    """``start`` first. It is a ``dkv.cluster.discovery.Gossip`` to the node's other components."""
+    """Wraps the gossip ``Agent``, which it replaces at each restart; a ``discovery.Gossip``. Call ``start`` first."""
 
     def __init__(
         self,
@@ -71,8 +72,12 @@ class GossipAgent:
         faults: Faults | None = None,
         files: Files = OS_FILES,
     ) -> None:
-        """``cluster``: where we belong, empty for a newcomer. ``address``: as bound.
-        ``advertise``: as others are told. ``known``: the members of the last run. The call-backs are ``Agent``'s."""
+        """Create the agent without starting it.
+
+        ``cluster``: the id of this node's cluster, empty if it has none yet.
+        ``address``: the bound address. ``advertise``: the address that others are told, if it differs.
+        ``known``: the members of the last run. The callbacks are those of ``Agent``.
+        """
         self._me, self._cluster = me, cluster
         self._state_bytes_max = config.state_bytes_max
         self._options = replace(_options(config, address), advertise=advertise, hosts=_hosts(known))
@@ -87,7 +92,7 @@ class GossipAgent:
 
     @property
     def address(self) -> str:
-        """Where others reach us, ``host:port``."""
+        """The gossip address at which others reach this node, as ``host:port``."""
         return str(Address(*self._told))
 
     @property
@@ -96,34 +101,34 @@ class GossipAgent:
 
     @property
     def rpc_address(self) -> str | None:
-        """Where `serf ... -rpc-addr` finds us; None: nowhere."""
+        """The address for ``serf ... -rpc-addr``, or None if RPC is not served."""
         address = self._agent.rpc_address
         return None if address is None else str(Address(*address))
 
     async def start(self, sockets: Sockets) -> None:
-        """On ``sockets``, which are those of our address. Raises ``StartupError``."""
+        """Start the agent on ``sockets``, which are bound to its address. Raises ``StartupError``."""
         await self._agent.start(sockets)
         if self._own_name is not None:
             self._spawn(self._follow_name(self._own_name))
 
     def belong(self, cluster: str) -> None:
-        """We were let in."""
+        """Announce in the tags that this node has been admitted to ``cluster``."""
         self._cluster = cluster
         self._agent.set_tags(self._tags())
 
     def members(self) -> list[MemberView]:
-        """By name, ourselves among them."""
+        """Return gossip's members in the order of their names, including this node."""
         return self._agent.members()
 
     def figures(self) -> GossipFigures:
         return self._agent.figures()
 
     def force_leave(self, name: str) -> None:
-        """``name``, which failed, is gone for good."""
+        """Mark the failed member ``name`` as gone for good."""
         self._agent.force_leave(name)
 
     def call(self, name: str) -> None:
-        """Tell whoever is where ``name`` was seen last, or where its host name leads now, of us and all others."""
+        """Exchange member lists with the node at ``name``'s last address, and at its host name's current one."""
         for view in self._agent.members():
             if view.name == name:
                 self._agent.call(view.address)
@@ -131,16 +136,16 @@ class GossipAgent:
                     self._agent.call(GossipAddress(host, view.address.port))
 
     def call_at(self, address: Address) -> None:
-        """The same for a member that gossip does not know."""
+        """Exchange member lists with the node at ``address``, which gossip need not know."""
         self._agent.call(GossipAddress(*address))
 
     async def leave(self) -> None:
-        """So that the others see that we left, and do not miss us."""
+        """Leave gracefully, so that the others see this node as left and not as failed."""
         self._ended = True
         await self._agent.leave(LEAVE_S)
 
     async def stop(self) -> None:
-        """Without a word."""
+        """Stop the agent without telling the others."""
         self._ended = True
         await self._agent.stop()
 
@@ -175,9 +180,12 @@ class GossipAgent:
         await self._restart(SILENCE_S)
 
     async def _follow_name(self, name: str) -> None:
-        """Gossip carries IP addresses, and just after a restart our name may still have had the old one."""
+        """Resolve this node's host name periodically, and restart the agent when the address has changed.
+
+        Gossip carries IP addresses, and just after a restart the name may still have resolved to the old one.
+        """
         while not self._ended:
-            with suppress(NotFound):  # While the name servers fail, the last answer is the best that there is.
+            with suppress(NotFound):  # While the name servers fail, the last answer stays in use.
                 ip = choose_own(await ips_of(name), self._options.address.host, self._told.host)
                 if ip != self._told.host and not self._ended:
                     log.info("%s is %s now, and no longer %s: gossip tells the others", name, ip, self._told.host)
@@ -189,22 +197,22 @@ class GossipAgent:
         async with self._restarting:
             await self._agent.stop()
             while True:
-                self._agent = self._new_agent()  # which knows nobody yet
+                self._agent = self._new_agent()  # It knows no members yet.
                 self._on_change()
                 await asyncio.sleep(pause_s)
                 if self._ended:
                     return
-                with suppress(StartupError):  # somebody has our port for the moment
+                with suppress(StartupError):  # Another process has the port for the moment.
                     await self._agent.start(bind(self._options.address))
                     return
                 pause_s = SILENCE_S
 
 
 def _hosts(members: Iterable[MemberInfo]) -> dict[str, str]:
-    """The host names of those members that go by one."""
+    """Return the host names of the members whose Raft address has one, by member name."""
     hosts = {}
     for member in members:
-        with suppress(ValueError):  # Hints come from a file that nothing has checked.
+        with suppress(ValueError):  # The members of the last run come from a file that was not validated.
             if is_name(host := parse_address(member.raft).host):
                 hosts[member.name] = host
     return hosts

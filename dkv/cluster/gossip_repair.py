@@ -1,7 +1,7 @@
-"""Brings members back into gossip that Raft reaches and gossip has never heard of.
+"""Reconnects gossip to the members that Raft can reach but gossip does not know.
 
-Gossip remembers its members in a file that is not flushed. After a power loss of all nodes nobody may be left who
-remembers anybody, while the directory, which Raft keeps, still names them all.
+Gossip remembers its members in a file that is not flushed. After a power loss of all nodes, every node may have
+forgotten all others, while the directory, which Raft keeps, still names them all.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from dkv.raft.contracts import NodeId
 from dkv.runtime.clock import Clock
 
 LOOK_S: Final = 5.0
-"""Between two looks. Gossip that remembers a member has found it long before the first."""
+"""The interval between two checks. If gossip remembers a member, it has found it long before the first check."""
 CALL_S: Final = 3.0
 
 log = logging.getLogger(__name__)
@@ -39,7 +39,10 @@ class _Status(msgspec.Struct):
 async def repair_gossip(
     directory: Directory, is_up: Callable[[NodeId], bool], gossip: GossipAgent, call: Call, clock: Clock
 ) -> None:
-    """For as long as the node runs. The directory has no gossip addresses, so each member is asked for its own."""
+    """Check periodically, for as long as the node runs, for linked members that gossip lacks, and contact them.
+
+    The directory has no gossip addresses, so each such member is asked for its own.
+    """
     while True:
         await asyncio.sleep(LOOK_S)
         known = {view.name for view in gossip.members()}

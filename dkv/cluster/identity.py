@@ -1,11 +1,11 @@
-"""Who a node is, as its own disk has it: cluster, name, incarnation, and the founder with whom every log begins.
+"""A node's identity as stored on its disk: its cluster, name and incarnation, and the cluster's founder.
 
-Invariant: drawn once, for an empty directory; a wiped directory means another incarnation, so that no identity ever
-votes twice in a term.
+Invariant: an identity is drawn once, for an empty directory. A wiped directory means a new incarnation, so no identity
+ever votes twice in a term.
 
-The id of a cluster that began with another's data says so: ``OWN-from-MARK`` was restored, and ``OWN-after-MARK-…`` was
-recovered and replaces the clusters of these marks. A mark is the last eight digits of a cluster's own part. Whoever
-joins thus inherits the lineage, and a handshake that proves the id proves the lineage with it.
+The id of a cluster that began with another's data shows its lineage. ``OWN-from-MARK`` was restored, and
+``OWN-after-MARK-…`` was recovered and replaces the clusters of these marks. A *mark* is the last eight digits of a
+cluster's ``OWN`` part. So every joiner inherits the lineage, and a handshake that proves the id proves the lineage too.
 """
 
 from __future__ import annotations
@@ -21,21 +21,26 @@ from dkv.errors import StartupError
 FORMAT = 1
 
 _TIME_DIGITS, _CHANCE_BYTES = 12, 4
-"""A cluster's id is the time of its founding and some chance, as in a UUID of version 7; so in gossip, on links and in
-replies of all versions it says which of two clusters is the older one. Before, ids were 16 digits of chance."""
+"""A cluster's id is the time of its founding and some random bytes, as in a UUID of version 7. So the ids, which all
+versions pass on in gossip, on links and in replies, show which of two clusters is older. Old ids are 16 random digits.
+"""
 
 _TIMED = re.compile(rf"[0-9a-f]{{{_TIME_DIGITS + 2 * _CHANCE_BYTES}}}")
 
 _RESTORED, _RECOVERED = "-from-", "-after-"
 
 REPLACED_MAX = 4
-"""So many recoveries in a row an id remembers. It stands in gossip's tags, which have 512 bytes in all."""
+"""How many successive recoveries an id records. The id is one of gossip's tags, which have 512 bytes in all."""
 
 _SUCCESSOR = re.compile(rf"{_TIMED.pattern}{_RECOVERED}[0-9a-f-]{{8,100}}")
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
-    """Written before the first log entry, never changed but for ``alone`` and ``replaced_by``."""
+    """The stored identity of a node.
+
+    It is written before the first log entry, and only ``alone`` and ``replaced_by`` ever change. ``founder`` is the
+    cluster's first node, the only voter at the beginning of the log.
+    """
 
     cluster: str
     name: str
@@ -43,9 +48,9 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     founder: str
     format: int = FORMAT
     alone: bool = False
-    """This node founded the cluster and has never let anybody in. Directories of older versions do not say so."""
+    """Whether this node founded the cluster and has never admitted another. False in directories of older versions."""
     replaced_by: str = ""
-    """The cluster that took the place of this one."""
+    """The id of the recovered cluster that has replaced this one, if any."""
 
     @property
     def origin(self) -> str:
@@ -54,28 +59,28 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def draw(name: str) -> str:
-    """A new incarnation of ``name``: ``n1.3f9a2c1b``."""
+    """Return a new random incarnation of ``name``, such as ``n1.3f9a2c1b``."""
     return f"{name}.{secrets.token_hex(4)}"
 
 
 def founding(name: str, identity: str, wall_ms: int) -> Identity:
-    """The first node of a new cluster, which is founded at ``wall_ms`` (since the epoch)."""
+    """Return the identity of the first node of a new cluster, founded at ``wall_ms`` (since the epoch)."""
     return Identity(cluster=_draw_cluster(wall_ms), name=name, identity=identity, founder=identity, alone=True)
 
 
 def restoring(name: str, origin: str, wall_ms: int) -> Identity:
-    """The first node of a cluster that has a copy of the data of ``origin``, and may run beside it."""
+    """Return the identity of the first node of a cluster that copies ``origin``'s data, and may run beside it."""
     return _heir(name, _draw_cluster(wall_ms) + _RESTORED + _mark(origin))
 
 
 def recovering(name: str, former: str, wall_ms: int) -> Identity:
-    """The first node of a cluster that replaces ``former``, and those that ``former`` replaced."""
+    """Return the identity of the first node of a cluster that replaces ``former``, and all that it replaced."""
     marks = [_mark(former), *_marks(former, _RECOVERED)][:REPLACED_MAX]
     return _heir(name, _draw_cluster(wall_ms) + _RECOVERED + "-".join(marks))
 
 
 def _heir(name: str, cluster: str) -> Identity:
-    # It is not ``alone``, or it would give way to an older cluster that lists a member of its name and address.
+    # Not ``alone``, or the node would give way to an older cluster that lists a member of its name and address.
     identity = draw(name)
     return Identity(cluster=cluster, name=name, identity=identity, founder=identity)
 
@@ -90,12 +95,12 @@ def is_recovered(cluster: str) -> bool:
 
 
 def replaces(cluster: str, other: str) -> bool:
-    """Whether ``cluster`` was recovered from ``other``, at once or by way of others. ``cluster`` may be any text."""
+    """Whether ``cluster`` was recovered from ``other``, directly or indirectly. ``cluster`` may be any text."""
     return is_recovered(cluster) and _mark(other) in _marks(cluster, _RECOVERED)
 
 
 def own_part(cluster: str) -> str:
-    """The id without its lineage, which is unique by itself."""
+    """Return the id without its lineage. That part is unique by itself."""
     return cluster.partition("-")[0]
 
 
@@ -109,8 +114,10 @@ def _marks(cluster: str, kind: str) -> list[str]:
 
 
 def is_older(cluster: str, other: str) -> bool:
-    """Whether ``cluster`` was founded before ``other``, by their ids. Ids of older versions tell no time: they count as
-    older than any that does, and among each other neither is."""
+    """Whether ``cluster`` was founded before ``other``, judged by their ids.
+
+    Ids of older versions hold no time. They count as older than any id that does, and as equal to each other.
+    """
     return _founded_ms(cluster) < _founded_ms(other)
 
 
@@ -123,7 +130,7 @@ def encode(identity: Identity) -> bytes:
 
 
 def read(stored: bytes, directory: object) -> Identity:
-    """What ``encode`` wrote. Raises ``StartupError``."""
+    """Decode what ``encode`` wrote. Raises ``StartupError``."""
     try:
         identity = msgspec.json.decode(stored, type=Identity)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -137,7 +144,7 @@ def read(stored: bytes, directory: object) -> Identity:
 
 
 def decode(stored: bytes, name: str, directory: object) -> Identity:
-    """As ``read``, and raises ``StartupError`` too unless a node called ``name`` may run with it."""
+    """Like ``read``, but also raises ``StartupError`` if the node is not ``name``, or its cluster was replaced."""
     identity = read(stored, directory)
     if identity.name != name:
         raise StartupError(
@@ -152,7 +159,7 @@ def decode(stored: bytes, name: str, directory: object) -> Identity:
 
 
 def why_replaced(identity: Identity, directory: object) -> str:
-    """For the operator of a node that has stopped for good."""
+    """Return the message for the operator of a node whose cluster ``dkv recover`` has replaced."""
     return (
         f"{directory} belongs to cluster {identity.cluster}, which dkv recover has replaced by {identity.replaced_by}. "
         "To join that one, start this node with --join and an empty --data-dir. Its data are kept; to read them: "

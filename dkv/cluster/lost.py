@@ -1,4 +1,4 @@
-"""The members that a recovery left behind. They stand in a system row, so each member of the successor knows them."""
+"""The list of members that ``dkv recover`` left behind. It is a system row, so the whole new cluster knows it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ KEY: Final = SYSTEM_PREFIX + "lost-members"
 
 
 class Lost(msgspec.Struct, frozen=True):
-    """A member of a replaced ``cluster``, its last Raft address, and when it was given up, by the wall clock."""
+    """A member of the replaced ``cluster``, with its last Raft address and the wall-clock time it was given up."""
 
     cluster: str
     identity: str
@@ -22,11 +22,11 @@ class Lost(msgspec.Struct, frozen=True):
 
 
 def encode(lost: Iterable[Lost]) -> str:
-    """The row's value."""
+    """Return the value of the system row."""
     return msgspec.json.encode(list(lost)).decode()
 
 
 def lost_in(system: Mapping[str, Row]) -> list[Lost]:
-    """Empty for a cluster that was never recovered."""
+    """Return the lost members from the system rows. The list is empty for a cluster that was never recovered."""
     row = system.get(KEY)
     return [] if row is None else msgspec.json.decode(row.value, type=list[Lost])

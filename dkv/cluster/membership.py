@@ -1,9 +1,11 @@
-"""Who belongs to the cluster: the directory and the voters, changed together and one at a time, by the leader.
+"""Changes the cluster's members: the leader updates the directory and the voters together, one change at a time.
 
-People (and joiners) ask for a change, or the autopilot decides on it (``pilot``); here it is carried out.
-Invariant: a member comes in by its directory row first and its vote last, and goes by its vote first and its row last;
-so a voter's address is always known. A removal never leaves fewer live voters than a majority of those that stay. A
-change that a crash interrupts is finished by whoever asks again: each step may be repeated.
+``Membership`` carries out the changes that operators and joiners ask for. ``AutopilotRunner`` has it carry out those
+that ``autopilot`` decides on.
+
+Invariants: a joining member gets its directory row first and its vote last, and a leaving one loses its vote first and
+its row last, so a voter's address is always known. A removal never leaves fewer live voters than a majority of those
+that stay. Each step may be repeated, so a change that a crash interrupts is finished by asking again.
 """
 
 from __future__ import annotations
@@ -37,32 +39,36 @@ if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
 CALL_PAUSE_S = 0.5
-"""Between two calls in gossip to members that seem to have lost their data."""
+"""The least time between two gossip contacts to members that seem to have lost their data."""
 
 LIVE_S = 2.0
-"""A voter that answered the leader within this time counts as alive: longer than the leader's own patience (1.2 s)."""
+"""A voter that has answered the leader within this time counts as alive. It exceeds ``check_quorum_s`` (1.2 s)."""
 
 FAREWELL_S = 10.0
-"""For so long a former member's address is kept: it must still hear that it was removed."""
+"""How long a former member's address is kept, because that node must still learn that it was removed."""
 
 RETRY_S = 0.05
-"""Between two attempts at something that another change, or an election, is in the way of."""
+"""The pause before retrying an operation that another change or an election has blocked."""
 
 Call = Callable[[str, str, str, Any, float], Awaitable[Any]]
-"""``call(rest, method, path, body, deadline)``: a request to another node's REST API; its errors are ``DkvError``s."""
+"""``call(rest, method, path, body, deadline)`` sends a request to another node's REST API. It raises ``DkvError``."""
 
 log = logging.getLogger(__name__)
 
 
 class Links(Protocol):
-    """What the membership asks of the links to the other nodes."""
+    """What ``Membership`` needs of the links to the other nodes."""
 
     def set_addresses(self, addresses: Mapping[NodeId, str]) -> None: ...
     def is_up(self, node: NodeId) -> bool: ...
 
 
 class Membership:
-    """One node's part in it. ``follow`` runs after each turn; the rest answers people and their tools."""
+    """Adds, promotes and removes members, and keeps this node's links in step with the directory and with gossip.
+
+    As a change of members must not overlap with them, it also raises the feature level and begins sharding. ``follow``
+    must be called after each turn.
+    """
 
     def __init__(
         self,
@@ -81,8 +87,11 @@ class Membership:
         grow: Callable[[], None] | None = None,
         value_bytes_max: int = 0,
     ) -> None:
-        """``remember`` keeps the members for the next start. ``grow``: this node is alone in the cluster that it
-        founded, and has to write down that it is no more, before it lets anybody in; None: it is not."""
+        """``remember`` stores the members for the next start.
+
+        ``grow`` is given if this node is alone in the cluster that it founded. It is called before the first joiner is
+        admitted, and records on disk that the node is no longer alone.
+        """
         self._host, self._replica, self._store = host, replica, store
         self._directory, self._links, self._gossip = directory, links, gossip
         self._cluster, self._founder = cluster, founder
@@ -100,19 +109,19 @@ class Membership:
         self._gives_way = False
         self._reminders = Reminders()
         self.evacuate: Callable[[NodeId, float], Awaitable[None]] | None = None
-        """Moves a member's replicas of the other groups away, before it loses its vote in this one."""
+        """Moves a member's replicas of the other groups away, before the member loses its vote in this group."""
 
-    # ---- following what was decided
+    # ---- following the directory and gossip
 
     def follow(self) -> None:
-        """Take over what the directory's rows say by now; cheap where nothing changed."""
+        """Update the directory and the links from the applied system rows. Cheap if the rows have not changed."""
         if self._replica.machine.system is not self._rows:
             self._rows = self._replica.machine.system
             self._directory.follow(members_in(self._rows), complete=False)
             self.refresh()
 
     def hear(self) -> None:
-        """Gossip has news."""
+        """Update the directory from gossip's members, and warn of nodes that belong to other clusters."""
         self._sightings = sightings(self._gossip.members())
         ours = [each.member for each in self._sightings if each.is_alive and each.cluster == self._cluster]
         if self._directory.hear(ours):
@@ -120,7 +129,7 @@ class Membership:
         self._notice([each for each in self._sightings if each.cluster not in ("", self._cluster)])
 
     def _notice(self, strangers: list[Sighting]) -> None:
-        """A node that was wiped and started without --join is a cluster of its own now: somebody should know."""
+        """Log a warning for each node of another cluster, such as one that was wiped and started without --join."""
         for each in strangers:
             if replaces(each.cluster, self._cluster) or replaces(self._cluster, each.cluster):
                 continue  # The replaced node stops, and says why: see ``dkv.node.replacement``.
@@ -138,8 +147,10 @@ class Membership:
             )
 
     def meet(self, identity: NodeId) -> None:
-        """What answers at the address of ``identity`` is of another cluster, or of none yet: a member that lost its
-        data does not know of us, so gossip has to call it."""
+        """Contact a member by gossip, because the node at its address belongs to another cluster, or to none yet.
+
+        A member that has lost its data does not know this cluster, and would never contact it.
+        """
         alive = [each.member for each in self._sightings if each.is_alive]
         called = any(each.name == name_in(identity) and each.identity != identity for each in alive)
         if not called and self._clock.now() >= self._call_at:
@@ -147,17 +158,17 @@ class Membership:
             self._gossip.call(name_in(identity))
 
     def reached(self, identity: NodeId) -> None:
-        """Our link to ``identity`` is up. Gossip by itself would try one who has failed only every 30 s."""
+        """Contact a member by gossip if its link is up but gossip has it as failed, and would retry only every 30 s."""
         if any(each.member.identity == identity and each.status is Status.FAILED for each in self._sightings):
             self._gossip.call(name_in(identity))
 
     def caught_up(self) -> None:
-        """This node's rows are as new as anybody's: hints have done their duty."""
+        """Note that this node's rows are up to date, so that the directory drops its hints."""
         self._directory.follow(members_in(self._replica.machine.system), complete=True)
         self.refresh()
 
     def refresh(self) -> None:
-        """Dial whom the directory names, and for a little longer whom it named before."""
+        """Give the links the addresses of all members, and of former ones for ``FAREWELL_S``, and store the members."""
         if self._closed:
             return
         now = self._clock.now()
@@ -173,20 +184,20 @@ class Membership:
         self._remember(members)
 
     def close(self) -> None:
-        """The node ends: what timers and gossip still say finds neither links nor a thread that writes."""
+        """Ignore later timers and gossip events, because the node's links and its writing thread are being stopped."""
         self._closed = True
 
-    # ---- coming in
+    # ---- joining
 
     async def join(self, request: JoinRequest, deadline: float) -> JoinAnswer:
-        """The leader takes a joiner into the directory; the autopilot has the rest. Asking again changes nothing."""
+        """As the leader, write a joiner's row into the directory. The autopilot promotes it later. Idempotent."""
         self._require_leader()
         joiner = checked(MemberInfo(request.identity, request.name, request.rest, request.raft))
         async with self._one_change(deadline):
             check_version(joiner.name, request.version, self._replica.machine.feature_level)
             self._refuse_copy(joiner)
             self._end_solitude()
-            await self.write_me(deadline)  # the founder, before anybody can take the leadership from it
+            await self.write_me(deadline)  # The founder's own row, before another node can take the leadership from it.
             for former in self._directory.named(joiner.name):
                 if former.identity != joiner.identity:
                     await self._replace(former, deadline)
@@ -196,7 +207,7 @@ class Membership:
         return JoinAnswer(self._cluster, self._founder, self._replica.leader, self._replica.machine.feature_level)
 
     def _refuse_copy(self, joiner: MemberInfo) -> None:
-        """A member may move, but not while it still answers where it was: two copies would vote twice."""
+        """Refuse a member's new address while it still answers at the old one: two copies would vote twice."""
         known = self._directory.find(joiner.identity)
         if known is not None and known.raft != joiner.raft and joiner.identity in self._live():
             raise MembershipRefused(
@@ -206,8 +217,8 @@ class Membership:
 
     @property
     def is_alone(self) -> bool:
-        """Nobody but this node, which founded the cluster, has ever been a member."""
-        # An older version lets others in and writes nothing down: the rows tell as well, as long as they are there.
+        """Whether this node founded the cluster, and no other node has ever been a member."""
+        # An older version admits members without recording that, so the rows are checked as well.
         rows = {member.identity for member in members_in(self._rows)}
         return self._grow is not None and not rows - {self._directory.me.identity}
 
@@ -219,12 +230,12 @@ class Membership:
             self._grow = None
 
     def give_way(self) -> bool:
-        """From now on nobody is let in. False: somebody was, or is just being."""
+        """Stop admitting joiners, so that this node can join another cluster. False if one was or is being admitted."""
         self._gives_way = self._gives_way or (self.is_alone and not self.is_changing)
         return self._gives_way
 
     async def write_me(self, deadline: float) -> None:
-        """The founder, and a leader whose own addresses changed, write their own row."""
+        """Write this node's own row if it is missing or outdated: at the founder, or at a leader that has moved."""
         if self._directory.row(self._directory.me.identity) != self._directory.me:
             await self._write_row(self._directory.me, deadline)
 
@@ -240,27 +251,31 @@ class Membership:
     async def promote(self, identity: NodeId, deadline: float) -> None:
         """Give a member a vote, once it has caught up."""
         await self._host.add_voter(self._group, identity, deadline)
-        if self._directory.row(identity) is None:  # it was removed while it was catching up
+        if self._directory.row(identity) is None:  # It was removed while it was catching up.
             await self._host.remove_voter(self._group, identity, deadline)
 
     # ---- upgrades
 
     def lagging(self, level: int = features.LATEST) -> Mapping[str, str]:
-        """Who keeps the cluster from that feature level: name → why. Empty once it is there."""
+        """Return the members that keep the cluster below ``level``, each name with the reason. Empty once it is
+        there.
+        """
         if self._replica.machine.feature_level >= level:
             return {}
         members = {member.identity for member in members_in(self._rows)}
         return lagging(self._replica.me, {*members, *self._replica.status().voters}, self._sightings, level)
 
     async def advance(self, deadline: float) -> None:
-        """The leader goes on to the highest feature level that all members speak; and writes down what its own
-        settings say of the whole cluster."""
+        """As the leader, raise the feature level by a step that all members support.
+
+        Also stores this node's limit of a value's size as the cluster's, if it is higher.
+        """
         if self._value_bytes_max > self._replica.machine.value_bytes_max:
             setting = Command(Op.SET, settings.VALUE_BYTES_MAX_KEY, str(self._value_bytes_max))
             await self._store.write([setting], deadline=deadline)
         if self._next_level() is None:
             return
-        async with self._one_change(deadline):  # or else an older node might just be let in
+        async with self._one_change(deadline):  # Otherwise a node of an older version might be admitted meanwhile.
             if (level := self._next_level()) is not None:
                 await self._store.write([Command(Op.SET, features.KEY, str(level))], deadline=deadline)
                 log.info("the cluster goes on to feature level %s", level)
@@ -270,7 +285,7 @@ class Membership:
         return next((level for level in higher if not self.lagging(level)), None)
 
     async def begin_sharding(self, commands: Sequence[Command], deadline: float) -> None:
-        """Write the first table, behind the feature level that it needs. Raises ``UpgradePending``."""
+        """Write the first table of slots, after the feature level that it needs. Raises ``UpgradePending``."""
         async with self._one_change(deadline):
             if behind := self.lagging(features.SHARDED):
                 told = "; ".join(f"{name}: {why}" for name, why in behind.items())
@@ -280,10 +295,10 @@ class Membership:
             await self._store.write(commands, deadline=deadline)
             log.info("the cluster is sharded from now on")
 
-    # ---- going
+    # ---- leaving
 
     async def remove(self, name: str, deadline: float) -> None:
-        """The leader takes ``name``'s vote away and forgets it."""
+        """As the leader, remove every incarnation of ``name`` from the voters and from the directory."""
         self._require_leader()
         async with self._one_change(deadline):
             identities = {member.identity for member in self._directory.named(name)}
@@ -295,13 +310,13 @@ class Membership:
             self._bury(identities)
 
     async def expel(self, identity: NodeId, deadline: float) -> None:
-        """The same for one incarnation."""
+        """Remove one incarnation from the voters and from the directory."""
         async with self._one_change(deadline):
             await self._drop(identity, deadline)
             self._bury({identity})
 
     async def leave(self, deadline: float) -> None:
-        """This node gives its vote up, and first its leadership; when this returns it is no member any more."""
+        """Remove this node from the cluster: hand over the leadership if it leads, then ask the leader to remove it."""
         me = self._directory.me
         refusal = refusal_to_remove(me.identity, self._replica.status().voters, self._live())
         if refusal is not None and self._replica.is_leader:
@@ -315,7 +330,7 @@ class Membership:
                     await self._call(leader.rest, "DELETE", f"/nodes/{me.name}", None, deadline)
                     return
             except RouteNotFound:
-                return  # an earlier attempt succeeded, though its answer did not arrive
+                return  # An earlier attempt succeeded, though its answer did not arrive.
             except DkvError as error:
                 if not error.retryable and not isinstance(error, UnknownOutcome):
                     raise
@@ -341,7 +356,7 @@ class Membership:
         log.info("%s is no member any more", identity)
 
     def _bury(self, identities: set[NodeId]) -> None:
-        """Gossip need not try any longer to reach whom we have removed."""
+        """Mark the removed members that have failed as left in gossip, so that it stops trying to reach them."""
         for each in self._sightings:
             if each.member.identity in identities and each.status is Status.FAILED:
                 self._gossip.force_leave(each.member.name)
@@ -350,11 +365,11 @@ class Membership:
 
     @property
     def is_changing(self) -> bool:
-        """Somebody's change is half done: a member whose vote is gone and whose row is not must not get a vote now."""
+        """Whether a change is in progress. The autopilot must wait: it would promote a member that is half removed."""
         return self._change.locked()
 
     def picture(self) -> Picture:
-        """For the autopilot."""
+        """Return the autopilot's input."""
         members = [member.identity for member in self._directory.members()]
         return Picture(
             me=self._replica.me,
@@ -393,44 +408,41 @@ class Membership:
             self._change.release()
 
 
-# The autopilot's hands: as long as this node leads, it looks, carries out what was decided, and writes it down.
-#
-# Invariant: no look while a change is under way, be it its own or somebody else's.
-
-
 LOOK_S: Final = 0.1
-"""Between two looks; a third of the shortest stabilization."""
+"""The interval at which the leader evaluates the autopilot: a third of the shortest stabilization time."""
 
 PROMOTE_S: Final = 600.0
-"""For a member to catch up; a large snapshot takes minutes. One that stands still is given up before (raft.changes)."""
+"""The timeout for a member to catch up; a large snapshot takes minutes. ``dkv.raft.membership_change`` gives up earlier
+on a member that makes no progress.
+"""
 
 TRANSFER_S: Final = 2.0
-"""For the others to say whether they have room, and again for one of them to take over."""
+"""The timeout for the other voters to say whether they are ready, and again for one of them to take over."""
 
 REMOVE_S: Final = 10.0
-"""For a removal, which takes two entries of the log, and for a new feature level, which takes one."""
+"""The timeout for a removal, which takes two entries of the log, and for a new feature level, which takes one."""
 
 DECISIONS_MAX: Final = 32
-"""Kept for ``GET /nodes``; the log has all of them."""
+"""How many decisions are kept for ``GET /nodes``. The log has all of them."""
 
 
 class Succession:
-    """Who could lead in this node's place, and the handing over."""
+    """Finds a voter that is ready to lead in this node's place, and hands the leadership to it."""
 
     def __init__(
         self, host: Host, replica: Replica[KeyValue], directory: Directory, call: Call, *, clock: Clock
     ) -> None:
-        """``call``: see ``membership``."""
+        """For ``call`` see ``Call``."""
         self._host, self._replica, self._directory, self._call, self._clock = host, replica, directory, call, clock
 
     @property
     def trouble(self) -> str | None:
-        """Why this node can hardly write, or None."""
+        """Why this node's disk refuses writes, or None if it does not."""
         room = self._host.space.room()
         return None if room is Room.ALL else f"its {REFUSALS[room]}"
 
     async def hand_over(self) -> NodeId | None:
-        """To the voter that is furthest among those that are ready; None if there is none. Raises ``DkvError``."""
+        """Hand the leadership to the ready voter whose log is furthest, and return it, or None. Raises ``DkvError``."""
         deadline = self._clock.now() + TRANSFER_S
         status = self._replica.status()
         others = [node for node in status.voters if node != status.me]
@@ -443,7 +455,7 @@ class Succession:
         return heir
 
     async def _is_ready(self, node: NodeId, deadline: float) -> bool:
-        """By its own ``/readyz``, which has always looked at the disk: so nodes of any version can be asked."""
+        """Whether the node's ``/readyz`` succeeds. That covers the disk in every version, so any node can be asked."""
         member = self._directory.find(node)
         if member is None:
             return False
@@ -455,7 +467,11 @@ class Succession:
 
 
 class AutopilotRunner:
-    """``run`` it on every node, and ``follow`` after each turn; only the leader's does anything."""
+    """While this node leads, evaluates the autopilot periodically, carries out its decisions, and records them.
+
+    Every node calls ``run`` once, and ``follow`` after each turn. Invariant: the autopilot is not evaluated while a
+    change of members is in progress, whether its own or a requested one.
+    """
 
     def __init__(
         self,
@@ -467,7 +483,7 @@ class AutopilotRunner:
         clock: Clock,
         wall_ms: Callable[[], int],
     ) -> None:
-        """``new_autopilot``: one for each term of office."""
+        """``new_autopilot`` is called each time that this node becomes the leader."""
         self._membership, self._succession = membership, succession
         self._replica, self._new_autopilot = replica, new_autopilot
         self._clock, self._wall_ms = clock, wall_ms
@@ -480,16 +496,18 @@ class AutopilotRunner:
             self._leads.set()
 
     async def _until_leader(self) -> None:
-        """A follower sleeps, since each wake-up costs an idle node more than the look itself."""
+        """Sleep until this node leads. A follower does not poll: each wake-up costs an idle node more than the
+        check.
+        """
         self._leads.clear()
         await self._leads.wait()
 
     def decisions(self) -> list[dict[str, str]]:
-        """The last ones of this node: ``at``, ``member``, ``decision``, ``reason``."""
+        """Return this node's latest decisions, each with ``at``, ``member``, ``decision`` and ``reason``."""
         return list(self._written)
 
     async def run(self) -> None:
-        # Apart, because a member may take minutes to catch up.
+        # Two loops, because a member may take minutes to catch up.
         await asyncio.gather(self._mind_members(), self._mind_disk())
 
     async def _mind_disk(self) -> None:

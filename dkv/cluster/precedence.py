@@ -1,9 +1,11 @@
-"""Two clusters meet in which the same node should stand: does the one that it founded give way?
+"""Decides whether a node gives up the cluster that it founded, to join another one that lists it as a member. Pure.
 
-It happens when a founder loses its disk and is started again as at first: it founds, while the others live on, or come
-back later. Invariant: only a cluster that has never had a second member gives way, and only to one that has others, a
-leader, and this very node in its directory, at the same address and from before. So of any two clusters at most one
-does, and never the one that several keep.
+That happens when a founder loses its disk and is started again with its first command line. It founds a new cluster,
+while the other members live on or come back later.
+
+Invariant: only a cluster that has never had a second member gives way. It gives way only to one that has other members,
+a leader, and an earlier incarnation of this node in its directory, at the same address. So of any two clusters at most
+one gives way, and never one that several nodes keep.
 """
 
 from __future__ import annotations
@@ -18,13 +20,13 @@ from dkv.directory import MemberInfo
 
 
 class Gossiping(msgspec.Struct, frozen=True):
-    """What gossip knows of a member."""
+    """The ``gossip`` field of a member in ``GET /nodes``."""
 
     address: str
 
 
 class Listed(msgspec.Struct, frozen=True):
-    """A member in ``GET /nodes``; ``id`` is its name."""
+    """A member in the answer to ``GET /nodes``. ``id`` is its name."""
 
     id: str
     identity: str
@@ -37,7 +39,7 @@ class Listed(msgspec.Struct, frozen=True):
 
 
 class Nodes(msgspec.Struct, frozen=True):
-    """What we need of ``GET /nodes``. ``node``: the name of who answered."""
+    """The fields of ``GET /nodes`` that are needed here. ``node`` is the name of the node that answered."""
 
     node: str
     cluster: str
@@ -45,7 +47,7 @@ class Nodes(msgspec.Struct, frozen=True):
 
     @property
     def leader(self) -> Listed | None:
-        """As far as the answering node knows."""
+        """The leader, as far as the answering node knows."""
         return next((member for member in self.members if member.leader), None)
 
     @property
@@ -55,8 +57,12 @@ class Nodes(msgspec.Struct, frozen=True):
 
 
 class Ours(NamedTuple):
-    """``cluster`` is empty for a node that has founded nothing yet. ``alone``: see ``Identity``. ``new``: founded by
-    this very process, which has held its address since before."""
+    """This node and its own cluster, as input for ``judge``.
+
+    ``cluster``: empty for a node that has founded nothing yet.
+    ``alone``: see ``Identity``.
+    ``new``: whether this very process founded the cluster, and so has held its address since before the founding.
+    """
 
     me: MemberInfo
     cluster: str = ""
@@ -65,7 +71,7 @@ class Ours(NamedTuple):
 
 
 class Step(StrEnum):
-    """What to do about another cluster. ``WAIT``: it has a claim on this node, but cannot take anybody in now."""
+    """What to do about another cluster. ``WAIT``: it lists this node as a member, but cannot admit it now."""
 
     JOIN = "join"
     WAIT = "wait"
@@ -73,14 +79,17 @@ class Step(StrEnum):
 
 
 class Judgement(NamedTuple):
-    """``reason``: whole sentences for the log, empty where there is nothing to explain."""
+    """The result of ``judge``. ``reason`` is whole sentences for the log, or empty if there is nothing to explain."""
 
     step: Step
     reason: str
 
 
 def judge(ours: Ours, theirs: Nodes) -> Judgement:
-    """``theirs``: the answer of their leader, or of another member if that one knows of none."""
+    """Decide whether to join the other cluster.
+
+    ``theirs`` is the answer of its leader, or of another member if that member knows of no leader.
+    """
     me = ours.me
     former = next((each for each in theirs.members if each.id == me.name and each.identity != me.identity), None)
     if theirs.cluster == ours.cluster or former is None or theirs.node == me.name:
@@ -119,6 +128,7 @@ def judge(ours: Ours, theirs: Nodes) -> Judgement:
             f"this node is a member of cluster {theirs.cluster}, says {theirs.node}, and has lost its data. It joins "
             f"again when that cluster has a leader, for which most of its members must run. {meanwhile}",
         )
-    if former.reachable:  # but we are there: its end has not been noticed yet
+    # This node is at that address, so they have not noticed the end of its former incarnation yet.
+    if former.reachable:
         return Judgement(Step.WAIT, "")
     return Judgement(Step.JOIN, "")

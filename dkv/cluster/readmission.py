@@ -1,7 +1,7 @@
-"""Whether a damaged node may give its data up and join anew, by what the cluster's leader says. Pure.
+"""Decides whether a damaged node may give up its data and join anew, from the leader's view of the cluster. Pure.
 
-``dkv.node.mending`` asks. One identity serves all groups, so the node is lost to each group that it votes in. Its data
-may be the last copy of some writes unless each of those groups has a leader and a majority without it.
+``dkv.node.mending`` is the caller. One identity serves all groups, so every group that the node votes in loses it. Its
+data may be the last copy of some writes, unless each of those groups has a leader and a majority without it.
 """
 
 from __future__ import annotations
@@ -28,26 +28,26 @@ _RECOVER: Final = (
 
 
 class Former(NamedTuple):
-    """Who the node was. ``identity`` and ``cluster`` are empty if the damage has taken them too."""
+    """The damaged node as it was. ``identity`` and ``cluster`` are empty if the damage has destroyed them too."""
 
     name: str
     identity: str = ""
     cluster: str = ""
     damaged_group: int | None = None
-    """As in ``Damaged``."""
+    """See ``Damaged.group``."""
 
 
 class Others(NamedTuple):
-    """The other members that this node knows of, by name, and what became of asking them."""
+    """The names of the other members that this node knows of, sorted by the result of asking them."""
 
     serving: Collection[str] = ()
     refusing: Collection[str] = ()
-    """Their process answers, but is damaged, still starts, or does not accept this node's token."""
+    """The members whose process answers, but is damaged, is still starting, or does not accept this node's token."""
     silent: Collection[str] = ()
 
 
 class Group(msgspec.Struct, frozen=True):
-    """A group in ``GET /v1/shards?figures``, with its nodes by name. Only its leader can tell ``keys``."""
+    """A group in ``GET /v1/shards?figures``, with its nodes by name. ``keys`` is None unless its leader answered."""
 
     id: int
     replicas: list[str]
@@ -61,8 +61,11 @@ class Group(msgspec.Struct, frozen=True):
 
 
 class Step(StrEnum):
-    """``STOP``: the cluster has removed this node, which a healthy one would not undo either. ``GO_ON``: only a
-    replica is damaged that has moved to other nodes, so this node keeps its identity."""
+    """What the damaged node does next.
+
+    ``STOP``: the cluster has removed this node, which a healthy node would not undo either.
+    ``GO_ON``: the damage is only in a replica that has moved to other nodes, so this node keeps its identity.
+    """
 
     JOIN = "join"
     WAIT = "wait"
@@ -71,7 +74,11 @@ class Step(StrEnum):
 
 
 class Readmission(NamedTuple):
-    """``reason``: sentences for people, unless it is to join. ``identity``: the former one, as the cluster lists it."""
+    """The decision about a damaged node.
+
+    ``reason`` explains ``WAIT`` and ``STOP`` to the operator. ``identity`` comes with ``JOIN``, and is the node's
+    former identity as the cluster lists it.
+    """
 
     step: Step
     reason: str = ""
@@ -79,7 +86,7 @@ class Readmission(NamedTuple):
 
 
 def unanswered(others: Others) -> Readmission:
-    """No member has told this node the state of the cluster."""
+    """Return the decision to wait, for when no member has told this node the state of the cluster."""
     if not any(others):
         text = "it knows of no other member, so its directory may hold the only copy of the data"
         return Readmission(Step.WAIT, f"{text}. {_MEANWHILE} Stop it; {_RESTORE}")
@@ -87,7 +94,7 @@ def unanswered(others: Others) -> Readmission:
 
 
 def _wait(why: str, others: Others) -> Readmission:
-    """``why`` is a clause. Only nodes that are silent are said to need a start."""
+    """Return the decision to wait because of the clause ``why``. The advice is to start only the silent nodes."""
     advice = "All other members run, so none needs a start."
     if others.silent:
         advice = f"No answer comes from {_names(others.silent)}: start what is down."
@@ -113,7 +120,11 @@ def _listed(former: Former, nodes: Nodes) -> Listed | None:
 
 
 def judge(former: Former, nodes: Nodes, groups: Sequence[Group], others: Others) -> Readmission:
-    """``nodes``: an answer that ``concerns`` this node. ``groups``: the leader's; none if its version has only one."""
+    """Decide what the damaged node does.
+
+    ``nodes`` is an answer that ``concerns`` this node. ``groups`` is the leader's list of groups, and empty if the
+    leader's version has only one group.
+    """
     if former.cluster not in ("", nodes.cluster):
         text = f"dkv recover has replaced its cluster by {nodes.cluster}"
         return Readmission(Step.WAIT, f"{text}. To join that one, start it with --join and an empty --data-dir")
@@ -135,7 +146,10 @@ def judge(former: Former, nodes: Nodes, groups: Sequence[Group], others: Others)
 
 
 def _lives(group: Group, name: str, healthy: Collection[str]) -> bool:
-    """While its voters change, its leader goes by those of before or those of afterwards."""
+    """Whether the group does not need the node ``name``: it is elsewhere, or has a leader and a healthy majority.
+
+    During a change of voters, a majority of those before or of those after it counts, as the leader goes by either.
+    """
     before = [node for node in group.hosts if node not in group.adding]
     if name not in group.hosts:
         return True

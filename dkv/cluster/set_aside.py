@@ -1,11 +1,10 @@
-"""This module moves a node's data into a folder of their own, so that the node can join a cluster anew and nothing is
-lost.
+"""Moves a node's data into a folder of their own, so that the node can join a cluster anew and nothing is lost.
 
 ``Node`` does so when its cluster gives way to an older one (``founding``), and when its data are damaged (``mending``).
 
-The folder lies within the data directory, which may be a mounted disk that nobody can rename. Invariant: ``begin``
-writes down what will be done, and from then on every start ``finish``es it first; so the node is of one cluster or of
-the other, whenever it is killed.
+The folder lies within the data directory, which may be a mount point and so cannot be renamed. Invariant: ``begin``
+records the plan, and from then on every start calls ``finish`` first. So whenever the node is killed, it belongs wholly
+to one cluster or to the other.
 """
 
 from __future__ import annotations
@@ -29,24 +28,32 @@ from dkv.runtime.files import OS_FILES, Files, replace_file
 
 PLAN: Final = "set-aside.json"
 RECORD: Final = "about.json"
-"""What the plan is called in the folder, once it is carried out."""
+"""The name of the plan's file in the folder, once the plan is carried out."""
 
 FOLDER: Final = "set-aside-"
 
 DATA: Final = (*LOG_NAMES, *TRACES, VERDICT, MARK)
-"""How the names of a cluster's data begin. The rest is the node's, or somebody else's (``lost+found``). What gossip
-knows stays as well: without it, a node that is started on the folder, for a look, does not disturb the others."""
+"""The name prefixes of the files that are moved. Other files are the node's own, or not dkv's (``lost+found``).
+Gossip's file stays too: without it, a node that is started on the folder for inspection does not disturb the others.
+"""
 
 DAMAGED_KEPT: Final = 2
-"""Folders of damaged data. A healthy majority had all that they hold, so they only serve to find out what went wrong,
-and a disk that keeps failing must not fill up with them."""
+"""How many folders of damaged data are kept. A healthy majority had all that they hold, so they only serve to find out
+what went wrong, and a disk that keeps failing must not fill up with them.
+"""
 
 log = logging.getLogger(__name__)
 
 
 class SetAside(msgspec.Struct, frozen=True, kw_only=True):
-    """``at``: ISO 8601. ``keys``: how many the younger cluster had, all written while this node knew of no other.
-    Damaged data have ``damage``, which says what, and the ``identity`` that they were of; nobody counts their keys."""
+    """The plan to set data aside, and afterwards the record of it.
+
+    ``cluster``: the cluster that the data belong to. ``elder``: the cluster that the node is to join.
+    ``keys``: how many keys the younger cluster had, all written while this node knew of no other. None for damaged
+    data.
+    ``at``: the time, in ISO 8601.
+    ``identity``, ``damage``: only for damaged data, the node's former identity and what was damaged.
+    """
 
     node: str
     cluster: str
@@ -58,19 +65,21 @@ class SetAside(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def folder(self) -> str:
-        """Within the data directory."""
+        """The name of the folder within the data directory."""
         return f"{FOLDER}{self.identity or self.cluster}"
 
 
 def begin(data_dir: Path, plan: SetAside, files: Files = OS_FILES) -> None:
-    """Durable on return. Raises ``OSError``."""
+    """Record the plan for ``finish``. Durable on return; raises ``OSError``."""
     replace_file(files, data_dir / PLAN, msgspec.json.encode(plan))
 
 
 def finish(data_dir: Path, files: Files = OS_FILES) -> None:
-    """Do what was planned, if anything was, before the node opens its log. The caller holds the directory's lock.
-    Raises ``StartupError``."""
-    if not os.path.exists(data_dir / PLAN):  # False also where this process may not look: the log says why
+    """Carry out the recorded plan, if there is one. Raises ``StartupError``.
+
+    Call this with the directory's lock held, before the node opens its log.
+    """
+    if not os.path.exists(data_dir / PLAN):  # Also False without permission, which opening the log then reports.
         return
     path = data_dir / PLAN
     try:
@@ -103,7 +112,7 @@ def finish(data_dir: Path, files: Files = OS_FILES) -> None:
 
 
 def _prune(data_dir: Path, newest: Path, files: Files) -> None:
-    """Delete older damaged data: beyond ``DAMAGED_KEPT``, and all that take the room which a new copy needs."""
+    """Delete older folders of damaged data: those beyond ``DAMAGED_KEPT``, and more if a new copy needs the space."""
     older = [folder for folder, _ in damaged(data_dir) if folder != newest]
     needed_bytes = sum(path.stat().st_size for path in newest.iterdir()) + default_reserve_bytes(data_dir)
     while older and (len(older) >= DAMAGED_KEPT or files.free_bytes(data_dir) < needed_bytes):
@@ -114,19 +123,21 @@ def _prune(data_dir: Path, newest: Path, files: Files) -> None:
 
 
 def damaged(data_dir: Path) -> Sequence[tuple[Path, SetAside]]:
-    """Those of ``list_all`` that were set aside for damage, oldest first."""
+    """Return the folders of ``list_all`` that were set aside for damage, oldest first."""
     return sorted((each for each in list_all(data_dir) if each[1].damage), key=lambda each: each[1].at)
 
 
 def room_advice(data_dir: Path) -> str:
-    """For a message about a full disk: a sentence that names the damaged data that were set aside, which may go. Empty
-    if there are none. Data that gave way to an older cluster are not named, since no other node has them."""
+    """Return advice for a full disk, which names the folders of damaged data that may be deleted. Empty if none.
+
+    Data that gave way to an older cluster are not named, since no other node has them.
+    """
     folders = ", ".join(str(folder) for folder, _ in damaged(data_dir))
     return folders and f"To make room, move or delete {folders}: damaged data, which the cluster does not need"
 
 
 def with_room_advice(failure: str, data_dir: Path) -> str:
-    """The message ``failure``, and behind it ``room_advice`` if the disk is full."""
+    """Return the message ``failure``, followed by ``room_advice`` if the disk is nearly full."""
     with suppress(OSError):
         if OS_FILES.free_bytes(data_dir) < default_reserve_bytes(data_dir) and (advice := room_advice(data_dir)):
             return f"{failure.rstrip('.')}. {advice}."
@@ -134,12 +145,12 @@ def with_room_advice(failure: str, data_dir: Path) -> str:
 
 
 def was_member(data_dir: Path) -> bool:
-    """Whether any data were set aside here for a cluster that this node was to join. The folder alone tells."""
+    """Whether data were ever set aside here, which shows that the node was to join a cluster. Any folder counts."""
     return any(data_dir.glob(f"{FOLDER}*/"))
 
 
 def list_all(data_dir: Path) -> Sequence[tuple[Path, SetAside]]:
-    """What was ever set aside here and is still there. What cannot be read is left out: it is for people."""
+    """Return the folders of data that were set aside, with their records. Unreadable records are skipped."""
     found = []
     for path in sorted(data_dir.glob(f"{FOLDER}*/{RECORD}")):
         try:
@@ -150,6 +161,6 @@ def list_all(data_dir: Path) -> Sequence[tuple[Path, SetAside]]:
 
 
 def how_to_look(folder: Path, plan: SetAside) -> str:
-    """The command that serves what lies in ``folder``, to nobody but whoever is told the address that it prints."""
+    """Return the command that serves the data in ``folder``, on free loopback ports that no other node knows."""
     anywhere = "--rest 127.0.0.1:0 --gossip 127.0.0.1:0 --raft 127.0.0.1:0"
     return f"dkv serve --id {plan.node} --data-dir {folder} {anywhere}"

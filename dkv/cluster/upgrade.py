@@ -1,8 +1,8 @@
-"""How a cluster goes on to the next feature level (``dkv.kv.features``) once all of its members run a newer version.
+"""The rules for raising a cluster's feature level (``dkv.kv.features``) once all members run a newer version.
 
-The leader writes the level when every member and voter is alive in gossip and speaks it; a dead one holds it back,
-since nobody knows which version it will come back with. From then on older versions are not let in, and the log of
-each node that has applied the row refuses to be opened by one.
+The leader writes the level when every member and voter is alive in gossip and supports it. A dead member holds the
+level back, since it may come back with any version. From then on older versions are not admitted, and each node that
+has applied the level raises its log's format, so that they cannot open it.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from dkv.kv import features
 from dkv.raft.contracts import DiskFull, NodeId
 
 RETRY_TURNS = 1000
-"""After an attempt that found the disk full."""
+"""How many turns to wait before raising the format again, after an attempt found the disk full."""
 
 
 def lagging(
     me: NodeId, members: Iterable[NodeId], sightings: Iterable[Sighting], level: int = features.LATEST
 ) -> Mapping[str, str]:
-    """Who keeps the cluster from that level: name → why."""
+    """Return the members that keep the cluster below ``level``, each name with the reason."""
     alive = {seen.member.identity: seen for seen in sightings if seen.is_alive}
     found: dict[str, str] = {}
     for member in sorted(set(members) - {me}):
@@ -36,7 +36,7 @@ def lagging(
 
 
 def check_version(name: str, version: str, level: int) -> None:
-    """Whether a node may join a cluster of that feature level. Raises ``MembershipRefused``."""
+    """Raise ``MembershipRefused`` unless a node of ``version`` may join a cluster of feature level ``level``."""
     if features.spoken_by(version) < level:
         raise MembershipRefused(
             f"{name} runs dkv {version[:40]}, which does not read all that this cluster writes (feature level "
@@ -45,14 +45,14 @@ def check_version(name: str, version: str, level: int) -> None:
 
 
 class Machine(Protocol):
-    """The applied state, as far as it matters here."""
+    """The part of the state machine that ``FileFormat`` reads."""
 
     @property
     def feature_level(self) -> int: ...
 
 
 class FileFormat:
-    """Keeps the log's format at the cluster's level. ``follow`` runs after each turn."""
+    """Raises the format of the node's log to the cluster's feature level. Call ``follow`` after each turn."""
 
     def __init__(
         self,
@@ -60,7 +60,7 @@ class FileFormat:
         raise_format: Callable[[int], None],
         background: Callable[[Callable[[], None], Callable[[object], None]], None],
     ) -> None:
-        """``raise_format`` writes and may wait for the disk; ``background``: see ``dkv.raft.host.Host``."""
+        """``raise_format`` may wait for the disk, so it runs through ``background`` (see ``dkv.raft.host.Host``)."""
         self._machine, self._raise_format, self._background = machine, raise_format, background
         self._level = features.FIRST
         self._pause_turns = 0
