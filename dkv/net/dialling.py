@@ -1,4 +1,4 @@
-"""A connection to a peer whose name may have several addresses, of which some never answer."""
+"""Opens a connection to a peer whose host name may have several addresses, some of which never answer."""
 
 from __future__ import annotations
 
@@ -12,16 +12,18 @@ import aiohappyeyeballs
 from dkv.protocol.addresses import is_name
 
 NEXT_ADDRESS_S: Final = 0.25
-"""After so long the next address is dialled beside the first (RFC 8305). The event loop would try them in turn, and
-spend the whole deadline of every dial on the same dead one."""
+"""The delay after which the next address is dialled in parallel with the first (RFC 8305). The event loop would try
+them in turn, and spend the whole timeout of every dial on the same dead one.
+"""
 
 
 async def dial(
     new_protocol: Callable[[], asyncio.Protocol], host: str, port: int, source: tuple[str, int] | None
 ) -> None:
-    """A name is looked up at each call. The caller limits the time. Raises ``OSError``."""
+    """Connect to ``host``, resolving a name anew at each call. The caller limits the time. Raises ``OSError``."""
     loop = asyncio.get_running_loop()
-    if not is_name(host) or source is not None:  # A source is on loopback, where every address answers at once.
+    # A source address is used on loopback, where every address answers at once.
+    if not is_name(host) or source is not None:
         await loop.create_connection(new_protocol, host, port, local_addr=source)
         return
     found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)

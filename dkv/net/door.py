@@ -1,8 +1,9 @@
-"""The node's listening side: strangers are kept at the door, members get in, one connection each.
+"""Accepts the connections of peers, and keeps one authenticated inbound link for each.
 
-Three bounds protect it: how many connections may stand there unproven (one more turns out the oldest, because an honest
-handshake takes milliseconds), how long each may take, and how many members may be inside. Of two connections of one
-identity the newer wins: the older one's process is dead, or it dialled again because it gave that one up.
+Three limits protect the listener: the number of connections that are still in their handshake, the time that a
+handshake may take, and the number of authenticated peers. At the first limit the oldest connection is closed, because a
+real handshake takes milliseconds. Of two connections of one identity the newer wins: the older one's process is dead,
+or has given that connection up.
 """
 
 from __future__ import annotations
@@ -26,16 +27,17 @@ from dkv.runtime.tls import between_nodes
 
 LISTEN_BACKLOG = 128
 REFUSALS_LOGGED_INTERVAL_S = 1.0
-"""At most one line a second about strangers, however many there are: they must not fill the disk with logs either.
-The same one is told ever more seldom."""
+"""The least time between two log lines about refused connections, so that they cannot fill the disk. The same host and
+reason are logged at growing intervals.
+"""
 
 log = logging.getLogger(__name__)
 
 
 def bind(host: str, port: int) -> socket.socket:
-    """Take the address (port 0: any free one) without listening yet. Raises ``StartupError``.
+    """Bind the address (port 0: any free one) without listening yet. Raises ``StartupError``.
 
-    For a node that must tell others its address before it knows which cluster it will serve.
+    This is for a node that must tell others its address before it knows which cluster it will serve.
     """
     if not 0 <= port < 65536:
         raise StartupError(f"cannot use {host}:{port} for the peers' connections: no such port")
@@ -58,7 +60,10 @@ def bind(host: str, port: int) -> socket.socket:
 
 
 class Door:
-    """Accepts, examines and keeps inbound links. ``inbound``: identity → its one proven link."""
+    """The listener for peers: accepts connections, runs their handshakes, and keeps the inbound links.
+
+    ``inbound`` maps each connected peer's identity to its one authenticated link.
+    """
 
     def __init__(
         self,
@@ -85,7 +90,7 @@ class Door:
         self._reminders = Reminders()
 
     async def open(self, listener: socket.socket) -> None:
-        """Listen. ``listener`` is bound and belongs to the door from now on."""
+        """Start accepting on the bound socket ``listener``, which this object owns from now on."""
         self._server = await asyncio.get_running_loop().create_server(
             lambda: between_nodes(self._new_link(), self._tls, dials=False),
             sock=listener,
@@ -99,7 +104,7 @@ class Door:
             link.abort(why)
 
     async def close(self) -> None:
-        """Stop listening and close every connection; no call-back comes from now on."""
+        """Stop listening and close every connection. No callback is called from now on."""
         self._closing = True
         if self._server is None:
             return

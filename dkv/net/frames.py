@@ -1,10 +1,11 @@
-"""Frames: how messages of many groups share one byte stream.
+"""The framing by which the messages of many groups share one byte stream.
 
-A frame is ``length u32 | crc32 u32 | group u32 | body``, big-endian; ``length`` counts the body, the checksum covers
-group and body. The strategy of the decoder: whole frames are cut straight out of what came in; only the tail of the
-last, incomplete one is kept, and it is looked at again when enough has come to complete it. So the cost is linear in
-the bytes received, however they are cut up, and no more is kept than one frame. A stream that lies once is never
-believed again.
+A frame is ``length u32 | crc32 u32 | group u32 | body``, big-endian. ``length`` counts the body, and the checksum
+covers group and body.
+
+The decoder cuts whole frames straight out of the received data. It keeps only the last, incomplete frame, and parses
+that again when enough has come to complete it. So the cost is linear in the bytes received, however they are split, and
+at most one frame is buffered. After one invalid frame the whole stream is refused.
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ Frame = tuple[int, bytes]
 """Group id and body."""
 
 FRAME_BYTES_MAX: Final = 9 * 1024 * 1024
-"""Of a whole frame: an append of up to 4 MiB, plus the one entry (up to ~3 MiB) that may exceed it, plus slack."""
+"""The size limit of a frame: an append of up to 4 MiB, the one entry (up to ~3 MiB) that may exceed that, and slack."""
 
 LINK_GROUP: Final = 0xFFFF_FFFF
-"""No group of data: frames of the link itself (an empty one asks for an acknowledgement)."""
+"""The group number of the link's own frames. An empty one is a ping, which asks for an acknowledgement."""
 
 _HEADER: Final = struct.Struct(">III")
 _HEADER_BYTES: Final = _HEADER.size
@@ -35,7 +36,7 @@ class FrameError(Exception):
 
 
 def encode(frames: Iterable[Frame]) -> bytes:
-    """Frames → the bytes of all of them, for a single write."""
+    """Encode the frames into one string of bytes, for a single write."""
     parts: list[bytes] = []
     for group, body in frames:
         assert len(body) <= BODY_BYTES_MAX, f"a frame of {len(body)} bytes, the limit is {BODY_BYTES_MAX}"
@@ -46,7 +47,7 @@ def encode(frames: Iterable[Frame]) -> bytes:
 
 
 class FrameDecoder:
-    """Feed it bytes as they come; it gives back the frames that they complete, in order."""
+    """Splits a byte stream, fed in chunks of any size, into frames."""
 
     def __init__(self) -> None:
         self._tail = bytearray()
@@ -55,13 +56,13 @@ class FrameDecoder:
 
     @property
     def buffered_bytes(self) -> int:
-        """What is kept of an incomplete frame; less than ``FRAME_BYTES_MAX``."""
+        """The bytes buffered of an incomplete frame; less than ``FRAME_BYTES_MAX``."""
         return len(self._tail)
 
     def feed(self, data: bytes) -> list[Frame]:
-        """Bytes → the frames that are now complete. Raises ``FrameError``, then and ever after.
+        """Return the frames that ``data`` completes. After an invalid frame, every call raises ``FrameError``.
 
-        Frames of the very chunk in which the stream breaks are not given: its link is closed anyway.
+        Valid frames in the same chunk as the invalid one are not returned, since the link is closed anyway.
         """
         if self._broken is not None:
             raise FrameError(self._broken)
@@ -78,7 +79,7 @@ class FrameDecoder:
         return frames
 
     def _cut(self, data: bytes) -> tuple[list[Frame], int]:
-        """The complete frames in ``data``, and where the incomplete one begins."""
+        """Return the complete frames in ``data``, and the offset at which the incomplete one begins."""
         frames: list[Frame] = []
         offset, size = 0, len(data)
         self._needed_bytes = _HEADER_BYTES

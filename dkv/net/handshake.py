@@ -1,17 +1,18 @@
-"""Before the first frame, both ends of a link prove that they belong to the same cluster. Sans-IO.
+"""The handshake in which both ends of a link prove that they belong to the same cluster, before any frame. Sans-IO.
 
     dialler                                      acceptor
       HELLO   nonce, cluster, identity      →
-                                            ←    ANSWER  nonce, identity, MAC("acceptor", HELLO, ANSWER)
+              ←    ANSWER  nonce, identity, MAC("acceptor", HELLO, ANSWER)
       PROOF   MAC("dialler", HELLO, ANSWER) →
-                                            ←    WELCOME, or REFUSED with a reason
+              ←    WELCOME, or REFUSED with a reason
 
-The MAC is HMAC-SHA256 keyed by the cluster's secret; the role inside it makes a reflected MAC worthless, the nonces a
-recorded one. Without a secret the key is public, and the MAC only tells clusters apart. It proves who opened the
-link, not what is sent later: where somebody may sit in between, TLS goes underneath. A secret should be drawn, not
-thought up: whoever connects gets a MAC to guess against.
+The MAC is HMAC-SHA256, keyed by the cluster's secret. The role inside it defeats reflection, and the nonces defeat
+replay. Without a secret the key is public, and the MAC only tells clusters apart. The handshake proves which node
+opened the link, but does not protect what is sent later: against a man in the middle, TLS goes underneath. A secret
+should be random, because any client that connects gets a MAC to test guesses against.
 
-Nobody sends ahead, so what is buffered is one small message. Whoever does not speak this protocol gets no answer.
+Each side waits for the other's message, so at most one small message is buffered. A client that does not speak this
+protocol gets no answer.
 """
 
 from __future__ import annotations
@@ -27,17 +28,17 @@ from dkv.runtime.tls import HELLO
 
 PROTOCOL_VERSION = 1
 MAGIC = b"\xd6dkv"
-"""First bytes of every message; the first one is in no ASCII protocol, no pickle and no TLS record."""
+"""The first bytes of every message. No ASCII protocol, pickle or TLS record begins with the first one."""
 
 NONCE_BYTES = 32
 MESSAGE_BYTES_MAX = 512
 """Far above the longest message: prefix, nonce, MAC and two names of at most 128 bytes."""
 
 NAME_BYTES_MAX = 128
-"""Of a cluster id or an identity (``name.incarnation``: at most 73)."""
+"""The length limit of a cluster id or an identity (``name.incarnation``: at most 73)."""
 
 _PREFIX = struct.Struct(">4sBBH")
-"""Magic, version, kind, length of what follows: the same in all versions, so that any two can refuse each other."""
+"""Magic, version, kind, and the payload's length. It is the same in all versions, so any two can refuse each other."""
 
 _MAC_BYTES = 32
 _PUBLIC_KEY = b"dkv cluster without a secret"
@@ -52,7 +53,7 @@ class _Kind(IntEnum):
 
 
 class Refusal(IntEnum):
-    """Why there is no link. The numbers travel."""
+    """Why a handshake was refused. The numbers are part of the wire protocol."""
 
     STRANGER = 1
     WRONG_VERSION = 2
@@ -65,7 +66,7 @@ class Refusal(IntEnum):
 
     @property
     def text(self) -> str:
-        """For logs and ``status``."""
+        """The reason in words, for logs and ``status``."""
         return _TEXTS[self]
 
 
@@ -82,7 +83,10 @@ _TEXTS = {
 
 
 class HandshakeRefused(Exception):
-    """``reply``: what to send before closing, perhaps nothing. ``by_peer``: the other side decided."""
+    """The handshake has failed.
+
+    ``reply`` is what to send before closing, and may be empty. ``by_peer``: whether the other side refused.
+    """
 
     def __init__(self, reason: Refusal, *, reply: bytes = b"", by_peer: bool = False, text: str = "") -> None:
         super().__init__(f"refused by the other side: {reason.name}" if by_peer else text or reason.text)
@@ -98,15 +102,15 @@ class _Side:
         assert len(nonce) == NONCE_BYTES, f"a nonce of {len(nonce)} bytes"
         assert secret is None or secret, "an empty secret: pass None for no secret"
         self.peer: str | None = None
-        """Who is at the other end; None until that is proven and the handshake complete."""
+        """The identity of the other end; None until the handshake is complete."""
         self.certificate: Callable[[], Mapping[str, Any] | None] = lambda: None
-        """What the other end showed, where TLS goes underneath."""
+        """Returns the other end's certificate, if the link uses TLS."""
         self._cluster, self._me, self._nonce = cluster, me, nonce
         self._key = secret if secret is not None else _PUBLIC_KEY
         self._received = bytearray()
 
     def feed(self, data: bytes) -> bytes:
-        """Bytes received → bytes to send. Raises ``HandshakeRefused``. Nothing may be fed once ``peer`` is known."""
+        """Take received bytes, return those to send. Raises ``HandshakeRefused``. Only until ``peer`` is known."""
         assert self.peer is None, "the handshake is over: these bytes are frames"
         # One byte beyond the limit is enough to know that it was exceeded.
         self._received += data[: MESSAGE_BYTES_MAX + 1]
@@ -132,7 +136,7 @@ class _Side:
 
 
 class Dialler(_Side):
-    """The side that connected, to ``expected``. It sends ``hello()`` first."""
+    """The side that opens the connection to the node ``expected``. It sends ``hello()`` first."""
 
     def __init__(self, cluster: str, secret: bytes | None, me: str, nonce: bytes, *, expected: str) -> None:
         super().__init__(cluster, secret, me, nonce)
@@ -141,7 +145,7 @@ class Dialler(_Side):
         self._hello = _pack_party(nonce, cluster, me)
 
     def hello(self) -> bytes:
-        """The bytes that open the conversation."""
+        """Return the first message of the handshake."""
         return _message(_Kind.HELLO, self._hello)
 
     def _step(self, kind: int, payload: bytes) -> bytes:
@@ -165,14 +169,14 @@ class Dialler(_Side):
 
 
 class Acceptor(_Side):
-    """The side that was connected to."""
+    """The side that accepts the connection."""
 
     def __init__(self, cluster: str, secret: bytes | None, me: str, nonce: bytes) -> None:
         super().__init__(cluster, secret, me, nonce)
         self._hello: bytes | None = None
         self._answer = _pack_party(nonce, me)
         self.claimed = self.claimed_cluster = ""
-        """Whom the other side says it is, and of which cluster; nothing is proven before ``peer`` is known."""
+        """The identity and the cluster that the other side claims. Neither is proven before ``peer`` is known."""
 
     def _step(self, kind: int, payload: bytes) -> bytes:
         if self._hello is None and kind == _Kind.HELLO:
@@ -200,12 +204,12 @@ def _message(kind: _Kind, payload: bytes) -> bytes:
 
 
 def _refused(reason: Refusal, text: str = "") -> HandshakeRefused:
-    """A refusal that the other side is told: it has shown that it speaks our protocol."""
+    """Return a refusal with a reply, for a peer that has shown that it speaks this protocol."""
     return HandshakeRefused(reason, reply=_message(_Kind.REFUSED, bytes([reason])), text=text)
 
 
 def _take(received: bytearray) -> tuple[int, bytes] | None:
-    """The message that ``received`` is, None while it is a part of one; refuses as soon as it cannot become one."""
+    """Return the kind and payload of the message, or None if it is incomplete. Raises as soon as it is invalid."""
     if not received.startswith(MAGIC[: len(received)]):
         raise HandshakeRefused(Refusal.TLS if received.startswith(HELLO) else Refusal.STRANGER)
     if len(received) < _PREFIX.size:
@@ -238,7 +242,7 @@ def _pack_party(nonce: bytes, *names: str) -> bytes:
 
 
 def _names_in(payload: bytes, count: int) -> list[str]:
-    """The names that ``_pack_party`` put behind a nonce; anything else is a stranger's."""
+    """Return the ``count`` names that ``_pack_party`` put after a nonce. Raises ``HandshakeRefused`` otherwise."""
     names: list[str] = []
     offset = NONCE_BYTES
     for _ in range(count):
@@ -254,5 +258,5 @@ def _names_in(payload: bytes, count: int) -> list[str]:
 
 
 def _is_name(data: bytes) -> bool:
-    """Printable ASCII, so that it can stand in logs as it is."""
+    """Whether ``data`` is a valid name: printable ASCII, so that it can be logged as it is."""
     return 0 < len(data) <= NAME_BYTES_MAX and data.isascii() and data.decode().isprintable()

@@ -1,9 +1,11 @@
 """The two ends of a link, as asyncio protocols: ``Outbound`` sends frames, ``Inbound`` receives them.
 
-A link is a TCP connection that carries frames one way only, from the dialler to the acceptor, in order. Its law: what
-was sent on a live link arrives in order and without a gap, or the link dies; a full send queue therefore kills it.
-The acceptor's only words after the handshake are u64 counts of the bytes that it has received: at once when pinged (an
-empty frame of ``LINK_GROUP``), and while much comes in. They tell the dialler that somebody listens, and how far away.
+A link is a TCP connection that carries frames one way only, from the dialler to the acceptor. Invariant: what is sent
+on a link arrives in order and without a gap, or the link is closed. A full send queue therefore closes it.
+
+After the handshake the acceptor sends only acknowledgements, which are u64 counts of the bytes received: at once when
+pinged (by an empty frame of ``LINK_GROUP``), and regularly while much comes in. They show the dialler that the peer is
+alive, and give the round-trip time.
 """
 
 from __future__ import annotations
@@ -25,23 +27,25 @@ from dkv.runtime.clock import Clock
 OnFrame = Callable[[str, int, bytes], None]
 
 ACK_INTERVAL_BYTES = 256 * 1024
-"""Progress is reported at least so often (one read of asyncio's), so a long queue does not look like silence."""
+"""An acknowledgement is sent after this many bytes (one read of asyncio's), so a long queue is not taken for
+silence.
+"""
 
 RTT_WEIGHT = 0.125
-"""Of a new sample in the estimate (RFC 6298 §2)."""
+"""The weight of a new sample in the estimate of the round-trip time (RFC 6298 §2)."""
 
 ACK = struct.Struct(">Q")
 PING = encode([(LINK_GROUP, b"")])
 _RESETS = (ConnectionResetError, BrokenPipeError)
 _KEEPALIVE = {"idle_s": 5, "interval_s": 1, "probes": 3}
-"""The kernel finds a vanished machine within 8 s, for the direction in which we have nothing to say."""
+"""TCP keepalive, by which the kernel detects a vanished machine within 8 s even if this end sends nothing."""
 
 
 L_contra = TypeVar("L_contra", bound="Link", contravariant=True)
 
 
 class Owner(Protocol[L_contra]):
-    """Who keeps links: told of each once when it is made, proven and lost, in that order and only by the loop."""
+    """The keeper of links. It is told when each is connected, authenticated and lost: once, in order, by the loop."""
 
     def link_made(self, link: L_contra) -> None: ...
     def link_up(self, link: L_contra) -> None: ...
@@ -49,26 +53,26 @@ class Owner(Protocol[L_contra]):
 
 
 class Link(asyncio.Protocol):
-    """What both ends share: the handshake with its deadline, and how a connection ends."""
+    """The base of both ends of a link: runs the handshake with its timeout, and ends the connection."""
 
     def __init__(self, owner: Owner[Any], handshake: Dialler | Acceptor, options: Options) -> None:
         loop = asyncio.get_running_loop()
         self.peer: str | None = None
-        """Who proved to be at the other end; None before that."""
+        """The identity of the other end; None until the handshake has proven it."""
         self.ended: str | None = None
-        """Why the link is over; None while it is not."""
+        """Why the link has ended; None while it has not."""
         self.refusal: Refusal | None = None
-        """Why there never was one, where either side said so."""
+        """Why the handshake was refused, if either side refused it."""
         self.error: Exception | None = None
-        """What the transport ended with."""
+        """The error with which the transport ended, if any."""
         self.reset = False
-        """The other side closed or reset it: a hint that its process died."""
+        """Whether the other side closed or reset the connection, which hints that its process died."""
         self.closed: asyncio.Future[None] = loop.create_future()
         self.remote = "an unknown address"
         self._owner, self._handshake, self._options = owner, handshake, options
         self._transport: asyncio.Transport
         self._write: Callable[[bytes], None]
-        """Onto the transport, what is no frame."""
+        """Writes everything but data frames: the handshake, pings and acknowledgements."""
         self._deadline: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -85,11 +89,11 @@ class Link(asyncio.Protocol):
 
     @property
     def tls(self) -> ssl.SSLContext | None:
-        """The context with which its handshake was made."""
+        """The TLS context with which the connection was made, or None without TLS."""
         return cast(ssl.SSLContext | None, self._transport.get_extra_info("sslcontext"))
 
     def writer(self) -> Callable[[bytes], None]:
-        """The transport's own; a seam for links that are told to behave badly."""
+        """Return the function that writes to the transport. Links with injected faults override this."""
         return self._transport.write
 
     def data_received(self, data: bytes) -> None:
@@ -101,7 +105,7 @@ class Link(asyncio.Protocol):
             self._shake_hands(data)
 
     def received(self, data: bytes) -> None:
-        """Bytes that came after the handshake."""
+        """Handle bytes that came after the handshake."""
         raise NotImplementedError
 
     def _shake_hands(self, data: bytes) -> None:
@@ -120,7 +124,7 @@ class Link(asyncio.Protocol):
             self._deadline.cancel()
             self.peer = self._handshake.peer
             self._owner.link_up(self)
-        # The owner may have ended it: then the other side must not be welcomed.
+        # The owner may have refused the link in link_up, and then no WELCOME must be sent.
         if self.ended is None:
             self._write(reply)
 
@@ -131,9 +135,9 @@ class Link(asyncio.Protocol):
         return None
 
     def finish(self, why: str) -> None:
-        """Say no more; the other side reads the rest and closes. The caller, or the deadline, bounds the wait for that.
+        """Stop sending, so that the other side reads the rest and closes. The caller or a timeout bounds that.
 
-        Half-closed, because a close with unread acknowledgements is a reset, which destroys what is on its way.
+        This is a half-close, because a close with unread acknowledgements is a reset, which destroys data in flight.
         """
         self.ended = self.ended or why
         self._transport.write_eof()
@@ -144,12 +148,12 @@ class Link(asyncio.Protocol):
         self._transport.abort()
 
     def forsake(self, why: str) -> None:
-        """``abort``, for a connection that the loop gave up by itself: uvloop then closes it without saying so."""
+        """Abort a connection that the event loop has given up, for which uvloop never calls ``connection_lost``."""
         self.abort(why)
         self.connection_lost(None)
 
     def connection_lost(self, error: Exception | None) -> None:
-        if self.closed.done():  # forsaken before
+        if self.closed.done():  # Already called by hand, for a connection that the loop gave up.
             return
         if self._deadline is not None:
             self._deadline.cancel()
@@ -161,20 +165,20 @@ class Link(asyncio.Protocol):
 
 
 class Outbound(Link):
-    """The dialler's end: ``send`` while ``peer`` is known and ``ended`` is not."""
+    """The dialler's end of a link, which sends frames and pings. ``send`` works once ``peer`` is known."""
 
     def __init__(self, owner: Owner[Outbound], handshake: Dialler, options: Options, clock: Clock) -> None:
         super().__init__(owner, handshake, options)
         self.sent_bytes = 0
         self.sent_frames = 0
         self.rtt_s: float | None = None
-        """Smoothed round trip through the peer's loop, seconds."""
+        """The smoothed round-trip time, including the peer's event loop."""
         self._clock = clock
         self._hello = handshake.hello()
         self._acked_bytes = 0
         self._ack = bytearray()
         self._pinged_at: float | None = None
-        """When a sign of life was asked for that has not come yet."""
+        """When the unanswered ping was sent; None if there is none."""
         self._ping_end_bytes = 0
         self._silent_pings = 0
 
@@ -184,11 +188,11 @@ class Outbound(Link):
 
     @property
     def queued_bytes(self) -> int:
-        """Accepted by ``send``, not yet by the kernel."""
+        """The bytes that ``send`` has accepted and the kernel has not taken yet."""
         return self._transport.get_write_buffer_size()
 
     def send(self, frames: Sequence[Frame]) -> bool:
-        """One write of all frames. False: they are lost, and so is the link (or it was already)."""
+        """Send all frames in one write. Returns False if they are lost, in which case the link has ended."""
         assert self.peer is not None, "nothing may be sent before the handshake is complete"
         if self.ended is not None or self._transport.is_closing():
             return False
@@ -202,7 +206,7 @@ class Outbound(Link):
         return True
 
     def ping(self) -> None:
-        """Once every ``ping_interval_s``: ask for a sign of life, or count the interval that passed without one."""
+        """Send a ping, or count an unanswered one and close a silent link. Call every ``ping_interval_s``."""
         if self.ended is not None:
             return
         if self._pinged_at is None:
@@ -242,7 +246,7 @@ class Outbound(Link):
 
 
 class Inbound(Link):
-    """The acceptor's end: hands each frame of a proven peer to ``on_frame``, in order."""
+    """The acceptor's end of a link, which passes each frame of an authenticated peer to ``on_frame``, in order."""
 
     def __init__(self, owner: Owner[Inbound], handshake: Acceptor, options: Options, on_frame: OnFrame) -> None:
         super().__init__(owner, handshake, options)
@@ -254,7 +258,7 @@ class Inbound(Link):
 
     @property
     def wanted(self) -> str:
-        """What a node of another cluster is after, and how that ends."""
+        """A sentence for the log: why a node of another cluster dials this one, and how to make it stop."""
         caller, cluster = self._acceptor.claimed, self._acceptor.claimed_cluster
         return (
             f"{caller} of cluster {cluster} looks for a member of its own that once had this address; it stops when "
@@ -271,7 +275,7 @@ class Inbound(Link):
         self.take(frames)
 
     def take(self, frames: Sequence[Frame]) -> None:
-        """Frames that have come."""
+        """Deliver decoded frames, and acknowledge them if that is due."""
         assert self.peer is not None, "frames of nobody"
         pinged = False
         for group, body in frames:
@@ -284,14 +288,15 @@ class Inbound(Link):
             self._acknowledge()
 
     def _acknowledge(self) -> None:
-        # The counts are cumulative: to skip one that the kernel would not take bounds the queue and loses nothing.
+        # The counts are cumulative, so skipping one while the kernel's buffer is full bounds the queue and loses
+        # nothing.
         if not self._transport.is_closing() and not self._transport.get_write_buffer_size():
             self._acked_bytes = self.received_bytes
             self._write(ACK.pack(self.received_bytes))
 
 
 async def close_all(links: Collection[Link], deadline_s: float) -> None:
-    """Let queued bytes leave for at most ``deadline_s`` (0: not at all); then every transport is closed."""
+    """Close all links, after letting queued bytes leave for at most ``deadline_s`` (0: not at all)."""
     if not links:
         return
     closed = [link.closed for link in links]
@@ -306,6 +311,6 @@ async def close_all(links: Collection[Link], deadline_s: float) -> None:
 
 
 def _configure(sock: Any) -> None:
-    with suppress(OSError):  # macOS takes no options for a connection that was reset; its next read tells of that.
+    with suppress(OSError):  # macOS refuses options for a connection that was reset. The next read reports the reset.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         linux.keep_alive(sock, **_KEEPALIVE)

@@ -1,8 +1,9 @@
-"""A node's links to its peers: one listening door, and one dialled link to each other node of the directory.
+"""Manages a node's links to its peers: one listener, and one outbound link to each other member.
 
-Each node dials every other one and uses that connection only to send. This file owns the tasks, one for each dialled
-peer. All call-backs come from the event loop, never from within ``send`` or ``set_addresses``; for each node ``on_up``
-and ``on_down`` alternate, beginning with ``on_up``; after ``close`` was called there are none.
+Each node dials every other one, and uses that connection only to send. ``Peers`` owns one task for each dialled peer.
+
+All callbacks come from the event loop, never from within ``send`` or ``set_addresses``. For each node ``on_up`` and
+``on_down`` alternate, beginning with ``on_up``. After ``close`` was called there are none.
 """
 
 from __future__ import annotations
@@ -34,16 +35,11 @@ if TYPE_CHECKING:
     import random
 
 
-# One peer's sending link, kept up: dial, shake hands, wait until it is lost, back off, dial again.
-#
-# ``run`` is the whole life, one task that ``Peers`` owns; when it ends, cancelled or not, its connection is closed.
-
-
 log = logging.getLogger(__name__)
 
 
 class LinkState(StrEnum):
-    """Of a sending link."""
+    """The state of the sending link to a peer."""
 
     UP = "up"
     DIALLING = "dialling"
@@ -54,7 +50,11 @@ class LinkState(StrEnum):
 
 
 class Sender:
-    """``on_up()`` and ``on_down(reset)`` alternate; both come from the loop, never from within a call."""
+    """Keeps the sending link to one peer up: dials, shakes hands, waits until the link is lost, backs off, redials.
+
+    ``run`` does all that, in one task that ``Peers`` owns. When it ends, cancelled or not, its connection is closed.
+    ``on_up()`` and ``on_down(reset)`` alternate, and both come from the event loop, never from within a call.
+    """
 
     def __init__(
         self,
@@ -72,12 +72,14 @@ class Sender:
         source: tuple[str, int] | None = None,
         faults: LinkFaults | None = None,
     ) -> None:
-        """``source``: the address to dial from; None leaves it to the kernel. ``on_stranger``: whoever answers at the
-        address says that it belongs to another cluster."""
+        """``source`` is the address to dial from; None leaves it to the kernel.
+
+        ``on_stranger`` is called when the node at ``address`` says that it belongs to another cluster.
+        """
         self.node, self.address = node, address
         self.state = LinkState.DIALLING
         self.link: Outbound | None = None
-        """The connection, proven (``state`` is UP) or not yet; None between two."""
+        """The current connection, authenticated (``state`` is UP) or not yet; None between two connections."""
         self.connected_since: float | None = None
         self.dropped_frames = 0
         self.last_error: str | None = None
@@ -89,7 +91,7 @@ class Sender:
         self._retired = self._dials_plain = False
 
     def send(self, frames: Sequence[Frame]) -> None:
-        """One write on the live link; without one the frames are dropped and counted."""
+        """Send the frames in one write. Without a live link they are dropped and counted."""
         if self.state is not LinkState.UP or self.link is None or not self.link.send(frames):
             self.dropped_frames += len(frames)
 
@@ -99,15 +101,18 @@ class Sender:
             self.link.ping()
 
     def dial_soon(self) -> None:
-        """There is reason to believe that the peer is reachable: do not wait any longer."""
+        """Skip the rest of the back-off, because the peer seems to be reachable."""
         self._wake.set()
 
     def retire(self) -> None:
-        """The present connection is the last one: the node stops."""
+        """Do not dial again after the current connection, because the node stops."""
         self._retired = True
 
     async def run(self, after: Sequence[asyncio.Task[None]]) -> None:
-        """Until cancelled or retired. ``after``: cancelled senders to the same node, whose links go down first."""
+        """Keep the link up until cancelled or retired.
+
+        ``after`` holds the tasks of cancelled senders to the same node, whose links must go down first.
+        """
         if after:
             await asyncio.wait(after)
         try:
@@ -121,7 +126,7 @@ class Sender:
                 await self.link.closed
 
     async def _dial(self) -> None:
-        """One connection, from the first attempt to its end."""
+        """Dial once, and if that succeeds wait until the connection has ended."""
         self.state = LinkState.DIALLING
         self._wake.clear()
         try:
@@ -180,7 +185,8 @@ class Sender:
             self._on_stranger()
         if self.connected_since is None:
             return
-        # A link that dies at once was no success: two processes that fight for one identity must not spin.
+        # A link that dies at once does not reset the back-off: two processes that compete for one identity must not
+        # spin.
         if self._clock.now() - self.connected_since >= self._options.backoff_max_s:
             self._backoff.reset()
         self.state, self.connected_since = LinkState.WAITING, None
@@ -193,7 +199,7 @@ class Sender:
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """``host:port`` or ``[v6]:port`` → (host, port). Raises ``ValueError`` with a sentence."""
+    """Split ``host:port`` or ``[v6]:port`` into host and port. Raises ``ValueError``."""
     host, _, port = address.rpartition(":")
     if not host or not (port.isascii() and port.isdigit()) or not 0 < int(port) < 65536:
         raise ValueError(f"not an address of the form host:port: {address!r}")
@@ -204,25 +210,25 @@ NodeId = str
 
 
 class OnDown(Protocol):
-    """``reset``: the other side closed or reset the connection, a hint that its process died."""
+    """The callback for a lost link. ``reset``: the other side closed or reset it, a hint that its process died."""
 
     def __call__(self, node: NodeId, *, reset: bool) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """One peer as this node's links see it. Bytes and frames are those of the present links."""
+    """The state of the links to and from one peer. Bytes and frames are counted for the current connections only."""
 
     state: LinkState
     address: str | None
     connected_since: float | None
-    """On the node's clock."""
+    """When the sending link came up, on the node's clock."""
     rtt_s: float | None
     queued_bytes: int
     bytes_out: int
     frames_out: int
     frames_dropped: int
-    """Since this address is in the directory: sent while there was no link, or when its queue was full."""
+    """The frames dropped for lack of a link or for a full queue, since the peer has had this address."""
     inbound: bool
     bytes_in: int
     frames_in: int
@@ -230,7 +236,10 @@ class PeerStatus:
 
 
 class Peers:
-    """``start``, ``set_addresses``, ``send``; ``close`` at the end."""
+    """All links between this node and its peers.
+
+    Call ``start`` first, then ``set_addresses`` and ``send`` as needed, and ``close`` at the end.
+    """
 
     def __init__(
         self,
@@ -251,14 +260,14 @@ class Peers:
         faults: LinkFaults | None = None,
     ) -> None:
         self.address = f"{bind_host}:{bind_port}"
-        """``host:port`` to be dialled; with the true port once ``start`` returned."""
+        """The listener's ``host:port``. It has the real port once ``start`` has returned."""
         self._me, self._cluster, self._secret = me, cluster, secret
         self.on_stranger: Callable[[NodeId], None] = lambda node: None
-        """What answers at that node's address belongs to another cluster; called at each dial."""
+        """Called at each dial that finds a node of another cluster at that peer's address."""
         self.on_reached: Callable[[NodeId], None] = lambda node: None
-        """Called behind each ``on_up``, for whoever else wants to know that the node can be reached."""
+        """Called after each ``on_up``, for a second listener."""
         self.on_caller: Callable[[NodeId], None] = lambda node: None
-        """Somebody has dialled this node and proven itself under that name, member or not."""
+        """Called when a node has dialled this one and passed the handshake, whether it is in the directory or not."""
         self._on_up, self._on_down = on_up, on_down
         self._clock, self._rng = clock, rng
         self._bind_host, self._bind_port = bind_host, bind_port
@@ -281,7 +290,7 @@ class Peers:
         self._closing = False
 
     async def start(self, listener: socket.socket | None = None) -> None:
-        """Listen, on ``listener`` (from ``door.bind``) if one is given. Raises ``StartupError``: address taken."""
+        """Start listening, on ``listener`` (from ``door.bind``) if one is given. Raises ``StartupError``."""
         assert self._upkeep is None, "started twice"
         if listener is None:
             listener = bind(self._bind_host, self._bind_port)
@@ -291,7 +300,7 @@ class Peers:
         self._schedule_pings()
 
     def set_addresses(self, addresses: Mapping[NodeId, str]) -> None:
-        """The directory: identity → ``host:port``. Dials who is new or has moved, closes the links of who left."""
+        """Set the peers' ``host:port`` by identity. Dials new and moved peers, and disconnects those left out."""
         assert self._upkeep is not None, "start() first"
         if self._closing:
             return
@@ -306,9 +315,9 @@ class Peers:
                 self._senders[node] = self._new_sender(node, address)
 
     def send(self, node: NodeId, frames: Sequence[Frame]) -> None:
-        """One write of all ``frames`` to ``node``. Without a live link, or beyond its queue's limit, they are lost.
+        """Send ``frames`` to ``node`` in one write. Without a live link, or beyond its queue's limit, they are lost.
 
-        What was lost on a live link brings that link down (``on_down``, then a new ``on_up``).
+        A loss on a live link brings that link down (``on_down``, then a new ``on_up``).
         """
         sender = self._senders.get(node)
         if sender is not None:
@@ -320,12 +329,12 @@ class Peers:
         return sender is not None and sender.state is LinkState.UP
 
     def status(self) -> dict[NodeId, PeerStatus]:
-        """Of every node of the directory, and of any other that is connected to us."""
+        """Return the status of every peer in the directory, and of any other node that is connected to this one."""
         return {node: self._status_of(node) for node in sorted({*self._senders, *self._door.inbound})}
 
     @property
     def refused_connections(self) -> int:
-        """How many inbound connections ended before they had proven to be of this cluster."""
+        """How many inbound connections were refused, or ended before their handshake was complete."""
         return self._door.refused_connections
 
     async def close(self) -> None:
@@ -384,8 +393,11 @@ class Peers:
         self._schedule_pings()
 
     def _renew_one(self, tls: Certificates) -> None:
-        """Links live for months, so after a renewal they are made anew, with the new certificate and authorities. One
-        at a time: followers that lost their leader's links together would take it for dead."""
+        """Close one link that still uses outdated certificates, so that it is dialled again with the new ones.
+
+        Links live for months, so they must follow a renewal. One at a time, because followers that lost their leader's
+        links together would take the leader for dead.
+        """
         for link in (*(sender.link for sender in self._senders.values()), *self._door.inbound.values()):
             if link is not None and link.ended is None and link.tls is not None and link.tls not in tls.contexts:
                 link.abort("the certificates were renewed")

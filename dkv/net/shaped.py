@@ -1,11 +1,12 @@
-"""Links that obey ``LinkFaults``: the same two ends, with a lane before and behind the transport.
+"""The two ends of a link with injected faults (``LinkFaults``): all that is sent or received passes through a *lane*.
 
-Messages pass a lane one by one, so each can be lost, doubled or overtaken; pings and acknowledgements can be lost, and
-a ping is therefore repeated; handshakes are only late. What a message is called the rules know, not the links. What a
-cut link holds is bounded as the link always is: by its send queue, and by the signs of life that fail to come; so a cut
-of less than ``silent_pings_max`` intervals loses nothing, a longer one costs the link. While the way out is cut a link
-ends without a word to the other side. A receiver whose way is cut does not read, so the kernel holds what comes and
-nothing of it, not even its end, is seen.
+Messages pass a lane one by one, so each can be lost, duplicated or reordered. Pings and acknowledgements can be lost,
+so a ping is repeated. Handshakes are only delayed. The links do not know message types; ``LinkFaults.name_of`` does.
+
+What a cut link holds is bounded as on any link: by its send queue, and by its unanswered pings. So a cut of less than
+``silent_pings_max`` intervals loses nothing, and a longer one closes the link. While the sending direction is cut, a
+link ends without the other side being told. While the receiving direction is cut, the link does not read, so the kernel
+holds what comes, and not even the end of the stream is seen.
 """
 
 from __future__ import annotations
@@ -27,14 +28,14 @@ READ_AHEAD_BYTES = 8 * 1024 * 1024
 """What a slow receiving lane may hold before reading pauses and TCP holds the rest: a full window of appends."""
 
 _FRAME_BYTES = 12
-"""Of a frame beside its body."""
+"""The size of a frame's header."""
 
 
 class Lanes:
-    """Both directions between this node and one peer, for one link."""
+    """The sending and the receiving lane of one link to one peer."""
 
     def __init__(self, faults: LinkFaults, peer: str, changed: Callable[[], None]) -> None:
-        """``peer``: an identity. ``changed``: called when the rules have changed."""
+        """``peer`` is an identity. ``changed`` is called when the fault rules have changed."""
         self.name = name_in(peer)
         self.send = faults.lane(self.name, Direction.SEND)
         self.receive = faults.lane(self.name, Direction.RECEIVE)
@@ -48,16 +49,16 @@ class Lanes:
 
 
 class _Shaped(Link):
-    """What both ends share. ``_lanes`` is None before the peer is known, and when the link is over."""
+    """The base of both ends with faults. ``_lanes`` is None before the peer is known, and after the link has ended."""
 
     _faults: LinkFaults
     _lanes: Lanes | None = None
     _paused = False
     _gone = False
-    """The transport has closed and that is still under way to us, or it was buried: nothing may be written any more."""
+    """Whether writing is over: the transport has closed and the lane delays that, or ``LinkFaults.bury`` has it."""
 
     _finished = False
-    """We have said that we say no more: messages that this overtook are lost."""
+    """Whether this end has half-closed the connection. Messages that were still in the lane are lost."""
 
     def _enter(self, peer: str) -> Lanes:
         self._lanes = Lanes(self._faults, peer, self._follow)
@@ -71,7 +72,7 @@ class _Shaped(Link):
         return lanes
 
     def _follow(self) -> None:
-        """Read, or do not, as the rules and what waits have it."""
+        """Pause reading while the receiving lane is cut or holds too much, and resume it otherwise."""
         lanes = self._lanes
         if lanes is None or self._transport.is_closing():
             return
@@ -81,7 +82,7 @@ class _Shaped(Link):
             self._transport.pause_reading() if pause else self._transport.resume_reading()
 
     def _arrive(self, call: Callable[[], object], size_bytes: int, kind: Kind, name: str = "") -> None:
-        """``call`` takes what has come, when the receiving lane lets it out."""
+        """Put received data into the receiving lane, which runs ``call`` when it lets them out."""
         if self._lanes is not None:
             self._lanes.receive.put(partial(self._take_out, call), size_bytes, kind, name)
             self._follow()
@@ -103,13 +104,13 @@ class _Shaped(Link):
         else:
             self._lanes.send.put(partial(self._wire, data), len(data), Kind.STREAM)
 
-    # ---- how it ends
+    # ---- closing
 
     def eof_received(self) -> bool | None:
         if self._lanes is None or self._lanes.receive.is_straight:
             return super().eof_received()
         self._lanes.receive.put(super().eof_received, 0, Kind.STREAM)
-        return True  # not closed yet: what came before the end is still under way
+        return True  # Keep the transport open: data that came before the end are still in the lane.
 
     def connection_lost(self, error: Exception | None) -> None:
         if self._lanes is not None and self.ended is None and not self._lanes.receive.is_straight:
@@ -138,7 +139,7 @@ class _Shaped(Link):
     def abort(self, why: str) -> None:
         lanes = self._leave()
         if lanes is None and self._gone:
-            return  # over already
+            return  # The link has ended already.
         if lanes is not None and (self._gone or lanes.send.is_cut):
             self.ended = self.ended or why
             if not self._gone:
@@ -152,7 +153,7 @@ class _Shaped(Link):
 
 
 class ShapedOutbound(_Shaped, Outbound):
-    """The dialler's end."""
+    """``Outbound`` with injected faults."""
 
     def __init__(
         self,
@@ -166,7 +167,7 @@ class ShapedOutbound(_Shaped, Outbound):
         super().__init__(owner, handshake, options, clock)
         self._faults, self._expected = faults, peer
         self._ack_bytes = 0
-        """Of an acknowledgement that has come in part."""
+        """How many bytes have arrived of an incomplete acknowledgement."""
 
     def writer(self) -> Callable[[bytes], None]:
         self._enter(self._expected)
@@ -200,10 +201,10 @@ class ShapedOutbound(_Shaped, Outbound):
     def ping(self) -> None:
         asked = self._pinged_at is not None
         if not asked:
-            self._ping_end_bytes = sys.maxsize  # until it has left
+            self._ping_end_bytes = sys.maxsize  # Until the ping has left the lane.
         super().ping()
         if asked and self.ended is None:
-            self.ask()  # again: the question, or the answer, may be lost
+            self.ask()  # Repeat the ping, since it or its answer may be lost.
 
     def ask(self) -> None:
         assert self._lanes is not None, "a ping on a link that is over"
@@ -227,7 +228,7 @@ class ShapedOutbound(_Shaped, Outbound):
 
 
 class ShapedInbound(_Shaped, Inbound):
-    """The acceptor's end; its rules are known as soon as the other side has said who it is, proven or not."""
+    """``Inbound`` with injected faults. They apply once the other side has named itself, even before the proof."""
 
     def __init__(
         self,
@@ -242,7 +243,8 @@ class ShapedInbound(_Shaped, Inbound):
 
     def _write_stream(self, data: bytes) -> None:
         if self._lanes is None and self.ended is None and self._acceptor.claimed:
-            # The answer to the first word, which should not have come so soon, or at all.
+            # This answers HELLO, which was read before the peer's rules were known. So it takes HELLO's place in the
+            # receiving lane.
             lanes = self._enter(self._acceptor.claimed)
             lanes.receive.put(partial(super()._write_stream, data), len(data), Kind.STREAM)
         else:

@@ -1,7 +1,7 @@
-"""What a node that has no cluster yet, or is in doubt about its own, can learn from links of other clusters.
+"""Handshakes with nodes of other clusters, for a node that has no cluster yet or is in doubt about its own.
 
-Nothing here becomes a link: ``callers`` listens to who dials before this node founds anything, ``prove`` asks a node
-whether it is of the cluster that is named, and knows the secret.
+Neither function makes a link. ``callers`` finds out which nodes have dialled this one, before it founds a cluster.
+``prove`` checks that a node belongs to a given cluster and knows the secret.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from dkv.runtime.certificates import Certificates
 from dkv.runtime.tls import NoTls, between_nodes
 
 HELLO_S = 1.0
-"""For a caller's first message. An honest one has sent it long before we look."""
+"""The timeout for a caller's first message. A real node has sent it long before its connection is accepted."""
 
 
 async def callers(listener: socket.socket, me: str, tls: Certificates | None = None) -> dict[str, str]:
-    """Who has dialled ``listener`` since the last call, identity → cluster. Each is told that we belong elsewhere.
+    """Return the cluster, by identity, of each node that has dialled ``listener`` since the last call.
 
-    Costs nothing where nobody has dialled.
+    Each caller is refused with ``WRONG_CLUSTER``. Returns at once if no connection waits.
     """
     listener.setblocking(False)
     waiting: list[socket.socket] = []
     while len(waiting) < LISTEN_BACKLOG:
         try:
             waiting.append(listener.accept()[0])
-        except OSError:  # nobody else, or one that has given up
+        except OSError:  # No connection is left, or its caller has given up.
             break
     heard = await asyncio.gather(*(_hello(caller, me, tls) for caller in waiting))
     return {identity: cluster for identity, cluster in heard if identity}
@@ -40,7 +40,7 @@ async def callers(listener: socket.socket, me: str, tls: Certificates | None = N
 async def _hello(caller: socket.socket, me: str, tls: Certificates | None) -> tuple[str, str]:
     caller.setblocking(False)
     reader, writer = await _open(tls, dials=False, sock=caller)
-    # No cluster's id is empty, so whoever speaks our protocol is refused with WRONG_CLUSTER.
+    # No cluster's id is empty, so every caller that speaks the protocol is refused with WRONG_CLUSTER.
     handshake = Acceptor("", None, me, secrets.token_bytes(NONCE_BYTES))
     try:
         async with asyncio.timeout(HELLO_S):
@@ -63,9 +63,11 @@ async def prove(
     source: tuple[str, int] | None = None,
     tls: Certificates | None = None,
 ) -> None:
-    """Whether ``expected``, at its Raft address, is of ``cluster`` and has our secret; without one the cluster alone is
-    proven. Raises ``HandshakeRefused`` if not, ``OSError`` or ``ValueError`` if nobody answers. The caller limits the
-    time."""
+    """Check that the node ``expected``, at its Raft address, belongs to ``cluster`` and has this node's secret.
+
+    Without a secret only the cluster is checked. Raises ``HandshakeRefused`` if the check fails, and ``OSError`` or
+    ``ValueError`` if no node answers. The caller limits the time.
+    """
     host, port = split_address(address)
     reader, writer = await _open(tls, dials=True, host=host, port=port, local_addr=source)
     try:
