@@ -1,1 +1,4 @@
-"""Where slots and replicas are, and where they should go next. Nothing here does input or output."""
+"""The placement of slots in groups and of replicas on nodes, and the planner that changes it. No input or output.
+
+The *home* group is group 1 (``dkv.slots.HOME``). Every node votes in it, and it stores the table of the placement.
+"""

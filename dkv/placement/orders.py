@@ -1,6 +1,4 @@
-"""An order is what an operator asks of the placement, as a body of ``/v1/shards``. The balancer checks here whether it
-can be carried out.
-"""
+"""The requests by which an operator changes the placement (the bodies of ``/v1/shards``), and their validation."""
 
 from __future__ import annotations
 
@@ -18,7 +16,10 @@ BY_HAND: Final = "an operator asked for it"
 
 
 class SettingsOrder(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What is left out stays. ``groups`` 0 means 6, and 12 beyond six nodes; "per-node" one for each node."""
+    """A change of the sharding settings. A setting that is left out stays as it is.
+
+    ``groups`` 0 means 6 groups, or 12 beyond six nodes. "per-node" means one group for each node.
+    """
 
     groups: Annotated[int, msgspec.Meta(ge=0, le=GROUPS_MAX)] | Literal["per-node"] | None = None
     replicas: Annotated[int, msgspec.Meta(ge=1, le=REPLICAS_MAX)] | None = None
@@ -26,7 +27,11 @@ class SettingsOrder(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class MoveOrder(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """``slots`` go to the group, or one of its replicas goes from a node to another, or it gets another ``leader``."""
+    """A move that concerns ``group``, of one of three kinds.
+
+    ``slots`` go to the group, or one of its replicas goes ``from`` one node ``to`` another, or it gets another
+    ``leader``.
+    """
 
     group: int
     slots: list[Annotated[int, msgspec.Meta(ge=0, lt=SLOTS)]] = []
@@ -36,7 +41,7 @@ class MoveOrder(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def settings_after(table: Table, order: SettingsOrder) -> Settings:
-    """Raises ``BadRequest``."""
+    """Return the settings that result from ``order``. Raises ``BadRequest``."""
     if isinstance(order.groups, int) and 0 < order.groups < len(table.groups):
         raise BadRequest(
             f"The cluster has {len(table.groups)} groups, and their number only grows. Nothing was changed."
@@ -49,7 +54,7 @@ def settings_after(table: Table, order: SettingsOrder) -> Settings:
 
 
 def check(table: Table, order: MoveOrder) -> None:
-    """Raises ``BadRequest``."""
+    """Raise ``BadRequest`` unless ``order`` names exactly one kind of move, for a group to which it can apply."""
     if sum(map(bool, (order.slots, order.source, order.leader))) != 1 or bool(order.source) != bool(order.target):
         raise BadRequest("A move names a group, and one of: slots; from and to; leader. Nothing was changed.")
     if not table.version:
@@ -61,7 +66,9 @@ def check(table: Table, order: MoveOrder) -> None:
 
 
 def shift_of(table: Table, picture: ClusterReport, order: MoveOrder) -> Shift:
-    """Of a replica or a leadership. Raises ``BadRequest`` or ``MembershipRefused``."""
+    """Return the ``Shift`` for an order to move a replica or leadership. Raises ``BadRequest``,
+    ``MembershipRefused``.
+    """
     group, placement = order.group, table.groups[order.group]
     name = order.leader or order.target
     target = _member(picture, name)

@@ -1,7 +1,8 @@
-"""The planner makes the next table from the present one and the nodes' reports. The balancer at home's leader calls it.
+"""Computes the next table from the current one and the nodes' reports. The balancer at the home group's leader calls
+it.
 
-Invariants: one move of slots at a time, and one change of replicas in each group. A node stays in the table until its
-group's leader, knowing of the change, has reported committed voters without it.
+Invariants: there is one move of slots at a time, and one change of replicas in each group. A node stays in the table
+until its group's leader, knowing of the change, has reported committed voters without it.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from dkv.placement.table import Decision, Move, Placement, Table
 from dkv.slots import HOME
 
 DECISIONS_MAX: Final = 16
-"""Kept in the table for people; the log of home's leader has all."""
+"""How many decisions the table keeps for operators. The log of the home group's leader has all of them."""
 
 
 class Plan(NamedTuple):
-    """``table`` is to be written with the next version if it differs; then a leadership may be handed over."""
+    """The planner's result. ``table`` is written with the next version if it differs; then ``handover`` is made."""
 
     table: Table
     handover: Shift | None = None
@@ -31,7 +32,11 @@ class Plan(NamedTuple):
 def plan(
     table: Table, picture: ClusterReport, *, minds_load: bool = False, moves: bool = True, hands_over: bool = True
 ) -> Plan:
-    """The flags say whether it is time to look for hot slots, and whether slots and leaderships may move now."""
+    """Plan the next step: record finished changes, found and repair groups, and balance replicas, slots and leaders.
+
+    ``minds_load``: whether to look for hot slots this time. ``moves`` and ``hands_over``: whether slots and leaderships
+    may move now.
+    """
     was_moving = table.move is not None or not moves  # Between two moves, deletions of prefixes get their turn.
     table = _found(_observe(table, picture), picture)
     for group in sorted(picture.groups.keys() & table.groups.keys() - {HOME}):
@@ -83,7 +88,8 @@ def _observed(table: Table, group: int, picture: ClusterReport) -> Placement:
     if report.is_steady and set(report.voters) == set(placement.replicas):
         return replace(placement, adding=(), removing=())
     missing = [node for node in placement.replicas if node not in report.voters]
-    if any(node in picture.failed or picture.must_go(node) for node in missing):  # Back to those who vote.
+    # Give the change up, and go back to the current voters.
+    if any(node in picture.failed or picture.must_go(node) for node in missing):
         removing = tuple(node for node in placement.hosts if node not in report.voters)
         return replace(placement, replicas=report.voters, adding=(), removing=removing, version=table.version + 1)
     return placement

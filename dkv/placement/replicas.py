@@ -1,8 +1,8 @@
-"""These functions choose which nodes should hold and lead which group. The planner asks them for the next step towards
-an even cluster.
+"""Chooses which nodes hold and lead each group. The planner asks here for the next step towards an even cluster.
 
-Whoever has a replica keeps it, unless another node has two fewer. So a node that joins gets its share, and nothing else
-moves. Home is left alone here: every node votes in it, and its leader is whom Raft or an operator chose.
+For the sake of numbers, a node gives a replica up only if another node has two fewer. So a node that joins gets its
+share, and nothing else moves. The home group is left alone: every node votes in it, and Raft or an operator chooses its
+leader.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ from dkv.slots import HOME
 
 
 class Shift(NamedTuple):
-    """A replica or the leadership of ``group`` goes from one node to another. None: it is only added, or removed."""
+    """The move of a replica or the leadership of ``group`` from one node to another.
+
+    Without a ``source`` a replica is only added, and without a ``target`` only removed.
+    """
 
     group: int
     source: str | None
@@ -26,7 +29,7 @@ class Shift(NamedTuple):
 
 
 def founders(table: Table, picture: ClusterReport) -> tuple[str, ...]:
-    """For a new group."""
+    """Choose the nodes of a new group: in different zones if possible, and those with the fewest replicas."""
     chosen: list[str] = []
     while len(chosen) < table.settings.replicas and (node := _newcomer(table, picture, chosen, chosen)):
         chosen.append(node)
@@ -34,7 +37,7 @@ def founders(table: Table, picture: ClusterReport) -> tuple[str, ...]:
 
 
 def repair(table: Table, picture: ClusterReport, group: int) -> Shift | None:
-    """What a group needs to have the right number of living replicas."""
+    """Return the next shift that the group needs to have the right number of living replicas, if any."""
     replicas, wanted = table.groups[group].replicas, table.settings.replicas
     for node in replicas:
         if picture.must_go(node) or node in picture.failed:
@@ -52,7 +55,7 @@ def repair(table: Table, picture: ClusterReport, group: int) -> Shift | None:
 
 
 def spread(table: Table, picture: ClusterReport) -> Shift | None:
-    """A replica that would be better off elsewhere: in another zone first, then at an emptier node."""
+    """Return a shift that spreads replicas better, if any: over the zones first, then over the nodes."""
     shifts: list[Shift] = []
     for group in sorted({*table.sharing(picture.size)} - {HOME}, key=lambda each: (table.groups[each].version, each)):
         replicas = table.groups[group].replicas
@@ -67,7 +70,10 @@ def spread(table: Table, picture: ClusterReport) -> Shift | None:
     last = max(placement.version for placement in table.groups.values())
 
     def cost(shift: Shift) -> tuple[bool, bool, int]:
-        """What an operator has just moved stays, and so do leaders. The new replica should be able to relieve one."""
+        """Rank a shift: avoid the group that changed last (an operator may have moved it), and leaders' replicas.
+
+        Among the rest, prefer the group whose leader leads most, so that the new replica can relieve it.
+        """
         leader = picture.groups[shift.group].leader
         return table.groups[shift.group].version == last, shift.source == leader, -led[leader]
 
@@ -78,8 +84,11 @@ def spread(table: Table, picture: ClusterReport) -> Shift | None:
 
 
 def _for_leading(table: Table, picture: ClusterReport, shifts: Sequence[Shift]) -> Shift | None:
-    """Where no handovers can even the leaderships out, a node that leads too little needs a replica of another group.
-    It takes that from a node with more, so the replicas stay even."""
+    """Return a shift that gives a node which leads too few groups a replica of another group, if one is needed.
+
+    It is needed where handovers alone cannot even the leaderships out. The replica comes from a node with more, so the
+    replicas stay even.
+    """
     led, held = _led_counts(table, picture), _replica_counts(table, picture)
     if not picture.is_level or handover(table, picture):
         return None
@@ -91,7 +100,7 @@ def _for_leading(table: Table, picture: ClusterReport, shifts: Sequence[Shift]) 
 
 
 def handover(table: Table, picture: ClusterReport) -> Shift | None:
-    """A leadership that should go to another node."""
+    """Return a leadership that should move, if any: away from an unfit node first, then to even out the numbers."""
     led = _led_counts(table, picture)
     shifts: list[Shift] = []
     for group in sorted(picture.groups.keys() & table.groups.keys() - {HOME}):
@@ -108,8 +117,10 @@ def handover(table: Table, picture: ClusterReport) -> Shift | None:
 
 
 def _evening(nodes: Sequence[str], count: Callable[[str], int], shifts: Sequence[Shift]) -> Shift | None:
-    """The last link of the shortest chain of shifts that takes one from a node and gives one to a node with two fewer.
-    A chain is needed where the two have no group in common."""
+    """Find the shortest chain of shifts from a node to one whose ``count`` is two lower, and return its last shift.
+
+    A chain is needed where the two nodes have no group in common.
+    """
     for most in sorted({count(node) for node in nodes}, reverse=True):
         reached = {node for node in nodes if count(node) == most}
         while steps := [each for each in shifts if each.source in reached and each.target not in reached]:
@@ -121,7 +132,7 @@ def _evening(nodes: Sequence[str], count: Callable[[str], int], shifts: Sequence
 
 
 def _led_counts(table: Table, picture: ClusterReport) -> Counter[str]:
-    """A group that is to have no slots is no work."""
+    """Count the groups that each node leads, except those that are to have no slots and so are no work."""
     idle = table.groups.keys() - table.sharing(picture.size)
     return Counter(report.leader for group, report in picture.groups.items() if group not in idle)
 

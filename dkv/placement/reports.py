@@ -1,6 +1,4 @@
-"""A report says how a node and the groups that it leads stand. The balancer collects the reports into a
-``ClusterReport`` for the planner.
-"""
+"""The reports of nodes on themselves and on the groups that they lead, and their sum, which is the planner's input."""
 
 from __future__ import annotations
 
@@ -13,14 +11,19 @@ import msgspec
 from dkv.slots import SLOTS
 
 SILENT_S: Final = 2.0
-"""A node that has not reported for so long is given nothing new. A busy one may miss a round or two."""
+"""A node that has not reported for this long is given nothing new. A busy one may miss a round or two."""
 DRAIN_S: Final = 60.0
-"""A node that was to be removed, and that nobody has asked about for so long, takes its share again."""
+"""A node stops counting as leaving, and takes its share again, when its removal was last asked for this long ago."""
 
 
 class GroupReport(msgspec.Struct, frozen=True, array_like=True):
-    """By its leader. ``is_steady``: its voters are committed, and no change of them is under way. ``heirs``: the voters
-    that could take over at once. ``version``: of that node's table. ``epoch``: of the last move that it has ended."""
+    """A leader's report on its group.
+
+    ``is_steady``: whether the voters are committed, and no change of them is in progress.
+    ``heirs``: the voters that could take the leadership over at once.
+    ``version``: the version of the table at the leader's node.
+    ``epoch``: the epoch of the last move of slots that the group has finished.
+    """
 
     leader: str
     term: int
@@ -33,7 +36,11 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NodeReport(msgspec.Struct, frozen=True, array_like=True):
-    """``is_fit``: it has room on its disk and does not stop. ``load``: requests a second that it serves, by slot."""
+    """A node's report on itself and on the ``groups`` that it leads.
+
+    ``is_fit``: whether it has room on its disk and is not stopping. ``load``: the requests a second that it serves, by
+    slot.
+    """
 
     zone: str
     is_fit: bool
@@ -43,14 +50,17 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterReport:
-    """``members`` are home's voters. Of them, the ``able`` can be given replicas and leaderships, the ``failed`` have
-    been silent for too long, and the ``leaving`` are to be removed."""
+    """The state of the cluster, as the planner gets it.
+
+    ``members`` are the voters of the home group. Of them, the ``able`` can be given replicas and leaderships, the
+    ``failed`` have been silent for too long, and the ``leaving`` are to be removed.
+    """
 
     members: Sequence[str]
     able: Sequence[str]
     groups: Mapping[int, GroupReport]
     late: Collection[str] = ()
-    """Able nodes whose report has missed this look."""
+    """The nodes that are fit by a recent report, but did not report in this round."""
     failed: Collection[str] = ()
     leaving: Collection[str] = ()
     zones: Mapping[str, str] = field(default_factory=dict)
@@ -59,11 +69,11 @@ class ClusterReport:
 
     @property
     def size(self) -> int:
-        """How many nodes there are. One that is being replaced under its name counts once."""
+        """The number of nodes. One that is being replaced under its name counts once."""
         return len({node.partition(".")[0] for node in self.members})
 
     def zone(self, node: str) -> str:
-        """A node that names none is a zone of its own."""
+        """Return the node's zone. A node that names none is a zone of its own."""
         return self.zones.get(node) or node
 
     def must_go(self, node: str) -> bool:
@@ -71,18 +81,18 @@ class ClusterReport:
 
     @property
     def is_level(self) -> bool:
-        """All voters that are able keep up with their leaders."""
+        """Whether all able voters have caught up with their leaders."""
         behind = [set(report.voters) - {report.leader, *report.heirs} for report in self.groups.values()]
         return all(nodes.isdisjoint(self.able) for nodes in behind)
 
     @property
     def is_calm(self) -> bool:
-        """No node is away that may be back in a moment."""
+        """Whether every member is able, failed or leaving, so that none may be back in a moment."""
         return all(node in self.able or node in self.failed or node in self.leaving for node in self.members)
 
 
 def newest(reports: Collection[NodeReport]) -> dict[int, GroupReport]:
-    """Of two nodes that believe they lead a group, the one with the greater term does."""
+    """Return one report per group. If two nodes claim to lead a group, that of the higher term counts."""
     told = [pair for report in reports for pair in report.groups.items()]
     return dict(sorted(told, key=lambda pair: (pair[0], pair[1].term)))
 
@@ -96,7 +106,10 @@ def load_of(reports: Collection[NodeReport]) -> list[float]:
 
 
 class Roll:
-    """Who has answered when, during one term of home's leader. ``now``: clock seconds."""
+    """Remembers each node's last report, and builds the ``ClusterReport`` from them.
+
+    There is one instance for each leadership of the home group. Times are the clock's seconds.
+    """
 
     def __init__(self, failed_after_s: float) -> None:
         self._failed_after_s = failed_after_s

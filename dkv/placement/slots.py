@@ -1,6 +1,4 @@
-"""These functions choose which slots should go to which group: equal numbers first, then equal load. The planner calls
-them.
-"""
+"""Chooses which slots the planner moves to which group: for equal numbers first, then for equal load."""
 
 from __future__ import annotations
 
@@ -12,22 +10,24 @@ from dkv.placement.table import Move, Table
 from dkv.slots import SLOTS
 
 MOVE_KEYS_MAX: Final = 20_000
-"""About so many keys move together, in a second or two. Deletions of prefixes wait for the end of a move."""
+"""About this many keys move together, in a second or two. Deletions of prefixes wait for the end of a move."""
 HOT_RATE_MIN: Final = 200.0
-"""Requests a second, of the whole cluster. Below that no node suffers, and chance alone makes the load uneven."""
+"""The cluster's requests a second below which load is not balanced: no node suffers, and chance makes it uneven."""
 HOT_EXCESS: Final = 1.2
-"""A node is hot, by the groups that it leads, from this multiple of the mean on."""
+"""A node is *hot* if the load of the groups that it leads is at least this multiple of the mean."""
 HOT_GAIN_MIN: Final = 0.05
-"""The share of its load that a hot node must get rid of, or the move is not worth its pause."""
+"""The least share of a hot node's load that a move must take away, to be worth its pause."""
 HOT_SLOTS_MAX: Final = 8
 WARM_EXCESS: Final = 1.3
 CHANCE_RATE: Final = 3.0
-"""A slot is warm from this multiple of the mean on, and so many requests a second more. A node that leads one group
-more than others is always hot, and must not trade slots that only chance has made differ."""
+"""A slot is *warm* if its load is at least ``WARM_EXCESS`` times the mean plus ``CHANCE_RATE`` requests a second.
+
+A node that leads one group more than others is always hot, and must not trade slots that differ only by chance.
+"""
 
 
 def move_of(table: Table, picture: ClusterReport, slots: Sequence[int], target: int, reason: str) -> Move:
-    """The next move: the first of ``slots``, and as many more of the same group as go together."""
+    """Return a move of the first of ``slots``, and of as many more from its group as ``MOVE_KEYS_MAX`` allows."""
     source = table.slots[slots[0]]
     keys = picture.groups[source].keys if source in picture.groups else 0
     count = max(1, MOVE_KEYS_MAX * table.slots.count(source) // max(1, keys))
@@ -36,7 +36,7 @@ def move_of(table: Table, picture: ClusterReport, slots: Sequence[int], target: 
 
 
 def even(table: Table, picture: ClusterReport) -> Move | None:
-    """From the fullest group to the emptiest, no more than makes one of them right."""
+    """Return a move from the group with most slots to that with fewest, no larger than either needs; or None."""
     groups = sorted(table.sharing(picture.size), key=lambda group: (-table.slots.count(group), group))
     share, extra = divmod(SLOTS, len(groups))
     surplus = {group: table.slots.count(group) - share - (place < extra) for place, group in enumerate(groups)}
@@ -44,7 +44,7 @@ def even(table: Table, picture: ClusterReport) -> Move | None:
     source, target = max(surplus, key=surplus.__getitem__), min(surplus, key=surplus.__getitem__)
     if not surplus[source]:
         return None
-    # The coldest go, and never those that have just come: that would undo a move for load, or one by hand.
+    # The coldest slots go, and those that have just come go last: that would undo a move for load, or an operator's.
     owned = table.slots_of(source)
     last = max(table.epochs[slot] for slot in owned)
     owned.sort(key=lambda slot: (table.epochs[slot] == last, picture.load[slot], table.epochs[slot], -slot))
@@ -52,7 +52,7 @@ def even(table: Table, picture: ClusterReport) -> Move | None:
 
 
 def cool(table: Table, picture: ClusterReport) -> Move | None:
-    """Warm slots of a hot leader go to the coldest one; ``even`` then gives cold ones back."""
+    """Return a move of warm slots from a hot leader to the coldest one, or None. ``even`` then gives cold ones back."""
     load, leaders = picture.load, {group: picture.groups[group].leader for group in table.sharing(picture.size)}
     if sum(load) < HOT_RATE_MIN or not leaders.keys() >= set(table.slots):
         return None

@@ -1,5 +1,6 @@
-"""The table of a sharded cluster maps slots to groups, and groups to nodes. It is one system row of home, which the
-balancer writes and every node routes by.
+"""The table of a sharded cluster, which maps slots to groups and groups to nodes.
+
+It is one system row of the home group. The balancer writes it, and every node routes by it.
 """
 
 from __future__ import annotations
@@ -14,17 +15,17 @@ from dkv.slots import HOME, SLOTS
 KEY: Final = "\0shard/table"
 AUTO: Final = 0
 PER_NODE: Final = "per-node"
-"""Versions before 0.7 cannot read a table with this setting."""
+"""The setting for one group per node. Versions before 0.7 cannot read a table that has it."""
 Groups = int | Literal["per-node"]
 GROUPS_MAX: Final = 64
-"""Each group has heartbeats, a history and answered ids of its own, and should own several slots."""
+"""The limit of groups. Each has its own heartbeats, history and idempotency ids, and should own several slots."""
 REPLICAS: Final = 5
 REPLICAS_MAX: Final = 9
 """More voters than these only slow a group down."""
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """What an operator has asked for. Without ``balance`` only what is lost is replaced."""
+    """The operator's sharding settings. With ``balance`` off, lost replicas are replaced but nothing is evened out."""
 
     groups: Groups = 1
     replicas: int = REPLICAS
@@ -37,9 +38,14 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 class Placement(msgspec.Struct, frozen=True):
-    """One group's nodes, by identity. Every log of the group begins with the ``founders`` as its voters. ``replicas``
-    are to vote, ``adding`` among them; ``removing`` keep their replica open until they have lost their vote.
-    ``version``: of the table that last changed these. ``leader``: who was last seen leading."""
+    """The nodes of one group, by identity.
+
+    ``founders``: the voters with which every log of the group begins.
+    ``replicas``: the nodes that are to vote. ``adding``: those of them that are still being added.
+    ``removing``: the nodes that keep their replica open until they have lost their vote.
+    ``version``: the version of the table that last changed these or ordered a handover.
+    ``leader``: the node that was last seen leading.
+    """
 
     founders: tuple[str, ...]
     replicas: tuple[str, ...]
@@ -58,12 +64,12 @@ class Placement(msgspec.Struct, frozen=True):
 
     @property
     def can_lose(self) -> int:
-        """While its voters change, the worse of before and after."""
+        """How many replicas may fail without costing the majority. During a change, the worse of before and after."""
         return (min(len(self.replicas), len(self.hosts) - len(self.adding)) - 1) // 2
 
 
 class Move(msgspec.Struct, frozen=True):
-    """It stays in the table until the source has dropped its rows."""
+    """A move of slots from one group to another. It stays in the table until the source has dropped its rows."""
 
     epoch: int
     slots: tuple[int, ...]
@@ -73,7 +79,7 @@ class Move(msgspec.Struct, frozen=True):
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """For people. ``reason`` goes on after "because"."""
+    """A record of what the planner has decided, for operators. ``reason`` is a clause that follows "because"."""
 
     at_ms: int
     decision: str
@@ -81,8 +87,12 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 class Table(msgspec.Struct, frozen=True):
-    """``epochs``: of the move that brought each slot to its group. ``settled_for``: the members for whom nothing is
-    left to do. Version 0 stands for a cluster that is not sharded."""
+    """The placement of all slots and groups. Version 0 stands for a cluster that is not sharded.
+
+    ``slots``: the group of each slot.
+    ``epochs``: for each slot, the epoch of the move that brought it to its group.
+    ``settled_for``: the members for which the planner has found nothing left to do; empty while it has work.
+    """
 
     groups: dict[int, Placement]
     settings: Settings = Settings()
@@ -97,13 +107,15 @@ class Table(msgspec.Struct, frozen=True):
         return [slot for slot, owner in enumerate(self.slots) if owner == group]
 
     def sharing(self, nodes: int) -> list[int]:
-        """The groups that are to share the slots. Groups cannot be merged, so with a group for each node those of nodes
-        that have gone stay, and are empty."""
+        """Return the groups that are to share the slots.
+
+        Groups cannot be merged. So with one group per node, the groups of nodes that have gone stay, and are empty.
+        """
         count = self.settings.groups_for(nodes) if self.settings.groups == PER_NODE else len(self.groups)
         return sorted(self.groups)[:count]
 
     def owners(self) -> list[int]:
-        """The groups that have slots, or may have by now."""
+        """Return the groups that have slots, and the two groups of the current move."""
         return sorted({*self.slots, *(() if self.move is None else (self.move.source, self.move.target))})
 
 
