@@ -1,8 +1,8 @@
-"""Whether a node still gets its cluster's changes, which its watchers cannot tell from a quiet cluster. Pure.
+"""Detects that a node no longer gets its cluster's changes, which to a watcher looks like a quiet cluster. Pure.
 
-The proof is a linearizable read: when it ends, all that was committed before it began is applied here. A leader's
-heartbeats would prove less, since a node that cannot answer them may hear them and fall behind all the same. Time is
-counted in the watchers' beats, so a process that stood still does not blame the cluster for it.
+The proof of contact is a linearizable read: when it ends, all that was committed before it began is applied here. A
+leader's heartbeats would prove less, since a node that cannot answer them may receive them and still fall behind. Time
+is counted in the watchers' beats, so a process that was paused does not blame the cluster for it.
 """
 
 from __future__ import annotations
@@ -11,35 +11,35 @@ from dkv.errors import DkvError
 from dkv.watch.watchers import BEAT_S
 
 PROBE_BEATS = round(1.0 / BEAT_S)
-"""Between two reads. One read serves all watchers of the node."""
+"""The number of beats between two reads. One read serves all watchers of the node."""
 
 DEAF_S = 4.0
-"""A node without proof for so long is deaf: a second between two reads, and time for two elections."""
+"""A node without a successful read for this long is cut off: a second between two reads, and time for two elections."""
 DEAF_BEATS = round(DEAF_S / BEAT_S)
 
 
 class Contact:
-    """One node's contact with the leader of group 1."""
+    """Schedules the reads that prove a node's contact with the home group's leader, and tracks the last success."""
 
     def __init__(self) -> None:
         self._beats = self._proven_beat = 0
 
     def beat(self) -> Probe | None:
-        """``BEAT_S`` have passed. Returns the ticket for a read, if one is due."""
+        """Count a beat of ``BEAT_S``, and return the ticket for a read if one is due."""
         self._beats += 1
         return None if self._beats % PROBE_BEATS else self.probe()
 
     def probe(self) -> Probe:
-        """The ticket for a read that begins now."""
+        """Return the ticket for a read that begins now."""
         return Probe(self, self._beats)
 
     def prove(self, beat: int) -> None:
-        """A read that began at this beat has succeeded."""
+        """Note that a read which began at this beat has succeeded."""
         self._proven_beat = max(self._proven_beat, beat)
 
     @property
     def is_doubtful(self) -> bool:
-        """Whether a read is overdue. A new watch then waits for one of its own."""
+        """Whether a successful read is overdue. A new watch then waits for a read of its own."""
         return self._beats - self._proven_beat >= 2 * PROBE_BEATS
 
     @property
@@ -48,7 +48,7 @@ class Contact:
 
 
 class Probe:
-    """The ticket of one read."""
+    """The ticket of one read, which reports a success to ``Contact``."""
 
     def __init__(self, contact: Contact, beat: int) -> None:
         self._contact, self._beat = contact, beat

@@ -1,9 +1,8 @@
-"""The feed gives a node's changes to its watchers. The watch routes ask it where a watch begins or resumes, and it says
-how far watchers may hear.
+"""Publishes a node's changes to its watchers, and finds the position at which a watch begins or resumes.
 
-Invariants: nothing is told that a turn has not made durable. Offsets are good on every node of the cluster, and a token
-has them with the cluster's fingerprint, so a watcher may go on anywhere. A node that may be missing changes takes no
-new watch, and has the open ones ended.
+Invariants: nothing is published that a turn has not made durable. Offsets are valid on every node of the cluster, and a
+token holds them with the cluster's fingerprint, so a watcher may resume at any node. A node that may be missing changes
+takes no new watch, and ends the open ones.
 """
 
 from __future__ import annotations
@@ -28,27 +27,27 @@ if TYPE_CHECKING:
 
 
 class Groups(Protocol):
-    """What a sharded cluster adds: ``dkv.watch.sharded_feed.ShardedFeed``."""
+    """The feed's extension for a sharded cluster, implemented by ``dkv.watch.sharded_feed.ShardedFeed``."""
 
     def begin(self, places: Mapping[GroupId, Place], prefix: str, ticket: Ticket, deadline: float) -> None:
-        """As ``Feed.begin``. Without ``places`` the watch begins now."""
+        """Like ``Feed.begin``, with the token decoded. Without ``places`` the watch begins now."""
         ...
 
     def follow(self) -> None:
-        """After each turn."""
+        """Called after each turn."""
         ...
 
     def publish(self) -> None:
-        """A track has gone on."""
+        """Publish new changes, because a group's history has grown."""
         ...
 
     def beat(self) -> GroupId | None:
-        """As ``Feed.beat``: a group of whose leader this node has had no word for too long, if there is one."""
+        """Count a beat, and return a group whose leader has not been heard of for too long, if there is one."""
         ...
 
 
 class ReplicaTrack:
-    """A replica as a ``dkv.watch.merge.Track``. Its state is another one after a snapshot was installed."""
+    """Presents a replica as a ``dkv.watch.merge.Track``. It looks the machine up each time, as snapshots replace it."""
 
     def __init__(self, replica: Replica[KeyValue]) -> None:
         self._replica = replica
@@ -84,7 +83,10 @@ def _deaf(whose: str) -> NoLeader:
 
 
 class Beginning:
-    """A watch that is being begun. It may wait for an index of home, and its ticket gets the cursor to go on from."""
+    """A request for a watch that waits for a read index, or for an index of the home group to be applied.
+
+    It is the ticket of that wait. Its own ``ticket`` gets the cursor from which the watch begins.
+    """
 
     __slots__ = ("deadline", "feed", "places", "prefix", "probe", "ticket")
 
@@ -94,7 +96,7 @@ class Beginning:
         """Set if the watch waits for a read, which is a proof of contact too."""
 
     def complete(self, value: int | None) -> None:
-        """``value``: the index of a read, for who begins now."""
+        """Admit the watch. ``value`` is the read index, which a watch without a token begins from."""
         if self.probe is not None:
             self.probe.complete(value)
         try:
@@ -107,10 +109,13 @@ class Beginning:
 
 
 class Feed:
-    """``merge`` is what watchers read, and ``audience`` tells how many they are."""
+    """A node's source of changes for watches: publishes them, and converts between tokens and cursors.
+
+    Watchers read from ``merge``. ``audience()`` returns how many watchers there are.
+    """
 
     def __init__(self, host: Host, replica: Replica[KeyValue], store: GroupStore, cluster: str) -> None:
-        """``replica`` and ``store`` are home's; ``cluster`` is the cluster's id."""
+        """``replica`` and ``store`` are those of the home group. ``cluster`` is the cluster's id."""
         self._host, self._replica, self._store, self._cluster = host, replica, store, cluster
         self._fingerprint = fingerprint(cluster)
         self._applied = replica.applied_index
@@ -125,13 +130,13 @@ class Feed:
         host.after_turn.append(self._follow)
 
     def shard(self, groups: Groups) -> None:
-        """The cluster is sharded from now on. Open watches go on."""
+        """Switch to all groups, because the cluster is sharded now. Open watches go on."""
         self._groups = groups
         while self._deferred:
             self._deferred.pop().complete(None)
 
     def follow(self, follower: Callable[[], None], audience: Callable[[], int]) -> None:
-        """``follower`` is called whenever more was published."""
+        """Register ``follower``, to be called whenever more was published, and the counter of watchers."""
         self._followers.append(follower)
         self.audience = audience
 
@@ -144,7 +149,7 @@ class Feed:
             self.catch_up()
 
     def catch_up(self) -> None:
-        """Publish what home has applied. Turns do not spend time on that while nobody watches."""
+        """Publish what the home group has applied. Without watchers, the turns of an unsharded node skip this."""
         if self._applied != self._replica.applied_index:
             self._applied = self._replica.applied_index
             (self._groups or self).publish()
@@ -155,7 +160,7 @@ class Feed:
                 follow()
 
     def beat(self, now: float) -> NoLeader | None:
-        """Called every ``BEAT_S`` while somebody watches. Returns why all watches must end, if they must."""
+        """Check the contact; call every ``BEAT_S`` while there are watchers. An error means: end all watches."""
         if (probe := self._contact.beat()) is not None:
             with suppress(Busy):
                 self._store.begin_index(probe, deadline=now + DEAF_S)
@@ -165,28 +170,31 @@ class Feed:
         return None if group is None else _deaf(f"a leader of group {group}")
 
     def token(self, cursor: Offsets) -> str:
-        """What a client gives back to go on from there."""
+        """Encode ``cursor`` as the token with which a client resumes."""
         positions = [Position(group, index, count) for group, (index, count) in enumerate(cursor, HOME)]
         return encode_cursor(Cursor(self._fingerprint, tuple(positions)))
 
     def places(self, token: str) -> dict[GroupId, Place]:
-        """Raises ``BadRequest`` for what is no token of this cluster."""
+        """Decode a token into a place for each group. Raises ``BadRequest`` unless it is this cluster's."""
         places = {each.group: Place(each.index, each.place) for each in decode_cursor(token, self._cluster).positions}
         if not places.keys() - {NO_CUT}:
             raise _no_place()
         return places
 
     def keeps(self, token: str) -> bool:
-        """Whether home's history here goes back to the token. Raises ``BadRequest``."""
+        """Whether this node's history of the home group goes back to the token. Raises ``BadRequest``."""
         place = self.places(token).get(HOME)
         return place is None or self.home.history.reaches(place)
 
     def begin(self, token: str, prefix: str, ticket: Ticket, *, deadline: float) -> None:
-        """The ticket gets the cursor behind which a watch goes on; "" is for "from now on". It fails with
-        ``Compacted`` where what came behind the token is not known any more. Raises ``BadRequest``."""
+        """Complete ``ticket`` with the cursor from which a watch begins. An empty ``token`` means "from now on".
+
+        The ticket fails with ``Compacted`` if the changes after the token are no longer kept. Raises ``BadRequest``.
+        """
         places = self.places(token) if token else {}
         beginning = Beginning(self, places, prefix, ticket, deadline)
-        needs_index = self._groups is None and places.keys() != {HOME}  # Other nodes may know that it is sharded.
+        # Other nodes may know already that the cluster is sharded.
+        needs_index = self._groups is None and places.keys() != {HOME}
         is_doubtful = self._replica.leader is None or self._contact.is_doubtful
         if needs_index or (is_doubtful and (not token or self.keeps(token))):
             beginning.probe = self._contact.probe()
@@ -195,7 +203,7 @@ class Feed:
             self.admit(beginning, 0)
 
     def admit(self, beginning: Beginning, index: int) -> None:
-        """This node is in contact with the cluster. ``index`` is that of a read, for who begins now."""
+        """Go on with a watch once contact is proven. ``index`` is the read index, for a watch without a token."""
         places = beginning.places
         if self._groups is not None:
             self._groups.begin(places, beginning.prefix, beginning.ticket, beginning.deadline)
@@ -210,16 +218,16 @@ class Feed:
             beginning.ticket.complete(self.checked((places.get(HOME) or self._now(index),)))
 
     def _now(self, index: int) -> Place:
-        """For a read that got ``index``: what was acknowledged before it was asked is behind this place.
+        """Return the place for a watch from now on, given the read index. Writes acknowledged before lie before it.
 
-        A leader has acknowledged all that it applied, and nothing else. A follower may have applied what its leader has
-        not acknowledged yet, and whoever hears of that later must hear of the change as well.
+        A leader has acknowledged all that it applied, and nothing else. A follower may have applied a write that its
+        leader has not acknowledged yet, and a client that gets that acknowledgement later must also get the change.
         """
         index = self._replica.applied_index if self._replica.is_leader else index
         return Place(max(index, self.home.history.oldest))
 
     def checked(self, cursor: Offsets) -> Offsets:
-        """``cursor``, if all that came behind it is known here. Raises ``Compacted``."""
+        """Return ``cursor`` if all changes after it are kept here. Otherwise raise ``Compacted``."""
         if self.merge.reaches(cursor):
             return cursor
         error = Compacted(

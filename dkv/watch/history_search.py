@@ -1,8 +1,8 @@
-"""``HistorySearch`` finds another node that still has the changes which this one has forgotten, or never had. The watch
-routes ask it before they refuse a watch as compacted.
+"""Finds another node whose history still has the changes that this node has dropped, or never had.
 
-Histories differ where a node was given a snapshot, or was started by a version that kept none. After such an event
-thousands of watchers may ask at once, so the others are asked once for all of them, and not again for a moment.
+The watch routes ask here before they refuse a watch as compacted. Histories differ where a node was given a snapshot,
+or was started by a version that kept none. After such an event thousands of watchers may ask at once, so the other
+nodes are asked once for all of them, and the answers are cached for a moment.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from dkv.errors import DkvError, LeaderHint
 from dkv.runtime.clock import Clock
 
 KNOWN_S = 1.0
-"""An answer holds so long: a history that reached far enough a moment ago mostly still does."""
+"""How long the answers are cached. A history that reached far enough a moment ago mostly still does."""
 
 ASK_S = 1.0
-"""For the others to answer; who is silent does not help a watcher."""
+"""The timeout for the other nodes' answers. A slower node would not help a watcher."""
 
 
 class HistorySearch:
-    """``call``: as ``dkv.api.peer_calls`` has it."""
+    """Asks the other members how far back their histories go. ``call`` sends a request (``dkv.api.peer_calls``)."""
 
     def __init__(self, directory: Directory, call: Callable[..., Awaitable[Any]], clock: Clock) -> None:
         self._directory, self._call, self._clock = directory, call, clock
@@ -32,7 +32,7 @@ class HistorySearch:
         self._lock = asyncio.Lock()
 
     async def find(self, index: int, deadline: float) -> LeaderHint | None:
-        """The node whose history goes back furthest, if it knows what came behind the entry at ``index``."""
+        """Return the node whose history goes back furthest, if it has the changes after the entry at ``index``."""
         async with self._lock:
             if self._clock.now() >= self._known_until:
                 await self._ask(deadline)
@@ -52,7 +52,7 @@ class HistorySearch:
         self._known_until = self._clock.now() + KNOWN_S
 
     async def _oldest(self, rest: str, deadline: float) -> int | None:
-        """None: it does not answer, or keeps no history."""
+        """Return the index at which a node's history begins, or None if it does not answer or keeps no history."""
         try:
             status = await self._call(rest, "GET", "/status", None, deadline)
         except DkvError:

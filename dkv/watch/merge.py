@@ -1,9 +1,9 @@
-"""``Merge`` reads the histories of all groups as one stream, in which the changes of each key are in order. The
-watchers read from it. Pure.
+"""Merges the histories of all groups into one stream for watchers, in which each key's changes are in order. Pure.
 
-A reader's *offsets* are a place in each history. Groups are read independently, except at barriers: a reader passes an
-arrival only when it has read the source up to the move, and passes the deletion of a prefix in all groups at once. So
-a group that stands still holds up only what depends on it. A cluster of one group has one track and no barriers.
+A reader's *offsets* are a place in each history. Groups are read independently, except at barriers
+(``dkv.kv.barriers``). A reader passes the arrival of moved slots only when it has read their source group up to the
+move, and passes the deletion of a prefix in all groups at once. So a stalled group holds up only what depends on it. A
+cluster of one group has one track and no barriers.
 """
 
 from __future__ import annotations
@@ -15,20 +15,23 @@ from dkv.kv.barriers import Arrived, Cleared, Left
 from dkv.kv.history import CLEARED, Change, Crossing, History, Place, whole
 
 Offsets = tuple[Place, ...]
-"""The place in group 1, in group 2 and so on. Groups beyond its end are younger, and are read from ``START``."""
+"""A place in group 1, in group 2, and so on. Groups beyond the tuple's end are newer, and are read from ``START``."""
 
 START: Final = Place(0)
 
 
 class Told(NamedTuple):
-    """A change, and the cursor behind it."""
+    """A change, and the cursor just after it."""
 
     change: Change
     cursor: Offsets
 
 
 class Track(Protocol):
-    """One group's history as this node has it, up to ``revision``. ``cleared`` numbers its last deletion by then."""
+    """One group's history as this node has it, up to ``revision``.
+
+    ``cleared`` is the number of the group's last deletion of a prefix up to that revision.
+    """
 
     @property
     def history(self) -> History: ...
@@ -41,15 +44,20 @@ class Track(Protocol):
 
 
 class Merge:
-    """``published`` is where a reader stands who has read all that can be put in order. Nobody reads beyond it.
-    ``jumps`` counts how often it had to skip what a history lacks."""
+    """Reads the groups' tracks as one stream.
+
+    ``published`` is the cursor after all changes that can be put in order so far, and no reader goes beyond it.
+    ``jumps`` counts how often it has skipped changes: at ``begin``, or because a history lacked them.
+    """
 
     def __init__(self, tracks: Sequence[Track]) -> None:
         self.jumps = 0
         self.begin(tracks)
 
     def begin(self, tracks: Sequence[Track]) -> None:
-        """Go on from where these stand. The tracks of new groups are appended to ``tracks``."""
+        """Start over from the current ends of ``tracks``. Callers append the tracks of new groups to
+        ``self.tracks``.
+        """
         self.tracks = list(tracks)
         self.published: Offsets = tuple(Place(track.revision) for track in tracks)
         self.jumps += 1
@@ -58,11 +66,11 @@ class Merge:
         return cursor + (START,) * (len(self.tracks) - len(cursor))
 
     def reaches(self, cursor: Offsets) -> bool:
-        """Whether all that came behind ``cursor`` is kept here, or has not come here yet."""
+        """Whether all changes after ``cursor`` are kept here, or have not arrived yet."""
         return all(track.history.reaches(place) for track, place in zip(self.tracks, self.padded(cursor), strict=False))
 
     def first_kept(self, cursor: Offsets) -> Offsets:
-        """The first cursor from ``cursor`` on that is reached, and has passed no barrier in one of its groups only."""
+        """Return the first cursor from ``cursor`` on that ``reaches`` accepts and that has no barrier half passed."""
         pairs = zip(self.tracks, self.padded(cursor), strict=False)
         places = [place if track.history.reaches(place) else Place(track.history.oldest) for track, place in pairs]
         before: list[Place] = []
@@ -108,11 +116,13 @@ class Merge:
         return self.published != before
 
     def read(self, cursor: Offsets, prefix: str, count_max: int) -> tuple[list[Told], Offsets]:
-        """Up to ``count_max`` changes under ``prefix``, and the cursor from which to go on. That stays the same once
-        nothing is left to read."""
+        """Return up to ``count_max`` changes under ``prefix``, and the cursor from which to go on.
+
+        The cursor stays the same once nothing is left to read.
+        """
         places, groups = list(self.padded(cursor)), len(self.published)
         told: list[Told] = []
-        first = hash(cursor)  # If one group always came first, a slow reader might never come to the others.
+        first = hash(cursor)  # If one group always came first, a slow reader might never get to the others.
         for turn in range(groups):
             at = (first + turn) % groups
             if not self._read_track(places, at, prefix, told, count_max) or len(told) == count_max:
@@ -120,7 +130,7 @@ class Merge:
         return told, tuple(places)
 
     def _read_track(self, places: list[Place], at: int, prefix: str, told: list[Told], count_max: int) -> bool:
-        """Up to its next barrier, and across it if that is possible. False: one read has done enough."""
+        """Read one track up to its next barrier, and across it if possible. False if this ``read`` should stop."""
         place, history, until = places[at], self.tracks[at].history, self.published[at].index
         if whole(place) >= until:
             return True
@@ -139,7 +149,7 @@ class Merge:
         return True
 
     def _cross(self, places: list[Place], at: int, crossing: Crossing) -> list[Crossing]:
-        """Move ``places`` across the barrier → what was crossed; nothing if other groups must be read first."""
+        """Move ``places`` across the barrier and return its crossings; none if other groups must be read first."""
         barrier, crossed = crossing.barrier, {at: crossing}
         if isinstance(barrier, Arrived):
             if barrier.source > len(self.tracks) or whole(places[barrier.source - 1]) < barrier.revision:
@@ -151,7 +161,10 @@ class Merge:
         return list(crossed.values())
 
     def _parts(self, places: list[Place], deletion: Cleared) -> dict[int, Crossing]:
-        """Nothing unless each of its groups stands right before it. A group that began behind it is not waited for."""
+        """Return a deletion's crossing in each of its groups, or nothing unless all of them stand right before it.
+
+        A group whose track begins after the deletion is not waited for.
+        """
         if max(deletion.groups) > len(self.tracks):
             return {}
         parts: dict[int, Crossing] = {}
@@ -166,7 +179,7 @@ class Merge:
         return parts
 
     def changed_behind(self, cursor: Offsets) -> tuple[list[str], set[str]]:
-        """What was published since ``published`` was ``cursor``: all keys and prefixes, and the prefixes alone."""
+        """Return the keys and deleted prefixes published after ``cursor``, and also those prefixes alone."""
         keys: list[str] = []
         cleared: set[str] = set()
         for track, after, until in zip(self.tracks, self.padded(cursor), self.published, strict=False):
@@ -178,7 +191,10 @@ class Merge:
 
 
 def next_deletion(track: Track, place: Place) -> tuple[int, Crossing | None]:
-    """The group's first deletion behind ``place``. If it has not come yet, the least number that it can have."""
+    """Return the number and crossing of the group's first deletion of a prefix after ``place``.
+
+    If none has arrived yet, return the least number that it can have, and None.
+    """
     crossing = track.history.next_deletion(place)
     if crossing is not None and crossing.revision <= track.revision and isinstance(crossing.barrier, Cleared):
         return crossing.barrier.number, crossing
@@ -191,7 +207,7 @@ def groups_of(deletion: Crossing) -> list[int]:
 
 
 def _deletion_in(crossed: list[Crossing], prefix: str) -> Change | None:
-    """One change for all parts, with the revision that the deletion was answered with."""
+    """Return one change for all parts of a deletion that concerns ``prefix``, with the revision of its reply."""
     for revision, _, part in sorted(crossed, key=lambda each: -each.revision):
         if isinstance(part, Cleared) and part.had_keys:
             concerns = part.prefix.startswith(prefix) or prefix.startswith(part.prefix)

@@ -1,9 +1,8 @@
-"""A mirror is a copy of a group's history at a node where somebody watches. The sharded feed keeps one for each group
-but home.
+"""Copies a group's history to a node that has watchers. The sharded feed keeps such a *mirror* of each group but home.
 
-A mirror is pulled from any replica: this node's if it has one, else the leader's. Watchers read the mirror alone, so
-they do not notice when a replica opens, closes or is given a snapshot. It has the limits of every history, and shares
-its keys and values with a replica at this node.
+A mirror pulls from any replica: this node's if it has one, else the leader's. Watchers read only the mirror, so they do
+not notice when a replica opens, closes or is given a snapshot. A mirror has the size limits of every history, and
+shares its keys and values with a replica at this node.
 """
 
 from __future__ import annotations
@@ -25,20 +24,23 @@ from dkv.sharding.routing import ATTEMPT_S, GroupRequest, Routing
 from dkv.watch.feed import ReplicaTrack
 
 POLL_S: Final = 0.5
-"""A replica that has nothing new says so after this time, which shows that it is still there."""
+"""The timeout of a long poll. A replica that has nothing new answers after it, which shows that it is still there."""
 PACE_S: Final = 0.002
-"""Between two pulls of a mirror that is level, so that one pull carries many entries of a busy group."""
+"""The pause between two pulls of a mirror that has caught up, so that one pull carries many entries of a busy group."""
 RETRY_S: Final = 0.05
-"""Before the next replica is asked, after one that failed."""
+"""The pause after a failed pull, before the next replica is asked."""
 KNOWN_S: Final = 1.0
-"""For so long a mirror remembers that no replica goes back further, since thousands of watchers may ask at once."""
+"""How long a mirror remembers that no replica goes back further, since thousands of watchers may ask at once."""
 PULL_BYTES: Final = 256 * 1024
-"""Of the changes in one answer, which shares its link with Raft. The change that passes it is the last one."""
+"""The size of the changes in one answer, which shares its link with Raft. The change that exceeds it is the last."""
 
 
 class Pull(GroupRequest, frozen=True):
-    """The first entries behind ``after``, the last ones up to ``until``, or with neither only where the history ends.
-    The first ``skip`` changes of them have come with earlier answers."""
+    """A request for a part of a group's history.
+
+    With ``after`` it asks for the first entries after that revision, with ``until`` alone for the last ones up to it,
+    and with neither only for where the history ends. The first ``skip`` changes came with earlier answers.
+    """
 
     after: int | None = None
     until: int | None = None
@@ -46,7 +48,7 @@ class Pull(GroupRequest, frozen=True):
 
 
 class Pulled(msgspec.Struct, frozen=True, array_like=True):
-    """``revision`` and ``cleared`` tell how far the replica has come, and ``leader`` whom it hears."""
+    """The answer to a ``Pull``. ``revision`` and ``cleared`` are the replica's (see ``Track``), as is ``leader``."""
 
     excerpt: Excerpt
     revision: int
@@ -63,7 +65,7 @@ class HistoryServer:
         routing.rpc.serve(Pull, self._pull)
 
     def follow(self) -> None:
-        """After each turn."""
+        """Wake the long polls whose group has new entries. Call after each turn."""
         for news, (track, after) in self._polls.items():
             if track.revision > after:
                 news.set()
@@ -100,7 +102,9 @@ class HistoryServer:
 
 
 def _portion(excerpt: Excerpt, skip: int) -> Excerpt:
-    """A single entry may have changed more than a frame holds."""
+    """Drop the first ``skip`` changes and cut the rest to ``PULL_BYTES``: one entry may change more than fits a
+    frame.
+    """
     keys, records = excerpt.keys[skip:], excerpt.records[skip:]
     end, size_bytes = len(keys), sum(map(len, keys)) + sum(map(len, records))
     while end > 1 and (size_bytes := size_bytes - len(keys[end - 1]) - len(records[end - 1])) >= PULL_BYTES:
@@ -109,9 +113,12 @@ def _portion(excerpt: Excerpt, skip: int) -> Excerpt:
 
 
 class Mirror:
-    """A ``dkv.watch.merge.Track``. One that ``is_placed`` from the outset copies its group from the start; any other
-    begins where the first replica that answers stands. ``on_news`` is called when it has gone on. Its owner counts
-    ``silent_beats`` up, and each answer of a replica that hears a leader sets them back."""
+    """A local copy of one group's history, which ``run`` keeps up to date; a ``dkv.watch.merge.Track``.
+
+    If ``is_placed`` is set from the outset, the mirror copies its group from the start. Otherwise it begins at the
+    revision of the first replica that answers. ``on_news`` is called after each pull that it takes. The owner counts
+    ``silent_beats`` up, and each answer from a replica that knows a leader resets it.
+    """
 
     def __init__(self, routing: Routing, group: GroupId, on_news: Callable[[], None], *, is_placed: bool) -> None:
         self._routing, self.group, self._on_news, self.is_placed = routing, group, on_news, is_placed
@@ -151,7 +158,8 @@ class Mirror:
         excerpt = pulled.excerpt
         if excerpt.after < self.revision:
             return
-        if excerpt.after > self.revision:  # Whoever watches is told that changes are missing.
+        # A gap: the history starts anew, so that watchers learn that changes are missing.
+        if excerpt.after > self.revision:
             self.history = History()
             self.history.begin_behind(excerpt.after)
         self.history.append(excerpt)
@@ -161,7 +169,7 @@ class Mirror:
         self._on_news()
 
     async def reach_back(self, place: Place) -> None:
-        """Fetch older changes until those behind ``place`` are here, or no replica has more. Raises ``NoLeader``."""
+        """Fetch older changes until those after ``place`` are here, or no replica has more. Raises ``NoLeader``."""
         while not self.history.reaches(place):
             async with self._reaching:
                 history = self.history
@@ -177,12 +185,12 @@ class Mirror:
                 await asyncio.sleep(0)  # This node's own replica answers without a pass of the loop.
 
     def _hosts(self) -> list[NodeId]:
-        """The best source comes first."""
+        """Return the group's nodes, the best source first: this node, then the leader."""
         me, leader = self._routing.me, self._routing.leader(self.group)
         return sorted(self._routing.table.groups[self.group].hosts, key=lambda node: (node != me, node != leader))
 
     async def _fetch_anywhere(self, pull: Pull) -> Pulled:
-        """Raises ``Compacted`` if all replicas that answer have forgotten it, and ``NoLeader`` if none answers."""
+        """Try each replica. Raises ``Compacted`` if all that answer have dropped the changes, else ``NoLeader``."""
         failure: DkvError = NoLeader(
             f"No replica of group {self.group} answers. Nothing is lost; ask another node, or again shortly."
         )

@@ -1,8 +1,8 @@
-"""These functions find the offsets from which a watch resumes after a scan that was no snapshot of all groups. The
-sharded feed calls them. Pure.
+"""Finds the offsets from which a watch resumes after a scan that was not a snapshot of all groups. Pure.
 
-Such a scan has left out the groups that had none of its slots, or has read each group as it happened to be
-(``level=none``). The barriers that came after it tell where the others begin, and whether its states fit together.
+Such a scan has left out the groups that had none of its slots, or has read each group at an arbitrary moment
+(``level=none``). The barriers that came after the scan show where the watch must begin in the other groups, and whether
+the states that the scan saw fit together. The sharded feed is the caller.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ from dkv.watch.merge import Offsets, Track, groups_of, next_deletion
 
 
 class Onset(msgspec.Struct, frozen=True, array_like=True):
-    """A place from which a group may be read. The next ``deletion`` behind it has these ``groups``."""
+    """A place from which a group may be read.
+
+    ``deletion`` is the number of the next deletion of a prefix after that place, and ``groups`` are its groups.
+    """
 
     place: tuple[int, int]
     deletion: int
@@ -26,8 +29,11 @@ class Onset(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Outline(msgspec.Struct, frozen=True, array_like=True):
-    """A group's barriers behind ``onset``, up to its ``revision``. For each epoch ``moves`` has the other group, and
-    the onset right before the move. ``epoch`` is the last move that has its barrier here."""
+    """A summary of a group's barriers from ``onset`` up to its current ``revision``.
+
+    ``moves`` gives for each move's epoch the other group, and the onset right before the move. ``epoch`` is that of the
+    last move whose barrier the group has reached.
+    """
 
     revision: int
     epoch: int
@@ -50,11 +56,14 @@ def _onset(track: Track, place: Place) -> Onset:
 
 
 def completed(read: Collection[int], outlines: Mapping[int, Outline]) -> Offsets | None:
-    """None: the scan saw a move or a deletion in one group and not in another, or a history has forgotten a move.
+    """Return offsets for all groups that continue a scan of the groups ``read``.
 
-    ``outlines`` are of all groups: behind the place where a group was ``read``, else behind its start. The latter must
-    have been made first, so that no slot has reached them by a move which the former do not show. Such a group begins
-    before its first move together with a group that is followed by then, or else where it stands.
+    Returns None if the scan saw a move or a deletion in one group and not in another, or if a history has dropped a
+    move.
+
+    ``outlines`` cover all groups: from the scan's place for a group that was read, else from the group's start. The
+    latter must have been made first, so that no slot has reached those groups by a move which the former do not show.
+    An unread group begins before its first move with a group that is followed by then, or else at its end.
     """
     onsets = {group: outlines[group].onset for group in read}
     moves = [(epoch, group, other) for group, each in outlines.items() for epoch, (other, _) in each.moves.items()]

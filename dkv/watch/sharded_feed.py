@@ -1,5 +1,6 @@
-"""``ShardedFeed`` extends a node's feed to all groups. It keeps mirrors while somebody watches, and finds where a new
-watch begins. Home needs no mirror, because every node has a replica of it.
+"""Extends a node's feed to all groups: keeps mirrors while there are watchers, and finds where a new watch begins.
+
+The home group needs no mirror, because every node has a replica of it.
 """
 
 from __future__ import annotations
@@ -25,20 +26,24 @@ from dkv.watch.mirrors import HistoryServer, Mirror
 from dkv.watch.resume import Outline, completed, outline_of
 
 LINGER_S: Final = 30.0
-"""Mirrors are kept for at least so long after the last watcher, who may come back."""
+"""Mirrors are kept for at least this long after the last watcher has left, since it may come back."""
 LAG_S: Final = 0.25
-"""A watch waits so long for this node to come to its token, before the groups are asked why it does not."""
+"""How long a watch waits for this node to catch up with its token, before the lagging groups are asked if they
+answer.
+"""
 
 
 class Survey(GroupRequest, frozen=True):
-    """Answered with an ``Outline`` behind the revision ``after``, or behind the present, of a linearizable state in
-    which no deletion is under way."""
+    """A request for a group's ``Outline`` after the revision ``after``, or after its current one.
+
+    It is answered from a linearizable state in which no deletion of a prefix is in progress.
+    """
 
     after: int | None = None
 
 
 def serve_other_nodes(sharding: Sharding) -> None:
-    """Answer the nodes at which somebody watches a group of this node."""
+    """Serve the pulls and surveys of the nodes whose watchers follow a group of this node."""
     routing, snapshot_reads = sharding.routing, sharding.snapshot_reads
     sharding.host.after_turn.append(HistoryServer(routing).follow)
 
@@ -51,7 +56,7 @@ def serve_other_nodes(sharding: Sharding) -> None:
 
 
 def feed_of(sharding: Sharding, cluster: str) -> Feed:
-    """A feed of home's changes, and of all groups' once the cluster is sharded. ``cluster`` is the cluster's id."""
+    """Return the node's feed: of the home group, and of all groups once the cluster (this id) is sharded."""
     home = sharding.routing.home
     feed = Feed(sharding.host, home.replica, home.store, cluster)
     sharding.when_sharded(lambda: feed.shard(ShardedFeed(feed, sharding)))
@@ -59,7 +64,7 @@ def feed_of(sharding: Sharding, cluster: str) -> Feed:
 
 
 class ShardedFeed:
-    """A ``dkv.watch.feed.Groups``."""
+    """The ``dkv.watch.feed.Groups`` of a sharded cluster. It starts the mirrors with the first watch."""
 
     def __init__(self, feed: Feed, sharding: Sharding) -> None:
         self._feed, self._merge = feed, feed.merge
@@ -111,8 +116,11 @@ class ShardedFeed:
             self.publish()
 
     def beat(self) -> GroupId | None:
-        """A silent group is named once in ``DEAF_BEATS``. It may be down for all nodes, so watches are still taken in
-        between, and tell the other groups' changes."""
+        """Count a beat, and return a group that has been silent for ``DEAF_BEATS``, at most once in that time.
+
+        The group may be down for all nodes, so watches are still accepted in between, and get the other groups'
+        changes.
+        """
         for mirror in self._mirrors:
             mirror.silent_beats += 1
         silent = [mirror for mirror in self._mirrors if mirror.silent_beats >= DEAF_BEATS]
@@ -123,7 +131,7 @@ class ShardedFeed:
         return silent[0].group
 
     def publish(self) -> None:
-        """A node that is cut off from home would not learn of a revoked token, so it tells nothing new meanwhile."""
+        """Publish new changes, unless this node is cut off from the home group, where it would miss a revoked token."""
         if not self._is_awake:
             return
         try:
@@ -163,8 +171,11 @@ class ShardedFeed:
             self._was_used = True
 
     async def _now(self, deadline: float) -> Offsets:
-        """All who have asked before a round begins share its answer. A lock would let only one of them go on with
-        each pass of the loop."""
+        """Return the cursor for a watch from now on, from a round of surveys that began after this call.
+
+        All callers that came before a round share its result. A lock would let only one of them go on with each pass of
+        the event loop.
+        """
         asked = self._rounds
         while self._present[0] <= asked:
             if self._round is not None:
@@ -218,8 +229,11 @@ class ShardedFeed:
         return cursor
 
     async def _within_reach(self, places: dict[GroupId, Place], deadline: float) -> dict[GroupId, Place]:
-        """Without the groups that do not answer: their changes follow when they are back. If that is so of home, this
-        node is more likely cut off itself, and the watcher is better off elsewhere."""
+        """Return the lagging ``places`` without the groups that do not answer, whose changes follow later.
+
+        If the home group does not answer, all places are returned: this node is then more likely cut off itself, and
+        the watcher is better off elsewhere.
+        """
         lagging = self._lagging(places)
         until = min(deadline, self._routing.clock.now() + ATTEMPT_S)
         ends = await self._snapshot_reads.ask_all([Survey(group) for group in {HOME, *lagging}], Outline, until)

@@ -1,14 +1,15 @@
-"""``Watchers`` knows where each watcher stands in the shared history, and decides what is written to which one next.
-The watch routes drive it. Pure.
+"""Tracks each watcher's place in the shared history, and decides what is written to which watcher next. Pure.
 
-Watchers of one prefix who stand at the same place are a *cohort*: what comes next is made once, and the same bytes are
-written to each. A cohort that has heard everything is idle, and found again by its prefix: a change costs one look for
-each length that prefixes have, however many watch. Nobody has a queue: who does not read is left at its place, goes on
-from the history when it reads again, and is sent away if the history has gone on without it.
+Watchers of one prefix at the same place form a *cohort*: their next events are encoded once, and the same bytes are
+written to each. A cohort that has been sent everything is idle, and is indexed by its prefix. So a change costs one
+lookup for each distinct length of prefix, however many watchers there are.
 
-Invariant: whoever watches gets each change of its prefix behind its place once, in its key's order, or is sent away
-with the place to which it heard all. Everything is done in slices, so that neither a turn nor a write waits for
-watchers.
+No watcher has a queue. One that does not read stays at its place, and goes on from the history when it reads again. Its
+watch is ended if the history has dropped that place meanwhile.
+
+Invariant: a watcher gets each change under its prefix after its place once, in the key's order, or its watch is ended
+with the place up to which it got everything. The work is done in slices, so that neither a turn nor a write waits for
+watchers. The watch routes drive this module.
 """
 
 from __future__ import annotations
@@ -22,70 +23,77 @@ from dkv.kv.history import CHANGES_MAX
 from dkv.watch.merge import Merge, Offsets, Told
 
 SLICE_WRITES = 32
-"""Writes, or looks at the history, between two passes of the event loop: half a millisecond."""
+"""The writes or reads of the history in one slice, between two passes of the event loop: half a millisecond."""
 
 CHANGES_PER_WRITE: Final = 8
-"""Made in the time that one write takes."""
+"""Encoding this many changes takes as long as one write."""
 
 CHUNK_CHANGES = 64
-"""Made into one write at most; what they come to in bytes is for ``Wording`` to bound."""
+"""The limit of the changes in one write. ``Wording`` limits their size in bytes."""
 
 BEAT_S: Final = 0.1
 HEARTBEAT_S = 3.0
-"""Each idle watcher hears this often that it is connected, and where it stands. A client leaves a node that has missed
-three heartbeats. For 10,000 watchers they take a twentieth of a processor."""
+"""How often an idle watcher gets a heartbeat with its place. A client leaves a node after three missed heartbeats. For
+10,000 watchers they take a twentieth of a processor.
+"""
 
 TURNOVER: Final = 4
-"""And before this part of the history has gone: its place is then still known when it comes back."""
+"""A heartbeat also comes before 1/``TURNOVER`` of the history is replaced, so the place is still kept at a
+reconnect.
+"""
 
 STUCK_S: Final = 30.0
 STUCK_BEATS = round(STUCK_S / BEAT_S)
-"""Who has read nothing for so long is cut off."""
+"""A watcher that has read nothing for this long is disconnected."""
 
 LOOK_BEATS = 10
-"""Between two looks at those who do not read."""
+"""The number of beats between two checks of the watchers that do not read."""
 
 
 class Watcher(Protocol):
-    """A connection. ``cohort`` belongs to ``Watchers``."""
+    """A watcher's connection. Only ``Watchers`` sets ``cohort``."""
 
     cohort: Cohort | None
 
     def write(self, data: bytes) -> bool:
-        """False: it took this, and takes no more until ``resume`` is called for it."""
+        """Write ``data``. False if the connection took it, but takes no more until ``Watchers.resume``."""
         ...
 
     def end(self, data: bytes) -> None:
-        """Its last words; it is closed once they are read."""
+        """Write the last ``data``, and close the connection once they are read."""
         ...
 
     def abort(self) -> None:
-        """It is closed at once."""
+        """Close the connection at once."""
         ...
 
 
 class Wording(Protocol):
-    """How things are said to a watcher."""
+    """Encodes the events that are sent to watchers."""
 
     def changes(self, changes: Sequence[Told]) -> tuple[bytes, int]:
-        """Some of them, from the first on, and how many these are: one at least."""
+        """Encode the first of ``changes``, at least one, and return the bytes and how many they are."""
         ...
 
     def progress(self, place: Offsets) -> bytes:
-        """Everything up to ``place`` was told."""
+        """Encode a heartbeat, which says that everything up to ``place`` was sent."""
         ...
 
     def behind(self, place: Offsets) -> bytes:
-        """What comes behind ``place``, to which all was told, is not known here any more."""
+        """Encode the last event for a watcher at ``place``, whose next changes are no longer kept here."""
         ...
 
     def farewell(self, place: Offsets | None, why: DkvError) -> bytes:
-        """This node serves the watch no longer. None: the last change that was told says where to go on."""
+        """Encode the last event when this node ends a watch. Without ``place``, it resumes from its last change."""
         ...
 
 
 class Cohort:
-    """``place``: behind it nothing was told yet; ``until``: the place behind ``chunk``, which ``left`` wait for."""
+    """The watchers of one prefix that are at the same place, and share their writes.
+
+    All changes up to ``place`` were sent. ``chunk`` is the data being sent, ``left`` the watchers that have not got it
+    yet, and ``until`` the place after it. ``ends``: whether the chunk ends the watches.
+    """
 
     __slots__ = ("chunk", "ends", "is_idle", "left", "place", "prefix", "until", "watchers")
 
@@ -99,7 +107,7 @@ class Cohort:
 
 
 def _united(one: Cohort, other: Cohort) -> Cohort:
-    """The larger one takes the watchers of the smaller."""
+    """Move the watchers of the smaller cohort into the larger one, and return that."""
     few, cohort = sorted((one, other), key=lambda each: len(each.watchers))
     for watcher in few.watchers:
         watcher.cohort = cohort
@@ -109,24 +117,27 @@ def _united(one: Cohort, other: Cohort) -> Cohort:
 
 
 class Watchers:
-    """``step`` is to be called, between other things, as long as it returns True, and ``beat`` every ``BEAT_S``."""
+    """All watchers of a node, in cohorts.
+
+    Call ``step`` between other work for as long as it returns True, and ``beat`` every ``BEAT_S``.
+    """
 
     def __init__(self, source: Merge, wording: Wording) -> None:
         self._source, self._wording = source, wording
         self._all: set[Watcher] = set()
         self._idle: dict[str, Cohort] = {}
         self._lengths: dict[int, int] = {}
-        """Of the prefixes of idle cohorts → how many have it."""
+        """For each length of prefix, how many idle cohorts have it."""
         self._ready: deque[Cohort] = deque()
         self._early: dict[tuple[str, Offsets], Cohort] = {}
-        """They have heard everything, and in some group more than is published here."""
+        """The cohorts that have been sent everything, and in some group are ahead of what is published here."""
         self._halted: dict[Watcher, int] = {}
-        """Who does not read → since which beat."""
+        """For each watcher that does not read, the beat since which it has not."""
         self._round: list[Watcher] = []
         self._due: deque[Watcher] = deque()
-        """Who is to hear a heartbeat next; and who is left of the round that it is taken from."""
+        """The watchers whose heartbeat is due. They are taken from ``_round``, the rest of the current round."""
         self._owed = 0.0
-        """How many of them should have heard by now."""
+        """How many heartbeats are owed by now."""
         self._leaving: list[tuple[Watcher, DkvError]] = []
         self._heard = source.published
         self._progress: tuple[Offsets, bytes] = ((), b"")
@@ -136,28 +147,28 @@ class Watchers:
     def __len__(self) -> int:
         return len(self._all)
 
-    # Coming and going
+    # ---- adding and removing watchers
 
     def add(self, watcher: Watcher, prefix: str, place: Offsets) -> None:
-        """It hears everything behind ``place``, which the history reaches."""
+        """Add a watcher that is to get all changes after ``place``, which the history must reach."""
         if not self._all:
             self._heard = self._source.published
         self._all.add(watcher)
         self._ready.append(Cohort(prefix, place, watcher))
 
     def remove(self, watcher: Watcher) -> None:
-        """It is gone."""
+        """Forget a watcher whose connection is closed."""
         self._all.discard(watcher)
         self._halted.pop(watcher, None)
         self._part(watcher)
 
     def resume(self, watcher: Watcher) -> None:
-        """It reads again."""
+        """Go on writing to a watcher that reads again."""
         if watcher.cohort is not None and self._halted.pop(watcher, None) is not None:
             self._ready.append(watcher.cohort)
 
     def _part(self, watcher: Watcher) -> None:
-        """It hears no more with its cohort."""
+        """Take the watcher out of its cohort."""
         cohort, watcher.cohort = watcher.cohort, None
         if cohort is not None:
             cohort.watchers.discard(watcher)
@@ -170,22 +181,22 @@ class Watchers:
         return self._early.get((cohort.prefix, cohort.place)) is cohort
 
     def send_away(self, why: DkvError) -> None:
-        """All who watch now are told ``why`` and their place, in slices."""
+        """End all current watches with the error ``why`` and their place. ``step`` does that in slices."""
         self._leaving = [(watcher, why) for watcher in self._all if watcher.cohort is not None]
 
     @property
     def is_sending_away(self) -> bool:
-        """Whether some of them have not been told yet."""
+        """Whether some watches are still to be ended after ``send_away``."""
         return bool(self._leaving)
 
-    # What has happened
+    # ---- new changes
 
     def follow(self) -> bool:
-        """More was published. Whether somebody is to hear of it."""
+        """Wake the cohorts that newly published changes concern. Returns whether ``step`` has work."""
         heard, self._heard = self._heard, self._source.published
         self._ready += self._early.values()
         self._early = {}
-        if self._idle and not self._source.reaches(heard):  # another history: a snapshot was installed
+        if self._idle and not self._source.reaches(heard):  # A snapshot was installed, which replaced the history.
             for cohort in list(self._idle.values()):
                 self._wake(cohort, heard)
         elif self._idle:
@@ -207,7 +218,7 @@ class Watchers:
         self._ready.append(cohort)
 
     def _rouse(self, cohort: Cohort) -> None:
-        """It is idle no more."""
+        """Take the cohort out of the index of idle cohorts."""
         cohort.is_idle = False
         del self._idle[cohort.prefix]
         length = len(cohort.prefix)
@@ -216,7 +227,7 @@ class Watchers:
             del self._lengths[length]
 
     def _rest(self, cohort: Cohort) -> None:
-        """It has heard everything."""
+        """Make a cohort that has been sent everything idle, and merge it with the idle one of its prefix, if any."""
         other = self._idle.get(cohort.prefix)
         if other is not None:
             cohort = _united(other, cohort)
@@ -226,15 +237,16 @@ class Watchers:
         self._idle[cohort.prefix] = cohort
         cohort.is_idle = True
 
-    # What is written
+    # ---- writing
 
     def step(self) -> bool:
-        """One slice. Whether there is more to do at once."""
+        """Do one slice of writes. Returns whether there is more to do at once."""
         self._budget = SLICE_WRITES
         while self._leaving and self._budget > 0:
             watcher, why = self._leaving.pop()
             self._send_away(watcher, why)
-        while self._due and self._budget > SLICE_WRITES // 2:  # or else who is far behind would silence the others
+        # Only half of the slice, so that both heartbeats and changes get their turn.
+        while self._due and self._budget > SLICE_WRITES // 2:
             self._remind(self._due.popleft())
         while self._ready and self._budget > 0:
             cohort = self._ready.popleft()
@@ -244,7 +256,7 @@ class Watchers:
         return bool(self._leaving or self._ready or self._due)
 
     def _prepare(self, cohort: Cohort) -> bool:
-        """Whether there is something to tell: it is in ``chunk`` then."""
+        """Encode the cohort's next events into its ``chunk``. Returns False if there are none to send."""
         self._budget -= 1
         if not cohort.watchers:
             return False
@@ -274,10 +286,10 @@ class Watchers:
         return False
 
     def _tell(self, cohort: Cohort) -> None:
-        """Its chunk, to as many of those who are left as this slice has room for."""
+        """Write the cohort's chunk to as many of its remaining watchers as this slice allows."""
         while cohort.left and self._budget > 0:
             watcher = cohort.left.pop()
-            if watcher.cohort is cohort:  # or else it went meanwhile
+            if watcher.cohort is cohort:  # Otherwise the watcher has left meanwhile.
                 if cohort.ends:
                     self.end(watcher, cohort.chunk)
                 else:
@@ -300,10 +312,10 @@ class Watchers:
             self._halted[watcher] = self._beats
 
     def end(self, watcher: Watcher, words: bytes) -> None:
-        """It hears these words and no more."""
+        """End a watch with ``words`` as its last data."""
         self._budget -= 1
         self._part(watcher)
-        self._halted[watcher] = self._beats  # until it has read them
+        self._halted[watcher] = self._beats  # Until the watcher has read them.
         watcher.end(words)
 
     def _send_away(self, watcher: Watcher, why: DkvError) -> None:
@@ -316,26 +328,28 @@ class Watchers:
             self._progress = (place, self._wording.progress(place))
         return self._progress[1]
 
-    # Time
+    # ---- heartbeats and timeouts
 
     def beat(self) -> bool:
-        """``BEAT_S`` have passed. Whether somebody is to hear of it."""
+        """Count a beat of ``BEAT_S``, and schedule the heartbeats that are due. Returns whether any are."""
         self._beats += 1
         if self._beats % LOOK_BEATS == 0:
             self._look_at_halted()
-        if self._due:  # there is more to say than time to say it
+        if self._due:  # The heartbeats of the last beat are not written yet.
             return True
         self._owed = min(self._owed + len(self._all) * self._share(), len(self._all))
         while self._owed >= 1:
             self._round = self._round or list(self._all)
             watcher = self._round.pop()
-            if watcher in self._all:  # Thousands who have left must not use up the turns of the rest.
+            if watcher in self._all:  # Thousands that have left must not use up the turns of the rest.
                 self._owed -= 1
                 self._due.append(watcher)
         return bool(self._due)
 
     def _share(self) -> float:
-        """Which part of all is to hear a heartbeat: more when much is written, for then places age sooner."""
+        """Return the share of watchers that get a heartbeat in this beat. It grows with the writes, which age
+        places.
+        """
         share = BEAT_S / HEARTBEAT_S
         for at, track in enumerate(self._source.tracks):
             history = track.history
