@@ -26,10 +26,10 @@ if TYPE_CHECKING:
     import random
 
 
-QUICK, QUICK_TRIES = 4, 3
-"""After the leader's process has closed its links, the election timeout is divided by ``QUICK`` for ``QUICK_TRIES``
-tries. All followers then stand at about the same time, and the vote may be split. A quarter of the timeout is still
-many round trips of any network that dkv is made for.
+QUICK_DIVISOR, QUICK_TRIES = 4, 3
+"""After the leader's process has closed its links, the election timeout is divided by ``QUICK_DIVISOR`` for
+``QUICK_TRIES`` tries. All followers then stand at about the same time, and the vote may be split. A quarter of the
+timeout is still many round trips of any network that dkv is made for.
 """
 
 
@@ -56,7 +56,7 @@ class Elections:
         """Restart the timer with a new random timeout."""
         low, high = self._options.election_timeout_min_s, self._options.election_timeout_max_s
         if self._quick_tries:
-            low, high = low / QUICK, high / QUICK
+            low, high = low / QUICK_DIVISOR, high / QUICK_DIVISOR
         self.deadline = now + low + (high - low) * self._rng.random()
 
     def heard_leader(self, now: float) -> None:
@@ -81,7 +81,7 @@ class Elections:
         """Whether the leader was heard within the maximum election timeout, and may still be named as the leader."""
         return now - self._leader_heard < self._options.election_timeout_max_s
 
-    def is_loyal(self, now: float) -> bool:
+    def refuses_votes(self, now: float) -> bool:
         """Whether the leader was heard within the minimum election timeout, so that votes are refused."""
         return now - self._leader_heard < self._options.election_timeout_min_s
 
@@ -134,9 +134,9 @@ class Candidate:
             self.elections.deadline = clock.now()  # A lone voter need not wait for a leader.
 
     @property
-    def is_loyal(self) -> bool:
+    def refuses_votes(self) -> bool:
         """Whether votes are refused, because this replica leads or has just heard a leader."""
-        return self._library.is_leader or self.elections.is_loyal(self._clock.now())
+        return self._library.is_leader or self.elections.refuses_votes(self._clock.now())
 
     def step(self, now: float, last_tick_at: float) -> None:
         """Start a pre-vote that is due, or the election after a won pre-vote or a TimeoutNow. Call before the tick."""
@@ -165,7 +165,7 @@ class Candidate:
     def on_pre_vote(self, sender: NodeId, request: PreVote) -> None:
         """Answer a pre-vote, without changing any state."""
         up_to_date = LogPosition(request.last_term, request.last_index) >= self._log.last_position
-        granted = request.next_term > self._library.term and up_to_date and not self.is_loyal
+        granted = request.next_term > self._library.term and up_to_date and not self.refuses_votes
         self._send(sender, PreVoteReply(self._library.term, request.next_term, granted))
 
     def on_pre_vote_reply(self, sender: NodeId, reply: PreVoteReply) -> None:
@@ -175,7 +175,7 @@ class Candidate:
             self.elections.granted(reply.next_term, sender)
 
     def on_request_vote(self, sender: NodeId, request: RequestVote) -> None:
-        if request.transfer or not self.is_loyal:
+        if request.transfer or not self.refuses_votes:
             self._library.deliver(sender, request)
 
     def on_vote(self, sender: NodeId, vote: Vote) -> None:

@@ -17,7 +17,7 @@ from dkv.runtime.clock import NEVER, Clock
 
 M = TypeVar("M", bound=StateMachine)
 
-ATTENTION_S: Final = 1.0
+RECENT_READ_S: Final = 1.0
 """How long after a read a follower expects another, and so applies entries at once and asks for every round."""
 
 
@@ -60,7 +60,7 @@ class Follower(Generic[M]):
         library = self._library
         if library.is_leader or library.commit_index <= library.applied_index or self.owes_tick:
             return False
-        if self.was_read or now - self._read_at <= ATTENTION_S or not 0 <= now - self._applied_at < self.apply_s:
+        if self.was_read or now - self._read_at <= RECENT_READ_S or not 0 <= now - self._applied_at < self.apply_s:
             self._applied_at = now
             return False
         self.deferred_index = library.commit_index
@@ -94,7 +94,7 @@ class Follower(Generic[M]):
             return
         self._guard.check_entries(message)
         self._guard.check_memory(message, self._log, self._library.term)
-        self._hear()
+        self._heard_leader()
         judged = self._guard.judge_append(message, self._log, self._library.commit_index)
         self._answering = judged  # The library replies from within deliver(), so judge() can see what it answers.
         self._library.deliver(sender, judged.message)
@@ -104,7 +104,7 @@ class Follower(Generic[M]):
         """Install a snapshot that is ready, or start pulling one: the leader's log begins after the end of ours."""
         if self._candidacy.refuses_old(sender, notice.term):
             return
-        self._hear()
+        self._heard_leader()
         self._library.deliver(sender, notice)
         # The library does not answer a notice, and without an answer the leader would think its quorum lost.
         self._send(sender, AppendReply(notice.term, 0, success=False, reset=False))
@@ -133,10 +133,10 @@ class Follower(Generic[M]):
         if self.was_read:
             self.was_read, self._read_at = False, self.heard_at
         reply = self._guard.judge_reply(reply, self._answering, self._library.commit_index)
-        if reply.success and self.heard_at - self._read_at > ATTENTION_S:
+        if reply.success and self.heard_at - self._read_at > RECENT_READ_S:
             return AppendReply(reply.term, reply.next_index, True, reply.reset, patient=True)
         return reply
 
-    def _hear(self) -> None:
+    def _heard_leader(self) -> None:
         self.heard_at = self._clock.now()
         self._candidacy.heard_leader()

@@ -58,7 +58,7 @@ BACKGROUND_THREADS: Final = 2
 """One thread to flush a checkpoint and one to verify a snapshot. More would only compete for the disk."""
 
 ALL_GROUPS: GroupId = -1
-COMPANY_S: Final = 0.03
+TIMER_COALESCE_S: Final = 0.03
 """When the timer fires, groups that are due within this time join the turn, and so stay in step. An idle node then
 makes one turn, and one write to each peer, for all its groups.
 """
@@ -73,7 +73,7 @@ It waits only while passes bring more writes, so the node never sleeps for it. T
 served one pass after it was read. A commit costs as much as twenty sets, and eight passes bring back nearly all clients
 that the last commit answered.
 """
-FOLLOW_S: Final = 0.08
+AFTER_TURN_INTERVAL_S: Final = 0.08
 """Turns that only pass messages on call ``after_turn`` at most this often. The calls would be a third of their cost."""
 
 
@@ -109,7 +109,7 @@ class Channel(Protocol):
     def lost(self, node: NodeId) -> None: ...
 
 
-class _Seat:
+class _HostedGroup:
     """A group's replica and source. The group joins the next turn if it ``has_work``, or if its timer is ``due``."""
 
     __slots__ = ("applied_index", "due", "has_work", "lacking_bytes", "leads", "replica", "source")
@@ -120,7 +120,7 @@ class _Seat:
         self.applied_index, self.leads = -1, False
 
 
-class _Letter:
+class _Inbound:
     """A received message that waits for the next turn."""
 
     __slots__ = ("message", "replica", "sender")
@@ -173,13 +173,13 @@ class Host:
         self._metrics = metrics
         self._die = die
         self._hit: Hit = pass_by if faults is None else faults.points.hit
-        self._seats: dict[GroupId, _Seat] = {}
-        self._active: list[_Seat] = []
+        self._groups: dict[GroupId, _HostedGroup] = {}
+        self._active: list[_HostedGroup] = []
         """The groups that take part in the current turn."""
         self._up: dict[NodeId, None] = {}
         self._working: dict[GroupId, int] = {}
         self.channels: dict[GroupId, Channel] = {}
-        self._inbox: list[_Letter | _Call] = []
+        self._inbox: list[_Inbound | _Call] = []
         self._inbox_bytes = 0
         self._awaiting_end: list[asyncio.Future[None]] = []
         """The futures that are resolved when a turn ends."""
@@ -201,18 +201,18 @@ class Host:
         """The number of dropped frames, by reason."""
         self.after_turn: list[Callable[[], None]] = []
         """Callbacks for the end of a turn that applied entries, won or lost a leadership, or was asked for by
-        ``wake()``. Other turns call them once every ``FOLLOW_S``. They must be cheap.
+        ``wake()``. Other turns call them once every ``AFTER_TURN_INTERVAL_S``. They must be cheap.
         """
         self.now_and_then: list[Callable[[], None]] = []
         """Like ``after_turn``, but applying entries is no reason to call these."""
-        self._follow_due = -NEVER
+        self._after_turn_due = -NEVER
 
     # ---- groups, frames and link events
 
     def add(self, replica: Replica[Any], source: Source) -> None:
         """Add a group, which takes part from the next turn on."""
-        assert replica.group not in self._seats, f"group {replica.group} is already on this node"
-        self._seats[replica.group] = _Seat(replica, source)
+        assert replica.group not in self._groups, f"group {replica.group} is already on this node"
+        self._groups[replica.group] = _HostedGroup(replica, source)
         self._inbox += [_Call(replica.group, partial(replica.peer_up, node)) for node in self._up]
         self.wake(replica.group)
 
@@ -234,14 +234,14 @@ class Host:
         """Remove a group and fail its waiting operations with ``error``. On return nothing touches its files."""
         while self._phase is not Phase.IDLE or self._working.get(group):
             await self._end_of_turn()
-        seat = self._seats.pop(group)
+        hosted = self._groups.pop(group)
         ours = [each for each in self._inbox if each.group == group]
         self._inbox = [each for each in self._inbox if each.group != group]
         for each in ours:  # To Raft, the messages among them are simply lost.
             if isinstance(each, _Call) and each.waiter is not None:
                 each.waiter.fail(error)
-        seat.source.refuse(error)
-        for _ in seat.replica.close(error):
+        hosted.source.refuse(error)
+        for _ in hosted.replica.close(error):
             await asyncio.sleep(0)
 
     def deliver(self, sender: NodeId, group: GroupId, body: bytes) -> None:
@@ -254,10 +254,10 @@ class Host:
         except BadMessage as error:
             self._refuse_frame("bad_message", f"from {sender}: {error}")
             return
-        seat = self._seats.get(group)
-        if seat is None:  # That is usual for a moment, while a replica moves.
+        hosted = self._groups.get(group)
+        if hosted is None:  # That is usual for a moment, while a replica moves.
             self.refused_frames["unknown_group"] = self.refused_frames.get("unknown_group", 0) + 1
-        elif isinstance(message, ReadProbe) and self._is_resting and seat.replica.confirms(message):
+        elif isinstance(message, ReadProbe) and self._has_no_turn and hosted.replica.confirms(message):
             self._hit("send.before")
             self._send(sender, [(group, encode(ReadProbeReply(message.term, message.round)))])
             self._hit("send.after")
@@ -265,8 +265,8 @@ class Host:
             self._refuse_frame("inbox_full", f"from {sender}: {self._inbox_bytes} bytes wait for a turn")
         else:
             self._inbox_bytes += len(body)
-            replica, seat.has_work = seat.replica, True
-            self._inbox.append(_Letter(replica, sender, message))
+            replica, hosted.has_work = hosted.replica, True
+            self._inbox.append(_Inbound(replica, sender, message))
             if not replica.can_wait(sender, message):
                 self._schedule()
 
@@ -284,21 +284,21 @@ class Host:
     def peer_up(self, node: NodeId) -> None:
         """Tell all groups that the sending link to ``node`` is established."""
         self._up[node] = None
-        for group, seat in self._seats.items():
-            self._call(group, partial(seat.replica.peer_up, node))
+        for group, hosted in self._groups.items():
+            self._call(group, partial(hosted.replica.peer_up, node))
 
     def peer_down(self, node: NodeId, *, reset: bool) -> None:
         """Tell all groups and channels that the sending link to ``node`` ended. ``reset``: its process closed it."""
         self._up.pop(node, None)
-        for group, seat in self._seats.items():
-            self._call(group, partial(seat.replica.peer_down, node, reset=reset))
+        for group, hosted in self._groups.items():
+            self._call(group, partial(hosted.replica.peer_down, node, reset=reset))
         for channel in self.channels.values():
             channel.lost(node)
 
     def peer_lost(self, node: NodeId) -> None:
         """Tell all groups and channels that the process of ``node`` closed the link on which it sent to this node."""
-        for group, seat in self._seats.items():
-            self._call(group, partial(seat.replica.peer_lost, node))
+        for group, hosted in self._groups.items():
+            self._call(group, partial(hosted.replica.peer_lost, node))
         for channel in self.channels.values():
             channel.lost(node)
 
@@ -311,13 +311,13 @@ class Host:
         """
         self._working[group] = self._working.get(group, 0) + 1
         future = self._threads.submit(work)
-        future.add_done_callback(partial(self._worked, partial(self._done, group, done)))
+        future.add_done_callback(partial(self._on_work_finished, partial(self._done, group, done)))
 
     def _done(self, group: GroupId, done: Callable[[Any], None], outcome: Any) -> None:
         self._working[group] -= 1
         done(outcome)
 
-    def _worked(self, done: Callable[[Any], None], future: Future[Any]) -> None:
+    def _on_work_finished(self, done: Callable[[Any], None], future: Future[Any]) -> None:
         # Runs in the worker's thread.
         if future.cancelled():
             return  # the node stops
@@ -326,7 +326,7 @@ class Host:
             outcome = error if error is not None else future.result()
             self._threadsafe(self._call, ALL_GROUPS, partial(done, outcome))
         else:
-            self._threadsafe(self._broken, error)
+            self._threadsafe(self._end_fatally, error)
 
     def _threadsafe(self, function: Callable[..., None], *arguments: Any) -> None:
         if not self._loop.is_closed():
@@ -340,18 +340,18 @@ class Host:
 
     def begin_wait_applied(self, group: GroupId, index: int, deadline: float, ticket: Ticket) -> Waiter:
         """Complete the ticket once ``index`` is applied here (read your writes)."""
-        call = partial(self._seats[group].replica.wait_applied, index)
+        call = partial(self._groups[group].replica.wait_applied, index)
         return self._begin(group, f"wait for index {index}", deadline, call, ticket, appends=False)
 
     async def add_voter(self, group: GroupId, node: NodeId, deadline: float) -> None:
-        await self._ask(group, "addition of a voter", deadline, partial(self._seats[group].replica.add_voter, node))
+        await self._ask(group, "addition of a voter", deadline, partial(self._groups[group].replica.add_voter, node))
 
     async def remove_voter(self, group: GroupId, node: NodeId, deadline: float) -> None:
-        await self._ask(group, "removal of a voter", deadline, partial(self._seats[group].replica.remove_voter, node))
+        await self._ask(group, "removal of a voter", deadline, partial(self._groups[group].replica.remove_voter, node))
 
     async def transfer(self, group: GroupId, target: NodeId | None, deadline: float) -> None:
         """Hand the group's leadership over, and return when another leader is known."""
-        call = partial(self._seats[group].replica.transfer, target)
+        call = partial(self._groups[group].replica.transfer, target)
         await self._ask(group, "transfer of the leadership", deadline, call)
 
     async def _ask(self, group: GroupId, what: str, deadline: float, ask: Callable[[Ticket], None]) -> Any:
@@ -391,12 +391,12 @@ class Host:
 
     def wake(self, group: GroupId = ALL_GROUPS) -> None:
         """Schedule a turn in which ``group`` takes part."""
-        if group in self._seats:
-            self._seats[group].has_work = True
+        if group in self._groups:
+            self._groups[group].has_work = True
         elif group == ALL_GROUPS:
-            self._follow_due = -NEVER
-            for seat in self._seats.values():
-                seat.has_work = True
+            self._after_turn_due = -NEVER
+            for hosted in self._groups.values():
+                hosted.has_work = True
         self._schedule()
 
     def _schedule(self) -> None:
@@ -419,14 +419,14 @@ class Host:
 
     def wake_by(self, due: float, group: GroupId) -> None:
         """Schedule a turn for ``group`` at ``due`` (clock seconds), unless one comes earlier."""
-        seat = self._seats.get(group)
-        if seat is not None and due < seat.due:
-            seat.due = due
-        if self._is_resting:
+        hosted = self._groups.get(group)
+        if hosted is not None and due < hosted.due:
+            hosted.due = due
+        if self._has_no_turn:
             self._arm(due)
 
     @property
-    def _is_resting(self) -> bool:
+    def _has_no_turn(self) -> bool:
         return self._phase is Phase.IDLE and self._turn_handle is None
 
     def _turn(self) -> None:
@@ -438,21 +438,21 @@ class Host:
             self._send_all(early=True)
             self._commit()
         except Exception as error:
-            self._broken(error)
+            self._end_fatally(error)
 
     def _gather(self) -> None:
         inbox, self._inbox, self._inbox_bytes = self._inbox, [], 0
         for each in inbox:
-            if isinstance(each, _Letter):
+            if isinstance(each, _Inbound):
                 self._receive(each.replica, each.sender, each.message)
             else:
                 each.call()
         now = self._clock.now()
-        self._active = [seat for seat in self._seats.values() if seat.has_work or seat.due <= now]
-        for seat in self._active:
-            seat.has_work = False
-            seat.source.hand_over(seat.replica)
-            seat.replica.tick()
+        self._active = [hosted for hosted in self._groups.values() if hosted.has_work or hosted.due <= now]
+        for hosted in self._active:
+            hosted.has_work = False
+            hosted.source.hand_over(hosted.replica)
+            hosted.replica.tick()
 
     def _commit(self) -> None:
         # The commit runs on the loop's thread, because a handover to another thread costs 6 to 10 % of the sets a
@@ -472,7 +472,7 @@ class Host:
             try:
                 self._end_commit(started, future.result)
             except Exception as error:
-                self._broken(error)
+                self._end_fatally(error)
 
     def _end_commit(self, started: float, commit: Callable[[], object]) -> None:
         try:
@@ -499,29 +499,29 @@ class Host:
         self._send_all(early=False)
         self._hit("answer.before")
         short_of_room, has_applied = self.space.room() is not Room.ALL, False
-        for seat in self._active:
-            replica = seat.replica
+        for hosted in self._active:
+            replica = hosted.replica
             replica.settle(short_of_room=short_of_room)
-            seat.lacking_bytes = replica.lacking_bytes
-            if seat.applied_index != replica.applied_index:
-                seat.applied_index, has_applied = replica.applied_index, True
-            if seat.leads != replica.is_leader:
-                seat.leads, self._follow_due = replica.is_leader, -NEVER
-        self.space.checkpoint_bytes = sum([seat.lacking_bytes for seat in self._seats.values()])
+            hosted.lacking_bytes = replica.lacking_bytes
+            if hosted.applied_index != replica.applied_index:
+                hosted.applied_index, has_applied = replica.applied_index, True
+            if hosted.leads != replica.is_leader:
+                hosted.leads, self._after_turn_due = replica.is_leader, -NEVER
+        self.space.checkpoint_bytes = sum([hosted.lacking_bytes for hosted in self._groups.values()])
         now = self._clock.now()
-        if is_due := now >= self._follow_due:
-            self._follow_due = now + FOLLOW_S
+        if is_due := now >= self._after_turn_due:
+            self._after_turn_due = now + AFTER_TURN_INTERVAL_S
         if is_due or has_applied:
             for follow in self.after_turn:
                 follow()
         if is_due:
             for follow in self.now_and_then:
                 follow()
-        for seat in self._active:
-            if seat.has_work or seat.replica.more_to_do():
-                seat.has_work = self._again = True
+        for hosted in self._active:
+            if hosted.has_work or hosted.replica.more_to_do():
+                hosted.has_work = self._again = True
             else:
-                seat.due = min(seat.replica.next_timer(), seat.source.next_timer(seat.replica))
+                hosted.due = min(hosted.replica.next_timer(), hosted.source.next_timer(hosted.replica))
         if self._again:
             self._again = False
             self._schedule()
@@ -531,8 +531,8 @@ class Host:
     def _send_all(self, *, early: bool) -> None:
         # One write per peer: a system call costs more than all the rest of a small message.
         frames: dict[NodeId, list[tuple[GroupId, bytes]]] = {}
-        for seat in self._active:
-            replica = seat.replica
+        for hosted in self._active:
+            replica = hosted.replica
             for node, message in replica.take_early_messages() if early else replica.take_messages():
                 frames.setdefault(node, []).append((replica.group, encode(message)))
         for node, batch in frames.items():
@@ -547,9 +547,9 @@ class Host:
         if not self.space.full:
             log.error("the disk is full: this node neither sends nor answers until there is room (%s)", error)
         self._phase, self.space.full = Phase.STALLED, True
-        for seat in self._seats.values():
-            seat.replica.make_room()
-            seat.source.refuse(no_space(Room.NONE))
+        for hosted in self._groups.values():
+            hosted.replica.make_room()
+            hosted.source.refuse(no_space(Room.NONE))
         self._loop.call_later(STALL_RETRY_S, self._retry)
 
     def _retry(self) -> None:
@@ -558,9 +558,9 @@ class Host:
         try:
             self._commit()
         except Exception as error:
-            self._broken(error)
+            self._end_fatally(error)
 
-    def _broken(self, error: BaseException) -> None:
+    def _end_fatally(self, error: BaseException) -> None:
         self._phase = Phase.ENDED
         self._die(error)
 
@@ -568,8 +568,8 @@ class Host:
 
     def _next_timer(self) -> float:
         due = NEVER
-        for seat in self._seats.values():
-            due = min(due, seat.due)
+        for hosted in self._groups.values():
+            due = min(due, hosted.due)
         return due
 
     def _arm(self, due: float) -> None:
@@ -579,7 +579,7 @@ class Host:
         if self._timer is not None:
             self._timer.cancel()
         self._timer_due = due
-        self._timer = self._loop.call_later(max(self._clock.until(due), TIMER_STEP_S), self._ring)
+        self._timer = self._loop.call_later(max(self._clock.until(due), TIMER_STEP_S), self._on_timer)
 
     def clock_changed(self) -> None:
         """Drop the timer and run a turn, because the clock has jumped or changed its rate."""
@@ -588,7 +588,7 @@ class Host:
         self._timer, self._timer_due = None, float("inf")
         self.wake()
 
-    def _ring(self) -> None:
+    def _on_timer(self) -> None:
         now = self._clock.now()
         self._metrics.eventloop_lag.observe(max(0.0, now - self._timer_due))
         self._timer, self._timer_due = None, float("inf")
@@ -596,8 +596,8 @@ class Host:
         if due > now:
             self._arm(due)
             return
-        for seat in self._seats.values():
-            seat.has_work = seat.has_work or seat.due <= now + COMPANY_S
+        for hosted in self._groups.values():
+            hosted.has_work = hosted.has_work or hosted.due <= now + TIMER_COALESCE_S
         self._schedule()
 
     # ---- shutdown
@@ -609,8 +609,8 @@ class Host:
             if handle is not None:
                 handle.cancel()
         stopping = ShuttingDown("This node is stopping; another one serves.")
-        for seat in self._seats.values():
-            seat.source.refuse(stopping)
+        for hosted in self._groups.values():
+            hosted.source.refuse(stopping)
         self.waiters.fail_all(stopping)
 
     async def stop(self) -> None:

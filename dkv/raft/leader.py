@@ -62,7 +62,7 @@ class Leader:
         """Whether this replica leads and has committed an entry of its term, so knows all earlier commits (Raft §8)."""
         return self._library.is_leader and self._library.commit_index >= self._term_start
 
-    def crowned(self) -> None:
+    def became_leader(self) -> None:
         """Reset the state for a new leadership. The library appends the term's first entry next."""
         self._term_start = self._sent_index = self._log.last_index + 1
         self._outbox.forget_sent()
@@ -141,7 +141,7 @@ class Leader:
         if self._outbox.replied(sender, lost=reply.reset):
             self._library.connected(sender, learner=sender in self._learners)
         if reply.success and reply.next_index > self._log.last_index:
-            self._outbox.found_level(sender, self._replied_at[sender])
+            self._outbox.caught_up(sender, self._replied_at[sender])
         self._library.deliver(sender, reply)
 
     def is_late(self, sender: NodeId, reply: AppendReply) -> bool:

@@ -18,7 +18,7 @@ from dkv.raft.options import Options
 from dkv.raft.pysyncobj_engine import FAIL_REASON, LEADER, Peer, assemble
 from dkv.runtime.clock import Clock
 
-REST_S: Final = 0.02
+IDLE_TICK_S: Final = 0.02
 """A leader with no new input skips a tick if the last one was this recent. Such a tick could only find that the quorum
 is gone.
 """
@@ -114,7 +114,7 @@ class Library:
         """Cached, because it is read often. The library reports each change of its role at once."""
         self._role_changed = role_changed
         self._clock, self._ticked_at = clock, clock.now()
-        self._is_stirred = True
+        self._has_new_input = True
         """Whether the library has had any input since its last tick that a tick acts on."""
         self._append_bytes = options.append_bytes
         self._engine: Any = assemble(self, me, log, options, clock)
@@ -173,13 +173,13 @@ class Library:
         now = self._clock.now()
         if self.is_leader:  # A lone voter commits without any message.
             is_alone = len(self._log.voters) == 1
-            has_work = not 0 <= now - self._ticked_at < REST_S or (
+            has_work = not 0 <= now - self._ticked_at < IDLE_TICK_S or (
                 is_alone and self.applied_index < self._log.last_index
             )
         else:
             has_work = applies and self.applied_index < self.commit_index
-        if self._is_stirred or has_work:
-            self._is_stirred, self._ticked_at = False, now
+        if self._has_new_input or has_work:
+            self._has_new_input, self._ticked_at = False, now
             self._engine.doTick(0)
 
     def replicate(self, spared: Sequence[NodeId] = ()) -> None:
@@ -193,15 +193,15 @@ class Library:
     def propose(self, command: bytes, done: Callable[[Any, int], None]) -> None:
         """Append ``command`` in the next tick. ``done(result, FAIL_REASON)`` follows once it is applied or fails."""
         assert len(command) < self._append_bytes, f"a command of {len(command)} bytes would be fragmented"
-        self._is_stirred = True
+        self._has_new_input = True
         self._engine._applyCommand(command, done, None)
 
     def connected(self, node: NodeId, *, learner: bool = False) -> None:
-        peer, self._is_stirred = Peer(node), True
+        peer, self._has_new_input = Peer(node), True
         self._seam._onReadonlyNodeConnected(peer) if learner else self._seam._onNodeConnected(peer)
 
     def disconnected(self, node: NodeId, *, learner: bool = False) -> None:
-        peer, self._is_stirred = Peer(node), True
+        peer, self._has_new_input = Peer(node), True
         self._seam._onReadonlyNodeDisconnected(peer) if learner else self._seam._onNodeDisconnected(peer)
 
     def campaign(self) -> None:
@@ -240,7 +240,7 @@ class Library:
         self._tell(Peer(sender), to_library(message))
 
     def _tell(self, sender: object, message: dict[str, Any]) -> None:
-        self._is_stirred = self._is_stirred or self.is_leader or message["type"] != "append_entries"
+        self._has_new_input = self._has_new_input or self.is_leader or message["type"] != "append_entries"
         self._seam._onMessageReceived(sender, message)
 
     def outgoing(self, node: NodeId, message: dict[str, Any]) -> None:

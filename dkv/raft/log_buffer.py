@@ -21,7 +21,7 @@ It only speeds up the next start, so it does not usually get an fsync of its own
 """
 
 
-class Deed(StrEnum):
+class ChangeKind(StrEnum):
     """A kind of change that a commit makes to a group's log. The fault points around a commit are named after these."""
 
     APPEND = "append"
@@ -68,7 +68,7 @@ class LogBuffer:
             f"group {self.group}: entry {entry.index} does not follow {self.state.last_index}"
         )
         self.appended.append(entry)
-        self._become(last_index=entry.index)
+        self._update_state(last_index=entry.index)
 
     def truncate_from(self, index: int) -> None:
         """Drop the entries from ``index`` on (a conflict with the leader's log, Raft §5.3)."""
@@ -78,7 +78,7 @@ class LogBuffer:
             f"committed up to {state.commit_index}"
         )
         self.appended = [entry for entry in self.appended if entry.index < index]
-        self._become(last_index=index - 1)
+        self._update_state(last_index=index - 1)
 
     def trim_to(self, index: int, base_voters: Sequence[NodeId]) -> None:
         """Drop the entries before ``index``, which a checkpoint covers. ``base_voters`` are those at ``index``."""
@@ -86,7 +86,7 @@ class LogBuffer:
         assert state.first_index <= index < state.last_index, (
             f"group {self.group}: cannot trim to {index}: two entries stay of {state.first_index}..{state.last_index}"
         )
-        self._become(first_index=index, base_voters=tuple(base_voters))
+        self._update_state(first_index=index, base_voters=tuple(base_voters))
 
     def reset(self, base: Sequence[Entry], base_voters: Sequence[NodeId]) -> None:
         """Replace the log with ``base``, the last two entries that an installed snapshot covers."""
@@ -97,7 +97,7 @@ class LogBuffer:
             f"{self.state.commit_index}"
         )
         self.appended = [previous, last]
-        self._become(
+        self._update_state(
             first_index=previous.index,
             last_index=last.index,
             commit_index=last.index,
@@ -112,7 +112,7 @@ class LogBuffer:
             f"group {self.group}: a second vote in term {term}: {vote} after {state.vote}"
         )
         if (term, vote) != (state.term, state.vote):
-            self._become(term=term, vote=vote)
+            self._update_state(term=term, vote=vote)
 
     def set_commit_index(self, index: int) -> None:
         """Record a lower bound of the commit index. A smaller one is ignored: a restarted replica counts up again."""
@@ -130,17 +130,17 @@ class LogBuffer:
             self._commit_index_turns += 1
         return self._dirty or self._commit_index_turns >= COMMIT_INDEX_TURNS_MAX
 
-    def deeds(self) -> list[Deed]:
+    def change_kinds(self) -> list[ChangeKind]:
         """Return the kinds of change that the next commit will make, in a fixed order."""
         now, stored = self.state, self._stored
         is_install = bool(self.appended) and self.appended[0].index == now.first_index
         does = {
-            Deed.APPEND: bool(self.appended) and not is_install,
-            Deed.VOTE: (now.term, now.vote) != (stored.term, stored.vote),
-            Deed.TRIM: now.first_index > stored.first_index and not is_install,
-            Deed.INSTALL: is_install,
+            ChangeKind.APPEND: bool(self.appended) and not is_install,
+            ChangeKind.VOTE: (now.term, now.vote) != (stored.term, stored.vote),
+            ChangeKind.TRIM: now.first_index > stored.first_index and not is_install,
+            ChangeKind.INSTALL: is_install,
         }
-        return [deed for deed, is_done in does.items() if is_done]
+        return [change_kind for change_kind, is_done in does.items() if is_done]
 
     def change(self) -> Change:
         """What the next commit is to write."""
@@ -153,6 +153,6 @@ class LogBuffer:
         self._commit_index_turns = 0
         self._stored = self.state
 
-    def _become(self, **changes: object) -> None:
+    def _update_state(self, **changes: object) -> None:
         self.state = msgspec.structs.replace(self.state, **changes)
         self._dirty = True

@@ -119,7 +119,7 @@ class Database:
         except apsw.Error as error:
             with suppress(apsw.Error):  # SQLite has already rolled back by itself after most errors.
                 self.execute("ROLLBACK")
-            raise self._meaning(error) from error
+            raise self._translated(error) from error
         if self._wal_pages >= (self._sparing_pages() if self.is_sparing else WAL_PAGES):
             with suppress(DiskFull):  # The transaction is durable. Without room for the copy the WAL grows, if it can.
                 self.copy_wal()
@@ -148,9 +148,9 @@ class Database:
         try:
             self._connection.wal_checkpoint()
         except apsw.Error as error:
-            raise self._meaning(error) from error
+            raise self._translated(error) from error
 
-    def _meaning(self, error: apsw.Error) -> Exception:
+    def _translated(self, error: apsw.Error) -> Exception:
         """Translate an error to ``DiskFull`` or ``FatalError``.
 
         SQLite reports a full disk as such, but not a used-up quota or file size limit. A trial write finds those.
@@ -248,7 +248,7 @@ class LogDatabase:
 
     @property
     def has_work(self) -> bool:
-        return self._littered(self.states) is not None
+        return self._group_to_sweep(self.states) is not None
 
     def is_replaced(self) -> bool:
         """Whether another file has taken the database's name."""
@@ -281,12 +281,12 @@ class LogDatabase:
 
     def write(self, changes: Sequence[Change]) -> None:
         states = self.states | {change.group: change.state for change in changes}
-        littered = self._littered(states)
+        to_sweep = self._group_to_sweep(states)
 
         def write() -> dict[GroupId, int]:
             for change in changes:
                 self._put(change)
-            return {} if littered is None else {littered: self._sweep(littered, states[littered].first_index)}
+            return {} if to_sweep is None else {to_sweep: self._sweep(to_sweep, states[to_sweep].first_index)}
 
         self._swept_to |= self._db.transact(write)
         self.states = states
@@ -370,7 +370,7 @@ class LogDatabase:
     def _delete(self, first_key: int, last_key: int) -> None:
         self._db.execute("DELETE FROM entries WHERE key BETWEEN ? AND ?", (first_key, last_key))
 
-    def _littered(self, states: dict[GroupId, GroupState]) -> GroupId | None:
+    def _group_to_sweep(self, states: dict[GroupId, GroupState]) -> GroupId | None:
         """Return a group that may still have rows below its first entry, if any."""
         return next(
             (group for group, state in states.items() if self._swept_to.get(group, 0) < state.first_index), None

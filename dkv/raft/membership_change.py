@@ -117,7 +117,7 @@ class Changes:
         if self._change is not None:
             self._give_up(f"{self._change.node} was still catching up when another change of the members came.")
         self._change = _Change(op, node, ticket, match_index=0, progress_at=now)
-        self._is_so_already(self._change)
+        self._is_in_log(self._change)
 
     def _refusal(self, op: ChangeOp, node: NodeId) -> str | None:
         joining = self._change is not None and not self._change.proposed
@@ -135,7 +135,7 @@ class Changes:
         change = self._change
         if change is None or change.proposed:
             return
-        if self._is_so_already(change):
+        if self._is_in_log(change):
             return
         if change.op == "add" and not self._has_caught_up(change, now):
             if now - change.progress_at > self._options.learner_patience_s:
@@ -152,7 +152,7 @@ class Changes:
         if change is not None:
             self._finish(change.ticket, LeadershipLost("The leader was deposed while it changed the members."))
 
-    def _is_so_already(self, change: _Change) -> bool:
+    def _is_in_log(self, change: _Change) -> bool:
         """Whether the log has the change already. It succeeds only once committed, as it may be overwritten before."""
         if (change.op == "add") != (change.node in self._log.voters):
             return False

@@ -150,7 +150,7 @@ class Outbox:
         """Note that ``node`` has the log up to ``index`` on its disk."""
         self._acknowledged[node] = index
 
-    def found_level(self, node: NodeId, now: float) -> None:
+    def caught_up(self, node: NodeId, now: float) -> None:
         """Note that ``node`` has just confirmed the whole log, so the next heartbeats need no reply."""
         self._flow(node).quiet_until = now + self._quiet_s
 

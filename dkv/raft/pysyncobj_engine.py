@@ -166,7 +166,7 @@ class _NoDumps(os.PathLike[str]):
         return None, log.entries[1], log.entries[0], [Peer(node) for node in log.voters if node != self._me]
 
 
-class _Seam(Transport):
+class _Transport(Transport):
     """The library's ``Transport``, which passes each outgoing message to ``Library``, at once and in order."""
 
     def __init__(self, library: Library) -> None:
@@ -214,7 +214,7 @@ class _Engine(SyncObj):
             raise FatalError(f"applying entry {index} failed: {error!r}") from error
 
 
-def _install_seams(clock: Clock) -> None:
+def _install_hooks(clock: Clock) -> None:
     stock_journal, stock_serializer = engine.createJournal, engine.Serializer
     if not getattr(stock_journal, "is_dkv", False):
 
@@ -233,8 +233,8 @@ def _install_seams(clock: Clock) -> None:
 def assemble(library: Library, me: NodeId, log: Log, options: Options, clock: Clock) -> _Engine:
     """Return an engine over ``log`` that reports to ``library``. It has not ticked yet."""
     check_pin()
-    _install_seams(clock)
-    journal, seam = _LogJournal(log), _Seam(library)
+    _install_hooks(clock)
+    journal, seam = _LogJournal(log), _Transport(library)
     dumps = _NoDumps(journal, me)
     conf = _configuration(options, journal, dumps, library.state_changed)
     others = [Peer(node) for node in log.voters if node != me]

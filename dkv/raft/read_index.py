@@ -58,9 +58,9 @@ class ReadRounds(Generic[R]):
         self._waiting = []
         return self._last_number
 
-    def resend(self, now: float, patience_s: float) -> int | None:
+    def resend(self, now: float, timeout_s: float) -> int | None:
         """Return the running round's number if it should be sent again, because a probe or a reply may be lost."""
-        if self._running is None or now - self._running.sent_at < patience_s:
+        if self._running is None or now - self._running.sent_at < timeout_s:
             return None
         self._running.sent_at = now
         return self._running.number
@@ -110,13 +110,13 @@ class RemoteReads(Generic[R]):
         """Queue a reader for the next request."""
         self._waiting.append((now, reader))
 
-    def next_question(self, now: float, patience_s: float) -> int | None:
+    def next_question(self, now: float, timeout_s: float) -> int | None:
         """Return the ticket of the request to send now, if readers wait and no request is in flight.
 
         A request that times out is repeated with the same ticket. An answer to any of its copies is valid, however slow
         the link is, because all were sent after these readers arrived.
         """
-        if self._asked and now - self._asked_at >= patience_s:
+        if self._asked and now - self._asked_at >= timeout_s:
             self._asked_at = now
             return self._ticket
         if self._asked or not self._waiting:
@@ -267,7 +267,7 @@ class Readers:
             if not isinstance(reader, RemoteReader):
                 self._remote.begin(reader, now)
 
-    def crowned(self) -> None:
+    def became_leader(self) -> None:
         """Move the readers that waited for another leader's answer into this replica's own rounds."""
         for reader in self._remote.take_all():
             self._rounds.begin(reader)

@@ -204,8 +204,8 @@ class Replica(Generic[M]):
             up=self._up,
             options=options,
         )
-        rooms = (self._candidacy, self._following, self._leading, self._readers, self._state)
-        self._hearing = Dispatch(self._library, *rooms, clock, self._send)
+        handlers = (self._candidacy, self._following, self._leading, self._readers, self._state)
+        self._dispatch = Dispatch(self._library, *handlers, clock, self._send)
         self._proposals = Proposals(self._library, self._end)
         self._changes = Changes(me, self._log, self._library, self._learners, options, self._finish)
         self._handover = Handover(self._library, options, self._finish)
@@ -246,13 +246,13 @@ class Replica(Generic[M]):
 
     def receive(self, sender: NodeId, message: m.Message) -> None:
         """Handle a message from a member of the cluster. Raises ``FatalError`` if it breaks an invariant."""
-        self._hearing.receive(sender, message)
+        self._dispatch.receive(sender, message)
 
     # ---- requests
 
     def can_wait(self, sender: NodeId, message: m.Message) -> bool:
         """Whether ``message`` needs no turn of its own, and can wait for whichever turn comes next."""
-        return self._hearing.can_wait(sender, message) and not self._handover.is_pending
+        return self._dispatch.can_wait(sender, message) and not self._handover.is_pending
 
     def confirms(self, probe: m.ReadProbe) -> bool:
         """Whether the probe may be confirmed between two turns: its term is ours and on disk. Changes no state."""
@@ -334,7 +334,7 @@ class Replica(Generic[M]):
         self._handover.step(now)
         self._library.tick(applies=not defers)
         if self._library.is_leader:
-            self._leading.replicate(now, hurries=self._is_rearranging)
+            self._leading.replicate(now, hurries=self._is_reconfiguring)
         self._read_step(now)
         self._state.tick(self._library.term, now)
         self._last_tick_at = now
@@ -408,7 +408,7 @@ class Replica(Generic[M]):
             due = self._leading.next_timer()
             if self.can_serve_reads:
                 due = min(due, self._readers.next_timer())
-            return min(due, regular) if self._is_rearranging else due
+            return min(due, regular) if self._is_reconfiguring else due
         # The leader's next heartbeat brings a turn, so the timer is for one that is late.
         due = min(max(regular, self._following.heard_at + 1.25 * heartbeat_s), self._following.apply_due)
         return min(due, self.elections.deadline) if self.me in self._log.voters else due
@@ -418,7 +418,7 @@ class Replica(Generic[M]):
         return len(self._log.voters) == 1 and self._log.voters[0] == self.me
 
     @property
-    def _is_rearranging(self) -> bool:
+    def _is_reconfiguring(self) -> bool:
         """Whether a leadership transfer or a change of voters is in progress, or there are learners."""
         return self._handover.is_pending or self._changes.node is not None or not self._learners.is_empty
 
@@ -461,8 +461,8 @@ class Replica(Generic[M]):
         self._role = _ROLES[new]
         now = self._clock.now()
         if new == LEADER:
-            self._leading.crowned()
-            self._readers.crowned()
+            self._leading.became_leader()
+            self._readers.became_leader()
         elif old == LEADER:
             self._following.heard_at = now
             self._leading.deposed()

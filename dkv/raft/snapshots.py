@@ -40,7 +40,7 @@ class SnapshotSender:
         self._store, self._options = store, options
         self._open: dict[int, tuple[CheckpointFile, float]] = {}
         self._sent_whole_index = 0
-        self._has_doubt = False
+        self._was_sent_twice = False
 
     def answer(self, pull: SnapshotPull, newest_index: int, term: int, now: float) -> SnapshotChunk | None:
         """Return the requested chunk, or the newest checkpoint's first chunk if the requested checkpoint is gone.
@@ -62,16 +62,16 @@ class SnapshotSender:
             return None
         data = file.read(offset, self._options.snapshot_chunk_bytes)
         if offset + len(data) >= file.size_bytes or not data:
-            self._has_doubt, self._sent_whole_index = self._sent_whole_index == index, index
+            self._was_sent_twice, self._sent_whole_index = self._sent_whole_index == index, index
         return SnapshotChunk(term, index, offset, file.size_bytes, data)
 
-    def take_doubt(self) -> bool:
+    def take_sent_twice(self) -> bool:
         """Whether the same checkpoint has just been sent to its end again; the flag is cleared.
 
         The follower may have refused it as damaged and would do so for ever, so the caller verifies the file.
         """
-        has_doubt, self._has_doubt = self._has_doubt, False
-        return has_doubt
+        was_sent_twice, self._was_sent_twice = self._was_sent_twice, False
+        return was_sent_twice
 
     def close_idle(self, now: float) -> None:
         """Close the checkpoints that no peer has pulled from for ``snapshot_idle_s``."""

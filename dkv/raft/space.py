@@ -40,7 +40,7 @@ thousands of deletes, even where the reserve is as small as 600 KB (a disk of 12
 COPIES = 3
 """An append takes at most this many times its size: in the write-ahead log, in the log, and as whole pages."""
 
-AGAIN: Final = 1.25
+HYSTERESIS: Final = 1.25
 """Hysteresis: returning to a level takes this many times the free space at which the level was left."""
 
 REFUSALS: Final = {
@@ -59,7 +59,7 @@ def room_on(free_bytes: int, reserve_bytes: int, checkpoint_bytes: int, before: 
     """
     for room, share in SHARES:
         needed_bytes = max(reserve_bytes * share, checkpoint_bytes if room is Room.ALL else 0)
-        if free_bytes >= needed_bytes * (1.0 if before >= room else AGAIN):
+        if free_bytes >= needed_bytes * (1.0 if before >= room else HYSTERESIS):
             return room
     return Room.UPKEEP
 
@@ -101,10 +101,10 @@ class Space:
         now = self._clock.now()
         self._unchecked_bytes += size_bytes
         is_old = now - self._checked_at > CHECK_S or self._unchecked_bytes > CHECK_BYTES
-        room = self._look(now, size_bytes) if is_old or (size_bytes and self._room is not Room.ALL) else self._room
+        room = self._measure(now, size_bytes) if is_old or (size_bytes and self._room is not Room.ALL) else self._room
         return Room.NONE if self.full else room
 
-    def _look(self, now: float, size_bytes: int) -> Room:
+    def _measure(self, now: float, size_bytes: int) -> Room:
         self._checked_at, self._unchecked_bytes, before = now, 0, self._room
         free_bytes, reserve_bytes = self._disk.free_bytes(), self._disk.reserve_bytes
         self._room = room_on(free_bytes, reserve_bytes, self.checkpoint_bytes, before)

@@ -39,7 +39,7 @@ PAUSE_TURNS: Final = 1000
 minute when idle.
 """
 
-SHRUNK: Final = 1 / 32
+SHRUNK_SHARE_MIN: Final = 1 / 32
 """The share by which the state must have shrunk since the last checkpoint for an early one on a nearly full disk."""
 
 log = logging.getLogger(__name__)
@@ -135,7 +135,7 @@ class Checkpointing:
             return False
         if self.index < self.wanted_index <= applied_index:
             return True
-        if self._was_short and machine.size_bytes < self.written_bytes * (1 - SHRUNK):
+        if self._was_short and machine.size_bytes < self.written_bytes * (1 - SHRUNK_SHARE_MIN):
             return True
         later = 1 + self._options.checkpoint_lag
         if entries >= self._options.checkpoint_entries * later:
@@ -336,7 +336,7 @@ class State(Generic[M]):
             self._send_if(sender, self._sender.answer(pull, index, term, now))
         except CheckpointCorrupt as error:
             self.rewrite_checkpoint(index, error)
-        if self._sender.take_doubt():
+        if self._sender.take_sent_twice():
             self._background(lambda: sum(read_through(self._checkpoints, index)), partial(self._checked, index))
 
     def _checked(self, index: int, outcome: object) -> None:

@@ -40,7 +40,7 @@ from dkv.raft.contracts import (
 )
 from dkv.raft.data_directory import PartFile, default_reserve_bytes, disk_errors
 from dkv.raft.directory_lock import DirectoryLock, open_directory
-from dkv.raft.log_buffer import Deed, LogBuffer, genesis_state
+from dkv.raft.log_buffer import ChangeKind, LogBuffer, genesis_state
 from dkv.raft.log_database import DATABASE, WAL, LogDatabase
 from dkv.raft.log_files import (
     JOURNAL,
@@ -63,16 +63,16 @@ LOG_NAMES: Final = (DATABASE, JOURNAL, SEGMENT)
 NEW_JOURNAL: Final = f"{JOURNAL}.new"
 
 BEFORE_COMMIT: Final = {
-    Deed.APPEND: "append.before_commit",
-    Deed.VOTE: "vote.before_commit",
-    Deed.TRIM: "trim.before_commit",
-    Deed.INSTALL: "snapshot.before_install",
+    ChangeKind.APPEND: "append.before_commit",
+    ChangeKind.VOTE: "vote.before_commit",
+    ChangeKind.TRIM: "trim.before_commit",
+    ChangeKind.INSTALL: "snapshot.before_install",
 }
 AFTER_COMMIT: Final = {
-    Deed.APPEND: "append.after_commit",
-    Deed.VOTE: "vote.after_commit",
-    Deed.TRIM: "trim.after_commit",
-    Deed.INSTALL: "snapshot.after_install",
+    ChangeKind.APPEND: "append.after_commit",
+    ChangeKind.VOTE: "vote.after_commit",
+    ChangeKind.TRIM: "trim.after_commit",
+    ChangeKind.INSTALL: "snapshot.after_install",
 }
 """The points of ``dkv.faults.points``."""
 
@@ -208,16 +208,18 @@ class Storage:
         due = [buffer for buffer in self._logs.values() if buffer.end_turn()]
         if not due and not self._store.has_work:
             return None
-        deeds = [deed for buffer in due for deed in buffer.deeds()] if self._faults is not None else []
-        for deed in deeds:
-            self._hit(BEFORE_COMMIT[deed])
+        change_kinds = (
+            [change_kind for buffer in due for change_kind in buffer.change_kinds()] if self._faults is not None else []
+        )
+        for change_kind in change_kinds:
+            self._hit(BEFORE_COMMIT[change_kind])
         changes = [buffer.change() for buffer in due]
         with self._one_at_a_time:
             self._write(changes)
         for buffer in due:
             buffer.written()
-        for deed in deeds:
-            self._hit(AFTER_COMMIT[deed])
+        for change_kind in change_kinds:
+            self._hit(AFTER_COMMIT[change_kind])
         return sum([len(change.entries) for change in changes])
 
     def _write(self, changes: Sequence[Change]) -> None:

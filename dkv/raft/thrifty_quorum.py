@@ -18,7 +18,7 @@ from dkv.raft.contracts import NodeId
 from dkv.raft.options import Options
 from dkv.runtime.clock import NEVER
 
-RIDING_SHARE: Final = 0.75
+FULL_ROUND_SHARE: Final = 0.75
 """A round that begins this far into ``spare_s`` goes to all followers, which saves an extra round for those left
 out.
 """
@@ -49,7 +49,7 @@ class ThriftyQuorum:
         """Begin a round. Returns the followers that make a majority with the leader, or None to send to all."""
         self._rounds = self._rounds + 1 if now - self._round_at < self._gap_s else 0
         self._round_at = now
-        if not self.is_busy or now - self._everybody_at >= self._spare_s * RIDING_SHARE:
+        if not self.is_busy or now - self._everybody_at >= self._spare_s * FULL_ROUND_SHARE:
             return None
         needed = len(voters) // 2
         quickest = [node for node in self._quickest if node in voters]

@@ -39,7 +39,7 @@ def test_a_half_deaf_node_deposes_nobody() -> None:
 
 @pytest.mark.plain
 def test_without_loyalty_a_half_deaf_node_deposes_the_leader() -> None:
-    with mock.patch.object(Candidate, "is_loyal", False):
+    with mock.patch.object(Candidate, "refuses_votes", False):
         assert leadership_with_a_half_deaf_node()[B].term > 1
 
 

@@ -20,9 +20,9 @@ LONG_TAILS = ("append_bytes=4000", "window_bytes=8000", "keep_entries=100000")
 """A log of seconds takes many messages, as one of hours does with those of 4 MiB; and no snapshot takes their place."""
 
 
-def _commits_its_log(crowned: Callable[[Leader], None]) -> Callable[[Leader], None]:
+def _commits_its_log(became_leader: Callable[[Leader], None]) -> Callable[[Leader], None]:
     def hasty(self: Leader) -> None:
-        crowned(self)
+        became_leader(self)
         self._library._engine._SyncObj__raftCommitIndex = self._log.last_index
         self._log.set_commit_index(self._log.last_index)
 
@@ -105,7 +105,7 @@ COMMITS = (
         "new-leader-commits-its-log",
         "Who is elected takes its whole log for committed at once: writes that no majority has are shown to readers, "
         "and vanish with the next leader.",
-        (wrap(Leader, "crowned", _commits_its_log),),
+        (wrap(Leader, "became_leader", _commits_its_log),),
         faults="figure-eight",
     ),
     Mutant(

@@ -272,7 +272,7 @@ def test_loyalty_lasts_for_the_minimum_timeout(heard_ago_s, loyal):
     timer = elections()
     if heard_ago_s != float("inf"):
         timer.heard_leader(NOW - heard_ago_s)
-    assert timer.is_loyal(NOW) is loyal
+    assert timer.refuses_votes(NOW) is loyal
 
 
 def test_a_leader_whose_process_ended_is_mourned_for_a_jitter_only():
@@ -280,7 +280,7 @@ def test_a_leader_whose_process_ended_is_mourned_for_a_jitter_only():
     for _ in range(20):
         timer.heard_leader(NOW)
         timer.lost_leader(NOW)
-        assert not timer.is_loyal(NOW)
+        assert not timer.refuses_votes(NOW)
         deadlines.add(timer.deadline)
     assert min(deadlines) >= NOW
     assert max(deadlines) <= NOW + OPTIONS.leader_lost_jitter_s

@@ -3,7 +3,7 @@
 import pytest
 
 from dkv.raft.contracts import GENESIS, Entry
-from dkv.raft.log_buffer import COMMIT_INDEX_TURNS_MAX, Deed, LogBuffer, genesis_state
+from dkv.raft.log_buffer import COMMIT_INDEX_TURNS_MAX, ChangeKind, LogBuffer, genesis_state
 
 
 def entry(index, term=1):
@@ -95,23 +95,26 @@ def test_the_log_is_not_loaded_over_unwritten_changes():
 
 
 @pytest.mark.parametrize(
-    ("deeds", "calls"),
+    ("change_kinds", "calls"),
     [
         ([], []),
         ([], [lambda log: log.set_commit_index(10)]),
-        ([Deed.APPEND], [lambda log: log.append(entry(11))]),
+        ([ChangeKind.APPEND], [lambda log: log.append(entry(11))]),
         ([], [lambda log: log.append(entry(11)), lambda log: log.truncate_from(11)]),
-        ([Deed.VOTE], [lambda log: log.set_hard_state(3, None)]),
-        ([Deed.VOTE], [lambda log: log.set_hard_state(0, "a")]),
-        ([Deed.TRIM], [lambda log: log.trim_to(4, ["a"])]),
-        ([Deed.INSTALL], [lambda log: log.reset([entry(19), entry(20)], ["a"])]),
-        ([Deed.APPEND, Deed.VOTE], [lambda log: log.set_hard_state(3, "a"), lambda log: log.append(entry(11))]),
+        ([ChangeKind.VOTE], [lambda log: log.set_hard_state(3, None)]),
+        ([ChangeKind.VOTE], [lambda log: log.set_hard_state(0, "a")]),
+        ([ChangeKind.TRIM], [lambda log: log.trim_to(4, ["a"])]),
+        ([ChangeKind.INSTALL], [lambda log: log.reset([entry(19), entry(20)], ["a"])]),
+        (
+            [ChangeKind.APPEND, ChangeKind.VOTE],
+            [lambda log: log.set_hard_state(3, "a"), lambda log: log.append(entry(11))],
+        ),
     ],
 )
-def test_what_a_commit_will_do(deeds, calls):
+def test_what_a_commit_will_do(change_kinds, calls):
     log = buffer_with(10)
     for call in calls:
         call(log)
-    assert log.deeds() == deeds
+    assert log.change_kinds() == change_kinds
     log.written()
-    assert log.deeds() == []
+    assert log.change_kinds() == []

@@ -5,7 +5,7 @@ import pytest
 from dkv.errors import FatalError
 from dkv.raft import pysyncobj_engine as room
 from dkv.raft.contracts import GENESIS, NO_OP, Entry
-from dkv.raft.library import REST_S
+from dkv.raft.library import IDLE_TICK_S
 from dkv.raft.messages import AppendEntries, AppendReply, RequestVote, SnapshotNotice, Vote
 from dkv.raft.pysyncobj_engine import FAIL_REASON, LEADER, check_pin
 from tests.dkv.raft.doubles import A, B, C, D, entries_of
@@ -258,7 +258,7 @@ def test_ticks_in_quick_succession_rest_but_send_heartbeats_and_take_proposals()
     member.library._engine.addOnTickCallback(lambda: ticks.append(member.time))
     for _ in range(1100):
         member.tick(after_s=OPTIONS.heartbeat_s / 1000)
-    assert len(ticks) <= 1.1 * OPTIONS.heartbeat_s / REST_S
+    assert len(ticks) <= 1.1 * OPTIONS.heartbeat_s / IDLE_TICK_S
     assert sorted(node for node, _ in member.take("sent")) == [B, C]
     member.heartbeat()
     member.propose(b"\0at once")

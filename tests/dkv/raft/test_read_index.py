@@ -134,7 +134,7 @@ def test_a_new_leaders_waiting_readers_take_part_in_its_rounds(readers, sent):
     readers.begin(asked, leading=False, now=0.0)
     readers.follow(TERM - 1, B, 0.0)
     readers.begin(waiting, leading=False, now=0.0)
-    readers.crowned()
+    readers.became_leader()
     readers.answered(71, 1)
     lead(readers)
     readers.confirmed(B, 1)
