@@ -22,7 +22,7 @@ from dkv.directory import name_in
 from dkv.gossip.wire.internal_queries import Status
 from dkv.raft.contracts import NodeId
 
-CRAMPED_S: Final = 1.0
+LOW_DISK_S: Final = 1.0
 """How long a leader's disk must be nearly full before it hands over: a checkpoint may be just about to free space."""
 
 TENURE_S: Final = 5.0
@@ -71,7 +71,7 @@ class Picture:
     sightings: Sequence[Sighting]
 
 
-class Look(NamedTuple):
+class Evaluation(NamedTuple):
     """The result of one evaluation by the autopilot.
 
     ``change`` is the change to carry out now, if any. ``news`` holds the decisions that have not been reported before.
@@ -89,14 +89,14 @@ class Autopilot:
 
     def __init__(self, stabilization_s: float, remove_failed_after_s: float) -> None:
         self._stabilization_s, self._remove_failed_after_s = stabilization_s, remove_failed_after_s
-        self._missed: dict[NodeId, float] = {}
+        self._missing_since: dict[NodeId, float] = {}
         self._attempts: dict[NodeId, int] = {}
         self._told: dict[NodeId, Kind] = {}
 
-    def look(self, picture: Picture, now: float) -> Look:
+    def evaluate(self, picture: Picture, now: float) -> Evaluation:
         """Decide what to do now. Carry out ``change``, and call ``failed`` if that fails, before the next call."""
         seen = {each.member.identity: each for each in picture.sightings if each.cluster == picture.cluster}
-        self._miss(picture, seen, now)
+        self._update_missing(picture, seen, now)
         due = {decision.member: decision for decision in self._due(picture, seen, now)}
         for past in (self._attempts, self._told):
             for member in past.keys() - due.keys():
@@ -107,20 +107,20 @@ class Autopilot:
         made = [decision for decision in due.values() if decision is change or decision.kind is Kind.KEEP]
         news = tuple(decision for decision in made if self._told.get(decision.member) is not decision.kind)
         self._told.update((decision.member, decision.kind) for decision in made)
-        return Look(change, news)
+        return Evaluation(change, news)
 
     def failed(self, change: Decision) -> None:
         """Note that ``change`` has failed. It will be tried again after the other changes."""
         self._attempts[change.member] = self._attempts.get(change.member, 0) + 1
 
-    def _miss(self, picture: Picture, seen: dict[NodeId, Sighting], now: float) -> None:
+    def _update_missing(self, picture: Picture, seen: dict[NodeId, Sighting], now: float) -> None:
         """Update since when each member has shown no sign of life, in gossip or in Raft.
 
         A missing member need not be known to gossip, which forgets dead nodes after a day.
         """
         present = {node for node, each in seen.items() if each.status in (Status.ALIVE, Status.LEAVING)}
         missing = {*picture.members} - present - {*picture.linked} - {*picture.live} - {picture.me}
-        self._missed = {node: self._missed.get(node, now) for node in missing}
+        self._missing_since = {node: self._missing_since.get(node, now) for node in missing}
 
     def _due(self, picture: Picture, seen: dict[NodeId, Sighting], now: float) -> Iterator[Decision]:
         """Yield the decisions that are due, the most urgent first, and at most one for each member."""
@@ -133,8 +133,8 @@ class Autopilot:
             if stable and node in picture.linked:
                 why = f"gossip has had it alive for {self._stabilization_s:g} s without a break, and it can be reached"
                 yield Decision(Kind.PROMOTE, node, why)
-        for node in sorted(self._missed.keys() - {*left}):
-            if now - self._missed[node] >= self._remove_failed_after_s:
+        for node in sorted(self._missing_since.keys() - {*left}):
+            if now - self._missing_since[node] >= self._remove_failed_after_s:
                 why = f"it has shown no sign of life for {self._remove_failed_after_s:g} s"
                 yield _removal(node, why, picture)
 
@@ -151,15 +151,15 @@ class Tenure:
         self._may_end_at = now + TENURE_S
         self.was_told = False
         """Whether the lack of a successor has been reported, which is done once."""
-        self._cramped_since: float | None = None
+        self._low_disk_since: float | None = None
 
     def is_over(self, now: float, *, has_room: bool) -> bool:
         """Whether to seek a successor now. After True, the next True comes ``ASK_AGAIN_S`` later at the earliest."""
         if has_room:
-            self._cramped_since = None
+            self._low_disk_since = None
             return False
-        self._cramped_since = now if self._cramped_since is None else self._cramped_since
-        if now < max(self._may_end_at, self._cramped_since + CRAMPED_S):
+        self._low_disk_since = now if self._low_disk_since is None else self._low_disk_since
+        if now < max(self._may_end_at, self._low_disk_since + LOW_DISK_S):
             return False
         self._may_end_at = now + ASK_AGAIN_S
         return True

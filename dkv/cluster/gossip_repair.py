@@ -21,7 +21,7 @@ from dkv.protocol.addresses import parse_address
 from dkv.raft.contracts import NodeId
 from dkv.runtime.clock import Clock
 
-LOOK_S: Final = 5.0
+POLL_INTERVAL_S: Final = 5.0
 """The interval between two checks. If gossip remembers a member, it has found it long before the first check."""
 CALL_S: Final = 3.0
 
@@ -44,7 +44,7 @@ async def repair_gossip(
     The directory has no gossip addresses, so each such member is asked for its own.
     """
     while True:
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
         known = {view.name for view in gossip.members()}
         for member in [each for each in directory.members() if each.name not in known and is_up(each.identity)]:
             try:

@@ -70,16 +70,16 @@ def founding(name: str, identity: str, wall_ms: int) -> Identity:
 
 def restoring(name: str, origin: str, wall_ms: int) -> Identity:
     """Return the identity of the first node of a cluster that copies ``origin``'s data, and may run beside it."""
-    return _heir(name, _draw_cluster(wall_ms) + _RESTORED + _mark(origin))
+    return _first_node(name, _draw_cluster(wall_ms) + _RESTORED + _mark(origin))
 
 
 def recovering(name: str, former: str, wall_ms: int) -> Identity:
     """Return the identity of the first node of a cluster that replaces ``former``, and all that it replaced."""
     marks = [_mark(former), *_marks(former, _RECOVERED)][:REPLACED_MAX]
-    return _heir(name, _draw_cluster(wall_ms) + _RECOVERED + "-".join(marks))
+    return _first_node(name, _draw_cluster(wall_ms) + _RECOVERED + "-".join(marks))
 
 
-def _heir(name: str, cluster: str) -> Identity:
+def _first_node(name: str, cluster: str) -> Identity:
     # Not ``alone``, or the node would give way to an older cluster that lists a member of its name and address.
     identity = draw(name)
     return Identity(cluster=cluster, name=name, identity=identity, founder=identity)

@@ -44,7 +44,7 @@ CALL_PAUSE_S = 0.5
 LIVE_S = 2.0
 """A voter that has answered the leader within this time counts as alive. It exceeds ``check_quorum_s`` (1.2 s)."""
 
-FAREWELL_S = 10.0
+FORMER_ADDRESS_KEPT_S = 10.0
 """How long a former member's address is kept, because that node must still learn that it was removed."""
 
 RETRY_S = 0.05
@@ -120,15 +120,15 @@ class Membership:
             self._directory.follow(members_in(self._rows), complete=False)
             self.refresh()
 
-    def hear(self) -> None:
+    def on_gossip_change(self) -> None:
         """Update the directory from gossip's members, and warn of nodes that belong to other clusters."""
         self._sightings = sightings(self._gossip.members())
         ours = [each.member for each in self._sightings if each.is_alive and each.cluster == self._cluster]
         if self._directory.hear(ours):
             self.refresh()
-        self._notice([each for each in self._sightings if each.cluster not in ("", self._cluster)])
+        self._warn_of_foreign_nodes([each for each in self._sightings if each.cluster not in ("", self._cluster)])
 
-    def _notice(self, strangers: list[Sighting]) -> None:
+    def _warn_of_foreign_nodes(self, strangers: list[Sighting]) -> None:
         """Log a warning for each node of another cluster, such as one that was wiped and started without --join."""
         for each in strangers:
             if replaces(each.cluster, self._cluster) or replaces(self._cluster, each.cluster):
@@ -146,7 +146,7 @@ class Membership:
                 *(each.member.name, each.member.rest, each.cluster, self._cluster, advice),
             )
 
-    def meet(self, identity: NodeId) -> None:
+    def on_foreign_peer(self, identity: NodeId) -> None:
         """Contact a member by gossip, because the node at its address belongs to another cluster, or to none yet.
 
         A member that has lost its data does not know this cluster, and would never contact it.
@@ -157,7 +157,7 @@ class Membership:
             self._call_at = self._clock.now() + CALL_PAUSE_S
             self._gossip.call(name_in(identity))
 
-    def reached(self, identity: NodeId) -> None:
+    def on_link_up(self, identity: NodeId) -> None:
         """Contact a member by gossip if its link is up but gossip has it as failed, and would retry only every 30 s."""
         if any(each.member.identity == identity and each.status is Status.FAILED for each in self._sightings):
             self._gossip.call(name_in(identity))
@@ -168,15 +168,15 @@ class Membership:
         self.refresh()
 
     def refresh(self) -> None:
-        """Give the links the addresses of all members, and of former ones for ``FAREWELL_S``, and store the members."""
+        """Give the links the addresses of the members and of those that have just left, and store the members."""
         if self._closed:
             return
         now = self._clock.now()
         members = self._directory.members()
         named = {member.identity: member.raft for member in members}
         for identity in self._addresses.keys() - named.keys() - self._former.keys():
-            self._former[identity] = (self._addresses[identity], now + FAREWELL_S)
-            asyncio.get_running_loop().call_later(FAREWELL_S + RETRY_S, self.refresh)
+            self._former[identity] = (self._addresses[identity], now + FORMER_ADDRESS_KEPT_S)
+            asyncio.get_running_loop().call_later(FORMER_ADDRESS_KEPT_S + RETRY_S, self.refresh)
         staying = {identity: (raft, until) for identity, (raft, until) in self._former.items() if until > now}
         self._former = staying
         self._addresses = {identity: raft for identity, (raft, _) in staying.items()} | named
@@ -196,7 +196,7 @@ class Membership:
         async with self._one_change(deadline):
             check_version(joiner.name, request.version, self._replica.machine.feature_level)
             self._refuse_copy(joiner)
-            self._end_solitude()
+            self._mark_multi_node()
             await self.write_me(deadline)  # The founder's own row, before another node can take the leadership from it.
             for former in self._directory.named(joiner.name):
                 if former.identity != joiner.identity:
@@ -222,7 +222,7 @@ class Membership:
         rows = {member.identity for member in members_in(self._rows)}
         return self._grow is not None and not rows - {self._directory.me.identity}
 
-    def _end_solitude(self) -> None:
+    def _mark_multi_node(self) -> None:
         if self._gives_way:
             raise NotReady("This node is about to join another cluster. Nothing was changed; ask again in a moment.")
         if self._grow is not None:
@@ -307,13 +307,13 @@ class Membership:
                 raise RouteNotFound(f"No member is named {name}; GET /nodes lists them. Nothing was changed.")
             for identity in sorted(identities):
                 await self._drop(identity, deadline)
-            self._bury(identities)
+            self._force_leave(identities)
 
     async def expel(self, identity: NodeId, deadline: float) -> None:
         """Remove one incarnation from the voters and from the directory."""
         async with self._one_change(deadline):
             await self._drop(identity, deadline)
-            self._bury({identity})
+            self._force_leave({identity})
 
     async def leave(self, deadline: float) -> None:
         """Remove this node from the cluster: hand over the leadership if it leads, then ask the leader to remove it."""
@@ -355,7 +355,7 @@ class Membership:
             await self._store.write([Command(Op.DELETE, key_of(identity))], deadline=deadline)
         log.info("%s is no member any more", identity)
 
-    def _bury(self, identities: set[NodeId]) -> None:
+    def _force_leave(self, identities: set[NodeId]) -> None:
         """Mark the removed members that have failed as left in gossip, so that it stops trying to reach them."""
         for each in self._sightings:
             if each.member.identity in identities and each.status is Status.FAILED:
@@ -408,7 +408,7 @@ class Membership:
             self._change.release()
 
 
-LOOK_S: Final = 0.1
+POLL_INTERVAL_S: Final = 0.1
 """The interval at which the leader evaluates the autopilot: a third of the shortest stabilization time."""
 
 PROMOTE_S: Final = 600.0
@@ -450,9 +450,9 @@ class Succession:
         able = [node for node, is_ready in zip(others, ready, strict=True) if is_ready]
         if not able:
             return None
-        heir = max(able, key=lambda node: status.peers[node].match_index if node in status.peers else 0)
-        await self._host.transfer(self._replica.group, heir, self._clock.now() + TRANSFER_S)
-        return heir
+        successor = max(able, key=lambda node: status.peers[node].match_index if node in status.peers else 0)
+        await self._host.transfer(self._replica.group, successor, self._clock.now() + TRANSFER_S)
+        return successor
 
     async def _is_ready(self, node: NodeId, deadline: float) -> bool:
         """Whether the node's ``/readyz`` succeeds. That covers the disk in every version, so any node can be asked."""
@@ -508,9 +508,9 @@ class AutopilotRunner:
 
     async def run(self) -> None:
         # Two loops, because a member may take minutes to catch up.
-        await asyncio.gather(self._mind_members(), self._mind_disk())
+        await asyncio.gather(self._poll_members(), self._poll_disk())
 
-    async def _mind_disk(self) -> None:
+    async def _poll_disk(self) -> None:
         tenure: Tenure | None = None
         while True:
             if not self._replica.is_leader:
@@ -520,22 +520,22 @@ class AutopilotRunner:
                 tenure, trouble = tenure or Tenure(self._clock.now()), self._succession.trouble
                 if tenure.is_over(self._clock.now(), has_room=trouble is None):
                     await self._resign(tenure, f"{trouble}")
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _resign(self, tenure: Tenure, why: str) -> None:
         me = self._replica.me
         try:
-            heir = await self._succession.hand_over()
+            successor = await self._succession.hand_over()
         except DkvError as error:
             log.info("the leadership could not be handed over: %s", error)
             return
-        if heir is not None:
-            self._write(Decision(Kind.TRANSFER, heir, f"{name_in(me)} can hardly write: {why}"))
+        if successor is not None:
+            self._write(Decision(Kind.TRANSFER, successor, f"{name_in(me)} can hardly write: {why}"))
         elif not tenure.was_told:
             tenure.was_told = True
             self._write(Decision(Kind.KEEP, me, f"{why}; but no other voter is ready to lead"))
 
-    async def _mind_members(self) -> None:
+    async def _poll_members(self) -> None:
         while True:
             if not self._replica.is_leader:
                 self._autopilot = None
@@ -543,21 +543,21 @@ class AutopilotRunner:
                 continue
             if not self._membership.is_changing:
                 self._autopilot = self._autopilot or self._new_autopilot()
-                await self._look(self._autopilot)
+                await self._evaluate(self._autopilot)
                 await self._advance()
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def _look(self, autopilot: Autopilot) -> None:
-        look = autopilot.look(self._membership.picture(), self._clock.now())
-        for decision in look.news:
+    async def _evaluate(self, autopilot: Autopilot) -> None:
+        evaluation = autopilot.evaluate(self._membership.picture(), self._clock.now())
+        for decision in evaluation.news:
             self._write(decision)
-        if look.change is None:
+        if evaluation.change is None:
             return
         try:
-            await self._carry_out(look.change)
+            await self._carry_out(evaluation.change)
         except DkvError as error:
-            autopilot.failed(look.change)
-            log.info("%s of %s in vain: %s", look.change.kind, look.change.member, error)
+            autopilot.failed(evaluation.change)
+            log.info("%s of %s in vain: %s", evaluation.change.kind, evaluation.change.member, error)
 
     async def _advance(self) -> None:
         try:

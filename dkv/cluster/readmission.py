@@ -136,7 +136,7 @@ def judge(former: Former, nodes: Nodes, groups: Sequence[Group], others: Others)
     if any(group.id == former.damaged_group != HOME and former.name not in group.hosts for group in groups):
         return Readmission(Step.GO_ON)
     healthy = {each.id for each in nodes.members if each.reachable and each.id != former.name}
-    lost = [group.id for group in groups if not _lives(group, former.name, healthy)]
+    lost = [group.id for group in groups if not _survives_without(group, former.name, healthy)]
     if lost or not _has_majority([each.id for each in nodes.members if each.voter], healthy):
         which = f"group {', '.join(map(str, lost))}" if lost else "the cluster"
         return _wait(f"{which} has no healthy majority without this node", others)
@@ -145,7 +145,7 @@ def judge(former: Former, nodes: Nodes, groups: Sequence[Group], others: Others)
     return Readmission(Step.JOIN, identity=member.identity)
 
 
-def _lives(group: Group, name: str, healthy: Collection[str]) -> bool:
+def _survives_without(group: Group, name: str, healthy: Collection[str]) -> bool:
     """Whether the group does not need the node ``name``: it is elsewhere, or has a leader and a healthy majority.
 
     During a change of voters, a majority of those before or of those after it counts, as the leader goes by either.

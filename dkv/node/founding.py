@@ -2,9 +2,9 @@
 alone in its own.
 
 Others tell it of themselves: whoever takes this node for a member dials its Raft address, is told that it belongs
-elsewhere, and then calls it in gossip (``Membership.meet``). ``precedence`` judges. Invariant: gossip only says whom to
-ask. What counts is what the other cluster's leader answers, once it has proven on its Raft address that it is of that
-cluster and knows our secret.
+elsewhere, and then calls it in gossip (``Membership.on_foreign_peer``). ``precedence`` judges. Invariant: gossip only
+says whom to ask. What counts is what the other cluster's leader answers, once it has proven on its Raft address that it
+is of that cluster and knows our secret.
 """
 
 from __future__ import annotations

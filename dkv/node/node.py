@@ -352,7 +352,7 @@ class Node:
         self._components = components
         components.membership.refresh()
         components.membership.follow()
-        components.membership.hear()
+        components.membership.on_gossip_change()
         components.host.after_turn.append(components.membership.follow)
         components.host.now_and_then += [components.pilot.follow, self._follow_role]
         components.host.add(components.replica, components.store)
@@ -401,7 +401,7 @@ class Node:
 
     def _hear(self) -> None:
         if self._components is not None:
-            self._components.membership.hear()
+            self._components.membership.on_gossip_change()
 
     async def _watch(self, finder: OlderClusterFinder, components: Components, new: bool) -> None:
         """As long as this node is alone in the cluster that it founded: is it a member of an older one?"""

@@ -97,7 +97,7 @@ class Wiring:
             grow=grow if identity.alone else None,
             value_bytes_max=self.config.value_bytes_max or 0,
         )
-        peers.on_stranger, peers.on_reached = membership.meet, membership.reached
+        peers.on_stranger, peers.on_reached = membership.on_foreign_peer, membership.on_link_up
         succession = Succession(host, replica, directory, self.call, clock=self.clock)
         pilot = AutopilotRunner(
             membership, succession, replica, self._new_autopilot, clock=self.clock, wall_ms=self._wall_ms

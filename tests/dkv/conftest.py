@@ -240,7 +240,7 @@ async def inside() -> AsyncIterator[Inside]:
 @pytest_asyncio.fixture
 async def cluster(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
     monkeypatch.setattr(membership_module, "RETRY_S", 0.01)
-    monkeypatch.setattr(pilot_module, "LOOK_S", 0.001)
+    monkeypatch.setattr(pilot_module, "POLL_INTERVAL_S", 0.001)
     cluster = Cluster(inside)
     await cluster.membership.write_me(inside.soon())
     cluster.membership.caught_up()

@@ -155,7 +155,7 @@ class Cluster:
             self.links.up.add(info.identity)
             self.replica.contact_s[info.identity] = 0.1
             self.gossip.see(info)
-        self.membership.hear()
+        self.membership.on_gossip_change()
 
     def names(self) -> list[str]:
         return [info.name for info in self.inside.directory.members()]

@@ -236,7 +236,7 @@ RULES = (
     Rule("readmission needs a majority", READMISSION, "AssertionError",
          (edit(readmission, "_has_majority", ("> len(voters)", ">= len(voters)")),)),
     Rule("readmission needs it in every group", READMISSION, "AssertionError",
-         (edit(readmission, "_lives", ("_has_majority(before, healthy)", "True")),)),
+         (edit(readmission, "_survives_without", ("_has_majority(before, healthy)", "True")),)),
 )
 # fmt: on
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dkv.cluster.autopilot import Autopilot, Kind, Look, Picture, Tenure, refusal_to_remove
+from dkv.cluster.autopilot import Autopilot, Evaluation, Kind, Picture, Tenure, refusal_to_remove
 from dkv.cluster.discovery import Sighting
 from dkv.config import AutopilotOptions
 from dkv.directory import MemberInfo
@@ -42,17 +42,17 @@ def picture(
     )
 
 
-def look(now: Picture) -> Look:
-    return Autopilot(STABLE_S, DAY_S).look(now, NOW)
+def evaluate(now: Picture) -> Evaluation:
+    return Autopilot(STABLE_S, DAY_S).evaluate(now, NOW)
 
 
 def change(now: Picture) -> tuple[Kind, str] | None:
-    decision = look(now).change
+    decision = evaluate(now).change
     return None if decision is None else (decision.kind, decision.member)
 
 
 def test_a_quiet_cluster_needs_nothing() -> None:
-    assert look(picture()) == Look(None, ())
+    assert evaluate(picture()) == Evaluation(None, ())
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,9 @@ def test_promotion(sighting: Sighting | None, linked: bool, promoted: bool) -> N
 
 
 def test_who_is_not_in_the_directory_is_left_alone() -> None:
-    assert look(picture(sightings=[seen(A), seen(B), seen(C), seen(D), seen(E, Status.LEFT)])) == Look(None, ())
+    assert evaluate(picture(sightings=[seen(A), seen(B), seen(C), seen(D), seen(E, Status.LEFT)])) == Evaluation(
+        None, ()
+    )
 
 
 @pytest.mark.parametrize(
@@ -103,15 +105,15 @@ def test_the_leader_does_not_remove_itself() -> None:
 def test_a_removal_that_would_cost_the_quorum_is_told_once_and_not_done() -> None:
     autopilot = Autopilot(STABLE_S, DAY_S)
     danger = picture(sightings=[seen(A), seen(B, Status.FAILED), seen(C, Status.LEFT)], dead=(B, C))
-    first = autopilot.look(danger, NOW)
+    first = autopilot.evaluate(danger, NOW)
     assert first.change is None
     ((kind, member, reason),) = first.news
     assert (kind, member) == (Kind.KEEP, C)
     assert "it left, but" in reason
     assert "bring the others back" in reason
-    assert autopilot.look(danger, NOW + 1) == Look(None, ())
+    assert autopilot.evaluate(danger, NOW + 1) == Evaluation(None, ())
     safe = picture(sightings=[seen(A), seen(B), seen(C, Status.LEFT)], dead=(C,))
-    done = autopilot.look(safe, NOW + 2)
+    done = autopilot.evaluate(safe, NOW + 2)
     assert done.change is not None
     assert done.news == (done.change,)
     assert done.change[:2] == (Kind.REMOVE, C)
@@ -122,9 +124,9 @@ def test_who_failed_is_removed_after_a_day(forgotten: bool) -> None:
     """Gossip may have forgotten it by then."""
     autopilot = Autopilot(STABLE_S, DAY_S)
     gone = picture(sightings=[seen(A), seen(B), *([] if forgotten else [seen(C, Status.FAILED)])], dead=(C,))
-    assert autopilot.look(gone, NOW) == Look(None, ())
-    assert autopilot.look(gone, NOW + DAY_S - 1) == Look(None, ())
-    decided = autopilot.look(gone, NOW + DAY_S).change
+    assert autopilot.evaluate(gone, NOW) == Evaluation(None, ())
+    assert autopilot.evaluate(gone, NOW + DAY_S - 1) == Evaluation(None, ())
+    decided = autopilot.evaluate(gone, NOW + DAY_S).change
     assert decided is not None
     assert decided[:2] == (Kind.REMOVE, C)
     assert "no sign of life for 86400 s" in decided.reason
@@ -134,10 +136,10 @@ def test_a_sign_of_life_begins_the_day_anew() -> None:
     autopilot = Autopilot(STABLE_S, DAY_S)
     gone = picture(sightings=[seen(A), seen(B), seen(C, Status.FAILED)], dead=(C,))
     answers = picture(sightings=[seen(A), seen(B), seen(C, Status.FAILED)])
-    autopilot.look(gone, NOW)
-    assert autopilot.look(answers, NOW + DAY_S) == Look(None, ())  # gossip is wrong, Raft knows better
-    assert autopilot.look(gone, NOW + DAY_S + 1) == Look(None, ())
-    assert autopilot.look(gone, NOW + 2 * DAY_S + 1).change is not None
+    autopilot.evaluate(gone, NOW)
+    assert autopilot.evaluate(answers, NOW + DAY_S) == Evaluation(None, ())  # gossip is wrong, Raft knows better
+    assert autopilot.evaluate(gone, NOW + DAY_S + 1) == Evaluation(None, ())
+    assert autopilot.evaluate(gone, NOW + 2 * DAY_S + 1).change is not None
 
 
 def test_one_at_a_time_and_who_cannot_be_helped_goes_behind_the_others() -> None:
@@ -145,7 +147,7 @@ def test_one_at_a_time_and_who_cannot_be_helped_goes_behind_the_others() -> None
     two = picture((A, B, D, E), (A, B))
     tried = []
     for second in range(4):
-        decided, news = autopilot.look(two, NOW + second)
+        decided, news = autopilot.evaluate(two, NOW + second)
         assert decided is not None
         tried.append(decided.member)
         assert news == ((decided,) if second < 2 else ()), "each was told once"
@@ -155,9 +157,9 @@ def test_one_at_a_time_and_who_cannot_be_helped_goes_behind_the_others() -> None
 
 def test_a_need_that_passed_is_told_again_when_it_comes_back() -> None:
     autopilot = Autopilot(STABLE_S, DAY_S)
-    assert autopilot.look(picture((A, B, D), (A, B)), NOW).news
-    autopilot.look(picture((A, B, D), (A, B), dead=(D,)), NOW)
-    assert autopilot.look(picture((A, B, D), (A, B)), NOW).news
+    assert autopilot.evaluate(picture((A, B, D), (A, B)), NOW).news
+    autopilot.evaluate(picture((A, B, D), (A, B), dead=(D,)), NOW)
+    assert autopilot.evaluate(picture((A, B, D), (A, B)), NOW).news
 
 
 @pytest.mark.parametrize(
@@ -229,7 +231,7 @@ def test_the_laws(steps: list[tuple[Picture, float, bool]]) -> None:
     unseen_since: dict[str, float] = {}
     for world, pause_s, fails in steps:
         now += pause_s
-        decided, news = autopilot.look(world, now)
+        decided, news = autopilot.evaluate(world, now)
         ours = {each.member.identity: each for each in world.sightings if each.cluster == "c1"}
         alive = {node for node, each in ours.items() if each.status in (Status.ALIVE, Status.LEAVING)}
         signs = alive | {*world.live} | {*world.linked}

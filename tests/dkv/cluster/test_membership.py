@@ -36,7 +36,7 @@ async def test_joining_again_changes_addresses_only(cluster: Cluster) -> None:
     await cluster.join(N4)
     assert len(cluster.replica.payloads) == entries
     cluster.gossip.views.clear()
-    cluster.membership.hear()
+    cluster.membership.on_gossip_change()
     with pytest.raises(MembershipRefused, match=f"still answers at {N4.raft}"):
         await cluster.join(N4, raft="127.0.0.1:6")
     cluster.links.up.discard(N4.identity)
@@ -88,7 +88,7 @@ async def test_removal_takes_the_vote_then_the_row(cluster: Cluster) -> None:
 
 @pytest.mark.asyncio
 async def test_a_farewell_ends(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(membership_module, "FAREWELL_S", 0.0)
+    monkeypatch.setattr(membership_module, "FORMER_ADDRESS_KEPT_S", 0.0)
     await cluster.membership.remove("n3", cluster.inside.soon())
     async with asyncio.timeout(60):
         while N3.identity in cluster.links.addresses:  # noqa: ASYNC110
@@ -103,7 +103,7 @@ async def test_a_node_that_ends_follows_nobody_any_more(cluster: Cluster) -> Non
     cluster.membership.close()
     cluster.remembered, dialled = [], dict(cluster.links.addresses)
     cluster.membership.refresh()  # a farewell's timer that rings late
-    cluster.membership.hear()
+    cluster.membership.on_gossip_change()
     assert cluster.remembered == []
     assert cluster.links.addresses == dialled
 
@@ -137,14 +137,14 @@ async def test_where_gossip_has_a_member_alive_it_is_dialled(cluster: Cluster) -
     moved = MemberInfo(N3.identity, "n3", "127.0.0.1:1", "127.0.0.1:2")
     for stranger in ("", "c2"):
         cluster.gossip.see(moved, cluster=stranger)
-        cluster.membership.hear()
+        cluster.membership.on_gossip_change()
         assert cluster.links.addresses[N3.identity] == N3.raft
     cluster.gossip.see(moved)
-    cluster.membership.hear()
+    cluster.membership.on_gossip_change()
     assert cluster.links.addresses[N3.identity] == moved.raft
     assert cluster.inside.directory.row(N3.identity) == N3
     cluster.gossip.see(moved, Status.FAILED)
-    cluster.membership.hear()
+    cluster.membership.on_gossip_change()
     assert cluster.links.addresses[N3.identity] == N3.raft
 
 
@@ -197,7 +197,7 @@ async def test_one_change_at_a_time(cluster: Cluster) -> None:
 async def test_a_node_of_another_cluster_is_noticed_once(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
     cluster.gossip.see(member(3, "0000000b"), cluster="c2")
     for _ in range(2):
-        cluster.membership.hear()
+        cluster.membership.on_gossip_change()
     (said,) = (record.getMessage() for record in caplog.records if "another cluster" in record.getMessage())
     assert said.startswith(f"n3, at {N3.rest}, belongs to another cluster (c2, ours is c1)")
     assert said.endswith("start it with --join.")
@@ -207,18 +207,18 @@ async def test_a_node_of_another_cluster_is_noticed_once(cluster: Cluster, caplo
 async def test_a_member_that_lost_its_data_is_called_until_it_knows_us(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster.membership.meet(N3.identity)
-    cluster.membership.meet(N3.identity)
+    cluster.membership.on_foreign_peer(N3.identity)
+    cluster.membership.on_foreign_peer(N3.identity)
     assert cluster.gossip.called == ["n3"], "not at each dial"
     monkeypatch.setattr(membership_module, "CALL_PAUSE_S", 0.0)
     cluster.membership = cluster.new_membership()
     cluster.gossip.see(member(3, "0000000b"), Status.FAILED, cluster="")
-    cluster.membership.hear()
-    cluster.membership.meet(N3.identity)
+    cluster.membership.on_gossip_change()
+    cluster.membership.on_foreign_peer(N3.identity)
     assert cluster.gossip.called == ["n3"] * 2
     cluster.gossip.see(member(3, "0000000b"), cluster="")
-    cluster.membership.hear()
-    cluster.membership.meet(N3.identity)
+    cluster.membership.on_gossip_change()
+    cluster.membership.on_foreign_peer(N3.identity)
     assert cluster.gossip.called == ["n3"] * 2
 
 
@@ -236,8 +236,8 @@ async def test_who_has_failed_in_gossip_is_called_when_its_link_comes_up(
     cluster: Cluster, seen: MemberInfo, status: Status, called: list[str]
 ) -> None:
     cluster.gossip.see(seen, status)
-    cluster.membership.hear()
-    cluster.membership.reached(N3.identity)
+    cluster.membership.on_gossip_change()
+    cluster.membership.on_link_up(N3.identity)
     assert cluster.gossip.called == called
 
 
@@ -313,7 +313,7 @@ async def test_whose_vote_is_being_taken_is_not_given_it_back(cluster: Cluster) 
 @pytest.mark.asyncio
 async def test_who_left_gossip_goes_at_once_and_the_reason_is_kept(cluster: Cluster) -> None:
     cluster.gossip.see(N3, Status.LEFT)
-    cluster.membership.hear()
+    cluster.membership.on_gossip_change()
     await cluster.until(lambda: cluster.names() == ["n1", "n2"])
     assert cluster.replica.changes == [f"remove {N3.identity}"]
     last = cluster.pilot.decisions()[-1]
@@ -330,7 +330,7 @@ async def test_who_left_gossip_goes_at_once_and_the_reason_is_kept(cluster: Clus
 async def test_who_failed_keeps_its_vote_and_whoever_is_removed_then_is_gone_for_gossip(cluster: Cluster) -> None:
     cluster.links.up.discard(N3.identity)
     cluster.gossip.see(N3, Status.FAILED)
-    cluster.membership.hear()
+    cluster.membership.on_gossip_change()
     await cluster.looked()
     assert cluster.replica.changes == []
     assert [decision["decision"] for decision in cluster.pilot.decisions()] == ["promote", "promote"]
@@ -361,7 +361,7 @@ async def test_what_failed_is_tried_again_and_only_the_leader_tries(cluster: Clu
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """To be named before ``cluster``, whose leader begins its tenure at once."""
-    for name in ("CRAMPED_S", "TENURE_S", "ASK_AGAIN_S"):
+    for name in ("LOW_DISK_S", "TENURE_S", "ASK_AGAIN_S"):
         monkeypatch.setattr(autopilot, name, 0.0)
 
 
@@ -392,12 +392,12 @@ async def test_one_older_member_holds_the_feature_level_back_and_none_comes_in_a
         await cluster.join(N4, version="0.1.0")
     machine.feature_level = features.FIRST
     cluster.gossip.see(N3, version="0.1.0")
-    cluster.membership.hear()
+    cluster.membership.on_gossip_change()
     assert cluster.membership.lagging() == {"n3": "it runs version 0.1.0"}
     entries = len(cluster.replica.payloads)
     await cluster.membership.advance(cluster.inside.soon())
     assert len(cluster.replica.payloads) == entries
     cluster.gossip.see(N3)
-    cluster.membership.hear()
+    cluster.membership.on_gossip_change()
     await cluster.membership.advance(cluster.inside.soon())
     assert len(cluster.replica.payloads) == entries + 1
