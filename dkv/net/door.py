@@ -59,7 +59,7 @@ def bind(host: str, port: int) -> socket.socket:
     return sock
 
 
-class Door:
+class Listener:
     """The listener for peers: accepts connections, runs their handshakes, and keeps the inbound links.
 
     ``inbound`` maps each connected peer's identity to its one authenticated link.
@@ -97,7 +97,7 @@ class Door:
             backlog=LISTEN_BACKLOG,
         )
 
-    def turn_out(self, node: str, why: str) -> None:
+    def disconnect(self, node: str, why: str) -> None:
         """Close the inbound link of ``node``, if there is one."""
         link = self.inbound.pop(node, None)
         if link is not None:
@@ -136,7 +136,7 @@ class Door:
             link.abort(f"{self._options.inbound_max} peers are connected, the limit")
             self._log_refusal(link)
             return
-        self.turn_out(link.peer, "replaced by a newer connection of the same node")
+        self.disconnect(link.peer, "replaced by a newer connection of the same node")
         self.inbound[link.peer] = link
         if not self._closing:
             self._on_inbound_up(link.peer)

@@ -147,7 +147,7 @@ class Link(asyncio.Protocol):
         self.ended = self.ended or why
         self._transport.abort()
 
-    def forsake(self, why: str) -> None:
+    def abort_abandoned(self, why: str) -> None:
         """Abort a connection that the event loop has given up, for which uvloop never calls ``connection_lost``."""
         self.abort(why)
         self.connection_lost(None)

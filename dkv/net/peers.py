@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from dkv.faults.links import LinkFaults, name_in
 from dkv.net.dialling import dial
-from dkv.net.door import Door, bind
+from dkv.net.door import Listener, bind
 from dkv.net.frames import Frame
 from dkv.net.handshake import NONCE_BYTES, Acceptor, Dialler, Refusal
 from dkv.net.links import OnFrame, Outbound, close_all
@@ -132,10 +132,10 @@ class Sender:
         try:
             await self._connect()
         except TimeoutError:
-            self._note(f"no connection within {self._options.connect_deadline_s:g} s")
+            self._log_error(f"no connection within {self._options.connect_deadline_s:g} s")
         except (OSError, ValueError) as error:
             # asyncio raises some of them without a text.
-            self._note(str(error) or type(error).__name__)
+            self._log_error(str(error) or type(error).__name__)
         if self.link is not None:
             # Shielded: cancelling this task must not cancel the future that others await as well.
             await asyncio.shield(self.link.closed)
@@ -150,7 +150,7 @@ class Sender:
                 await dial(lambda: between_nodes(self._new_link(), tls, dials=True), host, port, self._source)
         except BaseException:  # whatever ended the dial, cancellation above all
             if self.link is not None:
-                self.link.forsake("given up by this node")
+                self.link.abort_abandoned("given up by this node")
             raise
 
     async def _wait(self, delay_s: float) -> None:
@@ -179,7 +179,7 @@ class Sender:
     def link_lost(self, link: Outbound) -> None:
         self._dials_plain = isinstance(link.error, NoTls) and self._tls is not None and self._tls.plain_peers
         is_refused = isinstance(link.error, TlsRefused) and not self._dials_plain
-        self._note(link.ended or "closed", logging.WARNING if is_refused else logging.INFO)
+        self._log_error(link.ended or "closed", logging.WARNING if is_refused else logging.INFO)
         self.link = None
         if link.refusal is Refusal.WRONG_CLUSTER:
             self._on_stranger()
@@ -192,7 +192,7 @@ class Sender:
         self.state, self.connected_since = LinkState.WAITING, None
         self._on_down(link.reset)
 
-    def _note(self, error: str, level: int = logging.INFO) -> None:
+    def _log_error(self, error: str, level: int = logging.INFO) -> None:
         if error != self.last_error:
             log.log(level, "no link to %s at %s: %s", self.node, self.address, error)
         self.last_error = error
@@ -274,7 +274,7 @@ class Peers:
         self._source, self._faults = loopback_source(bind_host), faults
         self._tls = tls
         self._options = options if options is not None else Options()
-        self._door = Door(
+        self._listener = Listener(
             partial(Acceptor, cluster, secret, me),
             on_frame=on_frame,
             on_inbound_up=self._inbound_up,
@@ -296,7 +296,7 @@ class Peers:
             listener = bind(self._bind_host, self._bind_port)
         host = f"[{self._bind_host}]" if ":" in self._bind_host else self._bind_host
         self.address = f"{host}:{listener.getsockname()[1]}"
-        await self._door.open(listener)
+        await self._listener.open(listener)
         self._schedule_pings()
 
     def set_addresses(self, addresses: Mapping[NodeId, str]) -> None:
@@ -306,7 +306,7 @@ class Peers:
             return
         for node in self._senders.keys() - addresses.keys():
             self._tasks[self._senders.pop(node)].cancel()
-            self._door.turn_out(node, "it left the directory")
+            self._listener.disconnect(node, "it left the directory")
         for node, address in addresses.items():
             old = self._senders.get(node)
             if node != self._me and (old is None or old.address != address):
@@ -330,12 +330,12 @@ class Peers:
 
     def status(self) -> dict[NodeId, PeerStatus]:
         """Return the status of every peer in the directory, and of any other node that is connected to this one."""
-        return {node: self._status_of(node) for node in sorted({*self._senders, *self._door.inbound})}
+        return {node: self._status_of(node) for node in sorted({*self._senders, *self._listener.inbound})}
 
     @property
     def refused_connections(self) -> int:
         """How many inbound connections were refused, or ended before their handshake was complete."""
-        return self._door.refused_connections
+        return self._listener.refused_connections
 
     async def close(self) -> None:
         """Close every connection, after a moment for queued bytes to leave, and end every task."""
@@ -352,7 +352,7 @@ class Peers:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        await self._door.close()
+        await self._listener.close()
 
     def _new_sender(self, node: NodeId, address: str) -> Sender:
         sender = Sender(
@@ -361,7 +361,7 @@ class Peers:
             partial(Dialler, self._cluster, self._secret, self._me, expected=node),
             on_up=partial(self._link_up, node),
             on_down=partial(self._link_down, node),
-            on_stranger=partial(self._meet_stranger, node),
+            on_stranger=partial(self._report_foreign_node, node),
             backoff=Backoff(self._options.backoff_min_s, self._options.backoff_max_s, self._rng),
             clock=self._clock,
             options=self._options,
@@ -398,7 +398,7 @@ class Peers:
         Links live for months, so they must follow a renewal. One at a time, because followers that lost their leader's
         links together would take the leader for dead.
         """
-        for link in (*(sender.link for sender in self._senders.values()), *self._door.inbound.values()):
+        for link in (*(sender.link for sender in self._senders.values()), *self._listener.inbound.values()):
             if link is not None and link.ended is None and link.tls is not None and link.tls not in tls.contexts:
                 link.abort("the certificates were renewed")
                 return
@@ -418,12 +418,12 @@ class Peers:
         if not self._closing:
             self._on_down(node, reset=reset)
 
-    def _meet_stranger(self, node: NodeId) -> None:
+    def _report_foreign_node(self, node: NodeId) -> None:
         if not self._closing:
             self.on_stranger(node)
 
     def _status_of(self, node: NodeId) -> PeerStatus:
-        sender, inbound = self._senders.get(node), self._door.inbound.get(node)
+        sender, inbound = self._senders.get(node), self._listener.inbound.get(node)
         link = sender.link if sender is not None else None
         return PeerStatus(
             state=sender.state if sender is not None else LinkState.UNDIALLED,

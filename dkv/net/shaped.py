@@ -60,18 +60,20 @@ class _Shaped(Link):
     _finished = False
     """Whether this end has half-closed the connection. Messages that were still in the lane are lost."""
 
-    def _enter(self, peer: str) -> Lanes:
-        self._lanes = Lanes(self._faults, peer, self._follow)
-        asyncio.get_running_loop().call_soon(self._follow)  # uvloop begins to read only after ``connection_made``
+    def _open_lanes(self, peer: str) -> Lanes:
+        self._lanes = Lanes(self._faults, peer, self._update_reading)
+        asyncio.get_running_loop().call_soon(
+            self._update_reading
+        )  # uvloop begins to read only after ``connection_made``
         return self._lanes
 
-    def _leave(self) -> Lanes | None:
+    def _close_lanes(self) -> Lanes | None:
         lanes, self._lanes = self._lanes, None
         if lanes is not None:
             lanes.close()
         return lanes
 
-    def _follow(self) -> None:
+    def _update_reading(self) -> None:
         """Pause reading while the receiving lane is cut or holds too much, and resume it otherwise."""
         lanes = self._lanes
         if lanes is None or self._transport.is_closing():
@@ -85,11 +87,11 @@ class _Shaped(Link):
         """Put received data into the receiving lane, which runs ``call`` when it lets them out."""
         if self._lanes is not None:
             self._lanes.receive.put(partial(self._take_out, call), size_bytes, kind, name)
-            self._follow()
+            self._update_reading()
 
     def _take_out(self, call: Callable[[], object]) -> None:
         call()
-        self._follow()
+        self._update_reading()
 
     def _wire(self, data: bytes) -> None:
         if not self._gone and not self._finished and not self._transport.is_closing():
@@ -120,7 +122,7 @@ class _Shaped(Link):
             self._lose(error)
 
     def _lose(self, error: Exception | None) -> None:
-        self._leave()
+        self._close_lanes()
         super().connection_lost(error)
 
     def finish(self, why: str) -> None:
@@ -137,7 +139,7 @@ class _Shaped(Link):
             super().finish("")
 
     def abort(self, why: str) -> None:
-        lanes = self._leave()
+        lanes = self._close_lanes()
         if lanes is None and self._gone:
             return  # The link has ended already.
         if lanes is not None and (self._gone or lanes.send.is_cut):
@@ -170,7 +172,7 @@ class ShapedOutbound(_Shaped, Outbound):
         """How many bytes have arrived of an incomplete acknowledgement."""
 
     def writer(self) -> Callable[[bytes], None]:
-        self._enter(self._expected)
+        self._open_lanes(self._expected)
         return super().writer()
 
     @property
@@ -189,10 +191,10 @@ class ShapedOutbound(_Shaped, Outbound):
             return False
         for frame in frames:
             name = self._faults.name_of(frame[1])
-            self._lanes.send.put(partial(self._depart, frame), len(frame[1]) + _FRAME_BYTES, Kind.MESSAGE, name)
+            self._lanes.send.put(partial(self._write_frame, frame), len(frame[1]) + _FRAME_BYTES, Kind.MESSAGE, name)
         return True
 
-    def _depart(self, frame: Frame) -> None:
+    def _write_frame(self, frame: Frame) -> None:
         data = encode([frame])
         self._wire(data)
         self.sent_bytes += len(data)
@@ -208,9 +210,9 @@ class ShapedOutbound(_Shaped, Outbound):
 
     def ask(self) -> None:
         assert self._lanes is not None, "a ping on a link that is over"
-        self._lanes.send.put(self._asked, len(PING), Kind.SIGN)
+        self._lanes.send.put(self._write_ping, len(PING), Kind.SIGN)
 
-    def _asked(self) -> None:
+    def _write_ping(self) -> None:
         self._wire(PING)
         self.sent_bytes += len(PING)
         self._ping_end_bytes = min(self._ping_end_bytes, self.sent_bytes)
@@ -245,7 +247,7 @@ class ShapedInbound(_Shaped, Inbound):
         if self._lanes is None and self.ended is None and self._acceptor.claimed:
             # This answers HELLO, which was read before the peer's rules were known. So it takes HELLO's place in the
             # receiving lane.
-            lanes = self._enter(self._acceptor.claimed)
+            lanes = self._open_lanes(self._acceptor.claimed)
             lanes.receive.put(partial(super()._write_stream, data), len(data), Kind.STREAM)
         else:
             super()._write_stream(data)

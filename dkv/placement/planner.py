@@ -38,7 +38,7 @@ def plan(
     may move now.
     """
     was_moving = table.move is not None or not moves  # Between two moves, deletions of prefixes get their turn.
-    table = _found(_observe(table, picture), picture)
+    table = _with_new_groups(_observe(table, picture), picture)
     for group in sorted(picture.groups.keys() & table.groups.keys() - {HOME}):
         if not table.groups[group].is_changing and (shift := replicas.repair(table, picture, group)):
             table = with_shift(table, shift, picture)
@@ -95,14 +95,14 @@ def _observed(table: Table, group: int, picture: ClusterReport) -> Placement:
     return placement
 
 
-def _found(table: Table, picture: ClusterReport) -> Table:
+def _with_new_groups(table: Table, picture: ClusterReport) -> Table:
     wanted = table.settings.groups_for(picture.size)
     if len(table.groups) >= wanted or not (picture.able and picture.is_calm):
         return table
     for group in range(len(table.groups) + 1, wanted + 1):
         founders = replicas.founders(table, picture)
         table = replace(table, groups=table.groups | {group: Placement(founders, founders)})
-    return _noted(table, f"grow to {wanted} groups", "the cluster's settings say so", picture)
+    return _with_decision(table, f"grow to {wanted} groups", "the cluster's settings say so", picture)
 
 
 def with_shift(table: Table, shift: Shift, picture: ClusterReport) -> Table:
@@ -113,27 +113,27 @@ def with_shift(table: Table, shift: Shift, picture: ClusterReport) -> Table:
     after = replace(before, replicas=nodes, adding=adding, removing=removing, version=table.version + 1)
     verb = "move" if adding and removing else "add" if adding else "remove"
     table = replace(table, groups=table.groups | {shift.group: after})
-    return _noted(table, f"{verb} a replica of group {shift.group}{_way(shift)}", shift.reason, picture)
+    return _with_decision(table, f"{verb} a replica of group {shift.group}{_from_to(shift)}", shift.reason, picture)
 
 
 def with_handover(table: Table, shift: Shift, picture: ClusterReport) -> Table:
     after = replace(table.groups[shift.group], version=table.version + 1)
     table = replace(table, groups=table.groups | {shift.group: after})
-    return _noted(table, f"move the leadership of group {shift.group}{_way(shift)}", shift.reason, picture)
+    return _with_decision(table, f"move the leadership of group {shift.group}{_from_to(shift)}", shift.reason, picture)
 
 
 def with_move(table: Table, move: Move, picture: ClusterReport) -> Table:
     assert table.move is None, f"move {move.epoch} while {table.move} goes on"
     what = f"slot {move.slots[0]}" if len(move.slots) == 1 else f"{len(move.slots)} slots"
     decision = f"move {what} from group {move.source} to group {move.target}"
-    return _noted(replace(table, move=move), decision, move.reason, picture)
+    return _with_decision(replace(table, move=move), decision, move.reason, picture)
 
 
-def _way(shift: Shift) -> str:
+def _from_to(shift: Shift) -> str:
     ends = (("from", shift.source), ("to", shift.target))
     return "".join(f" {word} {node.partition('.')[0]}" for word, node in ends if node)
 
 
-def _noted(table: Table, decision: str, reason: str, picture: ClusterReport) -> Table:
+def _with_decision(table: Table, decision: str, reason: str, picture: ClusterReport) -> Table:
     decisions = (*table.decisions, Decision(picture.wall_ms, decision, reason))
     return replace(table, decisions=decisions[-DECISIONS_MAX:], settled_for=())

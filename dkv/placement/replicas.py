@@ -31,7 +31,7 @@ class Shift(NamedTuple):
 def founders(table: Table, picture: ClusterReport) -> tuple[str, ...]:
     """Choose the nodes of a new group: in different zones if possible, and those with the fewest replicas."""
     chosen: list[str] = []
-    while len(chosen) < table.settings.replicas and (node := _newcomer(table, picture, chosen, chosen)):
+    while len(chosen) < table.settings.replicas and (node := _best_new_node(table, picture, chosen, chosen)):
         chosen.append(node)
     return tuple(chosen)
 
@@ -42,16 +42,20 @@ def repair(table: Table, picture: ClusterReport, group: int) -> Shift | None:
     for node in replicas:
         if picture.must_go(node) or node in picture.failed:
             others = [each for each in replicas if each != node]
-            heir = _newcomer(table, picture, others, replicas) if len(others) < wanted else None
-            if heir or len(others) >= wanted or (others and picture.must_go(node)):
-                return Shift(group, node, heir, "the node leaves" if picture.must_go(node) else "the node has failed")
+            new_node = _best_new_node(table, picture, others, replicas) if len(others) < wanted else None
+            if new_node or len(others) >= wanted or (others and picture.must_go(node)):
+                return Shift(
+                    group, node, new_node, "the node leaves" if picture.must_go(node) else "the node has failed"
+                )
     reason = f"a group has {wanted} replicas"
     if len(replicas) > wanted:
         held = _replica_counts(table, picture)
-        spare = max(replicas, key=lambda node: (node not in picture.able, _crowd(picture, node, replicas), held[node]))
+        spare = max(
+            replicas, key=lambda node: (node not in picture.able, _same_zone_count(picture, node, replicas), held[node])
+        )
         return Shift(group, spare, None, reason)
-    heir = _newcomer(table, picture, replicas, replicas) if len(replicas) < wanted else None
-    return None if heir is None else Shift(group, None, heir, reason)
+    new_node = _best_new_node(table, picture, replicas, replicas) if len(replicas) < wanted else None
+    return None if new_node is None else Shift(group, None, new_node, reason)
 
 
 def spread(table: Table, picture: ClusterReport) -> Shift | None:
@@ -61,10 +65,14 @@ def spread(table: Table, picture: ClusterReport) -> Shift | None:
         replicas = table.groups[group].replicas
         for node in replicas:
             others = [each for each in replicas if each != node]
-            crowd, best = _crowd(picture, node, others), _newcomer(table, picture, others, replicas)
-            if best is not None and _crowd(picture, best, others) < crowd:
+            same_zone, best = _same_zone_count(picture, node, others), _best_new_node(table, picture, others, replicas)
+            if best is not None and _same_zone_count(picture, best, others) < same_zone:
                 return Shift(group, node, best, f"the group has several replicas in zone {picture.zone(node)}")
-            equals = [each for each in picture.able if each not in replicas and _crowd(picture, each, others) == crowd]
+            equals = [
+                each
+                for each in picture.able
+                if each not in replicas and _same_zone_count(picture, each, others) == same_zone
+            ]
             shifts += [Shift(group, node, each, "replicas are evened out") for each in equals]
     led = _led_counts(table, picture)
     last = max(placement.version for placement in table.groups.values())
@@ -78,12 +86,12 @@ def spread(table: Table, picture: ClusterReport) -> Shift | None:
         return table.groups[shift.group].version == last, shift.source == leader, -led[leader]
 
     shifts.sort(key=cost)
-    return _evening(picture.able, _replica_counts(table, picture).__getitem__, shifts) or _for_leading(
-        table, picture, shifts
-    )
+    return _shift_to_even_out(
+        picture.able, _replica_counts(table, picture).__getitem__, shifts
+    ) or _shift_for_leadership(table, picture, shifts)
 
 
-def _for_leading(table: Table, picture: ClusterReport, shifts: Sequence[Shift]) -> Shift | None:
+def _shift_for_leadership(table: Table, picture: ClusterReport, shifts: Sequence[Shift]) -> Shift | None:
     """Return a shift that gives a node which leads too few groups a replica of another group, if one is needed.
 
     It is needed where handovers alone cannot even the leaderships out. The replica comes from a node with more, so the
@@ -113,10 +121,10 @@ def handover(table: Table, picture: ClusterReport) -> Shift | None:
         if group in table.sharing(picture.size):
             shifts += [Shift(group, report.leader, node, "leaderships are evened out") for node in heirs]
     shifts.sort(key=lambda shift: table.groups[shift.group].version)
-    return _evening(picture.able, led.__getitem__, shifts) if table.settings.balance else None
+    return _shift_to_even_out(picture.able, led.__getitem__, shifts) if table.settings.balance else None
 
 
-def _evening(nodes: Sequence[str], count: Callable[[str], int], shifts: Sequence[Shift]) -> Shift | None:
+def _shift_to_even_out(nodes: Sequence[str], count: Callable[[str], int], shifts: Sequence[Shift]) -> Shift | None:
     """Find the shortest chain of shifts from a node to one whose ``count`` is two lower, and return its last shift.
 
     A chain is needed where the two nodes have no group in common.
@@ -142,11 +150,11 @@ def _replica_counts(table: Table, picture: ClusterReport) -> Counter[str]:
     return Counter(node for group in groups for node in table.groups[group].replicas)
 
 
-def _crowd(picture: ClusterReport, node: str, others: Iterable[str]) -> int:
+def _same_zone_count(picture: ClusterReport, node: str, others: Iterable[str]) -> int:
     return sum(picture.zone(other) == picture.zone(node) for other in others)
 
 
-def _newcomer(table: Table, picture: ClusterReport, staying: Sequence[str], taken: Sequence[str]) -> str | None:
+def _best_new_node(table: Table, picture: ClusterReport, staying: Sequence[str], taken: Sequence[str]) -> str | None:
     held = _replica_counts(table, picture)
     free = [node for node in picture.able if node not in taken]
-    return min(free, key=lambda node: (_crowd(picture, node, staying), held[node], node), default=None)
+    return min(free, key=lambda node: (_same_zone_count(picture, node, staying), held[node], node), default=None)

@@ -105,7 +105,7 @@ def load_of(reports: Collection[NodeReport]) -> list[float]:
     return load
 
 
-class Roll:
+class ReportTracker:
     """Remembers each node's last report, and builds the ``ClusterReport`` from them.
 
     There is one instance for each leadership of the home group. Times are the clock's seconds.

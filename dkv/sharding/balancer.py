@@ -23,7 +23,7 @@ from dkv.placement import slots as shares
 from dkv.placement import table as tables
 from dkv.placement.orders import MoveOrder, SettingsOrder
 from dkv.placement.replicas import Shift
-from dkv.placement.reports import ClusterReport, NodeReport, Roll
+from dkv.placement.reports import ClusterReport, NodeReport, ReportTracker
 from dkv.placement.table import Table
 from dkv.raft.contracts import NodeId
 from dkv.sharding.reconciler import STEP_S, HandOver, Report
@@ -53,7 +53,7 @@ class Balancer:
         self._routing, self._enable, self._wall_ms, self._failed_after_s = routing, enable, wall_ms, failed_after_s
         self._clock, self._home = routing.clock, routing.home
         self._bell, self._editing = Bell(), asyncio.Lock()
-        self._roll, self._term = Roll(failed_after_s), 0
+        self._tracker, self._term = ReportTracker(failed_after_s), 0
         self._busy_until = self._hand_over_at = float("-inf")
         self._load_at = self._clock.now() + LOAD_LOOK_S
         self._slot_orders = 0
@@ -82,16 +82,16 @@ class Balancer:
             await outcomes({node: ask(node, Report(), NodeReport, deadline) for node in self._home.replica.voters})
         )
 
-    def _current_roll(self) -> Roll:
+    def _current_tracker(self) -> ReportTracker:
         """Raises ``NotLeader`` or ``NoLeader``."""
         term = self._routing.led(self._home.id).replica.term
         if term != self._term:
-            self._roll, self._term = Roll(self._failed_after_s), term
-        return self._roll
+            self._tracker, self._term = ReportTracker(self._failed_after_s), term
+        return self._tracker
 
     async def _picture(self) -> ClusterReport:
         reports = await self.reports()
-        return self._current_roll().picture(self._home.replica.voters, reports, self._clock.now(), self._wall_ms())
+        return self._current_tracker().picture(self._home.replica.voters, reports, self._clock.now(), self._wall_ms())
 
     async def _look(self) -> None:
         picture = await self._picture()
@@ -159,7 +159,7 @@ class Balancer:
     async def move(self, order: MoveOrder, deadline: float) -> None:
         """Returns when it is done."""
         routing, group = self._routing, order.group
-        self._current_roll()
+        self._current_tracker()
         await routing.confirm(deadline)
         orders.check(routing.table, order)
         if order.slots:
@@ -200,7 +200,7 @@ class Balancer:
         """Returns when no group but home has a replica at ``node``."""
 
         def is_empty() -> bool:
-            self._current_roll().drain(node, self._clock.now())
+            self._current_tracker().drain(node, self._clock.now())
             others = [each for group, each in self._routing.table.groups.items() if group != self._home.id]
             return not self._editing.locked() and all(node not in each.hosts for each in others)
 

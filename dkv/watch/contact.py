@@ -13,9 +13,9 @@ from dkv.watch.watchers import BEAT_S
 PROBE_BEATS = round(1.0 / BEAT_S)
 """The number of beats between two reads. One read serves all watchers of the node."""
 
-DEAF_S = 4.0
+CUT_OFF_S = 4.0
 """A node without a successful read for this long is cut off: a second between two reads, and time for two elections."""
-DEAF_BEATS = round(DEAF_S / BEAT_S)
+CUT_OFF_BEATS = round(CUT_OFF_S / BEAT_S)
 
 
 class Contact:
@@ -38,13 +38,13 @@ class Contact:
         self._proven_beat = max(self._proven_beat, beat)
 
     @property
-    def is_doubtful(self) -> bool:
+    def is_overdue(self) -> bool:
         """Whether a successful read is overdue. A new watch then waits for a read of its own."""
         return self._beats - self._proven_beat >= 2 * PROBE_BEATS
 
     @property
-    def is_deaf(self) -> bool:
-        return self._beats - self._proven_beat >= DEAF_BEATS
+    def is_cut_off(self) -> bool:
+        return self._beats - self._proven_beat >= CUT_OFF_BEATS
 
 
 class Probe:

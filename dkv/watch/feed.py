@@ -19,7 +19,7 @@ from dkv.raft.host import Host
 from dkv.slots import HOME
 from dkv.store.cursors import NO_CUT, Cursor, Position, decode_cursor, encode_cursor, fingerprint
 from dkv.store.group import GroupStore
-from dkv.watch.contact import DEAF_S, Contact, Probe
+from dkv.watch.contact import CUT_OFF_S, Contact, Probe
 from dkv.watch.merge import Merge, Offsets
 
 if TYPE_CHECKING:
@@ -75,10 +75,10 @@ def not_there_yet() -> Timeout:
     )
 
 
-def _deaf(whose: str) -> NoLeader:
+def _cut_off(whose: str) -> NoLeader:
     return NoLeader(
-        f"This node has had no word from {whose} for {DEAF_S:g} s, so it may be missing changes. Nothing is lost; come "
-        "back with the last id, best at another node."
+        f"This node has had no word from {whose} for {CUT_OFF_S:g} s, so it may be missing changes. Nothing is lost; "
+        "come back with the last id, best at another node."
     )
 
 
@@ -163,11 +163,11 @@ class Feed:
         """Check the contact; call every ``BEAT_S`` while there are watchers. An error means: end all watches."""
         if (probe := self._contact.beat()) is not None:
             with suppress(Busy):
-                self._store.begin_index(probe, deadline=now + DEAF_S)
-        if self._contact.is_deaf:
-            return _deaf("a leader")
+                self._store.begin_index(probe, deadline=now + CUT_OFF_S)
+        if self._contact.is_cut_off:
+            return _cut_off("a leader")
         group = None if self._groups is None else self._groups.beat()
-        return None if group is None else _deaf(f"a leader of group {group}")
+        return None if group is None else _cut_off(f"a leader of group {group}")
 
     def token(self, cursor: Offsets) -> str:
         """Encode ``cursor`` as the token with which a client resumes."""
@@ -195,8 +195,8 @@ class Feed:
         beginning = Beginning(self, places, prefix, ticket, deadline)
         # Other nodes may know already that the cluster is sharded.
         needs_index = self._groups is None and places.keys() != {HOME}
-        is_doubtful = self._replica.leader is None or self._contact.is_doubtful
-        if needs_index or (is_doubtful and (not token or self.keeps(token))):
+        needs_proof = self._replica.leader is None or self._contact.is_overdue
+        if needs_index or (needs_proof and (not token or self.keeps(token))):
             beginning.probe = self._contact.probe()
             self._store.begin_index(beginning, deadline=deadline)
         else:

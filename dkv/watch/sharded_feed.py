@@ -19,7 +19,7 @@ from dkv.sharding.tasks import values
 from dkv.sharding.wiring import Sharding
 from dkv.slots import HOME, SLOTS
 from dkv.store.cursors import NO_CUT
-from dkv.watch.contact import DEAF_BEATS
+from dkv.watch.contact import CUT_OFF_BEATS
 from dkv.watch.feed import Feed, ReplicaTrack, not_there_yet
 from dkv.watch.merge import START, Offsets
 from dkv.watch.mirrors import HistoryServer, Mirror
@@ -116,14 +116,14 @@ class ShardedFeed:
             self.publish()
 
     def beat(self) -> GroupId | None:
-        """Count a beat, and return a group that has been silent for ``DEAF_BEATS``, at most once in that time.
+        """Count a beat, and return a group that has been silent for ``CUT_OFF_BEATS``, at most once in that time.
 
         The group may be down for all nodes, so watches are still accepted in between, and get the other groups'
         changes.
         """
         for mirror in self._mirrors:
             mirror.silent_beats += 1
-        silent = [mirror for mirror in self._mirrors if mirror.silent_beats >= DEAF_BEATS]
+        silent = [mirror for mirror in self._mirrors if mirror.silent_beats >= CUT_OFF_BEATS]
         if not silent:
             return None
         for mirror in self._mirrors:
@@ -194,7 +194,7 @@ class ShardedFeed:
         await self._routing.confirm(deadline)
         jumps = self._merge.jumps
         outlines = await self._survey(dict.fromkeys(self._routing.table.groups), deadline)
-        await self._come_to({group: Place(each.revision) for group, each in outlines.items()})
+        await self._catch_up_to({group: Place(each.revision) for group, each in outlines.items()})
         if jumps == self._merge.jumps:  # A jump may have ended in the middle of a move or a deletion.
             self._present = (self._rounds, self._merge.published)
 
@@ -209,9 +209,9 @@ class ShardedFeed:
         places = {group: places.get(group, START) for group in sorted(self._routing.table.groups)}
         try:
             async with asyncio.timeout(LAG_S):
-                await self._come_to(places)
+                await self._catch_up_to(places)
         except TimeoutError:
-            await self._come_to(await self._within_reach(places, deadline))
+            await self._catch_up_to(await self._within_reach(places, deadline))
         for mirror in list(self._mirrors):
             await mirror.reach_back(places.get(mirror.group, START))
         return self._feed.checked(tuple(places.values()))
@@ -251,6 +251,6 @@ class ShardedFeed:
             group for group, place in places.items() if group in unplaced or published[group - 1].index < whole(place)
         ]
 
-    async def _come_to(self, places: Mapping[GroupId, Place]) -> None:
+    async def _catch_up_to(self, places: Mapping[GroupId, Place]) -> None:
         while self._lagging(places):
             await self._news.wait()

@@ -46,7 +46,7 @@ STUCK_S: Final = 30.0
 STUCK_BEATS = round(STUCK_S / BEAT_S)
 """A watcher that has read nothing for this long is disconnected."""
 
-LOOK_BEATS = 10
+HALTED_CHECK_BEATS = 10
 """The number of beats between two checks of the watchers that do not read."""
 
 
@@ -106,7 +106,7 @@ class Cohort:
         watcher.cohort = self
 
 
-def _united(one: Cohort, other: Cohort) -> Cohort:
+def _merged(one: Cohort, other: Cohort) -> Cohort:
     """Move the watchers of the smaller cohort into the larger one, and return that."""
     few, cohort = sorted((one, other), key=lambda each: len(each.watchers))
     for watcher in few.watchers:
@@ -160,20 +160,20 @@ class Watchers:
         """Forget a watcher whose connection is closed."""
         self._all.discard(watcher)
         self._halted.pop(watcher, None)
-        self._part(watcher)
+        self._leave_cohort(watcher)
 
     def resume(self, watcher: Watcher) -> None:
         """Go on writing to a watcher that reads again."""
         if watcher.cohort is not None and self._halted.pop(watcher, None) is not None:
             self._ready.append(watcher.cohort)
 
-    def _part(self, watcher: Watcher) -> None:
+    def _leave_cohort(self, watcher: Watcher) -> None:
         """Take the watcher out of its cohort."""
         cohort, watcher.cohort = watcher.cohort, None
         if cohort is not None:
             cohort.watchers.discard(watcher)
             if cohort.is_idle and not cohort.watchers:
-                self._rouse(cohort)
+                self._unmark_idle(cohort)
             elif not cohort.watchers and self._is_early(cohort):
                 del self._early[cohort.prefix, cohort.place]
 
@@ -213,11 +213,11 @@ class Watchers:
         return bool(self._ready)
 
     def _wake(self, cohort: Cohort, place: Offsets) -> None:
-        self._rouse(cohort)
+        self._unmark_idle(cohort)
         cohort.place = place
         self._ready.append(cohort)
 
-    def _rouse(self, cohort: Cohort) -> None:
+    def _unmark_idle(self, cohort: Cohort) -> None:
         """Take the cohort out of the index of idle cohorts."""
         cohort.is_idle = False
         del self._idle[cohort.prefix]
@@ -226,11 +226,11 @@ class Watchers:
         if not self._lengths[length]:
             del self._lengths[length]
 
-    def _rest(self, cohort: Cohort) -> None:
+    def _mark_idle(self, cohort: Cohort) -> None:
         """Make a cohort that has been sent everything idle, and merge it with the idle one of its prefix, if any."""
         other = self._idle.get(cohort.prefix)
         if other is not None:
-            cohort = _united(other, cohort)
+            cohort = _merged(other, cohort)
         else:
             length = len(cohort.prefix)
             self._lengths[length] = self._lengths.get(length, 0) + 1
@@ -247,11 +247,11 @@ class Watchers:
             self._send_away(watcher, why)
         # Only half of the slice, so that both heartbeats and changes get their turn.
         while self._due and self._budget > SLICE_WRITES // 2:
-            self._remind(self._due.popleft())
+            self._send_heartbeat(self._due.popleft())
         while self._ready and self._budget > 0:
             cohort = self._ready.popleft()
             if cohort.left or self._prepare(cohort):
-                self._tell(cohort)
+                self._write_chunk(cohort)
                 self._ready.append(cohort)
         return bool(self._leaving or self._ready or self._due)
 
@@ -261,7 +261,7 @@ class Watchers:
         if not cohort.watchers:
             return False
         if cohort.place == self._heard:
-            self._rest(cohort)
+            self._mark_idle(cohort)
             return False
         if not self._source.reaches(cohort.place):
             cohort.chunk, cohort.ends = self._wording.behind(cohort.place), True
@@ -277,15 +277,15 @@ class Watchers:
             return True
         has_moved, cohort.place = cohort.place != cohort.until, cohort.until
         if cohort.place == self._heard:
-            self._rest(cohort)
+            self._mark_idle(cohort)
         elif not has_moved:
             other = self._early.get((cohort.prefix, cohort.place))
-            self._early[cohort.prefix, cohort.place] = cohort if other is None else _united(other, cohort)
+            self._early[cohort.prefix, cohort.place] = cohort if other is None else _merged(other, cohort)
         else:
             self._ready.append(cohort)
         return False
 
-    def _tell(self, cohort: Cohort) -> None:
+    def _write_chunk(self, cohort: Cohort) -> None:
         """Write the cohort's chunk to as many of its remaining watchers as this slice allows."""
         while cohort.left and self._budget > 0:
             watcher = cohort.left.pop()
@@ -297,7 +297,7 @@ class Watchers:
         if not cohort.left:
             cohort.place, cohort.chunk = cohort.until, b""
 
-    def _remind(self, watcher: Watcher) -> None:
+    def _send_heartbeat(self, watcher: Watcher) -> None:
         cohort = watcher.cohort
         if cohort is not None and (cohort.is_idle or self._is_early(cohort)):
             place = self._heard if cohort.is_idle else cohort.place
@@ -307,14 +307,14 @@ class Watchers:
         self._budget -= 1
         if not watcher.write(data) and watcher.cohort is not None:
             prefix = watcher.cohort.prefix
-            self._part(watcher)
+            self._leave_cohort(watcher)
             Cohort(prefix, until, watcher)
             self._halted[watcher] = self._beats
 
     def end(self, watcher: Watcher, words: bytes) -> None:
         """End a watch with ``words`` as its last data."""
         self._budget -= 1
-        self._part(watcher)
+        self._leave_cohort(watcher)
         self._halted[watcher] = self._beats  # Until the watcher has read them.
         watcher.end(words)
 
@@ -333,8 +333,8 @@ class Watchers:
     def beat(self) -> bool:
         """Count a beat of ``BEAT_S``, and schedule the heartbeats that are due. Returns whether any are."""
         self._beats += 1
-        if self._beats % LOOK_BEATS == 0:
-            self._look_at_halted()
+        if self._beats % HALTED_CHECK_BEATS == 0:
+            self._check_halted()
         if self._due:  # The heartbeats of the last beat are not written yet.
             return True
         self._owed = min(self._owed + len(self._all) * self._share(), len(self._all))
@@ -358,7 +358,7 @@ class Watchers:
             share = max(share, changes * TURNOVER / max(room, 1))
         return share
 
-    def _look_at_halted(self) -> None:
+    def _check_halted(self) -> None:
         for watcher, since in list(self._halted.items()):
             if self._beats - since > STUCK_BEATS:
                 watcher.abort()

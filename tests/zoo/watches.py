@@ -32,7 +32,7 @@ WATCHES = (
     Mutant(
         "deaf-watch",
         "A node that is cut off keeps its streams open: its watchers hear of nothing until the network heals.",
-        (put(contact, "DEAF_BEATS", inf),),
+        (put(contact, "CUT_OFF_BEATS", inf),),
         faults="isolate-follower",
         workload="watch",
     ),

@@ -196,7 +196,7 @@ async def test_who_does_not_read_costs_little_and_is_told_that_it_lost_its_place
     start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(history_module, "HISTORY_BYTES_MAX", 2_000_000)
-    monkeypatch.setattr(watchers_module, "LOOK_BEATS", 1)
+    monkeypatch.setattr(watchers_module, "HALTED_CHECK_BEATS", 1)
     async with start_edge(watched, watched.operations) as edge:
         sock = socket.create_connection(("127.0.0.1", edge.port))
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -251,10 +251,10 @@ async def test_a_node_whose_reads_do_not_end_sends_its_watchers_away_and_takes_n
 ) -> None:
     """Its replica names a leader all the while, as one does that hears heartbeats and cannot answer them."""
     monkeypatch.setattr(contact_module, "PROBE_BEATS", 1)
-    monkeypatch.setattr(contact_module, "DEAF_BEATS", 3)
+    monkeypatch.setattr(contact_module, "CUT_OFF_BEATS", 3)
     replica = watched.inside.replica
     async with start_edge(watched, watched.operations) as edge, listening(edge) as listener:
-        await eventually(lambda: replica.rounds > 2 * contact_module.DEAF_BEATS)
+        await eventually(lambda: replica.rounds > 2 * contact_module.CUT_OFF_BEATS)
         await watched.set("a")
         assert await listener.hear(1) == ["a"], "a quiet cluster ends no watch"
         replica.hold = True

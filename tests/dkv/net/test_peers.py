@@ -105,8 +105,8 @@ async def test_a_reset_connection_is_told_as_such(net) -> None:
     one, other = await net.node(N1), await net.node(N2)
     net.introduce(one, other)
     await net.all_up(one, other)
-    await net.until(lambda: N1 in other.peers._door.inbound)
-    link = other.peers._door.inbound[N1]
+    await net.until(lambda: N1 in other.peers._listener.inbound)
+    link = other.peers._listener.inbound[N1]
     linger_not = struct.pack("ii", 1, 0)
     link._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger_not)
     link.abort("test")
@@ -118,8 +118,8 @@ async def test_an_overflowing_queue_breaks_the_link_and_it_comes_back(net) -> No
     one = await net.node(N1, options=Options(send_queue_bytes_max=1_000_000))
     other = await net.node(N2)
     one.peers.set_addresses({N2: other.peers.address})
-    await net.until(lambda: one.events and N1 in other.peers._door.inbound)
-    other.peers._door.inbound[N1]._transport.pause_reading()
+    await net.until(lambda: one.events and N1 in other.peers._listener.inbound)
+    other.peers._listener.inbound[N1]._transport.pause_reading()
     for number in range(200):
         one.peers.send(N2, [(1, b"%d " % number + bytes(250_000))])
     assert one.events == [("up", N2)], "no call-back from within send"
@@ -138,8 +138,8 @@ async def test_a_link_on_which_nobody_listens_is_redialled(net) -> None:
     options = Options(ping_interval_s=0.02, silent_pings_max=3)
     one, other = await net.node(N1, options=options), await net.node(N2)
     one.peers.set_addresses({N2: other.peers.address})
-    await net.until(lambda: N1 in other.peers._door.inbound)
-    other.peers._door.inbound[N1]._transport.pause_reading()
+    await net.until(lambda: N1 in other.peers._listener.inbound)
+    other.peers._listener.inbound[N1]._transport.pause_reading()
     await net.until(lambda: one.events[:3] == [("up", N2), ("down", N2, False), ("up", N2)])
 
 
@@ -180,7 +180,7 @@ async def test_links_to_a_node_that_left_are_closed_and_it_may_come_back(net) ->
     one, other = await net.node(N1), await net.node(N2)
     net.introduce(one, other)
     await net.all_up(one, other)
-    await net.until(lambda: N2 in one.peers._door.inbound)
+    await net.until(lambda: N2 in one.peers._listener.inbound)
     one.peers.set_addresses({})
     one.peers.set_addresses({N2: other.peers.address})
     await net.until(lambda: one.events[:3] == [("up", N2), ("down", N2, False), ("up", N2)])

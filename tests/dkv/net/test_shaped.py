@@ -48,7 +48,9 @@ class Pair:
     async def up(self):
         self.net.introduce(self.one, self.other)
         await self.net.all_up(self.one, self.other)
-        await self.net.until(lambda: N1 in self.other.peers._door.inbound and N2 in self.one.peers._door.inbound)
+        await self.net.until(
+            lambda: N1 in self.other.peers._listener.inbound and N2 in self.one.peers._listener.inbound
+        )
 
     async def both_ways(self):
         """Something that is sent now arrives, in both directions."""
@@ -249,7 +251,7 @@ async def test_a_slow_receiver_holds_a_bounded_amount(pair, monkeypatch) -> None
     await pair.up()
     pair.faults.set({"n2": {"receive": {"rate_bytes_s": 5e6}}})
     pair.other.peers.send(N1, [(1, bytes(50_000))] * 60)
-    link = pair.one.peers._door.inbound[N2]
+    link = pair.one.peers._listener.inbound[N2]
     await pair.net.until(lambda: len(pair.one.frames) > 3)
     assert 0 < link._lanes.receive.waiting_bytes < 1_000_000
     await pair.net.until(lambda: len(pair.one.frames) == 60)
@@ -370,9 +372,9 @@ async def test_a_loopback_address_of_its_own_is_the_source_of_what_a_node_dials(
     other = await net.node(N2)
     net.introduce(one, other)
     await net.all_up(one, other)
-    await net.until(lambda: N1 in other.peers._door.inbound and N2 in one.peers._door.inbound)
-    assert other.peers._door.inbound[N1].remote.startswith("127.0.0.2:")
-    assert one.peers._door.inbound[N2].remote.startswith("127.0.0.1:")
+    await net.until(lambda: N1 in other.peers._listener.inbound and N2 in one.peers._listener.inbound)
+    assert other.peers._listener.inbound[N1].remote.startswith("127.0.0.2:")
+    assert one.peers._listener.inbound[N2].remote.startswith("127.0.0.1:")
 
 
 def test_what_the_end_of_a_link_overtook_is_not_written_after_it() -> None:

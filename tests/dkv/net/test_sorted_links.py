@@ -20,7 +20,7 @@ async def test_some_are_held_doubled_or_lost_while_others_pass(net, direction) -
     one, other = await net.node(N1, options=PATIENT, faults=faults), await net.node(N2, options=PATIENT)
     net.introduce(one, other)
     await net.all_up(one, other)
-    await net.until(lambda: N1 in other.peers._door.inbound and N2 in one.peers._door.inbound)
+    await net.until(lambda: N1 in other.peers._listener.inbound and N2 in one.peers._listener.inbound)
     sender, receiver = (one, other) if direction == "send" else (other, one)
     faults.set({"n2": {direction: {"messages": OWN}}})
     sender.peers.send(receiver.me, [(1, body) for body in (b"late", b"twice", b"never", b"end")])

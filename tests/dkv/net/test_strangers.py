@@ -99,7 +99,7 @@ async def test_strangers_cannot_lock_members_out(net, caller) -> None:
     member.writer.write(encode(numbered(1)))
     await net.until(lambda: node.bodies_from(N2) == [b"0"])
     assert await strangers[0].read_to_end() == b""
-    assert len(node.peers._door._unproven) <= 4
+    assert len(node.peers._listener._unproven) <= 4
     for connection in [*strangers, member]:
         await connection.close()
 

@@ -14,7 +14,7 @@ from dkv.node.group_flags import order_of
 from dkv.placement import orders, planner, slots
 from dkv.placement import table as tables
 from dkv.placement.orders import MoveOrder, SettingsOrder
-from dkv.placement.reports import DRAIN_S, ClusterReport, GroupReport, NodeReport, Roll
+from dkv.placement.reports import DRAIN_S, ClusterReport, GroupReport, NodeReport, ReportTracker
 from dkv.placement.table import AUTO, PER_NODE, Settings
 from dkv.slots import HOME, SLOTS, slot_of
 
@@ -229,7 +229,7 @@ def test_without_balance_a_new_node_gets_nothing():
 
 
 def test_the_roll_tells_silent_failed_and_leaving_nodes_apart():
-    roll, well, members = Roll(30), NodeReport("", True, {}, {}), ["a", "b", "c"]
+    roll, well, members = ReportTracker(30), NodeReport("", True, {}, {}), ["a", "b", "c"]
     roll.drain("c", 0)
     roll.picture(members, dict.fromkeys(members, well), 0, 0)
     seen = [roll.picture(members, {"a": well, "c": well}, now, 0) for now in (1, 5, 31, DRAIN_S + 1)]

@@ -193,7 +193,7 @@ def test_nothing_is_missed_and_nothing_comes_twice(seed: int, monkeypatch: pytes
     monkeypatch.setattr(watchers_module, "SLICE_WRITES", rng.choice([2, 5, 32]))
     monkeypatch.setattr(watchers_module, "CHUNK_CHANGES", rng.choice([1, 64]))
     monkeypatch.setattr(watchers_module, "HEARTBEAT_S", rng.choice([0.1, 15.0]))
-    monkeypatch.setattr(watchers_module, "LOOK_BEATS", 1)
+    monkeypatch.setattr(watchers_module, "HALTED_CHECK_BEATS", 1)
     monkeypatch.setattr(watchers_module, "STUCK_BEATS", rng.choice([3, 1000]))
     deeds: list[Callable[[], object]] = [world.write, world.publish, world.connect, world.step, world.watchers.beat]
     rare = [world.halt_or_go_on, world.hang_up, world.install]

@@ -140,7 +140,7 @@ MUTANTS = (
     Mutant(Rule.EVEN, "slots are evened out only roughly",
            slots.even, "not surplus[source]", "surplus[source] < 8", balance=True),
     Mutant(Rule.EVEN, "a node may have two replicas more than another",
-           replicas._evening, "most - 2", "most - 3", groups=3),
+           replicas._shift_to_even_out, "most - 2", "most - 3", groups=3),
 )
 # fmt: on
 

@@ -111,7 +111,7 @@ async def test_a_silent_group_ends_the_watches_again_and_again_until_it_is_heard
             told.append(await world.call(node, beat, 1.0))
         return [why.message for why in told if why is not None]
 
-    with patch.object(sharded_feed, "DEAF_BEATS", 12):
+    with patch.object(sharded_feed, "CUT_OFF_BEATS", 12):
         assert await ends(24) == []
         links = cut(world, node, [world.leader(3).me])
         first, second = await ends(25)
