@@ -1,7 +1,8 @@
-"""The planner makes the next table from the present one and the nodes' reports. The balancer at home's leader calls it.
+"""Computes the next table from the current one and the nodes' reports. The balancer at the home group's leader calls
+it.
 
-Invariants: one move of slots at a time, and one change of replicas in each group. A node stays in the table until its
-group's leader, knowing of the change, has reported committed voters without it.
+Invariants: there is one move of slots at a time, and one change of replicas in each group. A node stays in the table
+until its group's leader, knowing of the change, has reported committed voters without it.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from dkv.placement.table import Decision, Move, Placement, Table
 from dkv.slots import HOME
 
 DECISIONS_MAX: Final = 16
-"""Kept in the table for people; the log of home's leader has all."""
+"""How many decisions the table keeps for operators. The log of the home group's leader has all of them."""
 
 
 class Plan(NamedTuple):
-    """``table`` is to be written with the next version if it differs; then a leadership may be handed over."""
+    """The planner's result. ``table`` is written with the next version if it differs; then ``handover`` is made."""
 
     table: Table
     handover: Shift | None = None
@@ -31,9 +32,13 @@ class Plan(NamedTuple):
 def plan(
     table: Table, picture: ClusterReport, *, minds_load: bool = False, moves: bool = True, hands_over: bool = True
 ) -> Plan:
-    """The flags say whether it is time to look for hot slots, and whether slots and leaderships may move now."""
+    """Plan the next step: record finished changes, found and repair groups, and balance replicas, slots and leaders.
+
+    ``minds_load``: whether to look for hot slots this time. ``moves`` and ``hands_over``: whether slots and leaderships
+    may move now.
+    """
     was_moving = table.move is not None or not moves  # Between two moves, deletions of prefixes get their turn.
-    table = _found(_observe(table, picture), picture)
+    table = _with_new_groups(_observe(table, picture), picture)
     for group in sorted(picture.groups.keys() & table.groups.keys() - {HOME}):
         if not table.groups[group].is_changing and (shift := replicas.repair(table, picture, group)):
             table = with_shift(table, shift, picture)
@@ -83,20 +88,21 @@ def _observed(table: Table, group: int, picture: ClusterReport) -> Placement:
     if report.is_steady and set(report.voters) == set(placement.replicas):
         return replace(placement, adding=(), removing=())
     missing = [node for node in placement.replicas if node not in report.voters]
-    if any(node in picture.failed or picture.must_go(node) for node in missing):  # Back to those who vote.
+    # Give the change up, and go back to the current voters.
+    if any(node in picture.failed or picture.must_go(node) for node in missing):
         removing = tuple(node for node in placement.hosts if node not in report.voters)
         return replace(placement, replicas=report.voters, adding=(), removing=removing, version=table.version + 1)
     return placement
 
 
-def _found(table: Table, picture: ClusterReport) -> Table:
+def _with_new_groups(table: Table, picture: ClusterReport) -> Table:
     wanted = table.settings.groups_for(picture.size)
     if len(table.groups) >= wanted or not (picture.able and picture.is_calm):
         return table
     for group in range(len(table.groups) + 1, wanted + 1):
         founders = replicas.founders(table, picture)
         table = replace(table, groups=table.groups | {group: Placement(founders, founders)})
-    return _noted(table, f"grow to {wanted} groups", "the cluster's settings say so", picture)
+    return _with_decision(table, f"grow to {wanted} groups", "the cluster's settings say so", picture)
 
 
 def with_shift(table: Table, shift: Shift, picture: ClusterReport) -> Table:
@@ -107,27 +113,27 @@ def with_shift(table: Table, shift: Shift, picture: ClusterReport) -> Table:
     after = replace(before, replicas=nodes, adding=adding, removing=removing, version=table.version + 1)
     verb = "move" if adding and removing else "add" if adding else "remove"
     table = replace(table, groups=table.groups | {shift.group: after})
-    return _noted(table, f"{verb} a replica of group {shift.group}{_way(shift)}", shift.reason, picture)
+    return _with_decision(table, f"{verb} a replica of group {shift.group}{_from_to(shift)}", shift.reason, picture)
 
 
 def with_handover(table: Table, shift: Shift, picture: ClusterReport) -> Table:
     after = replace(table.groups[shift.group], version=table.version + 1)
     table = replace(table, groups=table.groups | {shift.group: after})
-    return _noted(table, f"move the leadership of group {shift.group}{_way(shift)}", shift.reason, picture)
+    return _with_decision(table, f"move the leadership of group {shift.group}{_from_to(shift)}", shift.reason, picture)
 
 
 def with_move(table: Table, move: Move, picture: ClusterReport) -> Table:
     assert table.move is None, f"move {move.epoch} while {table.move} goes on"
     what = f"slot {move.slots[0]}" if len(move.slots) == 1 else f"{len(move.slots)} slots"
     decision = f"move {what} from group {move.source} to group {move.target}"
-    return _noted(replace(table, move=move), decision, move.reason, picture)
+    return _with_decision(replace(table, move=move), decision, move.reason, picture)
 
 
-def _way(shift: Shift) -> str:
+def _from_to(shift: Shift) -> str:
     ends = (("from", shift.source), ("to", shift.target))
     return "".join(f" {word} {node.partition('.')[0]}" for word, node in ends if node)
 
 
-def _noted(table: Table, decision: str, reason: str, picture: ClusterReport) -> Table:
+def _with_decision(table: Table, decision: str, reason: str, picture: ClusterReport) -> Table:
     decisions = (*table.decisions, Decision(picture.wall_ms, decision, reason))
     return replace(table, decisions=decisions[-DECISIONS_MAX:], settled_for=())

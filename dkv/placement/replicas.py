@@ -1,8 +1,8 @@
-"""These functions choose which nodes should hold and lead which group. The planner asks them for the next step towards
-an even cluster.
+"""Chooses which nodes hold and lead each group. The planner asks here for the next step towards an even cluster.
 
-Whoever has a replica keeps it, unless another node has two fewer. So a node that joins gets its share, and nothing else
-moves. Home is left alone here: every node votes in it, and its leader is whom Raft or an operator chose.
+For the sake of numbers, a node gives a replica up only if another node has two fewer. So a node that joins gets its
+share, and nothing else moves. The home group is left alone: every node votes in it, and Raft or an operator chooses its
+leader.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ from dkv.slots import HOME
 
 
 class Shift(NamedTuple):
-    """A replica or the leadership of ``group`` goes from one node to another. None: it is only added, or removed."""
+    """The move of a replica or the leadership of ``group`` from one node to another.
+
+    Without a ``source`` a replica is only added, and without a ``target`` only removed.
+    """
 
     group: int
     source: str | None
@@ -26,60 +29,74 @@ class Shift(NamedTuple):
 
 
 def founders(table: Table, picture: ClusterReport) -> tuple[str, ...]:
-    """For a new group."""
+    """Choose the nodes of a new group: in different zones if possible, and those with the fewest replicas."""
     chosen: list[str] = []
-    while len(chosen) < table.settings.replicas and (node := _newcomer(table, picture, chosen, chosen)):
+    while len(chosen) < table.settings.replicas and (node := _best_new_node(table, picture, chosen, chosen)):
         chosen.append(node)
     return tuple(chosen)
 
 
 def repair(table: Table, picture: ClusterReport, group: int) -> Shift | None:
-    """What a group needs to have the right number of living replicas."""
+    """Return the next shift that the group needs to have the right number of living replicas, if any."""
     replicas, wanted = table.groups[group].replicas, table.settings.replicas
     for node in replicas:
         if picture.must_go(node) or node in picture.failed:
             others = [each for each in replicas if each != node]
-            heir = _newcomer(table, picture, others, replicas) if len(others) < wanted else None
-            if heir or len(others) >= wanted or (others and picture.must_go(node)):
-                return Shift(group, node, heir, "the node leaves" if picture.must_go(node) else "the node has failed")
+            new_node = _best_new_node(table, picture, others, replicas) if len(others) < wanted else None
+            if new_node or len(others) >= wanted or (others and picture.must_go(node)):
+                return Shift(
+                    group, node, new_node, "the node leaves" if picture.must_go(node) else "the node has failed"
+                )
     reason = f"a group has {wanted} replicas"
     if len(replicas) > wanted:
         held = _replica_counts(table, picture)
-        spare = max(replicas, key=lambda node: (node not in picture.able, _crowd(picture, node, replicas), held[node]))
+        spare = max(
+            replicas, key=lambda node: (node not in picture.able, _same_zone_count(picture, node, replicas), held[node])
+        )
         return Shift(group, spare, None, reason)
-    heir = _newcomer(table, picture, replicas, replicas) if len(replicas) < wanted else None
-    return None if heir is None else Shift(group, None, heir, reason)
+    new_node = _best_new_node(table, picture, replicas, replicas) if len(replicas) < wanted else None
+    return None if new_node is None else Shift(group, None, new_node, reason)
 
 
 def spread(table: Table, picture: ClusterReport) -> Shift | None:
-    """A replica that would be better off elsewhere: in another zone first, then at an emptier node."""
+    """Return a shift that spreads replicas better, if any: over the zones first, then over the nodes."""
     shifts: list[Shift] = []
     for group in sorted({*table.sharing(picture.size)} - {HOME}, key=lambda each: (table.groups[each].version, each)):
         replicas = table.groups[group].replicas
         for node in replicas:
             others = [each for each in replicas if each != node]
-            crowd, best = _crowd(picture, node, others), _newcomer(table, picture, others, replicas)
-            if best is not None and _crowd(picture, best, others) < crowd:
+            same_zone, best = _same_zone_count(picture, node, others), _best_new_node(table, picture, others, replicas)
+            if best is not None and _same_zone_count(picture, best, others) < same_zone:
                 return Shift(group, node, best, f"the group has several replicas in zone {picture.zone(node)}")
-            equals = [each for each in picture.able if each not in replicas and _crowd(picture, each, others) == crowd]
+            equals = [
+                each
+                for each in picture.able
+                if each not in replicas and _same_zone_count(picture, each, others) == same_zone
+            ]
             shifts += [Shift(group, node, each, "replicas are evened out") for each in equals]
     led = _led_counts(table, picture)
     last = max(placement.version for placement in table.groups.values())
 
     def cost(shift: Shift) -> tuple[bool, bool, int]:
-        """What an operator has just moved stays, and so do leaders. The new replica should be able to relieve one."""
+        """Rank a shift: avoid the group that changed last (an operator may have moved it), and leaders' replicas.
+
+        Among the rest, prefer the group whose leader leads most, so that the new replica can relieve it.
+        """
         leader = picture.groups[shift.group].leader
         return table.groups[shift.group].version == last, shift.source == leader, -led[leader]
 
     shifts.sort(key=cost)
-    return _evening(picture.able, _replica_counts(table, picture).__getitem__, shifts) or _for_leading(
-        table, picture, shifts
-    )
+    return _shift_to_even_out(
+        picture.able, _replica_counts(table, picture).__getitem__, shifts
+    ) or _shift_for_leadership(table, picture, shifts)
 
 
-def _for_leading(table: Table, picture: ClusterReport, shifts: Sequence[Shift]) -> Shift | None:
-    """Where no handovers can even the leaderships out, a node that leads too little needs a replica of another group.
-    It takes that from a node with more, so the replicas stay even."""
+def _shift_for_leadership(table: Table, picture: ClusterReport, shifts: Sequence[Shift]) -> Shift | None:
+    """Return a shift that gives a node which leads too few groups a replica of another group, if one is needed.
+
+    It is needed where handovers alone cannot even the leaderships out. The replica comes from a node with more, so the
+    replicas stay even.
+    """
     led, held = _led_counts(table, picture), _replica_counts(table, picture)
     if not picture.is_level or handover(table, picture):
         return None
@@ -91,7 +108,7 @@ def _for_leading(table: Table, picture: ClusterReport, shifts: Sequence[Shift]) 
 
 
 def handover(table: Table, picture: ClusterReport) -> Shift | None:
-    """A leadership that should go to another node."""
+    """Return a leadership that should move, if any: away from an unfit node first, then to even out the numbers."""
     led = _led_counts(table, picture)
     shifts: list[Shift] = []
     for group in sorted(picture.groups.keys() & table.groups.keys() - {HOME}):
@@ -104,12 +121,14 @@ def handover(table: Table, picture: ClusterReport) -> Shift | None:
         if group in table.sharing(picture.size):
             shifts += [Shift(group, report.leader, node, "leaderships are evened out") for node in heirs]
     shifts.sort(key=lambda shift: table.groups[shift.group].version)
-    return _evening(picture.able, led.__getitem__, shifts) if table.settings.balance else None
+    return _shift_to_even_out(picture.able, led.__getitem__, shifts) if table.settings.balance else None
 
 
-def _evening(nodes: Sequence[str], count: Callable[[str], int], shifts: Sequence[Shift]) -> Shift | None:
-    """The last link of the shortest chain of shifts that takes one from a node and gives one to a node with two fewer.
-    A chain is needed where the two have no group in common."""
+def _shift_to_even_out(nodes: Sequence[str], count: Callable[[str], int], shifts: Sequence[Shift]) -> Shift | None:
+    """Find the shortest chain of shifts from a node to one whose ``count`` is two lower, and return its last shift.
+
+    A chain is needed where the two nodes have no group in common.
+    """
     for most in sorted({count(node) for node in nodes}, reverse=True):
         reached = {node for node in nodes if count(node) == most}
         while steps := [each for each in shifts if each.source in reached and each.target not in reached]:
@@ -121,7 +140,7 @@ def _evening(nodes: Sequence[str], count: Callable[[str], int], shifts: Sequence
 
 
 def _led_counts(table: Table, picture: ClusterReport) -> Counter[str]:
-    """A group that is to have no slots is no work."""
+    """Count the groups that each node leads, except those that are to have no slots and so are no work."""
     idle = table.groups.keys() - table.sharing(picture.size)
     return Counter(report.leader for group, report in picture.groups.items() if group not in idle)
 
@@ -131,11 +150,11 @@ def _replica_counts(table: Table, picture: ClusterReport) -> Counter[str]:
     return Counter(node for group in groups for node in table.groups[group].replicas)
 
 
-def _crowd(picture: ClusterReport, node: str, others: Iterable[str]) -> int:
+def _same_zone_count(picture: ClusterReport, node: str, others: Iterable[str]) -> int:
     return sum(picture.zone(other) == picture.zone(node) for other in others)
 
 
-def _newcomer(table: Table, picture: ClusterReport, staying: Sequence[str], taken: Sequence[str]) -> str | None:
+def _best_new_node(table: Table, picture: ClusterReport, staying: Sequence[str], taken: Sequence[str]) -> str | None:
     held = _replica_counts(table, picture)
     free = [node for node in picture.able if node not in taken]
-    return min(free, key=lambda node: (_crowd(picture, node, staying), held[node], node), default=None)
+    return min(free, key=lambda node: (_same_zone_count(picture, node, staying), held[node], node), default=None)
