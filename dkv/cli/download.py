@@ -179,7 +179,8 @@ class Download:
             raise WrongCluster(text, retryable=False)
 
     def _ask(self, node: str, sock: socket.socket, response: HTTPResponse) -> None:
-        sock.sendall(encoded(Target(node), Request("GET", "/v1/backup", headers=credentials(self._options.token))))
+        target = Target(node, self._options.tls is not None)
+        sock.sendall(encoded(target, Request("GET", "/v1/backup", headers=credentials(self._options.token))))
         response.begin()
         if response.status == 200:
             return

@@ -15,13 +15,14 @@ HEAD_BYTES_MAX: Final = 1024 * 1024
 class Target:
     """The parts of a node's address (``nodes.parse_address``). Raises ``UnicodeError`` for a name that is none."""
 
-    def __init__(self, node: str) -> None:
+    def __init__(self, node: str, is_tls: bool = False) -> None:
         authority, slash, path = node.partition("/")
         host, _, port = authority.rpartition(":")
         self.host = host.strip("[]")
         self.port = int(port)
-        self.header = authority if authority.isascii() else f"{host.encode('idna').decode()}:{port}"
-        """For ``Host``."""
+        name = host if host.isascii() else host.encode("idna").decode()
+        self.header = name if self.port == (443 if is_tls else 80) else f"{name}:{port}"
+        """For ``Host``. The scheme's default port is left out, since balancers compare this text with a name."""
         self.prefix = slash + path
         """Of every path, where a proxy wants one."""
 

@@ -116,7 +116,7 @@ class Pool:
         if connection is not None and connection.is_idle and connection.idle_since_s < now - IDLE_S_MAX:
             connection.close()
         if connection is None or not connection.is_open:
-            connection = node.shared[queue] = Connection(Target(send.node), node.in_flight_max)
+            connection = node.shared[queue] = Connection(self._target(send.node), node.in_flight_max)
             self._shared = {each: task for each, task in self._shared.items() if not (each.is_closed and task.done())}
             self._shared[connection] = self._loop.create_task(self._dial_shared(connection))
         return connection
@@ -185,7 +185,7 @@ class Pool:
         async with asyncio.timeout_at(deadline):
             await self._places.acquire()
             try:
-                return self._take_idle(node) or await self._dial(Connection(Target(node)))
+                return self._take_idle(node) or await self._dial(Connection(self._target(node)))
             except BaseException:
                 self._places.release()
                 raise
@@ -198,6 +198,9 @@ class Pool:
             if (connection := idle.pop()).is_open:
                 return connection
         return None
+
+    def _target(self, node: str) -> Target:
+        return Target(node, self._tls is not None)
 
     async def _dial(self, connection: Connection) -> Connection:
         host = connection.target.host

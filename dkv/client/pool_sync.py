@@ -39,7 +39,7 @@ class Connection:
     """One TCP connection to one node; one exchange at a time."""
 
     def __init__(self, node: str, timeout_s: float, tls: ssl.SSLContext | None = None) -> None:
-        self._target = Target(node)
+        self._target = Target(node, tls is not None)
         self._sock = dial(node, timeout_s, tls)
         self.reusable = True
 

@@ -137,7 +137,8 @@ class Watch:
             sock = dial(connect.node, min(connect.timeout_s, CONNECT_TIMEOUT_S), self._tls)
             self._sock = sock
             sock.settimeout(connect.timeout_s)
-            sock.sendall(encoded(Target(connect.node), Request("GET", connect.path, headers=connect.headers)))
+            target = Target(connect.node, self._tls is not None)
+            sock.sendall(encoded(target, Request("GET", connect.path, headers=connect.headers)))
             with ExitStack() as unless_streaming:  # The socket stays open as long as its response does.
                 response = unless_streaming.enter_context(HTTPResponse(sock))
                 response.begin()

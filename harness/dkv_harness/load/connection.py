@@ -29,7 +29,7 @@ class Connection:
 
     def __init__(self, node: str, tls: ssl.SSLContext | None, headers: Mapping[str, str], timeout_s: float) -> None:
         self._node, self._tls, self._timeout_s = node, tls, timeout_s
-        target = Target(node)
+        target = Target(node, tls is not None)
         lines = "".join(f"{name}: {value}\r\n" for name, value in {"Host": target.header, **headers}.items())
         self._prefix, self._rest = target.prefix, f" HTTP/1.1\r\n{lines}Content-Length: ".encode("latin-1")
         self._socket: socket.socket | None = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dkv.client.http1 import HEAD_BYTES_MAX, ReplyReader
+from dkv.client.http1 import HEAD_BYTES_MAX, ReplyReader, Target
 
 OK = b"HTTP/1.1 200 OK\r\n"
 PLAIN = OK + b"Content-Length: 2\r\n\r\nab"
@@ -57,3 +57,18 @@ def test_limits():
     for data in (PLAIN, CHUNKED, OK + b"X: " + b"x" * HEAD_BYTES_MAX):
         with pytest.raises(ConnectionError, match="more than 1 bytes"):
             read(ReplyReader(1), data, 65536)
+
+
+@pytest.mark.parametrize(
+    ("node", "is_tls", "header"),
+    [
+        ("dkv.example:80", False, "dkv.example"),
+        ("dkv.example:443/dkv", True, "dkv.example"),
+        ("[::1]:80", False, "[::1]"),
+        ("bücher.example:80", False, "xn--bcher-kva.example"),
+        ("dkv.example:443", False, "dkv.example:443"),
+        ("dkv.example:80", True, "dkv.example:80"),
+    ],
+)
+def test_host_omits_the_default_port_of_its_scheme(node, is_tls, header):
+    assert Target(node, is_tls).header == header
