@@ -2,7 +2,7 @@
 
 Invariants: ``NOT_SENT`` is reported only when the whole request cannot have left, for a part of one takes no effect.
 The time of an exchange is bounded as a whole, also against a node that trickles its reply byte by byte. A socket
-belongs to the process that opened it. Works under gevent: no lock is held while waiting.
+belongs to the process that opened it. Works under gevent and eventlet: no lock is held while waiting.
 """
 
 from __future__ import annotations
@@ -73,9 +73,19 @@ class Connection:
 
     def is_dropped(self) -> bool:
         """Whether the node closed the idle connection, or spoke out of turn: it is not used again."""
+        if not hasattr(select, "poll"):  # eventlet takes it away, and ``select.select`` fails from descriptor 1024 on.
+            return self._can_be_read()
         poll = select.poll()
         poll.register(self._sock, select.POLLIN)
         return bool(poll.poll(0))
+
+    def _can_be_read(self) -> bool:
+        self._sock.settimeout(0.0)
+        try:
+            self._sock.recv(1)
+        except OSError as error:
+            return not isinstance(error, BlockingIOError | ssl.SSLWantReadError)
+        return True
 
     def close(self) -> None:
         """Idempotent."""

@@ -76,9 +76,13 @@ def test_close_is_idempotent_and_forgets_connections(node: Any) -> None:
     assert node.connections == 2
 
 
-def test_no_request_leaves_over_a_connection_that_the_node_has_closed(node: Any) -> None:
-    node.script = [type(node.script[0])(200, {"val": "v", "revision": 7}, close=True)]
+@pytest.mark.parametrize("has_poll", [True, False], ids=["poll", "as under eventlet"])
+def test_no_request_leaves_over_a_connection_that_the_node_has_closed(node: Any, monkeypatch, has_poll: bool) -> None:
+    if not has_poll:
+        monkeypatch.delattr(select, "poll")
     with Client(node.address, timeout=60.0) as client:
+        assert [client.get("k"), client.get("k"), node.connections] == ["v", "v", 1]
+        node.script = [type(node.script[0])(200, {"val": "v", "revision": 7}, close=True)]
         for _ in range(3):
             assert client.set("k", "v", idempotent=False) == 7
             (idle,) = client._pool._idle[node.address]
