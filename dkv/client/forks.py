@@ -16,11 +16,16 @@ from dkv.client.session import Session
 
 
 class Forkable(ABC):
-    """Base of both clients: the session, and the lock that serialises its use by threads and their event loops."""
+    """Base of both clients: the session, and the lock that serialises its use by threads and their event loops.
+
+    The lock is reentrant, because a signal handler may make a call in the thread that holds it. What calls share must
+    therefore be usable between any two statements that change it. All of it is advice (the leader, a mark, a route),
+    where a lost update costs a request, except ``Session.index``.
+    """
 
     def __init__(self, session: Session) -> None:
         self._own = session
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._pid = os.getpid()
         _clients.add(self)
 
@@ -33,7 +38,7 @@ class Forkable(ABC):
 
     def _enter_child(self) -> None:
         self._pid = os.getpid()
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._disinherit()
         self._own.disinherit(self._pid, random.SystemRandom())
 

@@ -98,7 +98,8 @@ class Pool:
     def __init__(self) -> None:
         self._idle: dict[str, list[Connection]] = {}
         self._busy: set[Connection] = set()
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
+        """Reentrant for calls in signal handlers."""
         self._closed = False
         self.tls: ssl.SSLContext | None = None
 
@@ -108,7 +109,7 @@ class Pool:
         the parent is told.
         """
         inherited = [*self._busy, *(connection for idle in self._idle.values() for connection in idle)]
-        self._lock, self._idle, self._busy = threading.Lock(), {}, set()
+        self._lock, self._idle, self._busy = threading.RLock(), {}, set()
         for connection in inherited:
             connection.close()
 

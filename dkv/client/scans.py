@@ -187,8 +187,11 @@ class OpenScans:
 
     def take(self, *, only_dropped: bool) -> list[Paging[Any]]:
         """Those to close. ``only_dropped``: not those that the program can still read."""
-        ended = [paging for paging, scan in self._scans.items() if not only_dropped or scan() is None]
-        self._scans = {paging: scan for paging, scan in self._scans.items() if paging.has_more and paging not in ended}
+        scans = self._scans.copy()  # A signal handler may begin a scan meanwhile.
+        ended = [paging for paging, scan in scans.items() if not only_dropped or scan() is None]
+        for paging in scans:
+            if not paging.has_more or paging in ended:
+                self._scans.pop(paging, None)
         return [paging for paging in ended if paging.holds_state]
 
 

@@ -181,11 +181,16 @@ class Session:
 
     def observe(self, done: Done[Any]) -> None:
         """Remember how far the cluster has been seen to be."""
-        self.index = max(self.index, done.index)
+        self.catch_up(done.index)
         # A revision is an index of the log only where there is one log. Sharded nodes honour any index by a
         # linearizable read.
         if isinstance(done.value, Answer) and not self.nodes.routes.is_sharded:
-            self.index = max(self.index, done.value.revision)
+            self.catch_up(done.value.revision)
+
+    def catch_up(self, index: int) -> None:
+        """Not by ``max``: a signal handler can run when a call returns, and its index would then be overwritten."""
+        if index > self.index:
+            self.index = index
 
     def _up_to_date(self, call: Call[T]) -> Call[T]:
         if not self._read_your_writes or not self.index:

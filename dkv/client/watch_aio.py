@@ -45,7 +45,7 @@ class AsyncWatch:
     def __init__(
         self,
         watching: Watching,
-        lock: threading.Lock,
+        lock: threading.RLock,
         clock: Callable[[], float],
         connected: Callable[[], Awaitable[aiohttp.ClientSession]],
         tls: ssl.SSLContext | None = None,

@@ -24,7 +24,7 @@ READ_BYTES = 64 * 1024
 
 
 class Watch:
-    """Changes, one after the other, until ``close``, which any thread may call. For one reader at a time.
+    """Changes, one after the other, until ``close``, which any thread or signal handler may call. For one reader.
 
     Whatever breaks, it goes on by itself, at another node if need be. It raises ``Compacted`` if changes were missed,
     ``ClusterReplaced`` if another cluster has taken the place of its own, and another ``DkvError`` if nobody has served
@@ -32,11 +32,14 @@ class Watch:
     """
 
     def __init__(
-        self, watching: Watching, lock: threading.Lock, clock: Callable[[], float], tls: ssl.SSLContext | None = None
+        self, watching: Watching, lock: threading.RLock, clock: Callable[[], float], tls: ssl.SSLContext | None = None
     ) -> None:
         """Connects, so that a write which follows is seen."""
         self._watching, self._lock, self._clock, self._tls = watching, lock, clock, tls
-        self._closed = threading.Event()
+        self._is_closed = False
+        self._pause = threading.Lock()
+        """Held until ``close``, so that it ends a pause. An ``Event`` can deadlock when a signal handler sets it."""
+        self._pause.acquire()
         self._reading = threading.Lock()
         self._sock: socket.socket | None = None
         self._pid = os.getpid()
@@ -68,14 +71,14 @@ class Watch:
             with self._reading:
                 event = self._next()
         finally:
-            if self._closed.is_set():
+            if self._is_closed:
                 self._let_go()
         if event is None:
             raise StopIteration
         return event
 
     def _next(self) -> WatchEvent | None:
-        while not self._closed.is_set():
+        while not self._is_closed:
             if self._pid != os.getpid():  # a forked child must not read what its parent is told
                 self._pid = os.getpid()
                 self._told.clear()
@@ -92,7 +95,9 @@ class Watch:
 
     def close(self) -> None:
         """End it, also for a thread that waits for the next event. Idempotent."""
-        self._closed.set()
+        self._is_closed = True
+        with suppress(RuntimeError):  # It was closed before.
+            self._pause.release()
         sock = self._sock
         if sock is not None:
             with suppress(OSError):
@@ -117,13 +122,13 @@ class Watch:
 
     def _connect(self) -> None:
         """Until a node streams, or ``close``."""
-        while self._response is None and not self._closed.is_set():
+        while self._response is None and not self._is_closed:
             with self._lock:
                 step = self._watching.next_step(self._clock())
             if isinstance(step, Raise):
                 raise step.error
             if isinstance(step, Wait):
-                self._closed.wait(step.seconds)
+                self._pause.acquire(timeout=step.seconds)
             else:
                 self._ask(step)
             # A watch has begun only once it has a place. Without one it would come back "from now on", behind a gap.

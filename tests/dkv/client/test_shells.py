@@ -67,6 +67,28 @@ def test_threads_share_a_client(node: Any) -> None:
     assert len({seen.command["id"] for seen in node.seen if seen.command["cmd"] == "set"}) == 200
 
 
+def test_a_call_can_interrupt_another_at_any_line_as_a_signal_handler_does(node: Any) -> None:
+    interrupted: set[tuple[str, int]] = set()
+
+    def interrupt(frame: Any, event: str, argument: object) -> Any:
+        place = frame.f_code.co_filename, frame.f_lineno
+        if "dkv/client/" in place[0] and place not in interrupted:
+            interrupted.add(place)
+            assert client.delete("workers/1")
+        return interrupt
+
+    with Client(node.address, timeout=60.0, session=True) as client:
+        tracer = sys.gettrace()
+        sys.settrace(interrupt)
+        try:
+            ends = client.set("k", "v"), client.get("k")
+        finally:
+            sys.settrace(tracer)
+    assert ends == (7, "v")
+    assert {"sync.py", "session.py", "pool_sync.py"} <= {name.rpartition("/")[2] for name, _ in interrupted}
+    assert len(node.seen) == len(interrupted) + 2
+
+
 def test_close_is_idempotent_and_forgets_connections(node: Any) -> None:
     client = Client(node.address)
     client.get("k")
