@@ -125,9 +125,7 @@ class Pool:
         """False if the node has sent the request back for a connection of its own."""
         if isinstance(outcome, Failed):
             return True
-        if connection.is_open and not pipelining.announced(
-            outcome.headers.get(_ANNOUNCED, "")
-        ):  # The rest would be served one by one.
+        if connection.is_open and not pipelining.announced(outcome.headers):  # The rest would be served one by one.
             node.in_flight_max = 0
             connection.retire()
         if outcome.status != Misdirected.status:
@@ -154,7 +152,7 @@ class Pool:
             outcome = await connection.exchange(data, deadline)
             if send.queue:
                 if isinstance(outcome, Reply) and _ANNOUNCED in outcome.headers:
-                    node.in_flight_max = pipelining.announced(outcome.headers[_ANNOUNCED])
+                    node.in_flight_max = pipelining.announced(outcome.headers)
                 node.heard.set()
             return outcome
         finally:

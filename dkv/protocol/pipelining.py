@@ -2,7 +2,8 @@
 
 A client asks with ``Keep-Alive: pipeline``, and a node that serves that connection's requests together answers with
 ``Keep-Alive: pipeline=1024``. The header is hop-by-hop (RFC 9110 §7.6.1), so a proxy, which may serve a pipeline one by
-one, passes on neither the question nor the answer.
+one, should pass on neither the question nor the answer. HAProxy passes both, but drops the ``Connection: keep-alive``
+that goes with them, so an answer counts only beside that.
 
 ``Keep-Alive: pipeline, group=3`` says that others wait behind this request. The node puts it into the queue of that
 group at once, or refuses it with 421. So it waits for nothing that the others do not wait for as well.
@@ -11,6 +12,7 @@ group at once, or refuses it with 421. So it waits for nothing that the others d
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Final
 
 HEADER: Final = "Keep-Alive"
@@ -36,8 +38,11 @@ def asked_group(header: str) -> int | None:
     return None if asked is None else int(asked[1] or 0)
 
 
-def announced(header: str) -> int:
-    """How many requests may be in flight, by a reply's header; 0 if the reply announces nothing."""
+def announced(headers: Mapping[str, str]) -> int:
+    """How many requests may be in flight, by a reply's headers in lower case; 0 if the reply announces nothing."""
+    if headers.get("connection") != "keep-alive":
+        return 0
+    header = headers.get("keep-alive", "")
     if header == ANNOUNCEMENT:
         return REQUESTS_MAX
     told = _ANNOUNCED.fullmatch(header)

@@ -15,13 +15,16 @@ from dkv.client.steps import Failure, Send
 
 pytestmark = pytest.mark.asyncio
 
+THROUGH_HAPROXY = b"Keep-Alive: pipeline=8\r\n"
+DIRECT = b"Connection: keep-alive\r\n" + THROUGH_HAPROXY
+
 
 class Node:
     """Answers in order with the path. ``/stall…`` waits for ``gate``, ``/relayed…`` is sent back if it comes on a
     shared connection, ``/close`` is the last reply of its connection, and ``/drop`` ends it without one."""
 
-    def __init__(self, announces):
-        self.announcement = b"Keep-Alive: pipeline=8\r\n" if announces else b""
+    def __init__(self, announcement):
+        self.announcement = announcement
         self.pool = pool_aio.Pool(None, lambda address: socket.socket(*address[:3]))
         self.tasks, self.seen, self.gate, self.is_stalled = [], [], asyncio.Event(), asyncio.Event()
 
@@ -50,11 +53,11 @@ class Node:
 
 
 @asynccontextmanager
-async def serving(monkeypatch, *, announces=True, unshared=0):
+async def serving(monkeypatch, *, announcement=DIRECT, unshared=0):
     monkeypatch.setattr(pool_aio, "ANNOUNCEMENT_S", 15)
     monkeypatch.setattr(pool_aio, "UNSHARED_S", 60)
     monkeypatch.setattr(pool_aio, "CONNECT_TIMEOUT_S", 60)
-    node = Node(announces)
+    node = Node(announcement)
     async with await asyncio.start_server(node.serve, "127.0.0.1", 0) as server:
         node.address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
         try:
@@ -72,10 +75,10 @@ def ends(outcomes):
     return [getattr(each, "failure", None) or each.body.decode() for each in outcomes]
 
 
-@pytest.mark.parametrize("announces", [True, False])
-async def test_a_burst_shares_a_connection_only_where_that_is_announced(monkeypatch, announces):
-    paths = [f"/{number}" for number in range(50)]
-    async with serving(monkeypatch, announces=announces, unshared=4) as node:
+@pytest.mark.parametrize("announcement", [DIRECT, THROUGH_HAPROXY, b""], ids=["node", "haproxy", "old node"])
+async def test_a_burst_shares_a_connection_only_where_that_is_announced(monkeypatch, announcement):
+    paths, announces = [f"/{number}" for number in range(50)], announcement == DIRECT
+    async with serving(monkeypatch, announcement=announcement, unshared=4) as node:
         assert ends(await asyncio.gather(*map(node.ask, paths))) == paths
         assert sum(group is not None for _, group in node.seen) == (46 if announces else 0)
         assert not announces or len(node.tasks) == 5
