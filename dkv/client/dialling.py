@@ -6,7 +6,10 @@ import os
 import socket
 import ssl
 from collections.abc import Iterable
+from contextlib import ExitStack, suppress
+from typing import Any
 
+from dkv.client import lookups
 from dkv.client.http1 import Target
 from dkv.errors import BadArgument
 from dkv.runtime.certificates import explain, trusting
@@ -31,15 +34,31 @@ def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
         raise BadArgument(f"{ca} is no PEM file of authorities ({why}). Nothing was sent.") from None
 
 
-def dial(node: str, timeout_s: float, tls: ssl.SSLContext | None) -> socket.socket:
-    """A blocking connection to ``host:port``. Raises ``OSError``, or ``UnicodeError`` for a name that cannot be one."""
+def dial(node: str, timeout_s: float, tls: ssl.SSLContext | None, lookup_s: float | None = None) -> socket.socket:
+    """A blocking connection to ``host:port``. ``timeout_s`` is for each of its addresses, and ``lookup_s`` for finding
+    them. Raises ``OSError``, or ``UnicodeError`` for a name that cannot be one."""
     target = Target(node)
-    sock = socket.create_connection((target.host, target.port), timeout_s)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    *others, last = lookups.resolve(target.host, target.port, lookup_s)
+    for family, _, _, _, address in others:
+        with suppress(OSError):
+            sock = _connect(family, address, timeout_s)
+            break
+    else:
+        sock = _connect(last[0], last[4], timeout_s)
     if tls is None:
         return sock
     with sock:  # The wrapper takes the descriptor over.
         return tls.wrap_socket(sock, server_hostname=target.host)
+
+
+def _connect(family: int, address: Any, timeout_s: float) -> socket.socket:
+    with ExitStack() as undo:
+        sock = undo.enter_context(socket.socket(family))
+        sock.settimeout(timeout_s)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.connect(address)
+        undo.pop_all()
+    return sock
 
 
 def url_of(node: str, path: str, tls: ssl.SSLContext | None) -> str:

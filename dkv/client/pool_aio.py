@@ -7,15 +7,14 @@ whether one has left, and takes several times as long for a request as the node 
 from __future__ import annotations
 
 import asyncio
-import socket
 import ssl
 from collections import defaultdict, deque
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from aiohappyeyeballs import AddrInfoType, SocketFactoryType, start_connection
+from aiohappyeyeballs import SocketFactoryType, start_connection
 
+from dkv.client import lookups
 from dkv.client.connection_aio import Connection
 from dkv.client.http1 import Target, encoded
 from dkv.client.protocol import Reply
@@ -25,7 +24,7 @@ from dkv.protocol import pipelining
 from dkv.runtime.certificates import explain
 
 CONNECTIONS_MAX = 1024
-"""In use, to all nodes together; a task that waits for one longer than it may connect counts as ``NOT_SENT``."""
+"""In use, to all nodes together; a task that waits for one in vain counts as ``NOT_SENT``."""
 
 IDLE_S_MAX = 15.0
 """A connection that has rested longer is not used again: a node or a proxy may be closing it at that very moment."""
@@ -135,14 +134,13 @@ class Pool:
 
     async def _dial_shared(self, connection: Connection) -> None:
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                await self._dial(connection)
+            await self._dial(connection, None, CONNECT_TIMEOUT_S)
         except (OSError, ValueError) as error:
             connection.fail(_reason(error))
 
     async def _exchange_alone(self, node: _Node, send: Send, deadline: float) -> Reply | Failed:
         try:
-            connection = await self._take(send.node, min(deadline, self._loop.time() + send.connect_timeout_s))
+            connection = await self._take(send, deadline)
         except (OSError, ValueError) as error:  # The latter is a host name that cannot be one.
             node.heard.set()
             return Failed(Failure.NOT_SENT, _reason(error))
@@ -175,18 +173,20 @@ class Pool:
         self._nodes.clear()
         self._shared = {}
 
-    async def _take(self, node: str, deadline: float) -> Connection:
+    async def _take(self, send: Send, deadline: float) -> Connection:
         """With one of the places. No timer is set where nothing has to be waited for."""
-        if not self._places.locked() and (connection := self._take_idle(node)):
+        if not self._places.locked() and (connection := self._take_idle(send.node)):
             await self._places.acquire()
             return connection
         async with asyncio.timeout_at(deadline):
             await self._places.acquire()
-            try:
-                return self._take_idle(node) or await self._dial(Connection(self._target(node)))
-            except BaseException:
-                self._places.release()
-                raise
+        try:
+            if connection := self._take_idle(send.node):
+                return connection
+            return await self._dial(Connection(self._target(send.node)), deadline, send.connect_timeout_s)
+        except BaseException:
+            self._places.release()
+            raise
 
     def _take_idle(self, node: str) -> Connection | None:
         idle, stale_s = self._nodes[node].idle, self._loop.time() - IDLE_S_MAX
@@ -200,19 +200,15 @@ class Pool:
     def _target(self, node: str) -> Target:
         return Target(node, self._tls is not None)
 
-    async def _dial(self, connection: Connection) -> Connection:
-        host = connection.target.host
-        sock = await start_connection(
-            await self._resolve(host, connection.target.port),
-            happy_eyeballs_delay=NEXT_ADDRESS_S,
-            socket_factory=self._make_socket,
-        )
-        name = None if self._tls is None else host.rstrip(".")
-        await self._loop.create_connection(lambda: connection, sock=sock, ssl=self._tls, server_hostname=name)
+    async def _dial(self, connection: Connection, deadline: float | None, connect_s: float) -> Connection:
+        """``connect_s`` counts from the end of the lookup."""
+        host, left_s = connection.target.host, None if deadline is None else deadline - self._loop.time()
+        addresses = await lookups.resolve_async(host, connection.target.port, left_s)
+        until = self._loop.time() + connect_s
+        async with asyncio.timeout_at(until if deadline is None else min(until, deadline)):
+            sock = await start_connection(
+                addresses, happy_eyeballs_delay=NEXT_ADDRESS_S, socket_factory=self._make_socket
+            )
+            name = None if self._tls is None else host.rstrip(".")
+            await self._loop.create_connection(lambda: connection, sock=sock, ssl=self._tls, server_hostname=name)
         return connection
-
-    async def _resolve(self, host: str, port: int) -> Sequence[AddrInfoType]:
-        """An address needs no thread."""
-        with suppress(socket.gaierror):
-            return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-        return await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)

@@ -38,9 +38,9 @@ class _Lost(Exception):
 class Connection:
     """One TCP connection to one node; one exchange at a time."""
 
-    def __init__(self, node: str, timeout_s: float, tls: ssl.SSLContext | None = None) -> None:
-        self._target = Target(node, tls is not None)
-        self._sock = dial(node, timeout_s, tls)
+    def __init__(self, send: Send, tls: ssl.SSLContext | None) -> None:
+        self._target = Target(send.node, tls is not None)
+        self._sock = dial(send.node, send.connect_timeout_s, tls, send.timeout_s)
         self.reusable = True
 
     def exchange(self, request: Request, deadline: float) -> Reply:
@@ -119,7 +119,7 @@ class Pool:
         busy, connection = self._busy, self._take(send.node)
         if connection is None:
             try:
-                connection = Connection(send.node, send.connect_timeout_s, self.tls)
+                connection = Connection(send, self.tls)
             except (OSError, UnicodeError) as error:  # the latter: a host name that cannot be one
                 return Failed(Failure.NOT_SENT, explain(error))
             if busy is not self._busy:  # a greenlet that was forked while it connected

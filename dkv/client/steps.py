@@ -48,7 +48,7 @@ class Send(msgspec.Struct, frozen=True):
 
     @property
     def connect_timeout_s(self) -> float:
-        """The part of ``timeout_s`` that connecting may take."""
+        """The part of ``timeout_s`` that connecting may take, once the node's name is looked up."""
         return min(self.timeout_s, CONNECT_TIMEOUT_S)
 
 

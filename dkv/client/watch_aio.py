@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 import threading
 from collections import deque
@@ -11,8 +12,10 @@ from functools import partial
 from types import TracebackType
 
 import aiohttp
+from aiohttp.abc import AbstractResolver, ResolveResult
 from aiohttp.client_proto import ResponseHandler
 
+from dkv.client import lookups
 from dkv.client.dialling import url_of
 from dkv.client.pool_aio import CONNECTIONS_MAX
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply
@@ -29,9 +32,24 @@ class _AbortingHandler(ResponseHandler):
         self.abort()
 
 
+class _Resolver(AbstractResolver):
+    """``lookups`` for aiohttp, whose own resolver needs a thread of the loop's executor."""
+
+    async def resolve(self, host: str, port: int = 0, family: int = socket.AF_INET) -> list[ResolveResult]:
+        return [
+            ResolveResult(hostname=host, host=address[0], port=port, family=kind, proto=protocol, flags=0)
+            for kind, _, protocol, _, address in await lookups.resolve_async(host, port, None)
+        ]
+
+    async def close(self) -> None:
+        """It holds nothing."""
+
+
 def http_session(tls: ssl.SSLContext | None, make_socket: aiohttp.SocketFactoryType) -> aiohttp.ClientSession:
     """The connections of the running loop's watches. aiohttp has no public way to either of the two settings."""
-    connector = aiohttp.TCPConnector(limit=CONNECTIONS_MAX, socket_factory=make_socket, ssl=tls or True)
+    connector = aiohttp.TCPConnector(
+        limit=CONNECTIONS_MAX, socket_factory=make_socket, ssl=tls or True, resolver=_Resolver(), use_dns_cache=False
+    )
     handler: type[ResponseHandler] = _AbortingHandler
     connector._factory = partial(handler, loop=asyncio.get_running_loop())
     session = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())

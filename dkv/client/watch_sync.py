@@ -139,7 +139,7 @@ class Watch:
 
     def _ask(self, connect: Connect) -> None:
         try:
-            sock = dial(connect.node, min(connect.timeout_s, CONNECT_TIMEOUT_S), self._tls)
+            sock = dial(connect.node, min(connect.timeout_s, CONNECT_TIMEOUT_S), self._tls, connect.timeout_s)
             self._sock = sock
             sock.settimeout(connect.timeout_s)
             target = Target(connect.node, self._tls is not None)

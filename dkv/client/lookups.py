@@ -1,0 +1,138 @@
+"""Host names → addresses, for all clients of a process, in a way that a slow name server delays as little as it can.
+
+``getaddrinfo`` has no timeout, so each lookup runs in a thread of its own, which its callers may stop waiting for. The
+event loop's executor would not do: the program's own jobs may fill it. Every new connection looks its name up again,
+so a changed address is seen at once. Only if that is slow or the name server is down does the last answer serve.
+
+Nothing here takes a lock that another caller needs, so it is safe in signal handlers and forked children. Two callers
+that race start two lookups, which is harmless.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+Addresses = Sequence[tuple[Any, Any, int, str, Any]]
+"""As ``socket.getaddrinfo`` returns them."""
+
+LAST_ANSWER_AFTER_S: Final = 0.1
+"""How long a caller waits for a lookup if there is an earlier answer. A healthy name server takes a few ms."""
+
+LOOKUP_S_MAX: Final = 60.0
+"""For any caller. The system's resolver gives up after 30 s by default: three servers, twice 5 s each."""
+
+NAMES_MAX: Final = 256
+"""Whose last answer is kept: four clients' worth of ``nodes.NODES_MAX``."""
+
+
+class Lookup:
+    """One call of ``getaddrinfo``. ``addresses`` are those of the lookup before until it has ended."""
+
+    def __init__(self, host: str, port: int, addresses: Addresses) -> None:
+        self._host, self._port, self.addresses = host, port, addresses
+        self._pid = os.getpid()
+        self._is_done = False
+        self._error = "the name server is too slow"
+        self._waiters: set[Callable[[], object]] = set()
+
+    @property
+    def is_running(self) -> bool:
+        return not self._is_done and self._pid == os.getpid()
+
+    def run(self) -> None:
+        try:
+            self.addresses = socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
+        except (OSError, ValueError) as error:  # The latter is a name that cannot be one.
+            self._error = getattr(error, "strerror", None) or str(error)
+            if getattr(error, "errno", None) == socket.EAI_NONAME:
+                self.addresses = ()
+        finally:
+            self._is_done = True
+            for wake in self._waiters.copy():
+                with suppress(RuntimeError):  # The waiter's event loop is closed.
+                    wake()
+
+    def wait(self, timeout_s: float | None) -> Addresses:
+        """None: for ``LOOKUP_S_MAX``. Raises ``OSError``."""
+        pause = threading.Lock()
+        pause.acquire()
+        self._waiters.add(pause.release)
+        try:
+            if not self._is_done:
+                pause.acquire(timeout=self._patience_s(timeout_s))
+        finally:
+            self._waiters.discard(pause.release)
+        return self._answer()
+
+    async def wait_async(self, timeout_s: float | None) -> Addresses:
+        """As ``wait``."""
+        import asyncio  # The blocking client does not pay for this import.
+
+        loop, done = asyncio.get_running_loop(), asyncio.Event()
+
+        def wake() -> None:
+            loop.call_soon_threadsafe(done.set)
+
+        self._waiters.add(wake)
+        try:
+            if not self._is_done:
+                async with asyncio.timeout(self._patience_s(timeout_s)):
+                    await done.wait()
+        except TimeoutError:
+            pass
+        finally:
+            self._waiters.discard(wake)
+        return self._answer()
+
+    def _patience_s(self, timeout_s: float | None) -> float:
+        left_s = LOOKUP_S_MAX if timeout_s is None else max(0.0, min(timeout_s, LOOKUP_S_MAX))
+        return min(left_s / 2, LAST_ANSWER_AFTER_S) if self.addresses else left_s
+
+    def _answer(self) -> Addresses:
+        if addresses := self.addresses:
+            return addresses
+        raise OSError(f"no address was found for {self._host}: {self._error}")
+
+
+_lookups: dict[tuple[str, int], Lookup] = {}
+
+
+def resolve(host: str, port: int, timeout_s: float | None) -> Addresses:
+    """Raises ``OSError``."""
+    return _literal(host, port) or _begin(host, port).wait(timeout_s)
+
+
+async def resolve_async(host: str, port: int, timeout_s: float | None) -> Addresses:
+    """Raises ``OSError``."""
+    return _literal(host, port) or await _begin(host, port).wait_async(timeout_s)
+
+
+def _literal(host: str, port: int) -> Addresses:
+    """Empty unless ``host`` is an IP address."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        socket.inet_pton(family, host)
+    except (OSError, ValueError):
+        return ()
+    return [(family, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (host, port, 0, 0) if ":" in host else (host, port))]
+
+
+def _begin(host: str, port: int) -> Lookup:
+    """The lookup that runs for this name, or a new one."""
+    last = _lookups.get((host, port))
+    if last is not None and last.is_running:
+        return last
+    if last is None and len(_lookups) >= NAMES_MAX:
+        _lookups.clear()
+    lookup = Lookup(host, port, () if last is None else last.addresses)
+    try:
+        threading.Thread(target=lookup.run, name="dkv-lookup", daemon=True).start()
+    except RuntimeError:  # The interpreter is ending, or the system has no thread left.
+        lookup.run()
+    _lookups[host, port] = lookup
+    return lookup
