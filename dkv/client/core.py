@@ -66,6 +66,10 @@ REACH_SHARE: Final = 0.8
 """Of the time for which the cluster has forgotten no id. A call that is younger has had no attempt forgotten, even
 where the clocks of client and leader run a tenth apart each."""
 
+LAST_ON_CONNECTION: Final = {"Connection": "close"}
+"""For what an operation asks beside its call. After such a route a node serves the connection by its slower path for
+good, and announces no pipelining on it."""
+
 IDS_KEPT_S: Final = 300.0
 """For how long a write is sent again. Nodes keep ids for ten minutes at most, and a request may reach them late."""
 
@@ -150,7 +154,7 @@ class Operation(Generic[T]):
         self._least_s = min(LAST_ATTEMPT_S, (self._deadline - now) / 8)
         if self._slot is not None and self._least_s > 0 and (source := self._nodes.routes.take_source(now)):
             self._awaits_table = True
-            headers = {**self._call.request.headers, **self._nodes.cluster_header()}
+            headers = {**self._call.request.headers, **self._nodes.cluster_header(), **LAST_ON_CONNECTION}
             timeout_s = min(TABLE_TIMEOUT_S, (self._deadline - now) / 8)
             return Send(source, Request("GET", routes.PATH, headers=headers), timeout_s)
         return self._send(self._choose(now), now)
@@ -373,7 +377,9 @@ class Operation(Generic[T]):
         self._awaits_mark = self._nodes.marks.is_asked_for = True
         self._asked_for_mark.append(node)
         headers = {name: text for name, text in self._call.request.headers.items() if name == "Authorization"}
-        return Send(node, Request("GET", marks.PATH, headers=headers), min(MARK_TIMEOUT_S, left_s / 8))
+        return Send(
+            node, Request("GET", marks.PATH, headers=headers | LAST_ON_CONNECTION), min(MARK_TIMEOUT_S, left_s / 8)
+        )
 
     def _may_ask_another(self) -> bool:
         """Then one silent node gets half of the time that is left, and the others the rest."""

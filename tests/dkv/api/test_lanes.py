@@ -13,6 +13,7 @@ import pytest
 from dkv.api.handling import OnFollower
 from dkv.api.lane import BODY_BYTES_MAX
 from dkv.api.limits import Limits
+from dkv.client import AsyncClient
 from dkv.errors import LeaderHint, NotLeader
 from tests.dkv.api.conftest import FakeStore
 
@@ -287,6 +288,12 @@ async def test_hot_connections_stay_in_the_lane_and_others_leave_it(start_edge: 
         assert len(edge.server._lanes.open) == 1
         assert (await edge.ask("GET", "/status")).status == 200
         assert not edge.server._lanes.open
+
+
+async def test_the_connection_of_a_client_that_has_asked_for_a_mark_is_in_the_lane(start_edge: Any) -> None:
+    async with start_edge() as edge, AsyncClient(edge.rest, timeout=GENEROUS_S) as client:
+        await client.set("a", "1")
+        assert len(edge.server._lanes.open) == 1
 
 
 async def test_who_reads_nothing_is_served_no_more(start_edge: Any) -> None:
