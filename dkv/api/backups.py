@@ -42,6 +42,10 @@ class Download(asyncio.Protocol):
         transport.set_protocol(self)
         transport.set_write_buffer_limits(high=0)
 
+    def eof_received(self) -> bool:
+        """A reader that has closed its side still reads. One that has gone makes the next write fail."""
+        return True
+
     def pause_writing(self) -> None:
         self._writable.clear()
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import resource
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from aiohttp import web
 
@@ -48,15 +48,44 @@ class Places:
         assert self.taken >= 0, "a connection was lost twice"
 
 
-class Connection(web.RequestHandler):
-    """Answers garbage in our envelope instead of in plain text, and does not log a traceback for it."""
+def pass_eof_on(transport: asyncio.Transport) -> None:
+    """Tell the connection's new protocol that the client has closed its side. The transport says so only once."""
+    if not transport.is_closing() and not cast(asyncio.Protocol, transport.get_protocol()).eof_received():
+        transport.close()
 
-    __slots__ = ("_on_malformed", "_places")
+
+class Connection(web.RequestHandler):
+    """Answers garbage in our envelope instead of in plain text, and does not log a traceback for it. A client
+    that closes its side (``has_ended``) still gets its replies, where aiohttp would close at once."""
+
+    __slots__ = ("_answered", "_on_malformed", "_places", "has_ended")
 
     def __init__(self, server: web.Server, *, places: Places, on_malformed: MalformedHandler, **options: Any) -> None:
         super().__init__(server, **options)
         self._places = places
         self._on_malformed = on_malformed
+        self._answered = 0
+        self.has_ended = False
+
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """Whether the connection stays open for replies. A body that is not whole by now never will be."""
+        self.has_ended = True
+        if not (self._reading_paused or self._buffer_paused):  # Else the parser may still hold the rest.
+            request = self._current_request
+            body = self._messages[-1][1] if self._messages else None if request is None else request.content
+            if body is not None and not body.is_eof():
+                body.set_exception(web.RequestPayloadError("the connection ended before the body did"))
+        return self._answered < self._request_count
+
+    async def finish_response(
+        self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
+    ) -> tuple[web.StreamResponse, bool]:
+        """Called by aiohttp to send each reply."""
+        sent = await super().finish_response(request, resp, start_time)
+        self._answered += 1
+        if self.has_ended and self._answered == self._request_count:
+            self.close()
+        return sent
 
     def give_away(self) -> asyncio.Transport:
         """The connection has another purpose from here on: aiohttp takes it for ended."""

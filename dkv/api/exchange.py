@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Final, cast
 
 from aiohttp import HttpVersion11, web
 from multidict import CIMultiDict, CIMultiDictProxy, istr
 
+from dkv.api.connection import Connection
 from dkv.api.limits import Admission, Limits
 from dkv.api.parameters import Parameters, parse_flag, parse_integer, parse_query, parse_timeout
 from dkv.errors import BadRequest, SlowRequest
@@ -162,7 +163,7 @@ class Exchange:
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether the client has gone: nobody will read the reply."""
+        """Whether the client may have gone. Until a reply is sent, one that has only closed its side looks the same."""
         return False
 
 
@@ -196,7 +197,7 @@ class StreamedExchange(Exchange):
     @property
     def is_abandoned(self) -> bool:
         transport = self.request.transport
-        return transport is None or transport.is_closing()
+        return transport is None or transport.is_closing() or cast(Connection, self.request.protocol).has_ended
 
     def client(self) -> str:
         return self.request.remote or ""

@@ -13,7 +13,7 @@ from typing import Final, cast
 
 from aiohttp import web
 
-from dkv.api.connection import Places
+from dkv.api.connection import Places, pass_eof_on
 from dkv.api.exchange import scheme_of
 from dkv.api.heads import HEAD_BYTES_MAX, Head, Heads
 from dkv.api.hot import HotExchange, HotRoutes
@@ -115,6 +115,7 @@ class Lane(asyncio.Protocol):
     __slots__ = (
         "_at",
         "_buffer",
+        "_has_ended",
         "_is_ahead",
         "_is_due",
         "_is_over",
@@ -138,6 +139,8 @@ class Lane(asyncio.Protocol):
         self._replies: list[bytes] = []
         self._replies_bytes = 0
         self._is_serving = self._is_ahead = self._is_due = self._is_over = self._unread = False
+        self._has_ended = False
+        """The client has closed its side."""
         self._since = 0.0
         self.scheme = ""
 
@@ -177,9 +180,11 @@ class Lane(asyncio.Protocol):
             self._since = self._lanes.now
         self._go_on()
 
-    def eof_received(self) -> None:
-        """The transport closes next, and a client that has said all may still read."""
-        self._lanes.flush()
+    def eof_received(self) -> bool:
+        """A client that has said all may still read (RFC 9112 §9.6), so ``send`` closes after the last reply."""
+        self._has_ended = True
+        self.send()
+        return True
 
     def pause_writing(self) -> None:
         self._unread, self._since = True, self._lanes.now
@@ -188,6 +193,8 @@ class Lane(asyncio.Protocol):
         self._unread, self._since = False, self._lanes.now
         if not self._is_serving:
             self._go_on()
+            if self._has_ended:
+                self._send_or_wait()
 
     # ---- requests
 
@@ -277,7 +284,7 @@ class Lane(asyncio.Protocol):
     def _send_or_wait(self) -> None:
         if self._is_due:
             return
-        if len(self._lanes.open) == 1 and self._pipeline.is_empty and not self._has_more:
+        if len(self._lanes.open) == 1 and self._pipeline.is_empty and not self._has_more and not self._has_ended:
             self._write()
         else:
             self._is_due = True
@@ -293,6 +300,8 @@ class Lane(asyncio.Protocol):
         self._write()
         if self._has_more:
             self._go_on()
+        if self._has_ended and self._pipeline.is_empty and not (self._is_due or self._unread or self._is_over):
+            self.close()  # What is left in the buffer is a part of a request.
 
     def _write(self) -> None:
         replies, self._replies, self._replies_bytes = self._replies, [], 0
@@ -321,6 +330,8 @@ class Lane(asyncio.Protocol):
         if self._is_ahead:
             self._read_on()
         response.begin(self._transport)
+        if self._has_ended:
+            pass_eof_on(self._transport)
 
     def hand_over(self, request: Pipelined) -> None:
         """The only request that was begun, and the connection with it."""
@@ -341,6 +352,8 @@ class Lane(asyncio.Protocol):
         if self._is_ahead:
             self._read_on()
         full.data_received(unanswered)
+        if self._has_ended:
+            pass_eof_on(self._transport)
 
     def _read_on(self) -> None:
         self._is_ahead = False

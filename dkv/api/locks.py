@@ -196,11 +196,13 @@ class LockRoutes:
         exchange.mutates = True
         await self._write(exchange, command, deadline)
         lock = await self._awaited(exchange, name, id, until)
-        if exchange.is_abandoned:
-            if not self._store.keys.locks().is_awaited(
-                name, id
-            ):  # Nobody hears of the grant, so the next one need not wait.
+        if exchange.waited_s and exchange.is_abandoned:
+            if not self._store.keys.locks().is_awaited(name, id):  # The waiter has died, so the next one need not wait.
                 await self._write(exchange, locks.unlock(name, id), self._clock.now() + self._timeout_s)
+                raise Locked(
+                    f"Lock {shown(name)} was passed on, because this client had closed its side of the connection "
+                    "while it waited. Keep the connection open until the answer."
+                )
         elif lock.holder.until_ms - self._store.keys.time_ms() <= locks.UNCLAIMED_MS < ttl_ms:
             claim = locks.renew_lock(name, id, ttl_ms, lock.token)  # It was passed on, and the client is still there.
             return await self._renew(exchange, claim, self._clock.now() + self._timeout_s)

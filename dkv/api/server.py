@@ -19,7 +19,7 @@ from aiohttp.http_exceptions import LineTooLong
 
 from dkv.api.admin import AdminRoutes
 from dkv.api.backups import BackupRoutes
-from dkv.api.connection import Connection, Places
+from dkv.api.connection import Connection, Places, pass_eof_on
 from dkv.api.cors import Cors, asks_first
 from dkv.api.docs_page import DocsRoutes
 from dkv.api.envelope import Envelope
@@ -110,6 +110,8 @@ class Sending(web.StreamResponse):
         )
         if isinstance(response, StreamedResponse) and isinstance(request.protocol, Connection):
             response.begin(request.protocol.give_away())
+            if request.protocol.has_ended:
+                pass_eof_on(transport)
         elif transport.get_write_buffer_size() > UNREAD_BYTES_MAX:
             await self._wait_until_read(request, transport)
         return None
