@@ -2,7 +2,7 @@
 
 Invariants: ``NOT_SENT`` is reported only when the whole request cannot have left, for a part of one takes no effect.
 The time of an exchange is bounded as a whole, also against a node that trickles its reply byte by byte. A socket
-belongs to the process that opened it. Works under gevent: no lock is held while waiting.
+belongs to the process that opened it. Works under gevent and eventlet: no lock is held while waiting.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ class _Lost(Exception):
 class Connection:
     """One TCP connection to one node; one exchange at a time."""
 
-    def __init__(self, node: str, timeout_s: float, tls: ssl.SSLContext | None = None) -> None:
-        self._target = Target(node)
-        self._sock = dial(node, timeout_s, tls)
+    def __init__(self, send: Send, tls: ssl.SSLContext | None) -> None:
+        self._target = Target(send.node, tls is not None)
+        self._sock = dial(send.node, send.connect_timeout_s, tls, send.timeout_s)
         self.reusable = True
 
     def exchange(self, request: Request, deadline: float) -> Reply:
@@ -73,9 +73,19 @@ class Connection:
 
     def is_dropped(self) -> bool:
         """Whether the node closed the idle connection, or spoke out of turn: it is not used again."""
+        if not hasattr(select, "poll"):  # eventlet takes it away, and ``select.select`` fails from descriptor 1024 on.
+            return self._can_be_read()
         poll = select.poll()
         poll.register(self._sock, select.POLLIN)
         return bool(poll.poll(0))
+
+    def _can_be_read(self) -> bool:
+        self._sock.settimeout(0.0)
+        try:
+            self._sock.recv(1)
+        except OSError as error:
+            return not isinstance(error, BlockingIOError | ssl.SSLWantReadError)
+        return True
 
     def close(self) -> None:
         """Idempotent."""
@@ -88,7 +98,8 @@ class Pool:
     def __init__(self) -> None:
         self._idle: dict[str, list[Connection]] = {}
         self._busy: set[Connection] = set()
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
+        """Reentrant for calls in signal handlers."""
         self._closed = False
         self.tls: ssl.SSLContext | None = None
 
@@ -98,7 +109,7 @@ class Pool:
         the parent is told.
         """
         inherited = [*self._busy, *(connection for idle in self._idle.values() for connection in idle)]
-        self._lock, self._idle, self._busy = threading.Lock(), {}, set()
+        self._lock, self._idle, self._busy = threading.RLock(), {}, set()
         for connection in inherited:
             connection.close()
 
@@ -108,7 +119,7 @@ class Pool:
         busy, connection = self._busy, self._take(send.node)
         if connection is None:
             try:
-                connection = Connection(send.node, send.connect_timeout_s, self.tls)
+                connection = Connection(send, self.tls)
             except (OSError, UnicodeError) as error:  # the latter: a host name that cannot be one
                 return Failed(Failure.NOT_SENT, explain(error))
             if busy is not self._busy:  # a greenlet that was forked while it connected
