@@ -107,6 +107,7 @@ BESIDE_THE_DOOR = {
     "dkv/cli/lock_watchdog.py": {"CLOCK_BOOTTIME", "ctypes", "prctl"},  # It runs by its path, without dkv.
     "harness/dkv_harness/bench/control_groups.py": {"/proc/self/cgroup", "/proc/self/mountinfo"},
     "harness/dkv_harness/disk/namespace.py": {"/proc/", "ctypes"},  # There is no substitute, as for networks.
+    "harness/dkv_harness/disk/operations.py": {"O_PATH", "/proc/self/fd/"},
     "harness/dkv_harness/bench/machine.py": {"io_counters"},  # `bench` refuses to run on other systems.
 }
 

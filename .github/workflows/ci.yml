@@ -30,7 +30,7 @@ jobs:
         run: |
           sudo apt-get update -qq
           sudo apt-get install -y -qq --no-install-recommends nftables iproute2 util-linux etcd-server serf prometheus \
-            redis-server libzookeeper-java nginx-light fuse3 libfaketime || true
+            redis-server libzookeeper-java nginx-light libfaketime || true
           # Ubuntu forbids what the chaos tests' network needs unless asked (unprivileged user namespaces).
           sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run

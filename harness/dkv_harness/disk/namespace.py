@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 _CLONE_NEWNS, _CLONE_NEWUSER = 0x00020000, 0x10000000
-_MS_REC, _MS_PRIVATE = 1 << 14, 1 << 18
+_MS_NOSUID, _MS_NODEV, _MS_REC, _MS_PRIVATE = 1 << 1, 1 << 2, 1 << 14, 1 << 18
 ROUNDS_MAX = 100
 """Of looking for processes to kill: one may have forked between the look and its signal."""
 
@@ -39,6 +39,12 @@ class MountNamespace:
                 _process("self", name).write_text(text)
         _call("mount", b"none", b"/", None, ctypes.c_ulong(_MS_REC | _MS_PRIVATE), None)
         self._name = os.readlink(_process("self", "ns/mnt"))
+
+    def mount_fuse(self, device: int, folder: Path) -> None:
+        """Mount the FUSE file system that is served at the descriptor ``device``, for all users. Raises OSError."""
+        options = f"fd={device},rootmode=40000,user_id={os.geteuid()},group_id={os.getegid()},allow_other"
+        flags = ctypes.c_ulong(_MS_NOSUID | _MS_NODEV)
+        _call("mount", b"dkv-harness", os.fsencode(folder), b"fuse", flags, options.encode())
 
     def entry_flags(self) -> list[str]:
         """With which ``nsenter`` runs a program in here, in the present working directory."""

@@ -2,13 +2,12 @@
 
 It mounts a ``Disk`` over the directory, in a mount namespace of its own, and outlives the node's restarts. Its standard
 input is a socket to the testbed, with one JSON line for each request and each reply. When that closes, however the
-testbed has ended, it kills the node and ends. This is the only module that imports the FUSE binding.
+testbed has ended, it kills the node and ends.
 """
 
 from __future__ import annotations
 
 import json
-import logging
 import os
 import random
 import resource
@@ -17,49 +16,56 @@ import socket
 import sys
 import threading
 import traceback
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, NoReturn
 
-from dkv.runtime import linux
+from dkv_harness.disk.fuse import Session
 from dkv_harness.disk.namespace import MountNamespace
-from dkv_harness.disk.operations import Disk, Faults
-from dkv_harness.errors import how_to_install
+from dkv_harness.disk.operations import Disk, Faults, file_of
 
 DEVICE = "/dev/fuse"
 REMOVED = "data.removed"
 """The folder beside the data directory for what the node has removed and a power loss would bring back."""
-OPTIONS = {"fsname": "dkv-harness", "allow_other": True, "entry_timeout": 0, "attr_timeout": 0}
-"""A node may change its user. The kernel caches no names and sizes, because a power loss changes them unseen."""
+FLUSHES_MAX = 64
+"""Slow flushes that wait at the same time. Further ones queue, and each of those holds up a thread of the node."""
 NAMESPACE_ADVICE = (
     "as root it works in most places; on Ubuntu also after "
     "`sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0`"
 )
 
 
-class Server(Disk):
-    """A disk that obeys the testbed once it is mounted."""
+class Server:
+    """Mounts a disk over ``data``, and obeys the testbed. Raises OSError if it cannot mount."""
 
-    def __init__(self, data: Path, namespace: MountNamespace, fuse: Any) -> None:
+    def __init__(self, data: Path, namespace: MountNamespace, device: int) -> None:
         self._aside, self._namespace, self._entry_flags = data.with_name(REMOVED), namespace, namespace.entry_flags()
         self._data = data
         self._aside.mkdir(exist_ok=True)
-        # A descriptor from before the mount still leads to the real folder.
-        root = linux.path_of_descriptor(os.open(data, os.O_RDONLY | os.O_DIRECTORY))
-        super().__init__(str(root), str(self._aside), lambda: fuse.fuse_get_context()[:2])
+        root = os.open(data, os.O_RDONLY | os.O_DIRECTORY)  # From before the mount, so it leads to the real folder.
+        self._disk = Disk(file_of(root), str(self._aside))
+        self._session = Session(device, self._disk, root, self._flush_later)
+        self._flushes = ThreadPoolExecutor(FLUSHES_MAX)
+        namespace.mount_fuse(device, data)
 
-    def init(self, _: str) -> None:
-        """libfuse calls this when the kernel has taken the mount."""
-        threading.Thread(target=self._obey, daemon=True).start()
+    def run(self) -> NoReturn:
+        threading.Thread(target=self._end_after, args=(self._obey,), daemon=True).start()
+        self._end_after(self._session.serve)
 
-    def _obey(self) -> NoReturn:
+    def _flush_later(self, flush: Callable[[], None]) -> None:
+        self._flushes.submit(flush).add_done_callback(self._end_at_error)
+
+    def _end_at_error(self, flush: Future[None]) -> None:
+        if flush.exception() is not None:
+            self._end_after(flush.result)
+
+    def _end_after(self, work: Callable[[], None]) -> NoReturn:
+        """A bug ends the disk too. The testbed then reports that, and does not blame the node."""
         try:
-            self._data.stat()  # Until then the kernel takes the folder for root's, whom a user namespace does not know.
-            with suppress(ConnectionError), socket.socket(fileno=os.dup(0)) as testbed:
-                testbed.sendall(json.dumps({"entry_flags": self._entry_flags}).encode() + b"\n")
-                for line in testbed.makefile("rb"):
-                    testbed.sendall(json.dumps(self._answer(json.loads(line))).encode() + b"\n")
+            work()
         finally:
             if sys.exception() is not None:
                 traceback.print_exc()
@@ -67,36 +73,23 @@ class Server(Disk):
             shutil.rmtree(self._aside, ignore_errors=True)
             os._exit(0)
 
+    def _obey(self) -> None:
+        self._data.stat()  # Until then the kernel takes the folder for root's, whom a user namespace does not know.
+        with suppress(ConnectionError), socket.socket(fileno=os.dup(0)) as testbed:
+            testbed.sendall(json.dumps({"entry_flags": self._entry_flags}).encode() + b"\n")
+            for line in testbed.makefile("rb"):
+                testbed.sendall(json.dumps(self._answer(json.loads(line))).encode() + b"\n")
+
     def _answer(self, request: dict[str, Any]) -> dict[str, Any]:
         match request["verb"]:
             case "set_faults":
-                self.set_faults(Faults(**request["faults"]))
+                self._disk.set_faults(Faults(**request["faults"]))
             case "flush_all":
-                self.flush_all()
+                self._disk.flush_all()
             case "cut_power":
                 self._namespace.kill_others()
-                return asdict(self.cut_power(None if request["seed"] is None else random.Random(request["seed"])))
-        return {"effects": self.effects}
-
-
-class _EndAtError(logging.StreamHandler):  # type: ignore[type-arg]
-    """The binding logs a bug in an operation and tells the node EINVAL, for which the node would then be blamed."""
-
-    def emit(self, record: logging.LogRecord) -> None:
-        super().emit(record)
-        if record.levelno >= logging.ERROR:
-            os._exit(1)
-
-
-def _binding() -> Any:
-    os.environ.setdefault("FUSE_LIBRARY_NAME", "fuse3")
-    try:
-        import mfusepy
-    except ImportError:
-        sys.exit(f"the Python package mfusepy is not installed ({how_to_install('faults')})")
-    except OSError:
-        sys.exit("libfuse 3 is not installed (Debian: fuse3)")
-    return mfusepy
+                return asdict(self._disk.cut_power(None if request["seed"] is None else random.Random(request["seed"])))
+        return {"effects": self._disk.effects}
 
 
 def main() -> None:
@@ -106,9 +99,8 @@ def main() -> None:
         namespace = MountNamespace()
     except OSError as error:
         sys.exit(f"a mount namespace cannot be made: {error.strerror} ({NAMESPACE_ADVICE})")
-    fuse = _binding()
     try:
-        os.close(os.open(DEVICE, os.O_RDWR))
+        device = os.open(DEVICE, os.O_RDWR)
     except OSError as error:
         sys.exit(
             f"{DEVICE} cannot be opened: {error.strerror} (`sudo modprobe fuse` makes it, and this user must be "
@@ -117,11 +109,11 @@ def main() -> None:
     os.umask(0)  # The kernel has applied the node's own.
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    logging.basicConfig(handlers=[_EndAtError()])
     try:
-        fuse.FUSE(Server(data, namespace, fuse), str(data), foreground=True, **OPTIONS)
-    except RuntimeError:
-        sys.exit(f"a FUSE file system cannot be mounted ({NAMESPACE_ADVICE})")
+        server = Server(data, namespace, device)
+    except OSError as error:
+        sys.exit(f"a FUSE file system cannot be mounted: {error.strerror} ({NAMESPACE_ADVICE})")
+    server.run()
 
 
 if __name__ == "__main__":

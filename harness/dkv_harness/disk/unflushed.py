@@ -66,10 +66,16 @@ class NameChange:
     """The inodes whose flush makes it durable: its folders, and what has the new name."""
     kept: str | None = None
     """Where the disk keeps what was removed or replaced, until this is durable."""
+    is_exchange: bool = False
+    """Whether ``old`` and ``new`` have swapped their files, so that both are new names."""
 
     @property
     def paths(self) -> list[str]:
         return [path for path in (self.old, self.new) if path is not None]
+
+    def gives(self, paths: set[str]) -> bool:
+        """Whether it gives a file one of these names."""
+        return self.new in paths or (self.is_exchange and self.old in paths)
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +123,7 @@ class Unflushed:
     def flush(self, inode: int, path: str = "") -> Durable:
         """``fsync`` or ``fdatasync`` of a file or a folder, which has this ``path`` now."""
         above = set(_folders_of(path))
-        names = self._take_names(lambda change: inode in change.flushed_by or change.new in above)
+        names = self._take_names(lambda change: inode in change.flushed_by or change.gives(above))
         return Durable(self.write_back(inode).files, names)
 
     def write_back(self, inode: int) -> Durable:

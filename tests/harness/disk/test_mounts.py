@@ -14,7 +14,8 @@ import pytest
 from dkv_harness.disk import mounts
 from dkv_harness.disk.mounts import Mount
 from dkv_harness.disk.operations import Faults
-from dkv_harness.errors import Refused
+
+from tests.harness.disk import random_calls
 
 pytestmark = pytest.mark.slow
 
@@ -73,6 +74,37 @@ def test_each_way_to_flush_counts_and_nothing_else(mount: Mount, tmp_path: Path)
     assert run(mount, tmp_path, CONTENTS) == f"{left}\n"
 
 
+ASYNCHRONOUS = """
+import ctypes, platform, struct
+setup, submit, wait = {"x86_64": (206, 209, 208), "aarch64": (0, 2, 4)}[platform.machine()]
+call, context, page, event = ctypes.CDLL(None).syscall, ctypes.c_ulong(), mmap.mmap(-1, 4096), (ctypes.c_int64 * 4)()
+assert call(setup, 1, ctypes.byref(context)) == 0
+page[:3] = b"new"
+for name, flags in (("durable", os.O_DSYNC), ("not", 0)):
+    os.write(file := os.open(name, os.O_RDWR | os.O_CREAT), b"old".ljust(4096))
+    os.fsync(file)
+    fields = 1, os.open(name, os.O_RDWR | os.O_DIRECT | flags), ctypes.addressof(ctypes.c_char.from_buffer(page)), 4096
+    write = ctypes.create_string_buffer(struct.pack("16xH2xIQQ24x", *fields))
+    assert call(submit, context, 1, ctypes.byref(ctypes.pointer(write))) == 1
+    assert call(wait, context, 1, 1, event, None) == 1 and event[2] == 4096
+"""
+
+
+def test_an_asynchronous_write_with_o_dsync_stays(mount: Mount, tmp_path: Path) -> None:
+    assert run(mount, tmp_path, ASYNCHRONOUS) == ""
+    mount.cut_power()
+    assert [(tmp_path / "data" / name).read_bytes()[:3] for name in ("durable", "not")] == [b"new", b"old"]
+
+
+def test_without_a_fault_it_is_like_a_real_folder(mount: Mount, tmp_path: Path) -> None:
+    (tmp_path / "real").mkdir()
+    command = [*mount.entry, sys.executable, random_calls.__file__, str(tmp_path / "data"), str(tmp_path / "real")]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=4 * PATIENCE_S)
+    assert (done.stderr, done.stdout) == ("", f"{random_calls.THREADS * random_calls.CALLS} calls agree\n")
+    mount.cut_power()
+    assert not mount.failure
+
+
 @pytest.mark.parametrize(("faults", "told"), [(Faults(full=True), "No space"), (Faults(io_error=True), "Input/output")])
 def test_a_program_meets_the_error(mount: Mount, tmp_path: Path, faults: Faults, told: str) -> None:
     mount.set_faults(faults)
@@ -122,13 +154,3 @@ def test_without_the_right_to_mount() -> None:
         pytest.skip("no user namespace can be made here")
     program = "from dkv_harness.disk.mounts import available; print(available())"
     assert subprocess.check_output([*as_user, sys.executable, "-c", program], text=True) == "None\n"
-
-
-@pytest.mark.parametrize(
-    ("raised", "told"), [("ImportError", r"mfusepy is not installed .*'\.\[faults\]'"), ("OSError", "Debian: fuse3")]
-)
-def test_what_is_missing_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, raised: str, told: str) -> None:
-    (tmp_path / "mfusepy.py").write_text(f"raise {raised}")
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
-    with pytest.raises(Refused, match=told):
-        Mount(tmp_path / "data")

@@ -1,4 +1,4 @@
-"""The disk's operations on a real folder, called as libfuse calls them."""
+"""The disk's operations on a real folder, called as the FUSE session calls them."""
 
 from __future__ import annotations
 
@@ -29,30 +29,45 @@ class Folder:
         self.disk = Disk(str(self.root), str(self.removed))
 
     @contextmanager
+    def handle(self, path: str) -> Iterator[int]:
+        handle = self.disk.handle(path)
+        try:
+            yield handle
+        finally:
+            os.close(handle)
+
+    @contextmanager
     def opened(self, path: str, flags: int = os.O_RDWR) -> Iterator[int]:
-        descriptor = self.disk.open(path, flags) if self.real(path).exists() else self.disk.create(path, 0o600, flags)
+        if not self.real(path).exists():
+            self.disk.mknod(path, 0o600)
+        with self.handle(path) as handle:
+            descriptor = self.disk.open(handle, flags)
         try:
             yield descriptor
         finally:
-            self.disk.release(path, descriptor)
+            self.disk.release(descriptor)
 
     def real(self, path: str) -> Path:
         return self.root / path[1:]
 
     def write(self, path: str, data: bytes = b"new", offset: int = 0) -> None:
         with self.opened(path) as descriptor:
-            self.disk.write(path, data, offset, descriptor)
+            self.disk.write(descriptor, data, offset)
 
-    def empty(self, path: str) -> None:
-        with self.opened(path, os.O_WRONLY | os.O_TRUNC):
-            pass
+    def empty(self, path: str, size_bytes: int = 0) -> None:
+        with self.handle(path) as handle:
+            self.disk.truncate(handle, size_bytes)
+
+    def link(self, path: str, existing: str) -> None:
+        with self.handle(existing) as handle:
+            self.disk.link(path, handle)
+
+    def unlink(self, path: str) -> None:
+        self.disk.remove(path)
 
     def flush(self, path: str) -> None:
-        if self.real(path).is_dir():
-            self.disk.fsyncdir(path, 0, 0)
-            return
         with self.opened(path, os.O_RDONLY) as descriptor:
-            self.disk.fsync(path, 0, descriptor)
+            self.disk.flush(descriptor)
 
     def mkdir(self, path: str) -> None:
         self.disk.mkdir(path, 0o700)
@@ -89,9 +104,10 @@ def folder(tmp_path: Path) -> Iterator[Folder]:
         ("write /old, unlink /old", {"/old": b"old"}),
         ("unlink /old, flush /", {}),
         ("link /x /old, unlink /old, write /x", {"/old": b"old"}),
-        ("mkdir /a, flush /, rmdir /a", {"/old": b"old", "/a": None}),
-        ("rename /old /.fuse_hidden1, flush /", {}),
-        ("rename /old /.fuse_hidden1, unlink /.fuse_hidden1", {"/old": b"old"}),
+        ("mkdir /a, flush /, remove /a", {"/old": b"old", "/a": None}),
+        ("write /x, flush /x, exchange /x /old", {"/old": b"old", "/x": b"new"}),
+        ("write /x, flush /x, exchange /x /old, flush /", {"/old": b"new", "/x": b"old"}),
+        ("link /x /old, rename /x /old, flush /", {"/old": b"old", "/x": b"old"}),
     ],
 )
 def test_what_a_power_loss_leaves(folder: Folder, steps: str, left: dict[str, bytes | None]) -> None:
@@ -110,13 +126,13 @@ def step(folder: Folder, rng: random.Random) -> str | None:
     if verb < 2 and new not in folders:
         folder.write(new, rng.randbytes(rng.randrange(1, 20)), rng.randrange(20))
     elif verb == 2 and file:
-        folder.disk.truncate(file, rng.randrange(30))
+        folder.empty(file, rng.randrange(30))
     elif verb == 3 and new not in tree:
         folder.mkdir(new)
     elif verb == 4 and file and new not in tree:
-        folder.disk.link(new, file)
+        folder.link(new, file)
     elif verb == 5 and old and is_empty[old]:
-        (folder.disk.rmdir if old in folders else folder.disk.unlink)(old)
+        folder.disk.remove(old)
     elif verb in (6, 7) and old and not f"{new}/".startswith(f"{old}/") and is_empty[new]:
         if new not in tree or (new in folders) == (old in folders):
             folder.disk.rename(old, new)
@@ -147,13 +163,20 @@ def test_each_file_is_as_it_was_last_flushed(folder: Folder, seed: int) -> None:
     assert not any(folder.removed.iterdir())
 
 
+def test_a_rename_that_fails_keeps_its_target(folder: Folder) -> None:
+    folder.do("mkdir /a, mkdir /a/b")
+    with pytest.raises(OSError, match="Invalid argument"):
+        folder.do("rename /a /a/b")
+    assert folder.tree() == {"/a": None, "/a/b": None, "/old": b"old"}
+
+
 def test_holes_are_not_read_when_a_file_is_cut(folder: Folder) -> None:
     """Read as zeros they would overflow the log, and the truncation would count as durable."""
     folder.write("/old", b"end", 1 << 28)
     folder.do("flush /old, empty /old")
     assert folder.disk.cut_power() == Loss(writes=1, names=0, torn=0, is_used=True)
     with folder.opened("/old") as descriptor:
-        assert [folder.disk.read("/old", 3, offset, descriptor) for offset in (0, 1 << 28)] == [b"old", b"end"]
+        assert [os.pread(descriptor, 3, offset) for offset in (0, 1 << 28)] == [b"old", b"end"]
 
 
 def test_a_torn_write_keeps_whole_sectors(folder: Folder) -> None:
@@ -205,5 +228,5 @@ def test_a_file_from_before_a_power_loss_takes_no_more_writes(folder: Folder) ->
     with folder.opened("/old") as descriptor:
         folder.disk.cut_power()
         folder.disk.set_faults(Faults())
-        folder.disk.write("/old", b"late", 0, descriptor)
+        folder.disk.write(descriptor, b"late", 0)
     assert folder.tree() == {"/old": b"old"}
