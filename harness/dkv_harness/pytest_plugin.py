@@ -35,8 +35,8 @@ if TYPE_CHECKING:
 class MakeCluster(Protocol):
     """``n`` nodes that serve. ``faults``: families and kinds as of ``dkv-harness chaos``, from the start on and for
     ``time_s`` at most; "none": only what the test does itself. ``more``: groups, replicas, zones, tls, tokens, fuse,
-    network, node_command, port_offset, force (more nodes than this machine can be expected to hold). ``system``:
-    another store, by its name or its adapter."""
+    writeback_s, network, node_command, port_offset, force (more nodes than this machine can be expected to hold).
+    ``system``: another store, by its name or its adapter."""
 
     @overload
     def __call__(

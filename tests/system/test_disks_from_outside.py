@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import shlex
 import sys
@@ -154,6 +155,33 @@ async def test_a_node_that_gets_its_files_back_keeps_its_disk(tmp_path: Path) ->
         assert system.layout[0].file("file").read_text() == "\n"
     finally:
         await system.stop()
+
+
+class Lazy(Idle):
+    """It writes one file at its first start, and leaves that to the kernel."""
+
+    writeback_s = 1000.0
+
+    def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
+        return [
+            "sh",
+            "-c",
+            'cd "$0"; [ -e ../began ] || echo one > file; echo > ../began; exec sleep 200',
+            node.data_dir,
+        ]
+
+    async def connect(self, node: Node, nodes: Sequence[Node]) -> Connection:
+        node.file("../began").stat()
+        return Nowhere()
+
+
+@pytest.mark.parametrize(("writeback_s", "stays"), [(None, True), (math.inf, False)])
+def test_an_adapter_may_rely_on_writeback(
+    dkv_cluster: MakeCluster, tmp_path: Path, writeback_s: float | None, stays: bool
+) -> None:
+    cluster = dkv_cluster(n=1, system=Lazy, fuse=True, writeback_s=writeback_s, port_offset=int(PORT_OFFSET))
+    with cluster.power_off("all"):
+        assert [file.read_text() for file in tmp_path.rglob("data/file")] == ["one\n"] * stays
 
 
 def test_all_mounts_nothing(dkv_cluster: MakeCluster, tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import random
 import re
 import shlex
@@ -152,7 +153,10 @@ REFUSAL = re.compile(r"not defined|unknown|unrecognized|invalid|^>>> ", re.IGNOR
 REFUSAL_LINES = 500
 """A program may print its whole help after that line."""
 SEEDS = 2**31
-REPEATED = ("promise", "network", "node_command", "tls", "tokens", "backups", "groups", "replicas", "fuse")
+REPEATED = (
+    *("promise", "network", "node_command", "tls", "tokens"),
+    *("backups", "groups", "replicas", "fuse", "writeback_s"),
+)
 """What must be equal beside the plan for two runs to be the same."""
 MEASURED = 3
 """Runs of the smallest plan at the end of a shrinking."""
@@ -176,6 +180,7 @@ class Setting:
     groups: int | str = 1
     replicas: int | None = None
     fuse: bool = False
+    writeback_s: float | None = None
 
     @property
     def layout(self) -> Layout:
@@ -239,8 +244,8 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
         flags := [f"--{name}" for name in ("tls", "tokens", "backups", "groups", "replicas") if options[name]]
     ):
         raise UsageError(f"{', '.join(flags)}: the testbed can do that with dkv only, not with {system}")
-    if system != "dkv" and former is None:
-        registry.find(system)
+    fuse = bool(options.get("fuse") or (former and former.fuse))
+    writeback_s = _writeback_s(options.get("writeback_s"), system, former, fuse)
     usual_backups = former.backups if former else backups_for(options["duration_s"]) if system == "dkv" else 0
     wanted = former.network if former and options["network"] == "auto" else options["network"]
     network = {"auto": "hook" if available() else "kernel"}.get(wanted, wanted)
@@ -263,8 +268,17 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
         backups=usual_backups if options["backups"] is None else options["backups"],
         groups=former.groups if former else options["groups"] or 1,
         replicas=former.replicas if former else options["replicas"],
-        fuse=bool(options.get("fuse") or (former and former.fuse)),
+        fuse=fuse,
+        writeback_s=writeback_s,
     )
+
+
+def _writeback_s(asked_s: float | None, system: str, former: Manifest | None, fuse: bool) -> float | None:
+    """None for never. A run that is repeated keeps its model, whatever its adapter asks for by now."""
+    usual_s = former.writeback_s if former else None if system == "dkv" else registry.find(system).writeback_s
+    if asked_s is not None and system == "dkv" and not fuse:
+        raise UsageError("--writeback is about the testbed's file system, which dkv's nodes have only with --fuse")
+    return usual_s if asked_s is None else None if asked_s == math.inf else asked_s
 
 
 def _known(run: Path, setting: Setting) -> Pair:
@@ -340,6 +354,7 @@ def execute(
         groups=setting.groups,
         replicas=setting.replicas,
         fuse=setting.fuse,
+        writeback_s=setting.writeback_s,
     )
     files = RunFiles(out, manifest, plan, operations)
     target = build(
@@ -356,6 +371,7 @@ def execute(
         layout=setting.layout,
         fuse=setting.fuse,
         kinds=kinds,
+        writeback_s=setting.writeback_s or math.inf,
     )
     target, setting = replace(target, promise=promise), replace(setting, promise=promise)
     if not setting.as_json:

@@ -65,6 +65,13 @@ class Interval(Number):
         return super().convert(float(found[1]) * {"ms": 0.001, "m": 60}.get(found[2], 1), parameter, context)
 
 
+class Age(Interval):
+    """A time, or "never", which is infinite."""
+
+    def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> Any:
+        return math.inf if value == "never" else super().convert(value, parameter, context)
+
+
 def _seeds(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int, ...]:
     seeds: list[int] = []
     for part in () if text is None else text.split(","):
@@ -166,6 +173,14 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @click.option("--network", type=click.Choice(["auto", "kernel", "hook"]), default="auto", show_default=True)
 @click.option(
     "--fuse", is_flag=True, help="dkv's disk faults come from the testbed's file system, as other systems' always do."
+)
+@click.option(
+    "--writeback",
+    "writeback_s",
+    type=Age(0.001, LONGEST_S),
+    metavar="TIME|never",
+    help="Unflushed writes of this age, such as Linux's 30s, and those from before the load survive a power loss. "
+    "Default: never, unless the adapter asks for it.",
 )
 @click.option("--node-command", help="What starts a node, before its flags.")
 @click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")

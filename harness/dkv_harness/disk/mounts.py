@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import json
+import math
 import shutil
 import socket
 import subprocess
@@ -66,9 +67,9 @@ class Mount:
     def flush_all(self) -> None:
         self._ask("flush_all")
 
-    def cut_power(self, seed: int | None = None) -> Loss:
-        """Kill what runs on the disk, and undo what was not flushed. With a ``seed`` writes are torn."""
-        return Loss(**self._ask("cut_power", seed=seed))
+    def cut_power(self, seed: int | None = None, writeback_s: float = math.inf) -> Loss:
+        """Kill what runs on the disk, and then do as ``Disk.cut_power`` does. With a ``seed`` writes are torn."""
+        return Loss(**self._ask("cut_power", seed=seed, writeback_s=writeback_s))
 
     def close(self) -> None:
         """End the disk's process and what still runs on the disk. The files stay as the node saw them last."""

@@ -11,14 +11,16 @@ from __future__ import annotations
 
 import errno
 import itertools
+import math
 import os
 import random
 import shutil
 import stat
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from dkv_harness.disk.unflushed import Durable, Extent, NameChange, Unflushed, Write
 
@@ -85,13 +87,17 @@ class Disk:
         with self._lock:
             self._let_go(self._log.flush_all())
 
-    def cut_power(self, tearing: random.Random | None = None) -> Loss:
-        """Undo what was not flushed. The node must have been sent SIGKILL; what it still asks for has no effect."""
+    def cut_power(self, tearing: random.Random | None = None, writeback_s: float = math.inf) -> Loss:
+        """Undo what was not flushed and is younger than ``writeback_s``.
+
+        The node must have been sent SIGKILL; what it still asks for has no effect.
+        """
         with self._lock:
             self._has_power = False
             self.power_losses += 1
             self._inodes.clear()
             self._lock.notify_all()
+            self._let_go(self._log.age(time.monotonic() - writeback_s))
             lost = self._log.lose(tearing)
             for write in lost.writes:
                 os.ftruncate(self._written[write.inode], write.old_size_bytes)
@@ -261,10 +267,10 @@ class Disk:
         self._is_used = True
         if write.inode not in self._written:
             self._written[write.inode] = os.dup(descriptor)
-        self._let_go(self._log.wrote(write))
+        self._let_go(self._log.wrote(replace(write, at_s=time.monotonic())))
 
     def _named(self, change: NameChange) -> None:
-        self._let_go(self._log.named(change))
+        self._let_go(self._log.named(replace(change, at_s=time.monotonic())))
 
     def _make(self, path: str, make: Callable[[str], None], owner: Owner | None) -> None:
         with self._lock:

@@ -88,7 +88,8 @@ class Server:
                 self._disk.flush_all()
             case "cut_power":
                 self._namespace.kill_others()
-                return asdict(self._disk.cut_power(None if request["seed"] is None else random.Random(request["seed"])))
+                tearing = None if request["seed"] is None else random.Random(request["seed"])
+                return asdict(self._disk.cut_power(tearing, request["writeback_s"]))
         return {"effects": self._disk.effects}
 
 

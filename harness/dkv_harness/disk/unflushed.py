@@ -43,6 +43,7 @@ class Write:
     """What was overwritten or cut off. Holes that were cut off may be left out."""
     written: range = range(0)
     """The offsets that it wrote; none for a truncation."""
+    at_s: float = 0.0
 
     @property
     def tears(self) -> range:
@@ -68,6 +69,7 @@ class NameChange:
     """Where the disk keeps what was removed or replaced, until this is durable."""
     is_exchange: bool = False
     """Whether ``old`` and ``new`` have swapped their files, so that both are new names."""
+    at_s: float = 0.0
 
     @property
     def paths(self) -> list[str]:
@@ -131,6 +133,17 @@ class Unflushed:
         writes = self._writes.pop(inode, [])
         self._size_bytes -= sum(map(_cost_bytes, writes))
         return Durable([inode] if writes else [])
+
+    def age(self, until_s: float) -> Durable:
+        """The changes that were made before this time become durable, as by the kernel's writeback."""
+        files: list[int] = []
+        for inode, writes in [*self._writes.items()]:
+            if young := [write for write in writes if write.at_s >= until_s]:
+                self._size_bytes -= sum(map(_cost_bytes, writes[: -len(young)]))
+                self._writes[inode] = young
+            else:
+                files += self.write_back(inode).files
+        return Durable(files, self._take_names(lambda change: change.at_s < until_s))
 
     def flush_all(self) -> Durable:
         durable = Durable([*self._writes], self._names)

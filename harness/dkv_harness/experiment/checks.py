@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from dkv_harness.faults.fault import Fault
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import (
+    DISK_MODEL,
     NOT_APPLICABLE,
     Assumption,
     Check,
@@ -402,6 +403,14 @@ def awake(lost_s: float) -> Assumption:
         else "the testbed never stood still"
     )
     return Assumption(name=AWAKE, held=not lost_s, sentence=sentence)
+
+
+def disk_model(writeback_s: float) -> Assumption:
+    """What the testbed's disks keep through a power loss. It always holds, and tells how to read the verdict."""
+    sentence = f"a power loss keeps what was flushed, is {writeback_s:g} s old, or was written before the load"
+    if writeback_s == math.inf:
+        sentence = "a power loss keeps only what was flushed; `--writeback`, or `writeback_s`, lets old writes stay"
+    return Assumption(name=DISK_MODEL, held=True, sentence=sentence)
 
 
 def sequential(events: Iterable[Event]) -> Assumption:

@@ -15,6 +15,7 @@ applies is run, unless the caller names it in ``left_out``. Invariant: no proces
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -137,6 +138,8 @@ class Experiment:
             if health.held or self._now() > give_up:
                 break
             await asyncio.sleep(READY_POLL_S)
+        if self.target.disks is not None and self.target.disks.writeback_s < math.inf:
+            await self.target.disks.flush_disks()  # As if the cluster had been idle for so long.
         self.reset_clock()
 
     async def stop(self) -> None:
@@ -218,6 +221,8 @@ class Experiment:
             *(checks.not_applicable(name, why) for name, why in self._left_out.items() if name != checks.AWAKE),
         ]
         assumptions = [*self._health.values(), *own_assumptions, checks.sequential(self.events)]
+        if self.target.disks is not None:
+            assumptions.append(checks.disk_model(self.target.disks.writeback_s))
         if checks.AWAKE not in self._left_out:
             assumptions.append(checks.awake(self._now.lost_s))
         statistics = dict(statistics or self.figures())

@@ -57,6 +57,8 @@ class Manifest:
     replicas: int | None = None
     fuse: bool = False
     """Whether the testbed's own disks were asked for. Another system also has them if its plan has disk faults."""
+    writeback_s: float | None = None
+    """The age at which unflushed changes survive a power loss; None if they never do."""
 
 
 def new_manifest(plan: Plan, versions: Mapping[str, str] | None = None, **fields: Any) -> Manifest:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import math
 import shlex
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import nullcontext
@@ -117,12 +118,14 @@ def build(
     layout: Layout = ONE_GROUP,
     fuse: bool = False,
     kinds: Collection[str] = (),
+    writeback_s: float | None = None,
 ) -> Target:
     """A real one under ``path``, not started. ``kernel``: the network to live in, if any. Raises HarnessError.
 
     ``settings``: of dkv's nodes (``[raft_options]``), with names as theirs. ``workload``: what its clients are for.
     ``fuse``: the nodes' data lie on the testbed's own disks. ``kinds``: of the faults that are planned, for which
-    another system's nodes get such disks too, and clocks that can be set.
+    another system's nodes get such disks too, and clocks that can be set. ``writeback_s``: see ``Disks``; by
+    default as the adapter asks.
     """
     fuse = fuse or (system != "dkv" and needs_disks(kinds))
     if fuse:
@@ -141,7 +144,7 @@ def build(
             layout=layout,
             fuse=fuse,
         )
-        dkv.make_client = _maker(workload)
+        dkv.make_client, dkv.writeback_s = _maker(workload), writeback_s or math.inf
         return dkv_target(dkv)
     if layout != ONE_GROUP:
         raise UsageError(f"groups, replicas and zones are for dkv, not for {registry.name_of(system)}")
@@ -157,6 +160,7 @@ def build(
         fuse=fuse,
         clock=next(iter(clocks_of(kinds)), None),
     )
+    adapted.writeback_s = writeback_s or adapted.adapter.writeback_s or math.inf
     return adapted_target(adapted, kernel, workload)
 
 

@@ -119,6 +119,9 @@ class FaultHooks(Clocks, Protocol):
 class Disks(Protocol):
     """The testbed's own file systems under the nodes. They outlive a node's process, and need no hook in it."""
 
+    writeback_s: float
+    """Unflushed changes of this age survive a power loss. It is infinite where time makes nothing durable."""
+
     async def set_disk(self, name: str, faults: Faults) -> None:
         """Exactly these faults from now on."""
         ...
@@ -129,6 +132,10 @@ class Disks(Protocol):
 
     async def cut_power(self, names: Sequence[str], tearing: random.Random | None) -> Mapping[str, Loss]:
         """Kill these nodes at once, and undo what they have not flushed. With ``tearing`` a part of it stays."""
+        ...
+
+    async def flush_disks(self) -> None:
+        """All that the nodes have written so far becomes durable."""
         ...
 
     async def heal_disks(self) -> None: ...

@@ -115,6 +115,10 @@ class Check(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return str(self.detail.get(NOT_APPLICABLE, ""))
 
 
+DISK_MODEL = "disk model"
+"""The name of an assumption that the reports show among the facts of a run."""
+
+
 class Assumption(msgspec.Struct, frozen=True, kw_only=True):
     """What must hold for the run to mean anything; apart from the verdict."""
 

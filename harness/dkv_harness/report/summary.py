@@ -10,7 +10,7 @@ from typing import Any
 
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import Operation
-from dkv_harness.history.records import Assumption, Check, Validity
+from dkv_harness.history.records import DISK_MODEL, Assumption, Check, Validity
 from dkv_harness.report import statistics
 from dkv_harness.report.operations import answered, mismatched
 from dkv_harness.report.recording import Recording
@@ -41,6 +41,7 @@ def facts(recording: Recording) -> tuple[tuple[str, str], ...]:
         ("network", manifest.get("network")),
         ("security", " and ".join(word for word in ("TLS", "tokens") if manifest.get(word.lower()))),
         ("backups", manifest.get("backups") or None),
+        *((DISK_MODEL, each.sentence) for each in recording.verdict.assumptions if each.name == DISK_MODEL),
         ("time", f"{recording.duration_s:.1f} s"),
     ]
     return tuple((name, str(value)) for name, value in told if value not in (None, ""))

@@ -202,6 +202,9 @@ class Adapter(ABC, AdapterCode):
     """How long it may take, after the last fault, until all nodes serve."""
     stop_exit_codes: ClassVar[Sequence[int]] = ()
     """Further exit codes that are no crash after SIGTERM."""
+    writeback_s: ClassVar[float | None] = None
+    """Set this if the system leaves a file to the kernel's writeback. Unflushed changes of this age, and those from
+    before the load, then survive a power loss."""
     durability: ClassVar[str] = "not stated"
     """What an acknowledged write survives. Benchmarks keep it beside their figures."""
     linearizable_reads: ClassVar[bool] = True

@@ -7,6 +7,7 @@ in the thread that outlives the system, because the kernel ends the supervisor, 
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import signal
 import subprocess
@@ -45,6 +46,7 @@ class Supervised:
 
     def __init__(self, run_dir: RunDir, sign: Sign, stop_exit_codes: Sequence[int] = (), *, fuse: bool = False) -> None:
         self.run_dir, self.fuse = run_dir, fuse
+        self.writeback_s = math.inf
         self._mounts: dict[str, Mount] = {}
         self._sign, self._stopped = sign, crashes.STOPPED.union(stop_exit_codes)
         self._supervisor: subprocess.Popen[bytes] | None = None
@@ -143,11 +145,15 @@ class Supervised:
         cuts = [(self._mounts[name].cut_power, tearing.getrandbits(64) if tearing else None) for name in names]
         async with self._on_files:
             await self._ask("signal", names=list(names), signal=int(signal.SIGKILL), wait=False)
-            losses = await asyncio.gather(*(asyncio.to_thread(cut, seed) for cut, seed in cuts))
+            losses = await asyncio.gather(*(asyncio.to_thread(cut, seed, self.writeback_s) for cut, seed in cuts))
             await self.kill(names)
             for name in names:
                 await self.set_disk(name, Faults())
         return dict(zip(names, losses, strict=True))
+
+    async def flush_disks(self) -> None:
+        for name in [*self._mounts]:
+            await self._flush_disk(name)
 
     async def heal_disks(self) -> None:
         for name in [*self._mounts]:

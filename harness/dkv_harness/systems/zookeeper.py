@@ -101,6 +101,7 @@ class ZooKeeper(Adapter):
     ordered_tokens = True
     fault_settings: ClassVar[Mapping[str, int]] = {"tickTime": 200, "initLimit": 25, "maxSessionTimeout": SESSION_MS}
     recovery_s = 90.0  # Between the rounds of an election it backs off for up to a minute.
+    writeback_s = 30.0  # Linux's default. It never flushes its first snapshot, and does not start without that.
     durability = "fsync on a majority of disks before the answer (forceSync, its default)"
 
     def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:

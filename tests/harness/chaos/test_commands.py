@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,7 @@ from dkv_harness.chaos.run import Progress
 from dkv_harness.experiment import command
 from dkv_harness.history.records import Validity
 
-from tests.harness.chaos.runs import executed, planned
+from tests.harness.chaos.runs import MANIFEST, executed, planned
 
 PROGRESS = Progress(
     phase="chaos",
@@ -65,6 +66,15 @@ def test_the_end_for_people_and_for_programs(tmp_path: Path, capsys: pytest.Capt
     assert told["validity"] == "invalid"
     assert told["ok"] is False
     assert told["checks"]
+
+
+@pytest.mark.parametrize(
+    ("asked_s", "is_replay", "used_s"), [(None, False, 30), (5, False, 5), (math.inf, False, None), (None, True, None)]
+)
+def test_a_run_from_before_the_option_replays_without_writeback(
+    asked_s: float | None, is_replay: bool, used_s: float | None
+) -> None:
+    assert commands._writeback_s(asked_s, "zookeeper", MANIFEST if is_replay else None, fuse=False) == used_s
 
 
 def test_a_run_begins_without_the_cuts_of_the_one_before(monkeypatch: pytest.MonkeyPatch) -> None:

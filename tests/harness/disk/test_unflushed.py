@@ -85,6 +85,17 @@ def test_what_is_oldest_beyond_a_bound_is_durable() -> None:
     assert [log.named(CHANGES[name]).names for name in ("mkdir a", "mkdir ab")] == [[], [CHANGES["mkdir a"]]]
 
 
+@pytest.mark.parametrize(("until_s", "files", "lost_s"), [(0, [], [1, 2, 3]), (2.5, [Y], [3]), (4, [X, Y], [])])
+def test_what_is_old_enough_stays(until_s: float, files: list[int], lost_s: list[int]) -> None:
+    log = Unflushed()
+    for at_s, inode in enumerate((X, Y, X), 1):
+        log.wrote(Write(inode, 0, at_s=at_s))
+        log.named(NameChange(None, f"/{at_s}", frozenset(), at_s=at_s))
+    assert log.age(until_s).files == files
+    lost = log.lose()
+    assert sorted(write.at_s for write in lost.writes) == sorted(name.at_s for name in lost.names) == lost_s
+
+
 def put(file: bytearray, offset: int, data: bytes) -> None:
     file.extend(bytes(max(0, offset - len(file))))
     file[offset : offset + len(data)] = data
