@@ -19,12 +19,15 @@ import stat
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from dkv_harness.disk.unflushed import Durable, Extent, NameChange, Unflushed, Write
+from dkv_harness.disk.unflushed import Durable, Extent, Lost, NameChange, Unflushed, Write
+from dkv_harness.terminal import counted
 
 CHUNK_BYTES = 1 << 20
+FILES_TOLD_MAX = 10
+"""A line of faults.jsonl stays readable, and the reply of the disk's process within its limit."""
 KEEP_SIZE = 1
 """A mode of ``fallocate``."""
 
@@ -45,13 +48,17 @@ class Faults:
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """How many writes and changes of names a power loss has undone, and how many of these writes only in part."""
+    """How many writes and changes of names a power loss has undone, and how many files it has torn."""
 
     writes: int
     names: int
     torn: int
     is_used: bool
     """Whether anything was ever written to this disk. If not, the program keeps its data elsewhere, or has none."""
+    kept_names: int = 0
+    """How many unflushed changes of names have stayed."""
+    files: Sequence[str] = ()
+    """What each of the first FILES_TOLD_MAX files lost, in words, and how many more there are."""
 
 
 class Disk:
@@ -103,10 +110,13 @@ class Disk:
                 os.ftruncate(self._written[write.inode], write.old_size_bytes)
                 for offset, data in write.old:
                     _write_all(self._written[write.inode], data, offset)
-            self._let_go(Durable([*self._written]))
+            paths = {inode: self.path_of(descriptor) for inode, descriptor in self._written.items()}
             for change in lost.names:
                 self._undo(change)
-            return Loss(len(lost.writes), len(lost.names), lost.torn, self._is_used)
+            paths = {inode: path or self.path_of(self._written[inode]) for inode, path in paths.items()}
+            self._let_go(Durable([*self._written], lost.kept_names))
+            told = _in_words(lost, paths)
+            return Loss(len(lost.writes), len(lost.names), lost.torn, self._is_used, len(lost.kept_names), told)
 
     # ---- Reading
 
@@ -317,6 +327,23 @@ class Disk:
                 self._let_go(self._log.write_back(found.st_ino))
             self._kept_links -= Counter([found.st_ino])
             _remove(kept)
+
+
+def _in_words(lost: Lost, paths: dict[int, str | None]) -> list[str]:
+    """``paths``: by inode, of the files that had unflushed writes; None for one that is gone for good."""
+    losses: dict[str, Counter[str]] = {}
+    for write in reversed(lost.writes):
+        if path := paths[write.inode]:
+            losses.setdefault(path, Counter())["write" if write.written else "truncation"] += 1
+    for change in reversed(lost.names):
+        what = "creation" if change.old is None else "removal" if change.new is None else "rename"
+        losses.setdefault(change.paths[-1], Counter())[what] += 1
+    told = [
+        f"{path[1:]:.200} ({', '.join(counted(count, what) for what, count in its.items())})"
+        for path, its in sorted(losses.items())[:FILES_TOLD_MAX]
+    ]
+    told = [words.encode(errors="backslashreplace").decode() for words in told]  # A name may be any bytes.
+    return [*told, f"{len(losses) - len(told)} more"] if len(losses) > len(told) else told
 
 
 def file_of(descriptor: int) -> str:

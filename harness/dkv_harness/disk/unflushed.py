@@ -7,6 +7,8 @@ systems all keep:
 - A flush of a folder makes the names in it durable, and its path, but not the contents of its files.
 - A change of names is atomic, and takes along the earlier ones that it builds on, such as the making of its folder.
 - A sector is written whole or not at all.
+- What was not flushed may have reached the disk in part: a truncation without the write behind it, a new name without
+  the file's contents (Pillai et al., OSDI 2014).
 
 Invariant: the log is bounded. What is oldest beyond a bound counts as durable, as after the kernel's own writeback.
 """
@@ -95,7 +97,9 @@ class Lost:
     writes: Sequence[Write]
     names: Sequence[NameChange]
     torn: int
-    """Of how many of the writes a part stays."""
+    """How many files keep a part of their unflushed changes."""
+    kept_names: Sequence[NameChange] = ()
+    """The unflushed changes of names that stay."""
 
 
 @dataclass
@@ -151,18 +155,21 @@ class Unflushed:
         return durable
 
     def lose(self, tearing: random.Random | None = None) -> Lost:
-        """The power fails. With ``tearing``, each file keeps its writes up to a drawn one, and the first sectors of
-        that. A file none of whose writes spans two sectors loses them all."""
+        """The power fails. With ``tearing``, each file that can be torn keeps its changes up to a drawn place, which
+        lies within a write or behind a truncation, and the changes of names stay up to a drawn one."""
         writes: list[Write] = []
         torn = 0
         for its in self._writes.values():
-            spanning = [index for index, write in enumerate(its) if write.tears]
-            if tearing is not None and spanning:
-                index = tearing.choice(spanning)
-                its = [its[index].rest(tearing.choice(its[index].tears)), *its[index + 1 :]]
+            places = [at for at, write in enumerate(its) if write.tears or (not write.written and at + 1 < len(its))]
+            if tearing is not None and places:
+                index = tearing.choice(places)
+                rest = [its[index].rest(tearing.choice(its[index].tears))] if its[index].written else []
+                its = [*rest, *its[index + 1 :]]
                 torn += 1
             writes += reversed(its)
-        return Lost(writes, self.flush_all().names[::-1], torn)
+        names = self.flush_all().names
+        kept = tearing.randint(0, len(names)) if tearing is not None else 0
+        return Lost(writes, names[kept:][::-1], torn, names[:kept])
 
     def _take_names(self, is_flushed: Callable[[NameChange], bool]) -> list[NameChange]:
         """Changes whose paths are unrelated commute, so those that stay can still be undone, newest first."""

@@ -55,7 +55,7 @@ async def cut_power(world: World, nodes: Sequence[str], tearing: random.Random |
         await world.disks.set_disk(name, STALLED)
     await world.sleep(STALL_S)
     losses = await world.disks.cut_power(nodes, tearing)
-    facts = {name: {"is_used": loss.is_used, "torn": loss.torn} for name, loss in losses.items()}
+    facts = {name: {"is_used": loss.is_used, "torn": loss.torn + loss.kept_names} for name, loss in losses.items()}
     detail = "; ".join(f"{name} {_in_words(loss)}" for name, loss in losses.items())
     return Injection(tuple(nodes), detail=detail, facts=facts, at_s=world.clock())
 
@@ -64,7 +64,8 @@ def _in_words(loss: Loss) -> str:
     if not loss.is_used:
         return "has never written to its data directory"
     torn = f" ({loss.torn} torn)" if loss.torn else ""
-    return f"lost {counted(loss.writes, 'write')}{torn} and {counted(loss.names, 'change')} of names"
+    files = f": {', '.join(loss.files)}" if loss.files else ""
+    return f"lost {counted(loss.writes, 'write')}{torn} and {counted(loss.names, 'change')} of names{files}"
 
 
 def _with_detail(injection: Injection, detail: str) -> Injection:
@@ -110,7 +111,7 @@ class PowerLoss(Kind):
         await watch_closely(world, fault.parameters["voting_s"])
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """None where no write could be torn: it was a power loss all the same."""
+        """None where nothing unflushed has stayed: it was a power loss all the same."""
         if not (await all_dead(world, injection) and _were_used(injection)):
             return False
         is_whole = bool(injection.facts) and not any(facts["torn"] for facts in injection.facts.values())

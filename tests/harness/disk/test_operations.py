@@ -174,9 +174,36 @@ def test_holes_are_not_read_when_a_file_is_cut(folder: Folder) -> None:
     """Read as zeros they would overflow the log, and the truncation would count as durable."""
     folder.write("/old", b"end", 1 << 28)
     folder.do("flush /old, empty /old")
-    assert folder.disk.cut_power() == Loss(writes=1, names=0, torn=0, is_used=True)
+    assert folder.disk.cut_power() == Loss(writes=1, names=0, torn=0, is_used=True, files=["old (1 truncation)"])
     with folder.opened("/old") as descriptor:
         assert [os.pread(descriptor, 3, offset) for offset in (0, 1 << 28)] == [b"old", b"end"]
+
+
+@pytest.mark.parametrize(
+    ("steps", "states"),
+    [
+        ("empty /old, write /old", [{"/old": b""}]),
+        ("write /x, rename /x /old", [{"/old": b"old"}, {"/old": b"old", "/x": b""}, {"/old": b""}]),
+        ("write /x, flush /x, rename /x /old", [{"/old": b"old", "/x": b"new"}, {"/old": b"new"}]),
+        ("empty /old, write /old, flush /old", [{"/old": b"new"}]),
+    ],
+)
+def test_what_tearing_may_leave(tmp_path: Path, steps: str, states: list[dict[str, bytes]]) -> None:
+    left = set()
+    for seed in range(20):
+        (folder := Folder(tmp_path / str(seed))).do(steps)
+        folder.disk.cut_power(random.Random(seed))
+        left.add(frozenset(folder.tree().items()))
+        assert not any(folder.removed.iterdir())
+    assert left == {frozenset(state.items()) for state in states}
+
+
+def test_a_loss_names_its_files(folder: Folder) -> None:
+    folder.do("mkdir /a, flush /, write /a/x, write /a/x, write /old, unlink /old")
+    assert folder.disk.cut_power().files == ["a/x (2 writes, 1 creation)", "old (1 write, 1 removal)"]
+    folder.disk.set_faults(Faults())
+    folder.do(", ".join(f"write /\udcff{number}" for number in range(12)))
+    assert folder.disk.cut_power().files[-2:] == ["\\udcff7 (1 write, 1 creation)", "2 more"]
 
 
 def test_a_torn_write_keeps_whole_sectors(folder: Folder) -> None:

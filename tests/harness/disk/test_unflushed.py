@@ -106,16 +106,20 @@ def resize(file: bytearray, size_bytes: int) -> None:
 
 
 def history(rng: random.Random, log: Unflushed, file: bytearray) -> tuple[bytes, set[bytes]]:
-    """Returns the contents at the last flush, and all that a write which stops after a sector gives since then."""
+    """Returns the contents at the last flush, and all that a torn write or a lone truncation gives since then."""
     flushed, torn = bytes(file), set[bytes]()
+    truncated = set[bytes]()
     for _ in range(rng.randrange(1, 12)):
         offset, data, draw = rng.randrange(3000), rng.randbytes(rng.randrange(1, 1500)), rng.random()
         if draw < 0.15:
             log.flush(X)
-            flushed, torn = bytes(file), set()
-        elif draw < 0.3:
+            flushed, torn, truncated = bytes(file), set(), set()
+            continue
+        torn |= truncated
+        if draw < 0.3:
             log.wrote(Write(X, len(file), ((offset, bytes(file[offset:])),) if offset < len(file) else ()))
             resize(file, offset)
+            truncated = {bytes(file)}
         else:
             old = ((offset, bytes(file[offset : offset + len(data)])),) if offset < len(file) else ()
             log.wrote(Write(X, len(file), old, range(offset, offset + len(data))))
