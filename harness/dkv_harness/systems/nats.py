@@ -30,8 +30,9 @@ SYNCS_SINCE = (2, 10)
 DELETED = "KV-Operation: DEL\r\n"
 RACES_MAX = 20
 """A cas on an absent key that others overtake so often gives up, certainly not applied."""
-NO_MESSAGE, WRONG_SEQUENCE, SUBJECT_BUSY = 10037, 10071, 10164
-"""JetStream's error codes. The last refuses a conditional write while another write of its subject is under way."""
+NO_MESSAGE, WRONG_SEQUENCE = 10037, 10071
+"""JetStream's error codes. 10164, for a subject that is busy, is not definite: a deposed leader answers so while the
+new one applies the same write."""
 
 
 def subject_of(key: str) -> str:
@@ -40,13 +41,13 @@ def subject_of(key: str) -> str:
 
 
 def checked(reply: Document) -> Document:
-    """Raises Mismatch, NotApplied or Unknown for a reply that is an error, except for a message that is absent."""
+    """Raises Mismatch or Unknown for a reply that is an error, except for a message that is absent."""
     error = reply.get("error")
     if error is None or error.get("err_code") == NO_MESSAGE:
         return reply
     if error.get("err_code") == WRONG_SEQUENCE:
         raise Mismatch
-    raise (NotApplied if error.get("err_code") == SUBJECT_BUSY else Unknown)(str(error.get("description")))
+    raise Unknown(str(error.get("description")))
 
 
 class NatsConnection(TcpConnection):

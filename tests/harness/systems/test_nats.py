@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 import pytest
-from dkv_harness.systems import Mismatch, Node, NotApplied, Role, Status, Unknown, nats
+from dkv_harness.systems import Mismatch, Node, Role, Status, Unknown, nats
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -18,7 +18,7 @@ def test_each_key_is_a_token_of_its_own(keys: list[str]) -> None:
     assert not set("".join(tokens)) & set(".*> \t\r\n")
 
 
-@pytest.mark.parametrize(("code", "outcome"), [(10071, Mismatch), (10164, NotApplied), (10008, Unknown), (0, Unknown)])
+@pytest.mark.parametrize(("code", "outcome"), [(10071, Mismatch), (10164, Unknown), (10008, Unknown), (0, Unknown)])
 def test_an_error_is_definite_only_by_its_code(code: int, outcome: type[Exception]) -> None:
     with pytest.raises(outcome):
         nats.checked({"error": {"code": 503, "err_code": code, "description": "no"}})
