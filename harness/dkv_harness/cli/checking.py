@@ -21,7 +21,7 @@ from dkv_harness.checker.transactions import TRANSACTIONS
 from dkv_harness.checker.verdicts import Explanation, Judgement, KeyVerdict
 from dkv_harness.checker.words import described
 from dkv_harness.exits import VERDICTS
-from dkv_harness.history import files
+from dkv_harness.history import files, limits
 from dkv_harness.history.events import EventType, Header
 from dkv_harness.history.operations import MISMATCH, NEVER, HistoryError, Operation
 from dkv_harness.history.records import Assumption, Check, Validity, Verdict
@@ -146,7 +146,11 @@ def check_file(path: Path, meaning: Meaning = AS_TOLD, steps_max: int = STEPS_MA
         history = _read(_found(path))
         if meaning.model is None and history.header is not None:
             meaning = replace(meaning, model=history.header.workload)
-        return _judged(str(path), history, meaning, steps_max)
+        try:
+            return _judged(str(path), history, meaning, steps_max)
+        except RecursionError:
+            limits.refuse_deep(event.value for event in history.events)
+            raise
     except HistoryError as error:
         return FileVerdict(str(path), trouble=str(error))
     except OSError as error:

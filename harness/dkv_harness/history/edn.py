@@ -16,6 +16,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from dkv_harness.history.limits import LEVELS_MAX, TOO_DEEP
+
 TOKEN = re.compile(
     r"""(?:[\s,]+|;[^\n]*)*+(?:               # white space, comments, and then
     (?P<string>"(?:[^"\\]++|\\.)*+")
@@ -43,6 +45,8 @@ SYMBOLIC = {"##Inf": float("inf"), "##NaN": float("nan")}
 PREFIXES = frozenset({"open", "tag", "discard", "meta"})
 SHORT = 3
 CLOSERS = {"[": "]", "(": ")", "{": "}", "#{": "}"}
+ROW_LEVELS = 3
+"""Around a value: the vector of all rows, a record's tag, and the row."""
 
 
 class EdnError(ValueError):
@@ -88,7 +92,7 @@ class _Frame:
     items: list[Any]
 
 
-def read_all(text: str) -> Iterator[Any]:
+def read_all(text: str, levels_max: int = LEVELS_MAX + ROW_LEVELS) -> Iterator[Any]:
     """The top-level values of ``text``, one after another. Raises EdnError."""
     stack: list[_Frame] = []
     known: dict[str, Any] = {}  # short atoms and keywords repeat each other
@@ -107,6 +111,8 @@ def read_all(text: str) -> Iterator[Any]:
             line, counted = line + text.count("\n", counted, start), start
             if kind in PREFIXES:
                 stack.append(_Frame(token, line, []))
+                if len(stack) > levels_max:
+                    raise EdnError(f"line {line}: {TOO_DEEP}")
                 continue
             if kind == "unreadable":
                 raise EdnError(f"line {line}: cannot read {text[start : start + 20]!r}")

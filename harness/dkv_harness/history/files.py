@@ -98,9 +98,12 @@ def parse(content: bytes) -> History:
         raise HistoryError(str(error)) from error
     if not text or text.isspace():
         return History("empty", None, ())
-    found = _recognised(text)
-    if found is None and COMMENT.search(text):  # the lines stay, for their numbers
-        found = _recognised(COMMENT.sub("", text))
+    try:
+        found = _recognised(text)
+        if found is None and COMMENT.search(text):  # the lines stay, for their numbers
+            found = _recognised(COMMENT.sub("", text))
+    except RecursionError:  # The readers recurse over nothing but nested values.
+        raise HistoryError(limits.TOO_DEEP) from None
     if found is None:
         raise HistoryError(UNKNOWN)
     return found

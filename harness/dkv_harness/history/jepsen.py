@@ -198,6 +198,7 @@ def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written, *, 
     callers = {process for process, row in zip(who, rows, strict=True) if row["type"] == EventType.INVOKE}
     mine = [_is_client(process, callers) for process in who]
     clients, who = list(compress(rows, mine)), list(compress(who, mine))
+    _complete_reads(clients)
     form, numbers, names = _form(clients), _Numbers(who), _Names(written)
     when, seconds = times.moments(clients)
     found = [
@@ -268,6 +269,21 @@ class Form(Enum):
     MICRO = 2
     """[[f key value]]: transactions of one micro-operation, so operations as others."""
     TRANSACTIONS = 3
+
+
+def _complete_reads(rows: Sequence[Row]) -> None:
+    """Give each ``[:r key]`` its nil, if that makes a history of transactions and no answer lacks its value."""
+    short = [row for row in rows if isinstance(value := row.get("value"), tuple) and any(map(_is_short_read, value))]
+    if not short or any(row["type"] == EventType.OK for row in short):
+        return
+    whole = {id(row): tuple((*step, None) if _is_short_read(step) else step for step in row["value"]) for row in short}
+    if all(_is_transaction(whole.get(id(row), row.get("value"))) for row in rows if row["type"] == EventType.INVOKE):
+        for row in short:
+            row["value"] = whole[id(row)]
+
+
+def _is_short_read(step: Any) -> bool:
+    return isinstance(step, tuple) and len(step) == 2 and step[0] in ("r", "read")
 
 
 def _form(rows: Sequence[Row]) -> Form:

@@ -7,6 +7,8 @@ busy for minutes. Each check looks no further ahead than its limit, so it refuse
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
+from typing import Any
 
 from dkv_harness.history.operations import HistoryError
 
@@ -15,6 +17,11 @@ TOKEN_CHARACTERS_MAX = 16 * 1024 * 1024
 
 LINE_CHARACTERS_MAX = 4 * TOKEN_CHARACTERS_MAX
 """For formats with a line for each event. A line holds several values, and a reply of dkv up to 32 MiB of them."""
+
+LEVELS_MAX = 100
+"""Of lists and maps within each other. Readers and checker follow a value by recursion, of which Python allows 1,000
+calls, and need up to four for a level."""
+TOO_DEEP = f"a value is nested more than {LEVELS_MAX} levels deep, which is the limit. Record a hash or a text of it"
 
 WHOLE_TOKENS = re.compile(
     r"""(?: [\s,\[\](){}]++
@@ -41,6 +48,17 @@ def refuse_long_lines(text: str) -> None:
     """Raises HistoryError."""
     if (place := long_line(text, LINE_CHARACTERS_MAX)) is not None:
         raise _too_long(text, place, "a length of", LINE_CHARACTERS_MAX)
+
+
+def refuse_deep(values: Iterable[Any]) -> None:
+    """Raises HistoryError. It goes through all values, so it is asked only to explain a RecursionError."""
+    level = list(values)
+    for _ in range(LEVELS_MAX + 1):
+        nested = [value for value in level if isinstance(value, dict | list | tuple)]
+        if not nested:
+            return
+        level = [item for value in nested for item in (value.values() if isinstance(value, dict) else value)]
+    raise HistoryError(TOO_DEEP)
 
 
 def long_line(text: str, characters_max: int) -> int | None:

@@ -60,7 +60,7 @@ def test_what_is_wrong_is_refused_with_its_line(text: str, reason: str) -> None:
 @pytest.mark.slow
 def test_depth_exhausts_nothing() -> None:
     deep = 50_000
-    (value,) = read_all("[" * deep + "]" * deep)
+    (value,) = read_all("[" * deep + "]" * deep, levels_max=deep)
     depth = 0
     while value:
         (value,) = value

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
+from dkv_harness.cli import checking
 from dkv_harness.history import files, limits
 from dkv_harness.history.operations import HistoryError
 
@@ -58,6 +60,22 @@ def test_the_largest_value_of_dkv_is_read(form: str) -> None:
     value = "a" * VALUE_BYTES_MOST
     assert len(json.dumps("\0" * VALUE_BYTES_MOST)) < limits.TOKEN_CHARACTERS_MAX
     assert files.parse((form % f'"{value}"').encode()).events[0].value == value
+
+
+@pytest.mark.parametrize("levels", [limits.LEVELS_MAX, 400, 900, 100_000])
+@pytest.mark.parametrize("form", FORMATS.values(), ids=FORMATS)
+def test_a_deep_value_is_judged_or_refused_by_its_limit(form: str, levels: int, tmp_path: Path) -> None:
+    invoke = form % ("[" * levels + "]" * levels)
+    (tmp_path / "history").write_text(invoke + invoke.splitlines()[-1].replace("invoke", "ok") + "\n")
+    verdict = checking.check_file(tmp_path / "history")
+    assert verdict.judgement is not None or (levels > limits.LEVELS_MAX and limits.TOO_DEEP in verdict.trouble)
+
+
+@pytest.mark.parametrize("steps", ["[:append 1 10] [:r 2%s]", "[:r 2%s]"])
+def test_a_read_without_its_nil_is_the_same_read(steps: str) -> None:
+    rows = "{:process 0 :type :invoke :f :txn :value [%s]} {:process 0 :type :ok :f :txn :value [%s]}"
+    short, long = (files.parse((rows % (steps % nil, steps % " [20]")).encode()) for nil in ("", " nil"))
+    assert short.events == long.events
 
 
 def test_an_endless_number_is_refused() -> None:
