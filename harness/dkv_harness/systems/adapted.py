@@ -19,7 +19,7 @@ from dkv_harness.errors import NodeDied, Refused, Undecided, in_words
 from dkv_harness.history.records import NodeSample
 from dkv_harness.system import Ability, NotApplied, Unknown
 from dkv_harness.systems import crashes, registry
-from dkv_harness.systems.adapted_client import FAILURES, AdaptedClient, answer_of, status_of, why_silent
+from dkv_harness.systems.adapted_client import FAILURES, AdaptedClient, answer_of, plain, status_of, why_silent
 from dkv_harness.systems.adapter import Adapter, Node, Role, Status
 from dkv_harness.systems.faketime import MONOTONIC, WALL, FakeClocks
 from dkv_harness.systems.network_kernel import KernelNetwork
@@ -175,7 +175,7 @@ class AdaptedSystem(Supervised):
         """Of each node's own copy; None for a node that does not tell."""
         nodes = [node for node in self.layout if node.name in self.nodes]
         answers = await asyncio.gather(*(answer_of(self.adapter.digest(node), DIGEST_S) for node in nodes))
-        return {node.name: answer for node, answer in zip(nodes, answers, strict=True)}
+        return {node.name: plain(answer) for node, answer in zip(nodes, answers, strict=True)}
 
     # ---- faults.world.DataFiles
 

@@ -41,16 +41,17 @@ class AdaptedClient:
         self._turn = self._operations = 0
 
     async def read(self, key: str) -> Version:
-        return _checked(await self._do(lambda connection: connection.read(key), mutates=False), Version, "read")
+        return _version(await self._do(lambda connection: connection.read(key), mutates=False), "read")
 
     async def write(self, key: str, value: str) -> Version:
-        return _checked(await self._do(lambda connection: connection.write(key, value)), Version, "write")
+        return _version(await self._do(lambda connection: connection.write(key, value)), "write")
 
     async def cas(self, key: str, expected: Version, value: str) -> Version:
-        return _checked(await self._do(lambda connection: connection.cas(key, expected, value)), Version, "cas")
+        return _version(await self._do(lambda connection: connection.cas(key, expected, value)), "cas")
 
     async def delete(self, key: str) -> bool | None:
-        return await self._do(lambda connection: connection.delete(key))
+        was_there = await self._do(lambda connection: connection.delete(key))
+        return None if was_there is None else bool(was_there)
 
     async def in_transaction(self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
         """See ``adapter.Transactor``. Only the commit can leave the outcome open."""
@@ -103,15 +104,15 @@ class AdaptedClient:
             except Mismatch:
                 raise Mismatch(node=self.node) from None
             except Conflict as conflict:  # It is not tried again, so that a read of what it wrote would show.
-                raise Conflict(conflict.code, self.node) from None
+                raise Conflict(plain(conflict.code), self.node) from None
             except (NotApplied, Unknown) as error:
                 self._turn, failures = self._turn + 1, failures + 1
                 if mutates and isinstance(error, Unknown):
-                    raise Unknown(error.code, self.node) from error
+                    raise Unknown(plain(error.code), self.node) from error
                 if failures % len(self._targets) == 0:
                     await asyncio.sleep(ROUND_PAUSE_S)
                 if now() + ROUND_PAUSE_S >= deadline_s:  # A write that is sent this late would only end as unknown.
-                    raise NotApplied(error.code, self.node) from error
+                    raise NotApplied(plain(error.code), self.node) from error
 
     async def _attempt(self, act: Callable[[Connection], Awaitable[T]], connected_by_s: float, done_by_s: float) -> T:
         target = self._targets[self._turn % len(self._targets)]
@@ -153,6 +154,20 @@ def _checked(result: T, kind: type[object], method: str) -> T:
     return result
 
 
+def plain(value: Any) -> Any:
+    """The built-in number or text for one of a subclass, as client libraries give them. JSON encoders refuse those."""
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, float):
+        return float(value)
+    return int(value) if isinstance(value, int) and not isinstance(value, bool) else value
+
+
+def _version(result: Version, method: str) -> Version:
+    """The token stays as it is, since the adapter gets it back in a cas."""
+    return Version(plain(_checked(result, Version, method).value), result.token)
+
+
 async def answer_of(question: Awaitable[T], timeout_s: float) -> T | None:
     """None if the node fails or takes longer."""
     try:
@@ -165,7 +180,10 @@ async def answer_of(question: Awaitable[T], timeout_s: float) -> T | None:
 async def status_of(adapter: Adapter, node: Node, nodes: Sequence[Node]) -> Status | None:
     """None if the node does not answer."""
     status = await answer_of(adapter.status(node, nodes), STATUS_S)
-    return None if status is None else _checked(status, Status, "status")
+    if status is None:
+        return None
+    numbers = _checked(status, Status, "status").term, status.commit, status.applied
+    return Status(status.role, *map(plain, numbers))
 
 
 async def why_silent(adapter: Adapter, node: Node, nodes: Sequence[Node]) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dkv_harness.system import Client, Mismatch, Version
+from dkv_harness.systems.adapted_client import plain
 from dkv_harness.systems.adapter import Transaction, Transactor
 from dkv_harness.systems.dkv_txn import parts_of, whole
 
@@ -17,7 +18,7 @@ class TxnRegisters:
 
     async def read(self, key: str) -> Version:
         async def body(transaction: Transaction) -> Version:
-            return whole([Version(await transaction.read(part)) for part in parts_of(key)])
+            return whole([Version(plain(await transaction.read(part))) for part in parts_of(key)])
 
         found = await self._transactor.in_transaction(body, mutates=False)
         self.node = self._client.node

@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager, closing, suppress
 
 from dkv_harness.system import Change
-from dkv_harness.systems.adapted_client import FAILURES, ROUND_PAUSE_S
+from dkv_harness.systems.adapted_client import FAILURES, ROUND_PAUSE_S, plain
 from dkv_harness.systems.adapter import Adapter, Node
 
 SILENCE_S = 2.0
@@ -43,5 +43,5 @@ class AdaptedWatches:
                             async with asyncio.timeout(SILENCE_S):
                                 change = await anext(changes)
                             after = max(after, change.revision)
-                            yield change
+                            yield Change(plain(change.key), plain(change.value), plain(change.revision))
             await asyncio.sleep(ROUND_PAUSE_S)

@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from dkv_harness import exits
 from dkv_harness.chaos import commands
@@ -20,7 +21,7 @@ from dkv_harness.experiment.target import Target, adapter_for
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.plan import plan as plans
 from dkv_harness.plan.drawing import draw
-from dkv_harness.systems import Adapter, Connection, Node, NotApplied, Unknown, Version, registry
+from dkv_harness.systems import Adapter, Connection, Node, NotApplied, Role, Status, Unknown, Version, registry
 from dkv_harness.systems.adapted_client import AdaptedClient, status_of, why_silent
 
 from tests.harness.chaos.runs import executed, planned
@@ -107,6 +108,26 @@ def test_an_error_in_connect_is_quoted(error: Exception, code: str) -> None:
     assert refusal.value.code == code
     assert run(status_of(Mine(error), NODES[0], NODES)) is None
     assert repr(error) in run(why_silent(Mine(error), NODES[0], NODES))
+
+
+def test_numbers_and_texts_of_a_client_library_are_taken() -> None:
+    number, text = type("Int64", (int,), {})(7), type("Text", (str,), {})("v")
+
+    class Wrapping(Careless):
+        async def read(self, key: str) -> Version:
+            return Version(text, number)
+
+    class Wrapped(Mine):
+        async def connect(self, node: Node, nodes: Sequence[Node]) -> Connection:
+            return Wrapping()
+
+        async def status(self, node: Node, nodes: Sequence[Node]) -> Status:
+            return Status(Role.LEADER, number, number, number)
+
+    version = run(AdaptedClient(Wrapped(), NODES, NODES, 1.0).read("k"))
+    told = msgspec.json.encode([version.value, run(status_of(Wrapped(), NODES[0], NODES))])
+    assert told == b'["v",{"role":"leader","term":7,"commit":7,"applied":7}]'
+    assert version.token is number
 
 
 def test_a_run_in_which_nothing_succeeds_names_the_commonest_error() -> None:
