@@ -37,6 +37,7 @@ LOG_LINES = 20
 PROBE_KEY = "dkv-harness-up"
 """It has no slash, so that it can stand in a URL or be a file's name."""
 UNDER_FAKETIME = "the nodes ran under libfaketime, which some programs do not bear: try without the family clock"
+USUAL_EXIT = "if that is usual for it, give the adapter `usual_exit_codes = (0,)`"
 CLOCKS = {WALL: Ability.WALL_CLOCK, MONOTONIC: Ability.CLOCK}
 
 
@@ -96,7 +97,8 @@ class AdaptedSystem(Supervised):
         clock: str | None = None,
     ) -> None:
         adapter.require()
-        super().__init__(run_dir, adapter.crash, adapter.stop_exit_codes, fuse=fuse)
+        stopped, usual = crashes.STOPPED.union(adapter.stop_exit_codes), frozenset(adapter.usual_exit_codes)
+        super().__init__(run_dir, adapter.crash, crashes.Exits(stopped, usual, advice=USUAL_EXIT), fuse=fuse)
         self.name, self.adapter = name, adapter
         self.abilities = abilities_of(type(adapter), has_kernel=kernel is not None)
         means = {Ability.DISK: fuse, Ability.SHAPE: kernel is not None}

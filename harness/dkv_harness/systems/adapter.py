@@ -202,6 +202,8 @@ class Adapter(ABC, AdapterCode):
     """How long it may take, after the last fault, until all nodes serve."""
     stop_exit_codes: ClassVar[Sequence[int]] = ()
     """Further exit codes that are no crash after SIGTERM."""
+    usual_exit_codes: ClassVar[Sequence[int]] = ()
+    """Exit codes with which a node may end by itself. Any other one is a crash, 0 too."""
     writeback_s: ClassVar[float | None] = None
     """Set this if the system leaves a file to the kernel's writeback. Unflushed changes of this age, and those from
     before the load, then survive a power loss."""

@@ -22,10 +22,29 @@ ASSERTION = "AssertionError"
 DAMAGE, REPLACED = "damage", "replaced"
 DISK_ERRORS = "disk errors"
 """Arms a node of which nobody knows how it ends when its disk fails or is full."""
+LEAVING = "leaving"
+"""Arms a node that was asked to leave or is being removed, in this life and all later ones."""
 NO_ROOM = b"dkv: no room on the disk"
 
 Sign = Callable[[str], str | None]
 """A line of a log → what is wrong with it, None if it is a normal one."""
+
+
+@dataclass(frozen=True, slots=True)
+class Exits:
+    """Which ends of a system's nodes are no crash."""
+
+    stopped: frozenset[int] = STOPPED
+    """The exit codes of a node that was asked to stop."""
+    usual: frozenset[int] = frozenset()
+    """The exit codes with which a node may end at any time."""
+    farewell: bytes | None = None
+    """What a node logs before it ends with code 0 because it was signalled, has left or was removed."""
+    advice: str = ""
+    """Follows the report of an exit with code 0."""
+
+
+DKV_EXITS = Exits(farewell=b"stopping: ")
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,8 +60,8 @@ class Life:
 
 @dataclass(frozen=True, slots=True)
 class Armed:
-    """From byte ``at`` of its log on, this node may end by itself. ``by``: points, disk, full, DISK_ERRORS or
-    DAMAGE, which REPLACED takes back."""
+    """From byte ``at`` of its log on, this node may end by itself. ``by``: points, disk, full, DISK_ERRORS, LEAVING
+    or DAMAGE, which REPLACED takes back."""
 
     node: str
     at: int
@@ -67,14 +86,16 @@ def with_the_living(over: Sequence[Life], nodes: Iterable[str]) -> list[Life]:
     return [*over, *(Life(node, ends.get(node, 0)) for node in nodes)]
 
 
-def sentences(
-    life: Life, log: bytes, armed: Sequence[Armed], sign: Sign, stopped: frozenset[int] = STOPPED
-) -> Iterator[str]:
+def sentences(life: Life, log: bytes, armed: Sequence[Armed], sign: Sign, exits: Exits = DKV_EXITS) -> Iterator[str]:
     """What went wrong in this life: how it ended, and the first bad line of its log."""
     by = {arm.by for arm in armed if arm.node == life.node and _covers(life, arm.at)}
     had_no_room = "full" in by and life.exit_code == NodeExit.REFUSED and NO_ROOM in log[life.start : life.end]
     may_end = DISK_ERRORS in by or is_damaged(life, armed)
-    if not had_no_room and not may_end and (ending := _ending(life, by, stopped)) is not None:
+    was_sent_away = any(arm.node == life.node and arm.by == LEAVING for arm in armed)
+    has_left = life.exit_code == 0 and (
+        was_sent_away or (exits.farewell is not None and exits.farewell in log[life.start : life.end])
+    )
+    if not (had_no_room or may_end or has_left) and (ending := _ending(life, by, exits)) is not None:
         yield f"{life.node} {ending}"
     for line in log[life.start : life.end].decode(errors="replace").splitlines():
         wrong = sign(line)
@@ -93,15 +114,16 @@ def _covers(life: Life, at: int) -> bool:
     return life.start <= at and (life.end is None or at <= life.end)
 
 
-def _ending(life: Life, by: set[str], stopped: frozenset[int]) -> str | None:
-    if life.exit_code in (None, 0) or life.asked == "kill":
+def _ending(life: Life, by: set[str], exits: Exits) -> str | None:
+    if life.exit_code is None or life.exit_code in exits.usual or life.asked == "kill":
         return None
     if life.asked == "stop":
         asked = "when it was asked to stop"
-        return None if life.exit_code in stopped else f"ended {describe_exit(life.exit_code)} {asked}"
+        return None if life.exit_code in exits.stopped else f"ended {describe_exit(life.exit_code)} {asked}"
     if (life.exit_code == -signal.SIGKILL and "points" in by) or (life.exit_code == NodeExit.BROKEN and "disk" in by):
         return None
-    return f"ended {describe_exit(life.exit_code)} by itself"
+    advice = f" ({exits.advice})" if exits.advice and life.exit_code == 0 else ""
+    return f"ended {describe_exit(life.exit_code)} by itself{advice}"
 
 
 def dkv_sign(line: str) -> str | None:

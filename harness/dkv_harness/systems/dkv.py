@@ -382,14 +382,17 @@ class DkvSystem(Supervised):
 
     async def leave(self, name: str) -> None:
         """It goes by itself, and its process ends."""
+        self.arm(name, crashes.LEAVING)
         await self._change(membership.leave, name)
 
     async def remove(self, name: str) -> None:
         """Dead or alive; its process is stopped."""
+        self.arm(name, crashes.LEAVING)
         await self._change(membership.remove, name)
 
     async def ask_removal(self, at: str, name: str, within_s: float | None = None) -> None:
         """By a request to the node that is asked, who may be cut off from all others."""
+        self.arm(name, crashes.LEAVING)
         headers = {} if within_s is None else {"X-DKV-Timeout": f"{within_s:.3f}"}
         ask = partial(exchange, self._facts[at]["rest"], "DELETE", f"/nodes/{name}", headers=headers, timeout_s=ASKED_S)
         with suppress(Unanswered):

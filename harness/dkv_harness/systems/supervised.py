@@ -26,7 +26,7 @@ from dkv_harness.disk.mounts import LOG, Mount
 from dkv_harness.disk.operations import Faults, Loss
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.systems import crashes
-from dkv_harness.systems.crashes import Armed, Sign
+from dkv_harness.systems.crashes import Armed, Exits, Sign
 
 GRACE_S = 10.0
 """Before a node that was asked to stop is killed."""
@@ -44,11 +44,11 @@ class Supervised:
     ``fuse``: each node's data directory lies on a disk of the testbed's (``dkv_harness.disk``).
     """
 
-    def __init__(self, run_dir: RunDir, sign: Sign, stop_exit_codes: Sequence[int] = (), *, fuse: bool = False) -> None:
+    def __init__(self, run_dir: RunDir, sign: Sign, exits: Exits = crashes.DKV_EXITS, *, fuse: bool = False) -> None:
         self.run_dir, self.fuse = run_dir, fuse
         self.writeback_s = math.inf
         self._mounts: dict[str, Mount] = {}
-        self._sign, self._stopped = sign, crashes.STOPPED.union(stop_exit_codes)
+        self._sign, self._exits = sign, exits
         self._supervisor: subprocess.Popen[bytes] | None = None
         self._facts: dict[str, dict[str, Any]] = {}
         self._armed: list[Armed] = []
@@ -126,7 +126,7 @@ class Supervised:
         return [
             sentence
             for life in crashes.with_the_living(over, sorted(names))
-            for sentence in crashes.sentences(life, logs[life.node], self._armed, self._sign, self._stopped)
+            for sentence in crashes.sentences(life, logs[life.node], self._armed, self._sign, self._exits)
         ]
 
     # ---- faults.world.Disks

@@ -37,7 +37,9 @@ def test_the_living_go_on_where_their_last_life_ended() -> None:
 @pytest.mark.parametrize(
     ("exit_code", "asked", "by", "expected"),
     [
-        (0, "start", None, []),
+        (0, "start", None, ["n1 ended with exit code 0 by itself"]),
+        (0, "start", crashes.LEAVING, []),
+        (70, "start", crashes.LEAVING, ["n1 ended with exit code 70 by itself"]),
         (-9, "kill", None, []),
         (1, "kill", None, []),
         (0, "stop", None, []),
@@ -59,6 +61,18 @@ def test_how_a_life_ended(exit_code: int, asked: str, by: str | None, expected: 
     armed = [Armed("n1", 5, by)] if by else []
     life = Life("n1", 0, 10, exit_code, asked)
     assert list(crashes.sentences(life, b"", armed, crashes.dkv_sign)) == expected
+
+
+@pytest.mark.parametrize(
+    ("exits", "log", "told"),
+    [
+        (crashes.DKV_EXITS, b'{"event": "stopping: left the cluster"}', []),
+        (crashes.Exits(usual=frozenset({0})), b"", []),
+        (crashes.Exits(advice="say so"), b"stopping: error", ["n1 ended with exit code 0 by itself (say so)"]),
+    ],
+)
+def test_an_exit_with_code_0_needs_a_reason(exits: crashes.Exits, log: bytes, told: list[str]) -> None:
+    assert list(crashes.sentences(Life("n1", 0, len(log), 0), log, [], crashes.dkv_sign, exits)) == told
 
 
 @pytest.mark.parametrize("armed", [Armed("n2", 5, "points"), Armed("n1", 11, "points")])
