@@ -87,9 +87,9 @@ def line(progress: Progress) -> str:
     rate = done / progress.elapsed_s if progress.elapsed_s > 0 else 0.0
     faults = ", ".join(progress.faults) or "none"
     return (
-        f"{progress.elapsed_s:5.1f}/{progress.duration_s:g} s  {progress.phase}  {rate:.0f} op/s  ok {counts['ok']}"
-        f" fail {counts['fail']} info {counts['info']}  faults: {faults}  leader {progress.leader or '–'}"
-        f" term {progress.term}  {_judged(progress)}"
+        f"{progress.elapsed_s:5.1f}/{progress.duration_s:g} s  {clean(progress.phase)}  {rate:.0f} op/s"
+        f"  ok {counts['ok']} fail {counts['fail']} info {counts['info']}  faults: {faults}"
+        f"  leader {progress.leader or '–'} term {progress.term}  {_judged(progress)}"
     )
 
 
@@ -138,7 +138,8 @@ def _lines(progress: Progress) -> Any:
     table = Table.grid(padding=(0, 2))
     table.add_column(style="dim", no_wrap=True)
     table.add_column()
-    table.add_row(progress.phase, f"{progress.elapsed_s:.1f} of {progress.duration_s:g} s")
+    phase, _, awaited = progress.phase.partition(": ")
+    table.add_row(phase, Text(clean(awaited) or f"{progress.elapsed_s:.1f} of {progress.duration_s:g} s"))
     table.add_row("clients", f"{rate:.0f} op/s · ok {counts['ok']} · fail {counts['fail']} · info {counts['info']}")
     table.add_row("cluster", f"leader {progress.leader or '–'} · term {progress.term}")
     table.add_row("faults", " · ".join(progress.faults) or "none just now")

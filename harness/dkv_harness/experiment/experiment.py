@@ -131,6 +131,7 @@ class Experiment:
     async def start(self) -> None:
         """Start the system, and wait until it is healthy. Raises HarnessError if it does not start."""
         self.announce("starting")
+        self.target.hear_start(lambda awaited: self.announce(f"starting: {awaited}"))
         await self.target.system.start()
         give_up = self._now() + READY_S
         while True:

@@ -73,6 +73,8 @@ class Target:
     packet_effects: Callable[[Link], int] | None = None
     for_workload: Callable[[Client], Client] = lambda client: client
     """Makes the workload's client of one of the system's. ``client_at`` has done that already."""
+    hear_start: Callable[[Callable[[str], None]], None] = lambda _: None
+    """Takes a function that is told now and then what a slow start waits for."""
     promise: str = Promise.LINEARIZABLE
     """What the history is judged by."""
     log_indexes: bool = True
@@ -274,6 +276,7 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
         lambda node, timeout_s: for_workload(system.client_at(node, timeout_s)),
         network,
         for_workload=for_workload,
+        hear_start=partial(setattr, system, "say"),
         watch=lambda: nullcontext(AdaptedWatches(adapter, system.layout)),
         exact_terms=False,
         files=system,

@@ -1,7 +1,7 @@
 """Systems under test. The names here are the public interface for your own: see harness/docs/systems.md."""
 
 from dkv_harness.system import Ability, Change, Mismatch, NotApplied, Unknown, Version
-from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Role, Status, Transaction
+from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Role, Status, Transaction, Unsupported
 from dkv_harness.systems.connections import HttpConnection, TcpConnection
 
 __all__ = [
@@ -19,5 +19,6 @@ __all__ = [
     "TcpConnection",
     "Transaction",
     "Unknown",
+    "Unsupported",
     "Version",
 ]

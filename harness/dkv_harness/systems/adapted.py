@@ -20,7 +20,7 @@ from dkv_harness.history.records import NodeSample
 from dkv_harness.system import Ability, NotApplied, Unknown
 from dkv_harness.systems import crashes, registry
 from dkv_harness.systems.adapted_client import FAILURES, AdaptedClient, answer_of, plain, status_of, why_silent
-from dkv_harness.systems.adapter import Adapter, Node, Role, Status
+from dkv_harness.systems.adapter import Adapter, Node, Role, Status, Unsupported
 from dkv_harness.systems.faketime import MONOTONIC, WALL, FakeClocks
 from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.systems.supervised import Supervised
@@ -33,6 +33,8 @@ SETUP_S = 1.0
 DIGEST_S = 10.0
 """A digest may read all of a node's data."""
 POLL_S = 0.1
+SAY_EVERY_S = 5.0
+"""While a start waits. Most systems serve before the first time."""
 LOG_LINES = 20
 PROBE_KEY = "dkv-harness-up"
 """It has no slash, so that it can stand in a URL or be a file's name."""
@@ -105,6 +107,9 @@ class AdaptedSystem(Supervised):
         self.abilities |= {ability for ability in on_request_of(type(adapter)) if means.get(ability)}
         self.clocks = FakeClocks(clock) if clock else None
         self.layout: tuple[Node, ...] = ()
+        self.say: Callable[[str], None] = lambda _: None
+        """Is told now and then what a start still waits for."""
+        self._awaited = ""
         self._count, self._port_offset, self._kernel = count, port_offset, kernel
         self._rng = random.Random()
         self._copies: dict[str, Path] = {}
@@ -206,14 +211,28 @@ class AdaptedSystem(Supervised):
             return True
 
     async def _wait_complete(self, lacking: Callable[[], Awaitable[str]], deadline: AwakeDeadline) -> None:
-        """Until nothing is lacking. Raises Undecided, NodeDied."""
-        while what := await lacking():
-            for facts in await self._refresh():
-                if facts["exit_code"] is not None:
-                    raise NodeDied(facts["name"], facts["exit_code"], self.run_dir.log_tail(facts["name"], LOG_LINES))
-            if deadline.is_over:
-                logs = f"the logs are in {self.run_dir.path}"
-                raise Undecided(f"{self.name} did not serve within {SERVE_S:g} s: {what}; {logs}")
+        """Until nothing is lacking. Raises Undecided, NodeDied, Refused."""
+        telling = asyncio.create_task(self._tell_awaited(deadline))
+        try:
+            while what := await lacking():
+                self._awaited = what
+                for facts in await self._refresh():
+                    if (code := facts["exit_code"]) is not None:
+                        raise NodeDied(facts["name"], code, self.run_dir.log_tail(facts["name"], LOG_LINES))
+                if deadline.is_over:
+                    logs = f"the logs are in {self.run_dir.path}"
+                    raise Undecided(f"{self.name} did not serve within {SERVE_S:g} s: {what}; {logs}")
+                await asyncio.sleep(POLL_S)
+        finally:
+            telling.cancel()
+
+    async def _tell_awaited(self, deadline: AwakeDeadline) -> None:
+        """It also looks at the deadline often, which would take an attempt of seconds for a sleep of the machine."""
+        due_s = time.monotonic() + SAY_EVERY_S
+        while not deadline.is_over:
+            if self._awaited and time.monotonic() >= due_s:
+                self.say(f"waiting, for {SERVE_S:g} s at most, since {self._awaited}")
+                due_s = time.monotonic() + SAY_EVERY_S
             await asyncio.sleep(POLL_S)
 
     async def _lacking_setup(self) -> str:
@@ -233,14 +252,24 @@ class AdaptedSystem(Supervised):
                 return f"{node.name} does not answer at {node.address} ({why})"
             if sample.role == Role.CANDIDATE:
                 return f"{node.name} follows nobody at {node.address}"
-        client = self.client(WRITE_S)
-        try:
-            await client.write(PROBE_KEY, "serving")
-        except (NotApplied, Unknown) as error:
-            return f"a write at {error.node} ended with {error.code}"
-        finally:
-            await client.close()
-        return ""
+        if (error := await _first_write(self.client(WRITE_S))) is None:
+            return ""
+        if isinstance(error.__cause__, Unsupported):
+            errors = await asyncio.gather(*(_first_write(self.client_at(node.name, WRITE_S)) for node in self.layout))
+            if all(each is not None and isinstance(each.__cause__, Unsupported) for each in errors):
+                raise Refused(f"{self.name} cannot be tested, since every node refuses to write for good: {error.code}")
+        return f"a write at {error.node} ended with {error.code}"
+
+
+async def _first_write(client: AdaptedClient) -> NotApplied | Unknown | None:
+    """The client's error, whose cause is the adapter's own; None if the write was acknowledged."""
+    try:
+        await client.write(PROBE_KEY, "serving")
+    except (NotApplied, Unknown) as error:
+        return error
+    finally:
+        await client.close()
+    return None
 
 
 def _copied(source: Path, target: Path) -> Path:

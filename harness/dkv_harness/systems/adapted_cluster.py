@@ -97,7 +97,7 @@ class AdaptedCluster(Cluster):
         startup.wait_supervisor(self.run_dir, supervisor, deadline)
         self.say("waiting for the first write")
         system = AdaptedSystem(self._roster.system, self._adapter, self.run_dir, len(self._nodes))
-        system.layout = tuple(self._nodes.values())
+        system.layout, system.say = tuple(self._nodes.values()), self.say
         asyncio.run(system.wait_serving(deadline, is_new=not self._roster.founded))
         ask(self.run_dir, "founded")
         return self._adapter.version()

@@ -83,6 +83,10 @@ class Conflict(NotApplied):
         super().__init__(code, node)
 
 
+class Unsupported(NotApplied):
+    """The system lacks this operation, and waiting cannot change that. A start ends when every node says so."""
+
+
 class Transaction(ABC, AdapterCode):
     """Comes from ``Connection.begin``. Its methods raise what a connection's do, or Conflict.
 

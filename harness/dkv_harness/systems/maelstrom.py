@@ -17,16 +17,16 @@ from typing import Any
 from dkv_harness.cluster.process import module_command
 from dkv_harness.errors import UsageError
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
-from dkv_harness.systems.adapter import Adapter, Node
+from dkv_harness.systems.adapter import Adapter, Node, Unsupported
 from dkv_harness.systems.connections import TcpConnection
 from dkv_harness.systems.maelstrom_node import client_name
 
 Body = Mapping[str, Any]
 
-KEY_DOES_NOT_EXIST, PRECONDITION_FAILED = 20, 22
+NOT_SUPPORTED, KEY_DOES_NOT_EXIST, PRECONDITION_FAILED = 10, 20, 22
 DEFINITE = {
     1: "node-not-found",
-    10: "not-supported",
+    NOT_SUPPORTED: "not-supported",
     11: "temporarily-unavailable",
     12: "malformed-request",
     14: "abort",
@@ -37,6 +37,8 @@ DEFINITE = {
 }
 """The errors by which a program says that nothing happened. After any other code, its own too, the outcome is open."""
 INDEFINITE = {0: "timeout", 13: "crash"}
+TEXT_CHARS_MAX = 200
+"""Of an error's text, which the history has for each failed operation."""
 OTHERS_FROM = 10**9
 """Above all numbers of a plan, and with room below 2**31."""
 CLIENTS = 10**12
@@ -74,7 +76,11 @@ def error_of(reply: Body, asked: str) -> NotApplied | Unknown | None:
         return Unknown(f"a {asked} was answered with {json.dumps(reply):.100}")
     if asked == "cas" and code in (KEY_DOES_NOT_EXIST, PRECONDITION_FAILED):
         return Mismatch()
-    return NotApplied(DEFINITE[code]) if code in DEFINITE else Unknown(INDEFINITE.get(code, f"error {code}"))
+    name, text = DEFINITE.get(code) or INDEFINITE.get(code, f"error {code}"), reply.get("text")
+    told = f"{name}: {text!s:.{TEXT_CHARS_MAX}}".encode(errors="backslashreplace").decode() if text else name
+    if code == NOT_SUPPORTED:
+        return Unsupported(f"{told} (the testbed's workload is lin-kv)")
+    return NotApplied(told) if code in DEFINITE else Unknown(told)
 
 
 class MaelstromConnection(TcpConnection):
@@ -89,7 +95,7 @@ class MaelstromConnection(TcpConnection):
         try:
             number = (await self._call("read", key)).get("value")
         except NotApplied as error:
-            if error.code != DEFINITE[KEY_DOES_NOT_EXIST]:
+            if error.code.partition(":")[0] != DEFINITE[KEY_DOES_NOT_EXIST]:
                 raise
             return Version(None)
         return Version(None if number is None else self._values.text(number))

@@ -11,10 +11,24 @@ from typing import Any
 
 import psutil
 import pytest
+from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.errors import NodeDied, Refused, UsageError
+from dkv_harness.errors import NodeDied, Refused, Undecided, UsageError
 from dkv_harness.experiment.target import adapter_for, build
-from dkv_harness.systems import Ability, Adapter, Connection, Mismatch, Node, Version, registry
+from dkv_harness.systems import (
+    Ability,
+    Adapter,
+    Connection,
+    Mismatch,
+    Node,
+    NotApplied,
+    Role,
+    Status,
+    Unsupported,
+    Version,
+    adapted,
+    registry,
+)
 from dkv_harness.systems.adapted import AdaptedSystem
 from dkv_harness.systems.etcd import Etcd
 from dkv_harness.systems.nats import Nats
@@ -169,6 +183,35 @@ async def test_a_node_that_cannot_start_is_quoted(tmp_path: Path) -> None:
     system = AdaptedSystem("broken", adapter, RunDir(tmp_path / "cluster"), 1, port_offset=int(PORT_OFFSET))
     with pytest.raises(NodeDied, match=r"(?s)exit code 5.*no such flag"):
         await system.start()
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("error", "raised"), [(Unsupported("only echo"), Refused), (NotApplied("no leader"), Undecided)]
+)
+async def test_a_start_says_why_it_fails_or_waits(
+    error: NotApplied, raised: type[Exception], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Refusing(Lingering):
+        def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
+            return ["sleep", "200"]
+
+        async def status(self, node: Node, nodes: Sequence[Node]) -> Status:
+            return Status(Role.MEMBER)
+
+        async def connect(self, node: Node, nodes: Sequence[Node]) -> Connection:
+            if said:
+                monkeypatch.setattr(AwakeDeadline, "is_over", True)
+            raise error
+
+    monkeypatch.setattr(adapted, "WRITE_S", 0.01)
+    monkeypatch.setattr(adapted, "SAY_EVERY_S", 0.0)
+    system, said = AdaptedSystem("mine", Refusing(), RunDir(tmp_path), 2, port_offset=int(PORT_OFFSET)), list[str]()
+    system.say = said.append
+    with pytest.raises(raised, match=error.code):
+        await system.start()
+    assert [words.endswith("ended with no leader") for words in said[:1]] == [True] * (raised is Undecided)
 
 
 def test_an_installed_package_names_its_adapter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,7 +13,7 @@ from dkv_harness.cluster.layout import ONE_GROUP
 from dkv_harness.errors import NodeDied, UsageError
 from dkv_harness.experiment.means import means_of
 from dkv_harness.experiment.target import adapter_for, build
-from dkv_harness.systems import Mismatch, NotApplied, Unknown
+from dkv_harness.systems import Mismatch, NotApplied, Unknown, Unsupported
 from dkv_harness.systems.maelstrom import Numbering, error_of
 from dkv_harness.systems.maelstrom_node import ProtocolError, client_name, destination
 
@@ -38,13 +38,26 @@ def test_texts_are_numbered_and_come_back() -> None:
         ("write", {"type": "write_ok"}, type(None)),
         ("write", {"type": "read_ok"}, Unknown),
         ("write", {"type": "error", "code": [11]}, Unknown),
-        *(("write", {"type": "error", "code": code}, NotApplied) for code in (1, 10, 11, 12, 14, 20, 21, 22, 30)),
+        *(("write", {"type": "error", "code": code}, NotApplied) for code in (1, 11, 12, 14, 20, 21, 22, 30)),
+        ("write", {"type": "error", "code": 10}, Unsupported),
         *(("cas", {"type": "error", "code": code}, Unknown) for code in (0, 13, 15, 1000)),
         *(("cas", {"type": "error", "code": code}, Mismatch) for code in (20, 22)),
     ],
 )
 def test_what_a_reply_says_of_the_outcome(asked: str, reply: dict[str, Any], kind: type) -> None:
     assert type(error_of(reply, asked)) is kind
+
+
+@pytest.mark.parametrize(
+    ("code", "text", "told"),
+    [
+        (11, "no leader", "temporarily-unavailable: no leader"),
+        (1000, "\ud800", "error 1000: \\ud800"),
+        (0, "", "timeout"),
+    ],
+)
+def test_an_error_keeps_its_text(code: int, text: str, told: str) -> None:
+    assert error_of({"type": "error", "code": code, "text": text}, "write").code == told
 
 
 def line(dest: object) -> bytes:
