@@ -21,7 +21,8 @@ OPTION = re.compile(r"(?<![\w-])--[a-z][a-z-]*")
 COMMAND = re.compile(r"`(?:dkv-harness )?([a-z]+)((?: [^`]*)?)`")
 VERBS = {
     "bench": ("bench", "compare"),
-    "bench/load": ("loadtests",),
+    "measures": ("bench", "compare"),
+    "load": ("loadtests",),
     "cli/bench.py": ("bench", "compare", "loadtests"),
     "cluster/builds.py": ("bench",),
     "chaos": ("chaos",),
@@ -57,7 +58,7 @@ BARE = re.compile(r"strerror|explained\(|rstrip\('\.'\)")
 def options_of(names: tuple[str, ...]) -> set[str]:
     group = {option for parameter in verbs.params for option in parameter.opts}
     if "loadtests" in names:
-        group |= LOCUST | set(re.findall(r'"(--dkv-[a-z-]+)"', (ROOT / "bench/load/flags.py").read_text("utf-8")))
+        group |= LOCUST | set(re.findall(r'"(--dkv-[a-z-]+)"', (ROOT / "load/flags.py").read_text("utf-8")))
     return group.union(
         option
         for name in names
@@ -104,8 +105,7 @@ def double_stops(node: ast.expr) -> list[str]:
     ]
 
 
-@pytest.mark.parametrize("path", sorted(ROOT.rglob("*.py")), ids=lambda path: str(path.relative_to(ROOT)))
-def test_what_messages_advise_exists_and_they_end_once(path: Path) -> None:
+def flaws(path: Path) -> list[str]:
     place = path.relative_to(ROOT)
     readers = VERBS.get(place.as_posix()) or VERBS.get(place.parent.as_posix()) or VERBS.get(place.parts[0], CLUSTERS)
     wrong = []
@@ -114,7 +114,12 @@ def test_what_messages_advise_exists_and_they_end_once(path: Path) -> None:
         wrong += [f"line {node.lineno}: {value}." for value in double_stops(node)]
         if re.search(r"(?<!\.)\.\.$", text):
             wrong.append(f"line {node.lineno}: {text[-40:]}")
-    assert wrong == []
+    return wrong
+
+
+def test_what_messages_advise_exists_and_they_end_once() -> None:
+    found = [f"{path.relative_to(ROOT)}: {flaw}" for path in sorted(ROOT.rglob("*.py")) for flaw in flaws(path)]
+    assert not found, "\n".join(found)
 
 
 @pytest.mark.parametrize(

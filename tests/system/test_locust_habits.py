@@ -15,8 +15,8 @@ from urllib.parse import urlencode
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
-from dkv_harness.bench import recording
 from dkv_harness.cli.bench import LOADTESTS
+from dkv_harness.measures import recording
 
 from dkv.client import Client
 from tests.free_ports import free_pair
@@ -81,7 +81,7 @@ import sys
 import gevent
 from locust import task
 from locust.env import Environment
-from dkv_harness.bench.load.dkv_users import KvUser, MixedUser
+from dkv_harness.load.dkv_users import KvUser, MixedUser
 
 class Own(KvUser):
     def context(self):
@@ -152,6 +152,7 @@ def test_the_page_waits_for_a_host_and_its_picker_starts_watches(node: str, tmp_
             host = f"http://localhost:{node.rpartition(':')[2]}"
             ask("/swarm", user_count=2, spawn_rate=2, host=host, user_classes="WatchUser", dkv_rate=50, dkv_require="")
             wait(lambda told: "kv:event" in told)
+            wait(lambda _: " leads: " in ask("/stats/report?download=1"))
             ask("/stop", now=1)
         finally:
             page.terminate()
@@ -166,8 +167,8 @@ from argparse import Namespace
 import gevent, gevent.event, gevent.pywsgi
 from locust import task
 from locust.env import Environment
-from dkv_harness.bench.load import pacer
-from dkv_harness.bench.load.dkv_users import KvUser
+from dkv_harness.load import pacer
+from dkv_harness.load.dkv_users import KvUser
 
 pacer.USERS_MAX, held, opened, told = 20, [], gevent.event.Event(), []
 
@@ -231,3 +232,38 @@ def test_a_search_writes_its_records_ends_by_itself_and_draws(node: str, tmp_pat
     assert json.loads((kept / "manifest.json").read_text())["held"] is False
     with Client([node], PATIENCE_S) as client:
         assert client.get("load:00000599") == "vvvvvvv"
+
+
+def test_a_ramped_rate_ends_the_test(node: str, tmp_path: Path) -> None:
+    flags = "--headless --only-summary --dkv-rate 2s:40"
+    _, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "-H", node, *flags.split(), "--dkv-timeout", "60")
+    assert "a second offered on average" in out, out
+
+
+LATE = """
+import time
+from locust import events
+
+@events.init.add_listener
+def slowly(environment, **_):
+    while environment.parsed_options.worker and not environment.runner.user_count:
+        time.sleep(0.01)
+"""
+"""A first locustfile, by which a worker has its users before dkv's own ``init``, as when it joins a running test."""
+
+
+def test_a_worker_whose_users_come_before_its_init_sends_its_share(node: str, tmp_path: Path) -> None:
+    (tmp_path / "late.py").write_text(LATE)
+    files = "late.py," + until(tmp_path, "env.dkv.latencies.successes() > 5")
+    flags = "--headless --only-summary --processes 1 -u 2 -r 2 --dkv-rate 20 --dkv-timeout 60"
+    _, out = run(tmp_path, *LOCUST, "-f", files, "-H", node, *flags.split())
+    assert "open loop, 20 a second offered" in out, out
+
+
+def test_a_read_modify_write_is_one_operation(node: str, tmp_path: Path) -> None:
+    files = until(tmp_path, "env.dkv.latencies.successes('kv:rmw') > 2")
+    flags = "--headless --only-summary --dkv-workload f --dkv-keys 5 --dkv-timeout 60"
+    code, out = run(tmp_path, *LOCUST, "-f", files, "-H", node, *flags.split())
+    assert (code, set(re.findall(r"kv:\w+", out)) - {"kv:get"}) == (0, {"kv:rmw"}), out
+    with Client([node], PATIENCE_S) as client:
+        assert client.get("load:00000004") == "v" * 1_000

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 
-from dkv_harness.bench import control_groups, machine, statistics, wording
+from dkv_harness.bench import control_groups, machine
 from dkv_harness.bench.machine import PAUSES
-from dkv_harness.bench.measurements import Cell, Loop, Sample
-from dkv_harness.bench.recording import Recording
-from dkv_harness.bench.statistics import ROUNDS_WANTED, Spread, confidence_max, spread
-from dkv_harness.bench.wording import count, number, place
+from dkv_harness.measures import statistics, wording
+from dkv_harness.measures.measurements import Cell, Loop, Sample
+from dkv_harness.measures.recording import Recording
+from dkv_harness.measures.statistics import ROUNDS_WANTED, Spread, confidence_max, spread
+from dkv_harness.measures.wording import count, number, place
 
 GENERATOR_BUSY_CORES = 0.8
 """Of the one core that a generator with one thread has: above, what is measured may be the generator."""
@@ -50,7 +51,7 @@ def caveats(recording: Recording) -> tuple[str, ...]:
         _hung(blocks),
         _wide(blocks),
         _load(recording),
-        _relative_speed(recording),
+        _machine_speed(recording),
         _closed(blocks),
         _unconfirmed(blocks),
         _shares(recording),
@@ -181,14 +182,9 @@ def _load(recording: Recording) -> str:
     )
 
 
-def _relative_speed(recording: Recording) -> str:
-    found, makes = machine.bare_rate(recording), machine.relative_speed(recording)
-    if found is None or makes is None:
-        return ""
-    return (
-        f"This machine makes {number(makes)} × the reference machine: a bare HTTP server "
-        f"under the same load answered {wording.spread(found, '/s')} here, {number(machine.REFERENCE_PER_S)}/s there."
-    )
+def _machine_speed(recording: Recording) -> str:
+    found = machine.bare_rate(recording)
+    return f"The machine itself: a bare HTTP server answered {wording.spread(found, '/s')}." if found else ""
 
 
 def _closed(blocks: Sequence[Block]) -> str:

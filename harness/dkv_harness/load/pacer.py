@@ -1,0 +1,262 @@
+"""The open loop of one process: it lets users send at the times of a schedule, and adds users when none is free.
+
+A user sends one request at a time, so slow answers would lower the rate of a fixed number of them. Added users are of
+the same classes as Locust's own, which does not count them. They stay until the test ends.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import random
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from time import perf_counter
+from typing import Any
+
+import gevent
+from gevent.hub import Waiter
+from gevent.pool import Group
+from locust.exception import StopUser
+from locust.runners import STATE_RUNNING
+
+from dkv.runtime import linux
+from dkv_harness.load.mix import Mix
+from dkv_harness.load.schedule import Schedule
+from dkv_harness.load.window import Window
+
+USERS_MAX = 1_000
+"""Of one process. Each has a connection to each node, and Locust provides for 10,000 open files."""
+ADDS_PER_TICK = 16
+"""Enough for any rate of one process."""
+BEHIND_S = 0.005
+"""A tick that is so late adds one user at most: this process is behind, and busy users may have their answers waiting.
+They catch up sooner than new ones, whose connections would put it further behind."""
+TICK_S_MIN = 0.0002
+"""More wake-ups tell nothing more, and cost: what is due is taken together."""
+COARSE_TICK_S = 0.001
+"""Of gevent's own timers, which have to do where the system has no finer one."""
+HANDSHAKES_EVERY_S = 0.02
+"""Between two users that open TLS connections while requests are timed. A user's handshakes take this process some
+milliseconds; many at once would delay the answers to all others, for which still more users would be added."""
+ADDS_PAUSE_S_MAX = 0.2
+"""After a user's handshakes none is added for three times as long as they took, but no longer than this: handshakes
+then take a quarter of the time at most, also on a slow machine."""
+
+
+class Pacer:
+    """Nobody sends until ``set_rate``. ``window`` gives where to count just now."""
+
+    def __init__(self, environment: Any, window: Callable[[], Window]) -> None:
+        self._environment, self._window = environment, window
+        self._schedule: Schedule | None = None
+        self._rate_per_s = 0.0
+        self._mix = Mix()
+        self._timer = ExitStack()
+        self._idle: defaultdict[str, list[Any]] = defaultdict(list)
+        """The users that wait for a turn, by the name of their class."""
+        self._added = Group()
+        self._starting: dict[Any, str] = {}
+        """The greenlets of added users before their first turn, with their class."""
+        self._connecting = 0
+        self._handshakes_from_s = self._adds_from_s = 0.0
+        self._was_ready = False
+        self._full_s = -math.inf
+        """When a request was last due while no user was free and none could be added."""
+        self._ticked_s = self._sent_s = 0.0
+        self._is_stopped = False
+
+    def is_ready(self) -> bool:
+        """Whether the first users are there and connected, so that the timing may begin. It stays true."""
+        runner = self._environment.runner
+        self._was_ready |= not self._connecting and bool(runner.user_count or runner.state == STATE_RUNNING)
+        return self._was_ready
+
+    @contextmanager
+    def handshakes(self) -> Iterator[None]:
+        """A user opens its TLS connections inside, before its first turn."""
+        if self._was_ready:
+            at_s = max(self._handshakes_from_s, perf_counter())
+            self._handshakes_from_s = at_s + HANDSHAKES_EVERY_S
+            gevent.sleep(at_s - perf_counter())
+        self._connecting, began_s = self._connecting + 1, perf_counter()
+        self._adds_from_s = began_s + ADDS_PAUSE_S_MAX
+        try:
+            yield
+        finally:
+            self._connecting -= 1
+            self._adds_from_s = perf_counter() + min(3 * (perf_counter() - began_s), ADDS_PAUSE_S_MAX)
+
+    def turn(self, user_class: str) -> float:
+        """Wait until a user of that class is to send. Returns the intended time, by ``perf_counter``."""
+        if self._is_stopped:
+            return perf_counter()  # What a user sends as it stops is not held up.
+        if self._starting:
+            self._starting.pop(gevent.getcurrent(), None)
+        intended_s = self._schedule.take(perf_counter()) if self._schedule else None
+        if intended_s is None:
+            intended_s = self._wait(self._idle[user_class])
+        self._mix.sent(user_class)
+        self._sent_s = perf_counter()
+        if intended_s <= self._full_s:
+            self._window().counts["queued"] += 1
+        else:
+            self._window().sent(self._sent_s - intended_s)
+        return intended_s
+
+    def set_rate(self, rate_per_s: float, users: Mapping[str, float]) -> None:
+        """From now on; 0 is a pause, which drops what is overdue. ``users``: of each class, which gives the mix."""
+        self._mix.weigh(users)
+        if rate_per_s == self._rate_per_s or (rate_per_s and self._is_stopped):
+            return
+        self._timer.close()
+        self._rate_per_s, wait_s = rate_per_s, 0.0
+        if self._schedule and not rate_per_s:
+            self._window().counts["unsent"] += self._schedule.overdue(max(self._ticked_s, self._sent_s))
+            self._schedule = None
+            return
+        if self._schedule:
+            wait_s = self._schedule.suspend(perf_counter()) + 1 / rate_per_s - perf_counter()
+        if wait_s < COARSE_TICK_S:
+            self._resume()
+        else:
+            self._timer.enter_context(timer := gevent.get_hub().loop.timer(wait_s)).start(self._resume, update=True)
+            self._timer.callback(timer.stop)
+
+    def _resume(self) -> None:
+        """Schedule and timer begin together, so that each tick comes just when a request is due."""
+        self._ticked_s = perf_counter()
+        if self._schedule:
+            self._schedule.resume(self._rate_per_s, self._ticked_s)
+        else:
+            self._schedule = Schedule(self._rate_per_s, self._ticked_s)
+        self._start_timer(max(1 / self._rate_per_s, TICK_S_MIN))
+        gevent.get_hub().loop.run_callback(self._tick)
+
+    def stop(self) -> float:
+        """Stop the added users, and those of Locust that wait for a turn, which ``--stop-timeout`` would wait for.
+
+        Returns for how long no request could leave before this: Locust takes up to 0.1 s to note who stops it.
+        """
+        idle_s = perf_counter() - max(self._ticked_s, self._sent_s)
+        blocked_s = idle_s - 1 / self._rate_per_s if self._rate_per_s else 0
+        self._is_stopped = True
+        self.set_rate(0, {})
+        for greenlet in self._added:
+            if greenlet.args:
+                gevent.spawn(greenlet.args[0].stop, force=not self._environment.stop_timeout)
+        if self._environment.stop_timeout:  # Else they are killed, which must not meet them in their ``on_stop``.
+            gevent.get_hub().loop.run_callback(self._dismiss)
+        return max(0, blocked_s)
+
+    def join(self) -> None:
+        """After ``stop``. The added users have as long to finish as Locust's own."""
+        self._added.join(self._environment.stop_timeout or 0)
+        self._added.kill()
+
+    def _dismiss(self) -> None:
+        for waiters in list(self._idle.values()):
+            while waiters:
+                waiters.pop().throw(StopUser())
+
+    def _wait(self, waiters: list[Any]) -> float:
+        waiter = Waiter()
+        waiters.append(waiter)
+        try:
+            intended_s: float = waiter.get()
+        except BaseException:
+            with suppress(ValueError):
+                waiters.remove(waiter)
+            raise
+        return intended_s
+
+    def _start_timer(self, tick_s: float) -> None:
+        loop = gevent.get_hub().loop
+        try:
+            descriptor = linux.open_timer(math.ceil(tick_s * 1e9))
+        except OSError:
+            self._timer.enter_context(timer := loop.timer(0, COARSE_TICK_S)).start(self._tick)
+            self._timer.callback(timer.stop)
+            return
+
+        def expired() -> None:
+            with suppress(BlockingIOError):
+                os.read(descriptor, 8)
+            self._tick()
+
+        self._timer.callback(os.close, descriptor)
+        self._timer.enter_context(watcher := loop.io(descriptor, 1)).start(expired)
+        self._timer.callback(watcher.stop)
+
+    def _tick(self) -> None:
+        """It runs in gevent's hub, so it must not wait. The user that was last busy goes first: its socket is warm."""
+        schedule, now_s = self._schedule, perf_counter()
+        if schedule is None:
+            return
+        is_behind, self._ticked_s = now_s - self._ticked_s > 1 / self._rate_per_s + BEHIND_S, now_s
+        while (name := self._mix.first(filter(self._idle.get, self._idle))) is not None:
+            if (intended_s := schedule.take(now_s)) is None:
+                self._add_missing_class(now_s)
+                return
+            self._idle[name].pop().switch(intended_s)
+        if (wanted := schedule.overdue(now_s) - len(self._starting)) <= 0:
+            return
+        names = self._addable()
+        if not names:
+            self._full_s = now_s
+        elif now_s >= self._adds_from_s:
+            most = 1 if is_behind or self._adds_from_s else ADDS_PER_TICK
+            for name in random.choices(names, [self._mix.shares[name] for name in names], k=min(wanted, most)):
+                self._add(name)
+
+    def _addable(self) -> list[str]:
+        """The classes of which another user may be started."""
+        classes = self._environment.user_classes_by_name
+        return [name for name in self._mix.shares if not classes[name].fixed_count] if self._has_room() else []
+
+    def _has_room(self) -> bool:
+        return bool(len(self._added) + self._environment.runner.user_count < USERS_MAX)
+
+    def _add_missing_class(self, now_s: float) -> None:
+        """Other users have taken the turns of a class that has no free one, which would change the mix."""
+        name = self._mix.behind()
+        if name is None or self._idle[name] or name in self._starting.values() or now_s < self._adds_from_s:
+            return
+        if name in self._addable():
+            self._add(name)
+
+    def _add(self, name: str) -> None:
+        if self._has_room():
+            self._await_first_turn(self._added.spawn(lambda: self._start_user(name)), name)
+
+    def _start_user(self, name: str) -> None:
+        if self._is_stopped:
+            return
+        self._window().counts["added"] += 1
+        user = self._environment.user_classes_by_name[name](self._environment)
+        self._await_first_turn(user.start(self._added), name)
+        self._added.discard(gevent.getcurrent())  # It has held the user's place.
+
+    def _await_first_turn(self, greenlet: Any, name: str) -> None:
+        self._starting[greenlet] = name
+        greenlet.rawlink(lambda ended: self._starting.pop(ended, None))
+
+
+class PacedEvent:
+    """Stands between a user's ``self.client`` and Locust, so that its requests keep the rate too."""
+
+    WAITED = "dkv_waited_ms"
+
+    def __init__(self, client: Any, turn: Callable[[], float]) -> None:
+        self._event, self._request, self._turn = client.request_event, client.request, turn
+        client.request_event, client.request = self, self._paced
+
+    def _paced(self, *arguments: Any, context: Mapping[str, Any] | None = None, **options: Any) -> Any:
+        intended_s = self._turn()
+        waited = {self.WAITED: (perf_counter() - intended_s) * 1e3}
+        return self._request(*arguments, context={**(context or {}), **waited}, **options)
+
+    def fire(self, *, response_time: float, context: dict[str, Any], **told: Any) -> None:
+        """As Locust's event, with the latency from the intended start."""
+        self._event.fire(response_time=response_time + context.pop(self.WAITED, 0), context=context, **told)

@@ -1,0 +1,312 @@
+"""One user: draws a key, chooses a node, follows that key's leader, and tells how it ended.
+
+A node's death is a failure with a code and a node that is avoided until it is ready, never an exception.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from itertools import count
+from typing import Any
+
+import msgspec
+from gevent import GreenletExit
+from locust import FastHttpUser, tag
+from locust.exception import CatchResponseError, StopUser
+
+from dkv.client.arguments import credentials
+from dkv.client.core import HOPS_MAX
+from dkv.client.nodes import Nodes
+from dkv.errors import LeaderHint
+from dkv_harness.load import records
+from dkv_harness.load.connection import Connection
+from dkv_harness.load.pacer import PacedEvent
+from dkv_harness.load.replies import UNANSWERED, Response, document, failure, found_nothing
+from dkv_harness.load.run import SEED, run_of
+from dkv_harness.workloads import ycsb
+
+PAGE = 100
+"""Keys of a page."""
+UNANSWERED_S = 1.0
+"""An open loop's request that is older when its user is stopped has failed. Else a stall at the end would not show."""
+
+_numbers = count()
+_encode = msgspec.json.Encoder().encode
+
+
+class KvUser(FastHttpUser):
+    """Operations on keys; subclasses are mixes of them.
+
+    The operations have connections of their own, for speed. ``self.client`` is Locust's, for a subclass's requests.
+    """
+
+    abstract = True
+    max_redirects = 0  # followed here, so that the leader is remembered and a dead one forgotten
+    takes_workload = True
+    """Whether ``--dkv-workload`` takes the place of its tasks."""
+
+    def __init__(self, environment: Any) -> None:
+        self.run_of = run = run_of(environment)
+        self.network_timeout = self.connection_timeout = run.options.dkv_timeout
+        worker = getattr(environment.runner, "worker_index", 0)
+        self.rng = random.Random(f"{SEED} {worker} {next(_numbers)}")  # each process counts its users from 0
+        access = run.access
+        self._headers = {"Content-Type": "application/json", **credentials(access.token)}
+        self._connections: dict[str, Connection] = {}
+        self._intended_s: float | None = None
+        self._whole_began_s: float | None = None
+        """When the read-modify-write began that the user is in."""
+        self._needs_handshakes = access.tls is not None and not self.proxy_host
+        if access.tls is not None:
+            self.insecure = False  # Locust would believe any certificate.
+            self.ssl_context_factory = lambda **_: access.tls
+        self.host = environment.host
+        if run.foreign:
+            self._store = run.foreign.client(self.rng, self.network_timeout)
+            self.host = f"http://{run.foreign.nodes[0].address}"  # Locust insists on a URL.
+        if run.records and self.takes_workload:
+            self.tasks = [KvUser.ycsb]
+        super().__init__(environment)
+        self._unpaced_request = self.client.request
+        if run.pacer:
+            PacedEvent(self.client, self._turn)
+
+    def start(self, group: Any) -> Any:
+        """Locust's own. The connections end with the user, whatever a subclass has made of ``on_stop``."""
+        greenlet = super().start(group)
+        greenlet.link(self._hang_up)
+        return greenlet
+
+    def _hang_up(self, _: object) -> None:
+        while self._connections:
+            self._connections.popitem()[1].close()
+
+    def on_start(self) -> None:
+        """Without nodes there is nothing to do; the run has reported why."""
+        if not self.run_of.has_nodes:
+            raise StopUser
+
+    def on_stop(self) -> None:
+        """Close the connections to a foreign system."""
+        if self.run_of.foreign:
+            self.run_of.foreign.wait(self._store.close())
+
+    def wait_time(self) -> float:
+        """Seconds between two requests. At a given rate the schedule decides."""
+        return 0.0 if self.run_of.pacer else float(self.run_of.options.dkv_think_time)
+
+    def take_turn(self) -> None:
+        """At a given rate, wait now for the time of the next operation. Without this the operation waits itself."""
+        if self.run_of.pacer and self._intended_s is None:
+            self._intended_s = self._turn()
+
+    def _turn(self) -> float:
+        pacer = self.run_of.pacer
+        if pacer is None:
+            return time.perf_counter()
+        if self._needs_handshakes:
+            self._needs_handshakes = False
+            with pacer.handshakes():
+                self._connect_to_all()
+        return pacer.turn(type(self).__name__)
+
+    def _connect_to_all(self) -> None:
+        """Open the TLS connections outside any request's time. The question makes a connection read the session tickets
+        that follow a handshake, which it would later take for the node's hanging up."""
+        nodes = self.run_of.nodes
+        for node in nodes.known:
+            if not nodes.is_shunned(node, time.monotonic()):
+                self._connect(node).exchange("GET", "/readyz", b"")
+
+    @tag("get", "read")
+    def get(self) -> None:
+        """Read a key, at any node unless the level needs the leader."""
+        self._get(self._key())
+
+    @tag("set", "write")
+    def set(self) -> None:
+        """Write a key."""
+        self._set(self._key())
+
+    @tag("delete", "write")
+    def delete(self) -> None:
+        """Delete a key."""
+        self._do({"cmd": "delete", "key": self._key()}, at_leader=True)
+
+    @tag("scan", "read")
+    def scan(self) -> None:
+        """Read a page of keys, at any node unless the level needs the leader."""
+        self._scan(self._key(), PAGE)
+
+    @tag("txn", "write")
+    def txn(self) -> None:
+        """Write two keys if the first of them is there, else the first alone."""
+        first, second = self._key(), self._key()
+        both = [first] if first == second else [first, second]
+        sets = [{"cmd": "set", "key": key, "val": self.run_of.value} for key in both]
+        document = {"compare": [{"key": first, "exists": True}], "then": sets, "else": sets[:1]}
+        self._ask("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True, key=first)
+
+    def ycsb(self) -> None:
+        """One operation of ``--dkv-workload``."""
+        known = self.run_of.records
+        assert known is not None, "it is a task only where there is a workload"
+        match known.workload.operation(self.rng):
+            case ycsb.Operation.READ:
+                self._get(known.chosen(self.rng))
+            case ycsb.Operation.UPDATE:
+                self._set(known.chosen(self.rng))
+            case ycsb.Operation.INSERT:
+                if self._set(known.name(number := known.new())):
+                    known.inserted(number)
+            case ycsb.Operation.SCAN:
+                self._scan(records.before(known.chosen(self.rng)), ycsb.scan_keys(self.rng))
+            case ycsb.Operation.READ_MODIFY_WRITE:
+                self._read_modify_write(known.chosen(self.rng))
+
+    def _read_modify_write(self, key: str) -> None:
+        """One operation, as YCSB counts it: it takes one turn, and ends with the update or with a read that fails."""
+        self._whole_began_s = self._begin()
+        try:
+            if self._get(key):
+                self._set(key)
+        finally:
+            self._whole_began_s = None
+
+    def _key(self) -> str:
+        return records.key(self.run_of.zipf.draw(self.rng))
+
+    def _get(self, key: str) -> bool:
+        level = self.run_of.options.dkv_level
+        return self._do({"cmd": "get", "key": key, "level": level}, at_leader=level in ("weak", "strong"))
+
+    def _set(self, key: str) -> bool:
+        return self._do({"cmd": "set", "key": key, "val": self.run_of.value}, at_leader=True)
+
+    def _scan(self, after: str, keys: int) -> bool:
+        level = self.run_of.options.dkv_level
+        path = f"/v1/kv?prefix={records.PREFIX}&after={after}&limit={keys}&level={level}"
+        return self._ask("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False)
+
+    def _begin(self) -> float:
+        """When the next operation counts as begun, by ``perf_counter``. At a given rate it waits for that time."""
+        if self._whole_began_s is not None:
+            return self._whole_began_s
+        intended_s, self._intended_s = self._intended_s, None
+        return self._turn() if intended_s is None else intended_s
+
+    def _do(self, command: dict[str, Any], *, at_leader: bool) -> bool:
+        if self.run_of.foreign:
+            return self._do_by_adapter(command)
+        name = command["cmd"]
+        return self._ask(name, "POST", "/", command, at_leader=at_leader, mutates=name != "get", key=command["key"])
+
+    def _do_by_adapter(self, command: dict[str, Any]) -> bool:
+        assert self.run_of.foreign is not None, "it is a foreign system that has an adapter"
+        began_s = self._begin()
+        try:
+            code = self.run_of.foreign.do(self._store, command, lambda: self.run_of.window.empty.update(["get"]))
+        except GreenletExit:
+            self._abandoned("KV", command["cmd"], began_s)
+            raise
+        self._tell("KV", command["cmd"], began_s, code)
+        return code is None
+
+    def _ask(
+        self,
+        name: str,
+        method: str,
+        path: str,
+        document: Any,
+        *,
+        at_leader: bool,
+        mutates: bool,
+        key: str | None = None,
+    ) -> bool:
+        """Whether it succeeded. ``name``: as Locust counts it, behind ``kv:``. ``key`` decides where it goes."""
+        run = self.run_of
+        body = b"" if document is None else _encode(document)
+        run.renew_routes()
+        began_s = self._begin()
+        nodes = run.nodes
+        slot = nodes.slot(key)
+        node = nodes.choose(time.monotonic(), at_leader=at_leader, slot=slot)
+        try:
+            response = self._send(node, method, path, body)
+            hops = 0
+            while response.status_code == 307 and hops < HOPS_MAX and (leader := _redirect(nodes, node, response, key)):
+                node, response, hops = leader, self._send(leader, method, path, body), hops + 1
+        except GreenletExit:
+            self._abandoned(method, name, began_s)
+            raise
+        code = failure(response.status_code, response.content, response.error, mutates=mutates)
+        if code is None and not mutates and found_nothing(response):
+            run.window.empty[name] += 1
+        self._learn(node, response.status_code, code, at_leader, nodes.slot(key) if slot is None else slot)
+        self._tell(method, name, began_s, code, response, f"{run.access.scheme}://{node}{path}")
+        return code is None
+
+    def _send(self, node: str, method: str, path: str, body: bytes) -> Response:
+        if self.proxy_host:
+            response = self._send_by_client(node, method, path, body)
+        else:
+            response = (self._connections.get(node) or self._connect(node)).exchange(method, path, body)
+        if response.shards:
+            self.run_of.nodes.routes.heard(node, response.shards)
+        return response
+
+    def _connect(self, node: str) -> Connection:
+        headers = {**(self.default_headers or {}), **self._headers}
+        self._connections[node] = Connection(node, self.run_of.access.tls, headers, self.network_timeout)
+        return self._connections[node]
+
+    def _send_by_client(self, node: str, method: str, path: str, body: bytes) -> Response:
+        """Locust's client knows proxies. It reports nothing of a caught response that is not entered as a context."""
+        url = f"{self.run_of.access.scheme}://{node}{path}"
+        got = self._unpaced_request(method, url, data=body.decode() or None, headers=self._headers, catch_response=True)
+        if not got.status_code:
+            return Response(0, b"", {}, error=got.request_meta["exception"])
+        headers = {name.lower(): value for name, value in (got.headers or {}).items()}
+        return Response.of(got.status_code, bytes(got.content or b""), headers)
+
+    def _learn(self, node: str, status: int, code: str | None, at_leader: bool, slot: int | None) -> None:
+        nodes = self.run_of.nodes
+        if code is None:
+            nodes.answered(node, at_leader=at_leader, slot=slot)
+            self.run_of.timeline.shares.answered(node, time.time())
+            return
+        nodes.disowned(node, slot)
+        self.run_of.cluster.health.failed(node, status, code)
+
+    def _abandoned(self, kind: str, name: str, began_s: float) -> None:
+        if self.run_of.pacer and time.perf_counter() - began_s > UNANSWERED_S:
+            self._tell(kind, name, began_s, UNANSWERED)
+
+    def _tell(
+        self, kind: str, name: str, began_s: float, code: str | None, response: Response | None = None, url: str = ""
+    ) -> None:
+        """Fire Locust's ``request`` event, with all that its own clients put into it."""
+        if self._whole_began_s is not None:
+            if name == "get" and code is None:
+                return
+            name = "rmw"
+        took_s = time.perf_counter() - began_s
+        self.environment.events.request.fire(
+            request_type=kind,
+            name=f"kv:{name}",
+            response_time=took_s * 1e3,
+            response_length=len(response.content) if response else 0,
+            exception=None if code is None else CatchResponseError(code),
+            context=self.context(),
+            response=response,
+            start_time=time.time() - took_s,
+            url=url,
+        )
+
+
+def _redirect(nodes: Nodes, node: str, response: Response, key: str | None) -> str | None:
+    """Where ``node`` has sent the request on to."""
+    nodes.disowned(node, nodes.slot(key))
+    leader = document(response.content).get("leader") or {}
+    return nodes.learn(LeaderHint(str(leader.get("id", "")), str(leader.get("rest", ""))), nodes.slot(key))
