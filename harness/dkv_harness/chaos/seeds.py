@@ -14,6 +14,7 @@ from dkv_harness.errors import HarnessError, UsageError
 from dkv_harness.exits import Results
 from dkv_harness.history import text
 from dkv_harness.history.records import Verdict
+from dkv_harness.report.files import TEXT
 from dkv_harness.terminal import clean, counted
 
 ROWS, SUMMARY, JUNIT = "seeds.jsonl", "summary.md", "junit.xml"
@@ -31,7 +32,7 @@ def run_all(
 ) -> int:
     """Returns the exit code. ``verdict_of`` runs one seed into a directory."""
     known = load_known(known_file) if known_file else ()
-    rows, results = list[Row](), Results()
+    rows, reports, results = list[Row](), dict[int, str](), Results()
     if not as_json:
         print(f"{counted(len(seeds), 'seed')}, a line after each; everything goes to {out}", file=sys.stderr)
     for seed in seeds:
@@ -42,10 +43,12 @@ def run_all(
         except (HarnessError, OSError) as error:
             rows.append(Row(seed, Result.TROUBLE, str(error)))
         with results.writing("the summary"):
+            if rows[-1].result is not Result.VALID and (report := out / f"seed-{seed}" / TEXT).is_file():
+                reports[seed] = report.read_text("utf-8", "replace")
             out.mkdir(parents=True, exist_ok=True)
             (out / ROWS).write_bytes(msgspec.json.Encoder().encode_lines(rows))
             (out / SUMMARY).write_text(triage.markdown(rows, len(seeds), known), "utf-8")
-            (out / JUNIT).write_text(triage.junit(rows), "utf-8")
+            (out / JUNIT).write_text(triage.junit(rows, reports), "utf-8")
             print(msgspec.json.encode(rows[-1]).decode() if as_json else _line(rows, seeds))
         if [row.result for row in rows[-TROUBLES_MAX:]] == [Result.TROUBLE] * TROUBLES_MAX:
             break

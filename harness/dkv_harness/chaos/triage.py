@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from statistics import median
 from xml.etree import ElementTree
@@ -125,14 +125,18 @@ def markdown(rows: Sequence[Row], planned: int, known: Sequence[Known]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def junit(rows: Sequence[Row]) -> str:
-    """A test case for each seed. A known violation is skipped, as pytest reports an expected failure."""
+def junit(rows: Sequence[Row], reports: Mapping[int, str]) -> str:
+    """A test case for each seed. A known violation is skipped, as pytest reports an expected failure.
+
+    ``reports`` has the report.txt of seeds that were not valid, which a CI system shows with the failure.
+    """
     tags = {Result.NEW: "failure", Result.TROUBLE: "error", Result.UNKNOWN: "error", Result.KNOWN: "skipped"}
     suite = ElementTree.Element("testsuite", name="chaos", tests=str(len(rows)))
     for row in rows:
         case = ElementTree.SubElement(suite, "testcase", classname="chaos", name=f"seed {row.seed}")
         if row.result in tags:
-            ElementTree.SubElement(case, tags[row.result], message=clean(row.sentence))
+            report = "\n".join(map(clean, reports.get(row.seed, "").splitlines()))
+            ElementTree.SubElement(case, tags[row.result], message=clean(row.sentence)).text = report
     for name, tag in (("failures", "failure"), ("errors", "error"), ("skipped", "skipped")):
         suite.set(name, str(len(suite.findall(f"testcase/{tag}"))))
     ElementTree.indent(suite)

@@ -18,13 +18,14 @@ from dkv_harness.cluster.builds import part
 from dkv_harness.errors import UsageError
 from dkv_harness.history.events import Event, Header
 from dkv_harness.history.files import Writer
-from dkv_harness.history.records import FaultRecord, NodeSample, Verdict
+from dkv_harness.history.records import FaultRecord, LogSizes, NodeSample, Verdict
 from dkv_harness.history.text import NoText, clean
 from dkv_harness.plan import plan as plans
 from dkv_harness.plan.plan import Operation, Plan
 
 MANIFEST, PLAN, OPERATIONS = "manifest.json", "plan.json", "operations.jsonl"
 HISTORY, FAULTS, NODES, VERDICT, CLUSTER = "history.jsonl", "faults.jsonl", "nodes.jsonl", "verdict.json", "cluster"
+LOGS = "logs.jsonl"
 
 T = TypeVar("T")
 
@@ -59,6 +60,8 @@ class Manifest:
     """Whether the testbed's own disks were asked for. Another system also has them if its plan has disk faults."""
     writeback_s: float | None = None
     """The age at which unflushed changes survive a power loss; None if they never do."""
+    started_in: str | None = None
+    """The current folder, if a node command or an adapter of the user's may be relative to it."""
 
 
 def new_manifest(plan: Plan, versions: Mapping[str, str] | None = None, **fields: Any) -> Manifest:
@@ -90,6 +93,7 @@ class RunFiles:
         self._history = Writer(path / HISTORY, self.header)
         self._faults = (path / FAULTS).open("wb")
         self._nodes = (path / NODES).open("wb")
+        self._logs = (path / LOGS).open("wb")
         self._encoder = msgspec.json.Encoder()
 
     @property
@@ -106,10 +110,14 @@ class RunFiles:
     def sample(self, sample: NodeSample) -> None:
         self._nodes.write(self._encoder.encode(sample) + b"\n")
 
+    def log_sizes(self, sizes: LogSizes) -> None:
+        self._logs.write(self._encoder.encode(sizes) + b"\n")
+
     def flush(self) -> None:
         self._history.flush()
         self._faults.flush()
         self._nodes.flush()
+        self._logs.flush()
 
     def verdict(self, verdict: Verdict) -> None:
         """Write the verdict so far, and flush everything that it is about."""
@@ -121,6 +129,7 @@ class RunFiles:
         self._history.close()
         self._faults.close()
         self._nodes.close()
+        self._logs.close()
 
 
 def load_plan(path: Path) -> tuple[Plan, list[Operation]]:

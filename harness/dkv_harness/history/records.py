@@ -1,4 +1,4 @@
-"""What else a run leaves behind, a file each: faults.jsonl, nodes.jsonl, verdict.json.
+"""What else a run leaves behind, a file each: faults.jsonl, nodes.jsonl, logs.jsonl, verdict.json.
 
 Times are of the same clock as the history's, so that everything can be drawn on one axis.
 """
@@ -81,6 +81,25 @@ class NodeSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     identity: str = ""
     damage: str = ""
     replicas: tuple[ReplicaSample, ...] = ()
+
+
+MESSAGES = "messages.log"
+"""What a Maelstrom program sent and got. Each line is a time of day, a blank and the message."""
+LOG_NAMES = ("stderr.log", "stdout.log", MESSAGES)
+"""The files in a node's folder whose lines the reports show."""
+LOG_LOOK_S = 0.02
+"""Between two looks at their sizes, and so the precision for a line that names no time itself."""
+
+
+class LogSizes(msgspec.Struct, frozen=True, kw_only=True):
+    """A line of logs.jsonl: the logs that have grown since the look before, which was ``waited_s`` earlier."""
+
+    time_s: float
+    wall_s: float
+    """The same moment in seconds since 1970."""
+    waited_s: float
+    sizes: dict[str, int]
+    """In bytes, by paths such as ``n1/stderr.log``."""
 
 
 class Validity(StrEnum):

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import partial
 from importlib import resources
 from pathlib import Path
 
 from dkv_harness.errors import Refused
-from dkv_harness.report import page, text
+from dkv_harness.report import logs, page, summary, text
 from dkv_harness.report.recording import FILES, Recording, parse
 
 PAGE, TEXT, JUNIT = "report.html", "report.txt", "junit.xml"
@@ -17,9 +19,22 @@ def write(run_directory: Path) -> Path:
     files = {name: path.read_bytes() for name in FILES if (path := run_directory / name).is_file()}
     if not files:
         raise Refused(f"{run_directory} is no chaos run's directory: it has none of {', '.join(FILES)}")
-    for name, content in rendered(parse(str(run_directory), files)).items():
+    recording = parse(str(run_directory), files)
+    read = partial(_read, run_directory / "cluster" / "nodes")
+    recording = replace(recording, logs=logs.excerpt(recording.log_sizes, summary.moment_s(recording), read))
+    for name, content in rendered(recording).items():
         (run_directory / name).write_text(content, "utf-8")
     return run_directory / PAGE
+
+
+def _read(nodes: Path, name: str, start: int, end: int) -> bytes:
+    """A log that is gone must not keep the verdict from the reader."""
+    try:
+        with (nodes / name).open("rb") as file:
+            file.seek(start)
+            return file.read(end - start)
+    except OSError:
+        return b""
 
 
 def rendered(recording: Recording) -> dict[str, str]:

@@ -1,6 +1,6 @@
 """The page: one HTML file with everything in it, that asks nothing of any network.
 
-Invariant: whatever comes out of a run (keys, values, errors, commands) reaches the document as JSON, never as markup.
+Invariant: whatever comes out of a run (keys, values, errors, logs) reaches the document as JSON, never as markup.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Any
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Check, NodeSample, Validity
 from dkv_harness.report import statistics, summary
+from dkv_harness.report.logs import Excerpt
 from dkv_harness.report.operations import describe, lanes
 from dkv_harness.report.recording import Recording
 from dkv_harness.report.statistics import Band
@@ -195,11 +196,23 @@ def faults(these: Iterable[Band]) -> list[dict[str, Any]]:
             "healed_s": band.healed_s,
             "nodes": band.nodes,
             "links": band.links,
+            "where": summary.where(band),
             "fired": band.fired,
             "detail": band.detail,
         }
         for band in these
     ]
+
+
+def logs(excerpt: Excerpt, names: Table) -> Columns:
+    """In the order of time."""
+    return {
+        "time": [_microseconds(line.time_s) for line in excerpt.lines],
+        "node": [names.number(line.node) for line in excerpt.lines],
+        "is_message": [int(line.is_message) for line in excerpt.lines],
+        "text": [line.text for line in excerpt.lines],
+        "gaps": excerpt.gaps,
+    }
 
 
 def _microseconds(time_s: float) -> int:
@@ -214,6 +227,7 @@ SCRIPTS = (
     "cluster.js",
     "clients.js",
     "tell.js",
+    "logs.js",
     "story.js",
     "answer.js",
     "report.js",
@@ -261,7 +275,9 @@ def document(recording: Recording) -> dict[str, Any]:
         "workload": recording.header.workload,
         "operations": operations(recording.operations, names, unordered=recording.header.workload == "set"),
         "samples": samples(recording.samples, names),
+        "logs": logs(recording.logs, names),
         "names": names.rows,
+        "violation": _violation(recording),
         "removed": statistics.removals(recording.samples),
         "faults": faults(recording.faults),
         "recoveries": [asdict(recovery) for recovery in statistics.recoveries(recording.faults, recording.operations)],
@@ -271,6 +287,14 @@ def document(recording: Recording) -> dict[str, Any]:
         "latency": {f: asdict(latency) for f, latency in statistics.latency_by_f(recording.operations).items()},
         "stories": _stories(recording),
     }
+
+
+def _violation(recording: Recording) -> dict[str, Any] | None:
+    if (found := summary.violation(recording)) is None:
+        return None
+    check, time_s = found
+    sentence = f"{check.name}: {check.sentence or 'violated'}"
+    return {"check": recording.verdict.checks.index(check), "time_s": _microseconds(time_s) / 1e6, "sentence": sentence}
 
 
 def _answer(recording: Recording) -> dict[str, Any]:

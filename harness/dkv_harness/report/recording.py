@@ -6,7 +6,7 @@ A run that broke off is worth a look too: files may be absent, the last line of 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 import msgspec
@@ -15,13 +15,14 @@ from dkv_harness.errors import Refused
 from dkv_harness.history import files as history_files
 from dkv_harness.history.events import Header
 from dkv_harness.history.operations import HistoryError, Operation
-from dkv_harness.history.records import FaultRecord, NodeSample, Validity, Verdict
+from dkv_harness.history.records import FaultRecord, LogSizes, NodeSample, Validity, Verdict
 from dkv_harness.history.text import NoText, clean
+from dkv_harness.report.logs import Excerpt
 from dkv_harness.report.operations import paired
 from dkv_harness.report.statistics import Band, bands
 
 HISTORY = "history.jsonl"
-FILES = ("manifest.json", HISTORY, "faults.jsonl", "nodes.jsonl", "verdict.json")
+FILES = ("manifest.json", HISTORY, "faults.jsonl", "nodes.jsonl", "logs.jsonl", "verdict.json")
 """What of a run's directory is read."""
 UNJUDGED = "No verdict was written: the run ended before it was judged, so nothing is known."
 
@@ -39,6 +40,9 @@ class Recording:
     faults: tuple[Band, ...]
     samples: tuple[NodeSample, ...]
     verdict: Verdict
+    log_sizes: tuple[LogSizes, ...] = ()
+    logs: Excerpt = field(default_factory=Excerpt)
+    """Empty until the caller has read the nodes' files by ``log_sizes``."""
 
     @property
     def duration_s(self) -> float:
@@ -56,7 +60,12 @@ class Recording:
         names = set(map(str, told)) if isinstance(told, list) else set()
         names |= {sample.node for sample in self.samples}
         names |= {name for band in self.faults for name in band.nodes}
-        return tuple(sorted(names, key=lambda name: (len(name), name)))
+        return tuple(sorted(names, key=by_number))
+
+
+def by_number(node: str) -> tuple[int, str]:
+    """Sorts n2 before n10."""
+    return len(node), node
 
 
 def parse(directory: str, files: Mapping[str, bytes]) -> Recording:
@@ -74,6 +83,7 @@ def parse(directory: str, files: Mapping[str, bytes]) -> Recording:
         faults=bands(_records("faults.jsonl", files, FaultRecord)),
         samples=tuple(sorted(_records("nodes.jsonl", files, NodeSample), key=lambda sample: sample.time_s)),
         verdict=_document("verdict.json", files, Verdict) or _unjudged(),
+        log_sizes=tuple(_records("logs.jsonl", files, LogSizes)),
     )
 
 

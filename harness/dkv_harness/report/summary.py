@@ -13,7 +13,8 @@ from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import DISK_MODEL, Assumption, Check, Validity
 from dkv_harness.report import statistics
 from dkv_harness.report.operations import answered, mismatched
-from dkv_harness.report.recording import Recording
+from dkv_harness.report.recording import Recording, by_number
+from dkv_harness.report.statistics import Band
 
 WORDS = {Validity.VALID: "Valid", Validity.INVALID: "Violation", Validity.UNKNOWN: "Unknown"}
 TOLD_ABOVE = frozenset({"ok", "fail", "info", "operations_per_s", "succeeded_per_s", "latency_ms", "faults"})
@@ -72,6 +73,42 @@ def headline(recording: Recording) -> str:
     for assumption in broken(recording)[:1]:
         sentence = sentence.partition(f" ({assumption.name}: {assumption.sentence}")[0]
     return sentence
+
+
+def violation(recording: Recording) -> tuple[Check, float] | None:
+    """The first violated check that tells its time, with that time. If none does, as after a crash, it is the first
+    violated check and the time at which the run noticed, or else the run's end."""
+    violated = [check for check in recording.verdict.checks if check.validity is Validity.INVALID]
+    for check in violated:
+        if check.time_s is not None:
+            return check, check.time_s
+        if (last := culprit(check, story(check))) is not None and last.return_s is not None:
+            return check, last.return_s
+    seen_s = recording.verdict.statistics.get("violation_seen_s")
+    return (violated[0], seen_s if isinstance(seen_s, int | float) else recording.duration_s) if violated else None
+
+
+def moment_s(recording: Recording) -> float:
+    """The moment whose surroundings the reports show: the violation, or else the run's end."""
+    return found[1] if (found := violation(recording)) else recording.duration_s
+
+
+def where(band: Band) -> str:
+    """A fault's nodes and links: ``n1``, ``n1 ↔ n2 n3``, ``n3; n1 → n2``. Nodes are left out if the links name them."""
+    both = {(source, target) for source, target in band.links if (target, source) in band.links}
+    named = {node for link in band.links for node in link}
+    parts = [] if named.issuperset(band.nodes) else [" ".join(band.nodes)]
+    if len(named) > 2 and len(both) == len(named) * (len(named) - 1):
+        return "; ".join([*parts, f"all links among {' '.join(sorted(named, key=by_number))}"])
+    order = [*band.nodes, *sorted(named, key=by_number)]
+    both = {(source, target) for source, target in both if order.index(source) < order.index(target)}
+    for arrow, links in (("↔", both), ("→", {link for link in band.links if link[::-1] not in band.links})):
+        sources: dict[str, list[str]] = {}
+        for node in sorted({source for source, _ in links}, key=by_number):
+            targets = sorted((target for source, target in links if source == node), key=by_number)
+            sources.setdefault(" ".join(targets), []).append(node)
+        parts += [f"{' '.join(nodes)} {arrow} {targets}" for targets, nodes in sources.items()]
+    return "; ".join(parts)
 
 
 def figures(recording: Recording) -> tuple[Figure, ...]:
@@ -158,5 +195,5 @@ def culprit(check: Check, operations: Sequence[Operation]) -> Operation | None:
         return None
     if check.time_s is None:
         return max(answers, key=lambda operation: operation.return_s or 0.0)
-    moment_s = check.time_s
-    return min(answers, key=lambda operation: abs((operation.return_s or 0.0) - moment_s))
+    time_s = check.time_s
+    return min(answers, key=lambda operation: abs((operation.return_s or 0.0) - time_s))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 import textwrap
@@ -9,17 +10,23 @@ import xml.etree.ElementTree as ElementTree
 from collections.abc import Iterable, Sequence
 
 from dkv_harness.history.operations import Operation
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import LOG_LOOK_S, Check, Validity
 from dkv_harness.report import statistics, summary
+from dkv_harness.report.logs import Line, shortened
 from dkv_harness.report.operations import describe
-from dkv_harness.report.recording import Recording
-from dkv_harness.report.statistics import Band
+from dkv_harness.report.recording import Recording, by_number
 from dkv_harness.report.summary import milliseconds
 from dkv_harness.terminal import clean, table
 
 COLUMNS = 120
 FIRED = {True: "seen to work", False: "DID NOT FIRE", None: "cannot be seen"}
 NEVER = "never"
+LAST_FAULTS, LAST_LINES, LAST_MESSAGES = 5, 10, 6
+"""The last two are for each node. With five nodes that is two screens of a CI log."""
+ALIKE_MAX = 3
+"""Of successive log lines that differ only in numbers, so that failed requests do not crowd out an election."""
+LINE_CHARS_MAX = 300
+"""Of a log line but the last, which may be the traceback of a crash."""
 
 
 def render(recording: Recording) -> str:
@@ -36,6 +43,7 @@ def render(recording: Recording) -> str:
             [line for a in summary.broken(recording) for line in _wrapped(f"{a.name}: {a.sentence}")],
         ),
         *((f"sub-history of {check.name}", story(check)) for check in verdict.checks),
+        *lead_up(recording),
         (
             "checks",
             table([(c.name, "not run" if c.why_not_run else str(c.validity), c.sentence) for c in verdict.checks]),
@@ -114,7 +122,7 @@ def faults(recording: Recording) -> list[str]:
             (
                 str(band.fault),
                 band.kind,
-                where(band),
+                summary.where(band) or "–",
                 f"{band.began_s:.2f} s",
                 f"{band.healed_s:.2f} s" if band.healed_s is not None else "not healed",
                 FIRED[band.fired],
@@ -124,9 +132,59 @@ def faults(recording: Recording) -> list[str]:
     return table(rows)
 
 
-def where(band: Band) -> str:
-    """Its nodes, else its links."""
-    return " ".join(band.nodes) or " ".join(f"{source}→{target}" for source, target in band.links) or "–"
+def lead_up(recording: Recording) -> list[tuple[str, list[str]]]:
+    """Sections with the last faults and each node's last lines before the violation, or an undecided run's end."""
+    if recording.verdict.validity is Validity.VALID:
+        return []
+    moment_s = summary.moment_s(recording)
+    before = f"before the {'violation' if summary.violation(recording) else 'end'} at {moment_s:.3f} s"
+    sections = [
+        (f"last faults {before}", _last_faults(recording, moment_s)),
+        (f"last log lines {before}", _last_lines(recording, moment_s, LAST_LINES, are_messages=False)),
+        (f"last messages {before}", _last_lines(recording, moment_s, LAST_MESSAGES, are_messages=True)),
+    ]
+    return [section for section in sections if section[1]]
+
+
+def _last_faults(recording: Recording, moment_s: float) -> list[str]:
+    """Those that began last, and any earlier one that was still on."""
+    begun = [band for band in recording.faults if band.began_s <= moment_s and not band.refusal]
+    lines = []
+    for place, band in enumerate(begun, -len(begun)):
+        is_on = band.healed_s is None or band.healed_s > moment_s
+        if is_on or place >= -LAST_FAULTS:
+            state = "still on" if is_on else f"healed at {band.healed_s:.3f} s"
+            idle = f", {FIRED[False]}" if band.fired is False else ""
+            lines.append(
+                clean(f"{band.began_s:8.3f} s  {band.kind} {summary.where(band)}".rstrip() + f", {state}{idle}")
+            )
+            lines += [f"{'':12}{line}" for line in textwrap.wrap(clean(band.detail), COLUMNS - 14)]
+    return lines
+
+
+def _last_lines(recording: Recording, moment_s: float, count: int, *, are_messages: bool) -> list[str]:
+    """A log line may have been seen one look after it was written. A message tells its own time."""
+    until_s = moment_s + (0 if are_messages else LOG_LOOK_S)
+    earlier = [line for line in recording.logs.lines if line.is_message is are_messages and line.time_s <= until_s]
+    lines = []
+    for node in sorted({line.node for line in earlier}, key=by_number):
+        lines.append(clean(node))
+        own = [line for line in earlier if line.node == node]
+        last = (own if are_messages else _folded(own))[-count:]
+        for line in last:
+            first, *rest = (line.text if line is last[-1] else shortened(line.text, LINE_CHARS_MAX)).split("\n")
+            lines += [f"{line.time_s:8.3f} s  {clean(first)}", *(f"{'':12}{clean(more)}" for more in rest)]
+    return lines
+
+
+def _folded(lines: Iterable[Line]) -> list[Line]:
+    folded = []
+    for _, group in itertools.groupby(lines, lambda line: re.sub(r"[0-9a-f]*\d[0-9a-f]*", "0", line.text)):
+        alike = list(group)
+        if (more := len(alike) - ALIKE_MAX) > 1:
+            alike[:more] = [Line(alike[0].time_s, alike[0].node, f"({more:,} lines like the next one)")]
+        folded += alike
+    return folded
 
 
 def _latency(recording: Recording) -> list[str]:
@@ -196,7 +254,8 @@ def _case(suite: ElementTree.Element, name: str, check: Check, recording: Record
         told = ElementTree.SubElement(
             case, OUTCOMES[check.validity], type=str(check.validity), message=_legal(sentence)
         )
-        told.text = _legal("\n".join([sentence, *story(check), f"again: {summary.replay(recording)}"]))
+        before = [f"\n{_section(heading, lines)}".rstrip() for heading, lines in lead_up(recording)]
+        told.text = _legal("\n".join([sentence, *story(check), f"again: {summary.replay(recording)}", *before]))
 
 
 def _legal(given: str) -> str:

@@ -38,9 +38,11 @@ RUNS = {
 def test_results(runs: str, results: str, code: int, tmp_path: Path) -> None:
     names, expected = runs.split(), results.split()
 
-    def verdict_of(seed: int, _: Path) -> Verdict:
+    def verdict_of(seed: int, run: Path) -> Verdict:
         if names[seed] == "trouble":
             raise Refused("no ports")
+        run.mkdir()
+        (run / "report.txt").write_text(f"seed\n<{seed}>\n")
         return checks.verdict(RUNS[names[seed]], [], checks.figures({}, {}, 5.0, [], []))
 
     (known := tmp_path / "known.toml").write_text(KNOWN)
@@ -48,6 +50,9 @@ def test_results(runs: str, results: str, code: int, tmp_path: Path) -> None:
     assert [json.loads(line)["result"] for line in (tmp_path / "seeds.jsonl").read_text().splitlines()] == expected
     suite = ElementTree.parse(tmp_path / "junit.xml").getroot()
     assert [int(suite.attrib[name]) for name in ("failures", "skipped")] == [*map(expected.count, ("new", "known"))]
+    assert [failure.text for failure in suite.iter("failure")] == [
+        f"seed\n<{seed}>" for seed, result in enumerate(expected) if result == "new"
+    ]
     summary = (tmp_path / "summary.md").read_text()
     assert [f"| {seed} | {result} |" in summary for seed, result in enumerate(expected)] == [
         result != "valid" for result in expected

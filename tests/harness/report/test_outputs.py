@@ -40,10 +40,10 @@ def test_text_begins_with_the_answer(runs: Path) -> None:
 @pytest.mark.slow
 def test_text_has_what_a_ci_log_must_tell(runs: Path) -> None:
     found = told(runs / "violation")
-    headings = [line for line in found.splitlines() if line.isupper() and not line.startswith(" ")]
+    headings = [line.split(" AT ")[0] for line in found.splitlines() if line.isupper() and not line.startswith(" ")]
     assert headings == [
         "VIOLATION", "RUN", "AGAIN", "COUNTS", "ASSUMPTIONS THAT DID NOT HOLD", "SUB-HISTORY OF LINEARIZABILITY",
-        "CHECKS", "FAULTS", "LATENCY",
+        "LAST FAULTS BEFORE THE VIOLATION", "CHECKS", "FAULTS", "LATENCY",
     ]  # fmt: skip
     assert f"dkv-harness chaos --replay {runs / 'violation'}" in found
     assert "it was: dkv-harness chaos --nodes 5 --time 30 --seed 42" in found

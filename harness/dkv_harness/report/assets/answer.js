@@ -6,13 +6,13 @@ function symbol(validity) {
   return element(`span.symbol.${validity}`, { 'aria-hidden': 'true' }, SYMBOLS[validity]);
 }
 
-function answer(jump) {
+function answer(jumps) {
   const { validity, word, sentence, facts, figures } = told.answer;
   const line = facts.map(([label, given]) => element('span', {}, element('small', {}, label), ` ${given}`));
   return element(`header.answer.${validity}`, {},
     element('div.verdict', {}, element('h1', {}, symbol(validity), word), element('p.facts', {}, ...line)),
     element(sentence.length > 150 ? 'p.sentence.long' : 'p.sentence', {}, sentence),
-    element('div.actions', {}, jump, replay()),
+    element('div.actions', {}, ...jumps, replay()),
     element('dl.figures', {}, ...figures.map(figure)));
 }
 
@@ -69,7 +69,7 @@ function faultTable(show) {
   const rows = told.faults.map((fault, k) => {
     const { after_set_s: set, after_heal_s: heal } = told.recoveries[k];
     return [
-      element('button.link', { type: 'button', onclick: () => show(fault) }, fault.kind), where(fault),
+      element('button.link', { type: 'button', onclick: () => show(fault) }, fault.kind), fault.where,
       moment(fault.began_s, 0.01), fault.healed_s === null ? 'not healed' : moment(fault.healed_s, 0.01), FIRED[fault.fired],
       set === null ? 'never' : span(set), heal === null ? '–' : span(heal), fault.detail,
     ];

@@ -15,13 +15,21 @@ function drawClients(pen, width, height) {
   within(pen, height, () => gridLines(pen, height));
   ops.lanes.forEach((indexes, lane) => {
     const y = lane * CLIENT_ROW;
-    if (CLIENT_ROW >= 12 || lane % 5 === 0) gutter(pen, `client ${lane}`, y + CLIENT_ROW / 2);
+    if (CLIENT_ROW >= 12 || lane % 5 === 0) gutter(pen, laneName(indexes), y + CLIENT_ROW / 2);
     within(pen, height, () => drawLane(pen, indexes, y));
   });
   within(pen, height, () => {
     for (const [i, number] of starred) drawStar(pen, i, number);
     if (view.selected >= 0) outline(pen, view.selected, colour.ink, 2);
   });
+}
+
+/** By the history's processes that are in the window: after an unknown outcome a client goes on under a new number. */
+function laneName(indexes) {
+  const first = Math.min(lowerBoundBy(indexes, (i) => ops.ended[i], view.begin), indexes.length - 1);
+  const last = Math.max(first, lowerBoundBy(indexes, (i) => ops.began[i], view.end) - 1);
+  const [from, to] = [ops.process(indexes[first]), ops.process(indexes[last])];
+  return from !== to ? `${from} … ${to}` : view.left > 60 ? `process ${from}` : String(from);
 }
 
 /** Right answers first, then the rest over them, so that what went wrong is never hidden. */

@@ -6,8 +6,9 @@ const FAULT_ROW = 22;
 const PROBED = { true: '✓', false: '✕ did not fire', null: '' };
 const LETTER = 0.0068; // of a wide screen's time axis
 
-const where = (fault) => (fault.nodes.length ? fault.nodes.join(' ') : fault.links.map(([a, b]) => `${a}→${b}`).join(' '));
-const faultName = (fault) => `${fault.kind} ${clipped(where(fault), 30)} ${PROBED[fault.fired]}`.trim();
+const isOnLinks = (fault, node) => fault.links.some((link) => link.includes(node));
+const isOn = (fault, node) => isOnLinks(fault, node) || fault.nodes.includes(node);
+const faultName = (fault) => `${fault.kind} ${clipped(fault.where, 30)} ${PROBED[fault.fired]}`.trim();
 
 const faultRow = (() => {
   const free = [];
@@ -218,8 +219,8 @@ function drawStrips(pen, node, y) {
   pen.strokeStyle = colour.fault;
   pen.lineWidth = 3;
   for (const fault of told.faults) {
-    if (!fault.nodes.includes(node) || healed(fault) < view.begin || fault.began_s > view.end) continue;
-    pen.setLineDash(fault.links.length ? [6, 3] : []);
+    if (!isOn(fault, node) || healed(fault) < view.begin || fault.began_s > view.end) continue;
+    pen.setLineDash(isOnLinks(fault, node) ? [6, 3] : []);
     pen.beginPath();
     pen.moveTo(xOf(fault.began_s), y + 3);
     pen.lineTo(Math.max(xOf(healed(fault)), xOf(fault.began_s) + 2), y + 3);

@@ -16,6 +16,7 @@ function timesOf(check) {
   const story = told.stories.find((one) => told.answer.checks[one.check] === check);
   const ends = story ? story.operations.flatMap((op) => [op.began_s, op.type === 'info' ? op.began_s : op.ended_s ?? op.began_s]) : [];
   if (check.time_s !== null) ends.push(check.time_s);
+  if (!ends.length) ends.push(told.violation.time_s - 1, told.violation.time_s); // a crash is noticed within a second
   const [begin, end] = [Math.min(...ends), Math.max(...ends)];
   const room = Math.max((end - begin) * 0.18, story ? 0.002 : 0.5);
   return [begin - room * 1.4, end + room];
@@ -33,9 +34,20 @@ function showFault(fault) {
   instrument.scrollIntoView({ block: 'start', behavior: 'smooth' });
 }
 
-const hasStory = (check) => told.stories.some((story) => told.answer.checks[story.check] === check);
-const violation = told.answer.checks.find((check) => check.validity === 'invalid' && (check.time_s !== null || hasStory(check)));
-const jump = violation ? element('button.primary', { type: 'button', onclick: () => showCheck(violation) }, 'Show it on the time axis') : '';
+function showLogs() {
+  flight++;
+  if (violation) setWindow(...timesOf(violation));
+  listing.window = '';
+  changed();
+  logPanel.scrollIntoView({ block: 'end', behavior: 'smooth' });
+}
+
+const recorded = ops.count + told.faults.length + told.samples.time.length + logLines.length > 0;
+const violation = told.violation && told.answer.checks[told.violation.check];
+const jumps = [
+  violation && recorded ? element('button.primary', { type: 'button', onclick: () => showCheck(violation) }, 'Show it on the time axis') : '',
+  violation && logLines.length ? element('button', { type: 'button', onclick: showLogs }, 'What the nodes logged') : '',
+];
 
 /* ---- the key filter */
 
@@ -83,15 +95,21 @@ if (told.samples.time.length) {
     legend('dead', 'dead'), legend('paused', 'paused'), legend('faulted', 'under a fault'), legend('cut', 'links cut or slowed')],
   () => LEADER_ROW + 2 + seenNodes.length * NODE_ROW, drawNodes, 'Roles and terms of the nodes'), nodeAt]);
 }
-tracks.push([track('Clients', [legend('write', 'write'), legend('read', 'read'), legend('fail', 'failed ×'), legend('unknown', 'unknown, open to the right')],
-  () => Math.max(1, ops.lanes.length) * CLIENT_ROW, drawClients, `${ops.count} operations of ${ops.lanes.length} clients`), operationAt]);
+const clientTrack = track('Clients', ['by the history’s process numbers ', legend('write', 'write'), legend('read', 'read'), legend('fail', 'failed ×'), legend('unknown', 'unknown, open to the right')],
+  () => Math.max(1, ops.lanes.length) * CLIENT_ROW, drawClients, `${ops.count} operations of ${ops.lanes.length} clients`);
+tracks.push([clientTrack, operationAt]);
+if (logLines.length) {
+  tracks.push([track('Logs', [legend('log', 'line'), legend('severe', 'warning or error'),
+    ...(hasMessages ? [legend('read', 'message: → sent, ← received; c7 is process 7')] : [])],
+  () => logNodes.length * LOG_ROW, drawLogs, `${logLines.length} log lines`), logAt]);
+}
 const painted = [overview, axis, ...tracks.map(([one]) => one)];
 
 const crosshair = element('div.crosshair', { hidden: true }, element('span'));
 const surface = element('div.surface', {}, element('div.head', {}, toolbar, overview.box, axis.box), ...tracks.map(([one]) => one.box), crosshair);
 const hintLine = element('p.hint', { 'aria-live': 'polite' });
 const instrument = element('section.instrument', { tabindex: '0', 'aria-label': 'Timeline. Arrow keys move, plus and minus zoom, '
-  + '0 shows all, n and p step through operations, slash searches a key, v jumps to the violation.' }, surface, hintLine);
+  + '0 shows all, n and p step through operations, slash searches a key, v jumps to the violation.' }, surface, hintLine, logLines.length ? logPanel : '');
 
 const HINT = 'drag to move · Ctrl + wheel or + − to zoom · Shift + drag a range · n p step through operations · / key · 0 all';
 hintLine.textContent = HINT;
@@ -102,6 +120,7 @@ function repaint() {
   const width = surface.clientWidth;
   view.left = width < 640 ? 58 : 84;
   view.width = Math.max(50, width - view.left - 6);
+  if (logLines.length) followLogs();
   for (const one of painted) one.paint();
   const length = view.end - view.begin;
   windowText.textContent = isWhole() ? `whole run, ${span(RUN_END)}` : `${moment(Math.max(0, view.begin), length / 100)} + ${span(length)}`;
@@ -149,6 +168,7 @@ takeHands(surface, (wanted) => {
   instrument.focus({ preventScroll: true });
   const content = under(event);
   view.selected = content?.operation ?? -1;
+  if (content?.line) listAround(content.line.time, content.line);
   show(content, event.clientX, event.clientY);
   changed();
 });
@@ -166,7 +186,7 @@ function step(by) {
     setWindow(ops.began[i] - half, ops.began[i] + half);
   }
   changed();
-  const area = tracks.at(-1)[0].canvas.getBoundingClientRect();
+  const area = clientTrack.canvas.getBoundingClientRect();
   show(tellOperation(i), area.left + xOf(ops.began[i]), area.top + (ops.lane[i] + 1) * CLIENT_ROW);
 }
 
@@ -185,8 +205,7 @@ const stories = told.stories.map((story) => element('section', {},
       `from ${moment(story.operations[0].began_s, 1e-3)}; moments in their order, not to scale`)),
   story === told.stories[0] ? '' : element('p', {}, told.answer.checks[story.check].sentence),
   storyOf(story)));
-const recorded = ops.count + told.faults.length + told.samples.time.length > 0;
-page.append(answer(jump), assumptions(), ...stories,
+page.append(answer(jumps), assumptions(), ...stories,
   recorded ? instrument : element('p.quiet', {}, 'Nothing was recorded: no operation, no fault, no look at a node.'), checks(showCheck), faultTable(showFault),
   element('div.pair', {}, latencyTable(), particulars()), tip);
 

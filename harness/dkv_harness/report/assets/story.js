@@ -25,9 +25,6 @@ function diagram({ operations, key }, width) {
   return svg;
 }
 
-/** As its lane is called below. */
-const clientOf = (op) => (op.index === null ? `process ${op.process}` : `client ${ops.lane[op.index]}`);
-
 /** Of unknown outcome: no end. */
 const endOf = (op) => (op.type === 'info' ? null : op.ended_s);
 
@@ -38,7 +35,7 @@ function interval(op, k, y, { x, left, width, unit }) {
   const row = shape('g', { class: `interval ${kind}` });
   row.append(shape('circle', { class: 'number', cx: 13, cy: y + 22, r: 9.5 }));
   row.append(text(String(k + 1), 13, y + 26, 'number', 'middle'));
-  if (left > 60) row.append(text(clientOf(op), 32, y + 19, 'who'), text(op.node ? `at ${clipped(op.node, 12)}` : `process ${op.process}`, 32, y + 33, 'whom'));
+  if (left > 60) row.append(text(`process ${op.process}`, 32, y + 19, 'who'), text(op.node ? `at ${clipped(op.node, 12)}` : '', 32, y + 33, 'whom'));
   const path = endOf(op) === null
     ? `M${end},${y + 20} H${begin} V${y + 36} H${end}`
     : `M${begin},${y + 20} H${Math.max(end, begin + 4)} V${y + 36} H${begin} Z`;
@@ -63,12 +60,11 @@ function distance(from, to, x, unit, y) {
 
 function storyTable({ operations }) {
   const zero = operations[0].began_s;
-  const nodeless = operations.every((op) => !op.node); // then whoever was answered is all that is known
-  const columns = ['', 'client', nodeless ? 'process' : 'node', 'operation', 'began', 'ended', 'outcome'];
+  const columns = ['', 'process', 'node', 'operation', 'began', 'ended', 'outcome'];
   const rows = operations.map((op, k) => element(op.culprit ? 'tr.culprit' : 'tr', {},
     element('td', {}, String(k + 1)),
-    element('td', {}, clientOf(op).replace('client ', '')),
-    element('td', {}, nodeless ? String(op.process) : op.node || '–'),
+    element('td', {}, String(op.process)),
+    element('td', {}, op.node || '–'),
     element('td.operation', {}, op.label),
     element('td.number', {}, `+${span(op.began_s - zero)}`),
     element('td.number', {}, op.ended_s === null ? '–' : `+${span(op.ended_s - zero)}`),

@@ -1,4 +1,4 @@
-/* What lies under a point of a track, in words: {title, rows, operation?} or null. */
+/* What lies under a point of a track, in words: {title, rows, operation?, line?} or null. */
 
 const NEAR = 4;
 
@@ -28,7 +28,7 @@ function tellOperation(i) {
       ['asked', ops.value(i) === null ? null : clipped(shown(ops.value(i)), 240)],
       ['answer', ops.type(i) === 'ok' && answer ? clipped(shown(ops.result(i)), 400) : null],
       ['error', ops.error(i)],
-      ['client', `${ops.lane[i]}, process ${ops.process(i)}`],
+      ['process', String(ops.process(i))],
       ['node', ops.node(i)],
       ['began', moment(ops.began[i], 1e-6)],
       ['ended', ops.ended[i] < Infinity ? `${moment(ops.ended[i], 1e-6)}, after ${span(ops.ended[i] - ops.began[i])}` : 'not before the run did'],
@@ -48,13 +48,12 @@ function tellFault(k) {
   const fault = told.faults[k];
   const { after_set_s: back, after_heal_s: later } = told.recoveries[k];
   return {
-    title: `${fault.kind} ${where(fault)}`,
+    title: `${fault.kind} ${fault.where}`,
     rows: [
       ['number', String(fault.fault)],
       ['from', moment(fault.began_s, 1e-3)],
       ['to', fault.healed_s === null ? 'never healed' : `${moment(fault.healed_s, 1e-3)}, after ${span(fault.healed_s - fault.began_s)}`],
       ['probe', FIRED[fault.fired]],
-      ['links', fault.links.length ? clipped(fault.links.map(([a, b]) => `${a}→${b}`).join(' '), 160) : null],
       ['detail', fault.detail || null],
       ['first ok', back === null ? 'never again' : `${span(back)} after it was set`],
       ['', later === null ? null : `${span(later)} after it was healed`],
@@ -71,7 +70,7 @@ function nodeAt(x, y) {
   if (!samples?.length) return null;
   if (time >= told.removed[node]) return { title: `${node}: no member any more`, rows: [['since', moment(told.removed[node], 1e-3)]] };
   const sample = samples[Math.max(0, lowerBound(samples.map((one) => one.time), time + 1e-9) - 1)];
-  const on = told.faults.filter((fault) => fault.nodes.includes(node) && fault.began_s <= time && time <= healed(fault));
+  const on = told.faults.filter((fault) => isOn(fault, node) && fault.began_s <= time && time <= healed(fault));
   return {
     title: `${node}: ${sample.process !== 'running' ? sample.process : sample.role || 'no answer'}`,
     rows: [

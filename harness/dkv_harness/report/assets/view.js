@@ -9,6 +9,8 @@ const view = {
   end: RUN_END + MARGIN,
   keys: null, // numbers of the keys that the filter lets through; null: all
   filter: '',
+  logText: '',
+  hidden: new Set(), // nodes, 'logs' and 'messages' whose lines are not listed
   selected: -1,
   left: 0, // of the time axis within a track, in CSS pixels
   width: 1,
@@ -82,12 +84,15 @@ function setFilter(text) {
 
 const passes = (i) => view.keys === null || view.keys.has(ops.keyNumber[i]);
 
-/* ---- the address: #t=3.2,4.1&key=k7 */
+/* ---- the address: #t=3.2,4.1&key=k7&text=vote&hide=n2,n3 */
 
 function readAddress() {
   const given = new URLSearchParams(location.hash.slice(1));
   const [begin, end] = (given.get('t') || '').split(',').map(Number);
   if (given.has('key')) setFilter(given.get('key'));
+  view.logText = given.get('text') ?? '';
+  view.hidden = new Set(given.get('hide')?.split(','));
+  changed();
   if (end > begin) setWindow(begin, end);
   return given.has('t');
 }
@@ -99,6 +104,8 @@ function writeAddress() {
     const parts = [];
     if (!isWhole()) parts.push(`t=${view.begin.toFixed(6)},${view.end.toFixed(6)}`);
     if (view.filter) parts.push(`key=${encodeURIComponent(view.filter)}`);
+    if (view.logText) parts.push(`text=${encodeURIComponent(view.logText)}`);
+    if (view.hidden.size) parts.push(`hide=${[...view.hidden].map(encodeURIComponent).join(',')}`);
     const hash = parts.length ? `#${parts.join('&')}` : ' ';
     if (hash.trim() !== location.hash) history.replaceState(null, '', hash === ' ' ? location.pathname + location.search : hash);
   }, 300);

@@ -1,0 +1,48 @@
+"""``LogFollower`` notes how long the nodes' logs are, many times a second, which puts their lines on the run's clock.
+
+A log's own times would not do: many programs write none, and faults set the nodes' clocks. Only sizes are noted, so
+a node that logs much costs the testbed nothing more. ``report.logs`` reads the lines.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from dkv_harness.history.records import LOG_LOOK_S, LOG_NAMES, LogSizes
+
+
+class LogFollower:
+    """``nodes`` is the folder that has a folder for each node. ``clock`` is the run's."""
+
+    def __init__(self, nodes: Path, clock: Callable[[], float], record: Callable[[LogSizes], None]) -> None:
+        self._nodes, self._clock, self._record = nodes, clock, record
+        self._sizes: dict[str, int] = {}
+        self._looked_wall_s = time.time()
+
+    async def run(self) -> None:
+        """Until it is cancelled. It returns at once for a system without processes."""
+        while self._nodes.is_dir():
+            self.look()
+            await asyncio.sleep(LOG_LOOK_S)
+
+    def look(self) -> None:
+        """Record the sizes that have changed, if any has."""
+        changed = {name: size for name, size in self._measure().items() if size != self._sizes.get(name, 0)}
+        before_s, self._looked_wall_s = self._looked_wall_s, time.time()
+        if changed:
+            self._sizes |= changed
+            now_s, wall_s = round(self._clock(), 6), round(self._looked_wall_s, 6)
+            self._record(LogSizes(time_s=now_s, wall_s=wall_s, waited_s=round(wall_s - before_s, 3), sizes=changed))
+
+    def _measure(self) -> dict[str, int]:
+        sizes = {}
+        with suppress(OSError):
+            for folder in self._nodes.iterdir():
+                for name in LOG_NAMES:
+                    with suppress(OSError):
+                        sizes[f"{folder.name}/{name}"] = (folder / name).stat().st_size
+        return sizes
