@@ -12,17 +12,17 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, chdir, contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 from dkv.errors import NodeExit
-from dkv_harness.chaos import seeds
+from dkv_harness.chaos import origin, seeds
 from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.run import Controller, Progress, Run
-from dkv_harness.chaos.shrink import Outcome, Shrinker
+from dkv_harness.chaos.shrink import Candidate, Outcome, Shrinker
 from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.process import module_command
@@ -159,8 +159,6 @@ REPEATED = (
     *("backups", "groups", "replicas", "fuse", "writeback_s"),
 )
 """What must be equal beside the plan for two runs to be the same."""
-MEASURED = 3
-"""Runs of the smallest plan at the end of a shrinking."""
 
 
 @dataclass(frozen=True)
@@ -191,9 +189,16 @@ class Setting:
 def chaos(*, as_json: bool, **options: Any) -> int:
     """The exit code. Raises HarnessError for trouble that is not the system's."""
     given = options["replay"] or options["shrink"]
-    setting = _setting(options, load_manifest(given) if given else None, as_json)
+    former = load_manifest(given) if given else None
+    setting = _setting(options, former, as_json)
     out = options["out"] or Path("runs") / datetime.now(UTC).strftime("%Y%m%d-%H%M%S")
+    undo = ExitStack()
     try:
+        if former and (folder := _folder_for(given, former, options["node_command"])):
+            print(f"working in {clean(str(folder))}, which has the run's program or adapter", file=sys.stderr)
+            out = out.absolute()
+            options |= {name: options[name].absolute() for name in ("replay", "shrink", "out") if options[name]}
+            undo.enter_context(chdir(folder))
         _warn_of_unchecked(options["system"], options["settings"])
         if options["shrink"]:
             return _shrink(options, out, setting)
@@ -209,8 +214,19 @@ def chaos(*, as_json: bool, **options: Any) -> int:
             raise UsageError(f"{REFUSED_SETTING}: {death.log_lines[-1]}") from death
         raise
     finally:
+        undo.close()
         if setting.kernel is not None:
             setting.kernel.close()
+
+
+def _folder_for(run: Path, former: Manifest, node_command: str | None) -> Path | None:
+    """Where to repeat the run, unless here. A ``node_command`` typed now is relative to here, so then only the run's
+    adapter is imported from that folder."""
+    names = origin.relative_names(former.system, None if node_command else former.node_command)
+    folder = origin.folder_for(names, Path.cwd(), former.started_in, run)
+    if folder != Path.cwd() and node_command:
+        sys.path.append(str(folder))
+    return None if folder == Path.cwd() or node_command else folder
 
 
 def _warn_of_unchecked(system: str, settings: Sequence[str]) -> None:
@@ -356,6 +372,7 @@ def execute(
         replicas=setting.replicas,
         fuse=setting.fuse,
         writeback_s=setting.writeback_s,
+        started_in=str(Path.cwd()) if origin.relative_names(plan.system, setting.node_command) else None,
     )
     files = RunFiles(out, manifest, plan, operations)
     target = build(
@@ -426,12 +443,14 @@ def _many(options: dict[str, Any], out: Path, setting: Setting) -> int:
 
 
 def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:
-    """Trials under ``out``; the smallest plan that failed ends as ``out``/smallest."""
+    """Trials under ``out``; a failed run of the best plan ends as ``out``/smallest, also after Ctrl-C."""
     original: Path = options["shrink"]
     known = load_verdict(original)
     names = {check.name for check in known.checks if check.validity is Validity.INVALID} if known else set()
     if known is not None and not names:
         raise UsageError(f"{original} did not fail: there is nothing to shrink")
+    if (smallest := out / "smallest").exists():
+        raise UsageError(f"{out} holds a shrunk plan already: give --out another directory")
     say = _sayer(setting.as_json)
     give_up = time.monotonic() + options["shrink_s"]
     trials = _Trials(out, replace(setting, as_json=True, keep_going=False, hold=False), names, say)
@@ -441,36 +460,38 @@ def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:
         f"looking, for at most {options['shrink_s']:g} s, for a smaller plan that fails as {original} did; a line a run"
     )
     try:
-        best = shrinker.shrink(pair)
-    except KeyboardInterrupt:
-        if trials.smallest is not None:
-            say(f"the smallest that failed so far: {trials.smallest}")
-        raise
+        shrinker.shrink(pair)
+    finally:
+        if (best := shrinker.best) is not None:
+            trials.keep_only(best.failures[-1], smallest)
+            say(_shrunk(shrinker, best))
+            say(shlex.join(["dkv-harness", "chaos", "--replay", str(smallest)]))
     if best is None:
         say(f"the plan of {original} did not fail again in {counted(shrinker.trials, 'run')}: nothing was shrunk")
         return VERDICTS[Validity.UNKNOWN]
-    failures = shrinker.measure(best, MEASURED)
-    say(
-        f"faults {len(pair[0].faults)} → {len(best[0].faults)}, seconds {pair[0].duration_s:g} → "
-        f"{best[0].duration_s:g}, clients {pair[0].clients} → {best[0].clients}; failed {failures} of {MEASURED}; "
-        f"{counted(shrinker.trials, 'run')}"
-    )
-    if trials.smallest is not None:
-        smallest = out / "smallest"
-        shutil.move(trials.smallest, smallest)
-        say(f"dkv-harness chaos --replay {smallest}")
     if setting.as_json:
-        print(json.dumps({"ok": True, "run": str(out / "smallest"), "failed": failures, "of": MEASURED}))
+        print(json.dumps({"ok": True, "run": str(smallest), "failed": len(best.failures), "of": best.runs}))
     return VERDICTS[Validity.INVALID]
 
 
+def _shrunk(shrinker: Shrinker, best: Candidate) -> str:
+    whole = shrinker.kept[0]
+    before, after, runs = whole.pair[0], best.pair[0], counted(shrinker.trials, "run")
+    if best is whole:
+        return f"no smaller plan was found that fails as often as the whole plan, which {whole.tally}; {runs}"
+    return (
+        f"faults {len(before.faults)} → {len(after.faults)}, seconds {before.duration_s:g} → {after.duration_s:g}, "
+        f"clients {before.clients} → {after.clients}; {best.tally}; the whole plan {whole.tally}; {runs}"
+    )
+
+
 class _Trials:
-    """Runs of candidates; keeps the directory of the last that failed, and of the others nothing."""
+    """Runs candidates. Of a run that fails it keeps the records and logs, and of any other nothing."""
 
     def __init__(self, out: Path, setting: Setting, names: set[str], say: Callable[[str], None]) -> None:
         self._out, self._setting, self._names, self._say = out, setting, names, say
         self._count = 0
-        self.smallest: Path | None = None
+        self._failed: list[Path] = []
 
     def run(self, pair: Pair) -> Outcome:
         self._count += 1
@@ -478,19 +499,27 @@ class _Trials:
         try:
             verdict = execute(pair, path, self._setting)
         except (Refused, Undecided) as error:  # a cluster that did not start shows nothing, and ends nothing
-            self._say(f"a run is not counted: {error}")
-            shutil.rmtree(path)
+            self._say(f"a run could not be done, and counts as one that did not fail: {error}")
+            shutil.rmtree(path, ignore_errors=True)
             return Outcome(False)
         failed = {check.name for check in verdict.checks if check.validity is Validity.INVALID}
         if not (failed & self._names if self._names else failed):
             shutil.rmtree(path)
             return Outcome(False)
-        if self.smallest is not None:
-            shutil.rmtree(self.smallest)
-        self.smallest = path
+        self._failed.append(path)
+        for data in (path / CLUSTER).glob("nodes/*/data"):
+            shutil.rmtree(data, ignore_errors=True)
+        return Outcome(True, float(verdict.statistics.get("violation_seen_s", pair[0].duration_s)), path)
+
+    def keep_only(self, outcome: Outcome, path: Path) -> None:
+        """Move that run to ``path``, write its reports, and delete the other runs."""
+        assert outcome.run in self._failed, "only the directories of failed runs are there"
+        for run in self._failed:
+            if run == outcome.run:
+                run.rename(path)
+            else:
+                shutil.rmtree(run)
         reports.write(path)
-        shutil.rmtree(path / CLUSTER / "nodes", ignore_errors=True)
-        return Outcome(True, float(verdict.statistics.get("violation_seen_s", pair[0].duration_s)))
 
 
 def _sayer(as_json: bool) -> Callable[[str], None]:

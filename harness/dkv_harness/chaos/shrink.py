@@ -1,13 +1,15 @@
 """``Shrinker`` looks for a smaller plan that still fails, for ``chaos --shrink``: delta debugging with real runs.
 
-Real processes do not repeat themselves exactly, so each candidate is run up to ``reruns`` times, and counts as failing
-if one run fails; what is said of the result is "failed k of n", never more.
+Real processes do not repeat themselves exactly, so every plan is run several times, and what is said of it is
+"failed k of n". Invariant: the plan that is handed over failed at least as often as each plan that was kept before it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from fractions import Fraction
+from pathlib import Path
 
 from dkv_harness.checker.delta_debugging import minimize
 from dkv_harness.faults.fault import milli
@@ -21,14 +23,36 @@ WHOLE = 5
 """Times as many runs of the whole plan: if that does not fail again, nothing can be shrunk."""
 ROUNDS_MAX = 3
 """Halvings of a fault's time, and of the number of clients."""
+CONFIRMATIONS = 3
+"""Further runs of the best plan. Among many candidates, one will have failed its few runs by luck."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """Of one run. ``at_s``: when the violation was seen."""
+    """The result of one run. ``at_s`` is when the violation was seen, and ``run`` the directory of a failed run."""
 
     failed: bool
     at_s: float = 0.0
+    run: Path | None = None
+
+
+@dataclass
+class Candidate:
+    """A plan with the outcomes of all its runs. ``name`` says what it changes."""
+
+    name: str
+    pair: Pair
+    runs: int = 0
+    failures: list[Outcome] = field(default_factory=list)
+    is_confirmed: bool = False
+
+    @property
+    def rate(self) -> Fraction:
+        return Fraction(len(self.failures), self.runs)
+
+    @property
+    def tally(self) -> str:
+        return f"failed {len(self.failures)} of {self.runs}"
 
 
 @dataclass
@@ -40,83 +64,91 @@ class Shrinker:
     say: Callable[[str], None]
     more: Callable[[], bool] = lambda: True
     trials: int = field(default=0, init=False)
-    last: Outcome = field(default=Outcome(False), init=False)
-    """The last failing one."""
+    kept: list[Candidate] = field(default_factory=list, init=False)
+    """The whole plan, and then each smaller one that took its place."""
 
-    def shrink(self, pair: Pair) -> Pair | None:
-        """The smallest found; None if even the whole plan did not fail again."""
-        if not self._fails("the whole plan", pair, WHOLE * self.reruns):
-            return None
-        best = self._until_violation(pair)
-        best = self._fewer_faults(best)
-        best = self._shorter_faults(best)
-        best = self._fewer_clients(best)
-        return self._until_violation(best)
+    @property
+    def best(self) -> Candidate | None:
+        """The smallest of the plans that failed most often; None if even the whole plan has not failed."""
+        return max(reversed(self.kept), key=lambda candidate: candidate.rate, default=None)
 
-    def measure(self, pair: Pair, times: int) -> int:
-        """How often the plan fails, of so many runs."""
-        failures = 0
-        for number in range(1, times + 1):
-            self.trials += 1
-            failures += self.trial(pair).failed
-            self.say(f"the smallest plan failed {failures} of {number}")
-        return failures
+    def shrink(self, pair: Pair) -> Candidate | None:
+        """Search, and return ``best``."""
+        whole = Candidate("the whole plan", pair)
+        while whole.runs < (self.reruns if whole.failures else WHOLE * self.reruns) and self.more():
+            self._run(whole)
+            self.kept = [whole] if whole.failures else []
+        if self.kept:
+            self._until_violation()
+            self._fewer_faults()
+            self._shorter_faults()
+            self._fewer_clients()
+            self._until_violation()
+            self._confirm()
+        return self.best
 
-    def _fails(self, what: str, pair: Pair, reruns: int = 0) -> bool:
-        """Whether one of at most ``reruns`` runs does; if the time is over, none is made."""
-        reruns = reruns or self.reruns
-        for number in range(1, reruns + 1):
+    @property
+    def _pair(self) -> Pair:
+        return self.kept[-1].pair
+
+    def _run(self, candidate: Candidate) -> None:
+        outcome = self.trial(candidate.pair)
+        self.trials += 1
+        candidate.runs += 1
+        if outcome.failed:
+            candidate.failures.append(outcome)
+        self.say(f"{candidate.name}: {candidate.tally}")
+
+    def _try(self, name: str, pair: Pair) -> bool:
+        """Keep the plan if it fails as often as the last one. Its runs end as soon as it no longer can."""
+        candidate, passes_max = Candidate(name, pair), self.reruns * (1 - self.kept[-1].rate)
+        while candidate.runs < self.reruns:
             if not self.more():
                 return False
-            self.trials += 1
-            outcome = self.trial(pair)
-            if outcome.failed:
-                self.last = outcome
-                self.say(f"{what}: failed 1 of {number}")
-                return True
-            self.say(f"{what}: failed 0 of {number}")
-        return False
+            self._run(candidate)
+            if candidate.runs - len(candidate.failures) > passes_max:
+                return False
+        self.kept.append(candidate)
+        return True
 
-    def _until_violation(self, pair: Pair) -> Pair:
+    def _confirm(self) -> None:
+        """Run the best plan again, and then whichever is best after that. Only the first is run when time is over."""
+        while (best := self.best) and not best.is_confirmed:
+            self.say(f"running the best plan {CONFIRMATIONS} times more ({best.name})")
+            for _ in range(CONFIRMATIONS):
+                self._run(best)
+            best.is_confirmed = True
+            if not self.more():
+                return
+
+    def _until_violation(self) -> None:
         """What comes after the violation has no part in it; but a later violation of a rerun may be cut off."""
-        end_s = milli(self.last.at_s + MARGIN_S)
-        if end_s >= pair[0].duration_s:
-            return pair
-        shorter = plan.until(pair, end_s)
-        return shorter if self._fails(f"only {end_s:.1f} s", shorter) else pair
+        end_s = milli(max(failure.at_s for failure in self.kept[-1].failures) + MARGIN_S)
+        if end_s < self._pair[0].duration_s:
+            self._try(f"only {end_s:.1f} s", plan.until(self._pair, end_s))
 
-    def _fewer_faults(self, pair: Pair) -> Pair:
+    def _fewer_faults(self) -> None:
+        pair = self._pair
+
         def fails(numbers: Sequence[int]) -> bool:
-            return self._fails(f"faults {_listed(numbers)}", plan.with_faults(pair, numbers))
+            return self._try(f"faults {','.join(map(str, numbers)) or 'none'}", plan.with_faults(pair, numbers))
 
         numbers = [fault.number for fault in pair[0].faults]
-        if not numbers or fails([]):  # Asked first, because one run then settles it.
-            return plan.with_faults(pair, [])
-        return plan.with_faults(pair, minimize(numbers, lambda fewer: bool(fewer) and fails(fewer)))
+        if numbers and not fails([]):  # Asked first, because one candidate then settles it.
+            minimize(numbers, lambda fewer: bool(fewer) and fails(fewer))
 
-    def _shorter_faults(self, pair: Pair) -> Pair:
-        for number in [fault.number for fault in pair[0].faults]:
+    def _shorter_faults(self) -> None:
+        for fault in self._pair[0].faults:
+            half_s = fault.duration_s
             for _ in range(ROUNDS_MAX):
-                lasts_s = next(fault.duration_s for fault in pair[0].faults if fault.number == number)
-                half_s = milli(lasts_s / 2)
-                shorter = plan.with_durations(pair, {number: half_s})
-                if half_s < SHORTEST_S or not self._fails(f"fault {number} for {half_s:g} s", shorter):
+                half_s = milli(half_s / 2)
+                shorter = plan.with_durations(self._pair, {fault.number: half_s})
+                if half_s < SHORTEST_S or not self._try(f"fault {fault.number} for {half_s:g} s", shorter):
                     break
-                pair = shorter
-        return pair
 
-    def _fewer_clients(self, pair: Pair) -> Pair:
+    def _fewer_clients(self) -> None:
         for _ in range(ROUNDS_MAX):
-            clients = plan.clients_of(pair[1])
+            clients = plan.clients_of(self._pair[1])
             half = clients[: len(clients) // 2]
-            if not half:
+            if not half or not self._try(f"{len(half)} of {len(clients)} clients", plan.with_clients(self._pair, half)):
                 break
-            fewer = plan.with_clients(pair, half)
-            if not self._fails(f"{len(half)} of {len(clients)} clients", fewer):
-                break
-            pair = fewer
-        return pair
-
-
-def _listed(numbers: Sequence[int]) -> str:
-    return ",".join(map(str, numbers)) or "none"

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from pathlib import Path
 
 import pytest
 from dkv_harness.chaos.run import Run
-from dkv_harness.chaos.shrink import WHOLE, Outcome, Shrinker
+from dkv_harness.chaos.shrink import CONFIRMATIONS, WHOLE, Outcome, Shrinker
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.history.records import Validity
 from dkv_harness.plan.plan import Pair
@@ -43,12 +44,11 @@ def test_a_bug_that_needs_one_kind_of_fault_is_left_with_that_fault(tmp_path: Pa
     shrinker = Shrinker(trial, 1, said.append)
     best = shrinker.shrink(pair)
     assert best is not None
-    plan, operations = best
+    plan, operations = best.pair
     assert [fault.kind for fault in plan.faults] == ["kill-all"]
     assert plan.clients < pair[0].clients
     assert len(operations) < len(pair[1])
-    assert shrinker.measure(best, 2) == 2
-    assert said[-1] == "the smallest plan failed 2 of 2"
+    assert said[-1] == f"{best.name}: failed 4 of 4"
 
 
 def test_what_does_not_fail_again_is_not_shrunk() -> None:
@@ -63,14 +63,59 @@ def test_when_the_time_is_over_the_best_so_far_counts() -> None:
     pair = planned(4, "kill,partition", duration_s=25.0)
     best = shrinker.shrink(pair)
     assert best is not None
-    assert len(best[0].faults) <= len(pair[0].faults)
-    assert shrinker.trials == 4
+    assert len(best.pair[0].faults) <= len(pair[0].faults)
+    assert shrinker.trials == 4 + CONFIRMATIONS
 
 
-def test_a_candidate_fails_if_one_of_its_runs_does() -> None:
+def test_one_failure_is_enough_where_the_whole_plan_fails_rarely() -> None:
     """The whole plan fails at its sixth run, the plan without faults at its second."""
     outcomes = iter([*[False] * 5, True, False, True])
     shrinker = Shrinker(lambda _: Outcome(next(outcomes, False), 99.0), 2, lambda _: None)
     best = shrinker.shrink(planned(1, "kill"))
     assert best is not None
-    assert best[0].faults == ()
+    assert (best.pair[0].faults, best.tally) == ((), "failed 1 of 5")
+
+
+def scripted(pair: Pair, whole: str, smaller: dict[int, str]) -> Shrinker:
+    """Runs fail at each x of a script. Smaller plans have theirs by their number of clients, and need every fault."""
+    scripts = {clients: iter(script) for clients, script in {**smaller, pair[0].clients: whole}.items()}
+
+    def trial(tried: Pair) -> Outcome:
+        return Outcome(tried[0].faults == pair[0].faults and next(scripts[tried[0].clients]) == "x", 99.0)
+
+    return Shrinker(trial, 2, lambda _: None)
+
+
+@pytest.mark.parametrize(
+    ("whole", "smaller", "clients", "tally"),
+    [
+        ("xx", {3: "xx", 1: "xxxxx"}, 1, "failed 5 of 5"),
+        ("xx", {3: "xxxxx", 1: "x."}, 3, "failed 5 of 5"),  # It fails less often.
+        ("xx", {3: "xxxxx", 1: "xx..."}, 3, "failed 5 of 5"),  # It was lucky at first.
+        ("xxxxx", {3: "xxx.x", 1: "xx..."}, 6, "failed 5 of 5"),
+        ("xx...", {3: "xx.x.", 1: "xxx.."}, 1, "failed 3 of 5"),
+        ("x.", {3: ".xxxx", 1: ".."}, 3, "failed 4 of 5"),
+    ],
+)
+def test_the_smallest_of_the_plans_that_fail_most_often_is_handed_over(
+    whole: str, smaller: dict[int, str], clients: int, tally: str
+) -> None:
+    pair = planned(1, "kill")
+    best = scripted(pair, whole, smaller).shrink(pair)
+    assert best is not None
+    assert (best.pair[0].clients, best.tally) == (clients, tally)
+
+
+def test_a_bug_that_gets_rare_in_small_plans_is_handed_over_in_a_plan_that_shows_it() -> None:
+    """It always shows with all six clients and any fault, and else once in five runs."""
+    pair, rng = planned(4, "kill,partition", duration_s=25.0, rate=5.0), random.Random(1)
+
+    def is_sure(tried: Pair) -> bool:
+        return tried[0].clients == 6 and bool(tried[0].faults)
+
+    for _ in range(30):
+        shrinker = Shrinker(lambda tried: Outcome(is_sure(tried) or rng.random() < 0.2, 99.0), 2, lambda _: None)
+        best = shrinker.shrink(pair)
+        assert best is not None
+        assert is_sure(best.pair)
+        assert best.tally == "failed 5 of 5"

@@ -1,0 +1,44 @@
+"""Finds the folder from which a kept run can be repeated.
+
+A node command such as ``./my-raft`` and an adapter such as ``my_adapter:MyStore`` name files relative to the folder
+in which the run was started. The current folder is preferred if it has them, so that a replay tries the program that
+the user is working on, which may be another checkout.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from collections.abc import Collection
+from pathlib import Path
+
+PROJECT_FILES = ("Cargo.toml", "go.mod", "package.json", "pyproject.toml", "pom.xml", "deps.edn", "Makefile")
+"""What a command that names no file, such as ``cargo run``, may look for."""
+
+
+def relative_names(system: str, node_command: str | None) -> set[str]:
+    """The files that these may mean, and the packages, with a slash. Most are mere words, and exist nowhere."""
+    words = re.findall(r"""[^\s'"=;&|]+""", node_command or "")
+    modules = re.findall(r"\s-m\s*([\w.]+)", node_command or "") + re.findall(r"^([\w.]+):", system)
+    names = {*words, *(module.replace(".", "/") + end for module in modules for end in ("/", ".py"))}
+    return {name for name in names if not name.startswith(("/", "-")) and name.strip("./")}
+
+
+def folder_for(names: Collection[str], here: Path, started_in: str | None, run: Path) -> Path:
+    """The first that has most of ``names``: ``here``, where the run was started, or a folder above the run.
+
+    The last finds a project that was moved with its runs, and serves runs that did not note where they were started.
+    A folder to which every user may write, such as /tmp, is not taken for a project.
+    """
+    known = [here, *([Path(started_in)] if started_in else [])]
+    above = [folder for folder in run.resolve().parents if not folder.stat().st_mode & stat.S_IWOTH]
+    found = max([*known, *above], key=lambda folder: _count(folder, names))
+    if names and not _count(found, names):
+        return max(known, key=lambda folder: _count(folder, PROJECT_FILES))
+    return found
+
+
+def _count(folder: Path, names: Collection[str]) -> int:
+    """A mere word counts only as a file: ``go run .`` means neither ~/go nor /run."""
+    return sum((os.path.exists if "/" in name else os.path.isfile)(folder / name) for name in names)
