@@ -9,10 +9,12 @@ from dkv_harness.cluster.layout import Layout
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.catalog import KINDS, asked
 from dkv_harness.faults.fault import Family
+from dkv_harness.faults.shaping import Duplicate
 from dkv_harness.system import Ability
 from dkv_harness.systems import faketime, registry, relay
 from dkv_harness.systems.adapted import CLOCKS, abilities_of, on_request_of
 from dkv_harness.systems.adapter import Adapter
+from dkv_harness.systems.maelstrom import Maelstrom
 
 RELAYED = (Ability.SHAPE, Ability.CLIENTS)
 
@@ -38,6 +40,8 @@ class Means:
         if self.adapter is None:
             return kinds
         words = {word.strip() for word in faults.split(",")}
+        if issubclass(self.adapter, Maelstrom) and Duplicate.name not in words:  # Its network doubles no message.
+            kinds = tuple(kind for kind in kinds if kind != Duplicate.name)
         if self.adapter.clocks is None and Family.CLOCK not in words:
             kinds = tuple(kind for kind in kinds if kind in words or not clocks_of([kind]))
         if len(clocks := clocks_of(kinds)) > 1:  # libfaketime cannot move them apart.

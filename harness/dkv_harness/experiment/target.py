@@ -22,7 +22,7 @@ from dkv_harness.faults.catalog import needs_disks
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.links import Links
 from dkv_harness.faults.world import Clocks, DataFiles, Disks, FaultHooks, World
-from dkv_harness.system import Backups, Certificates, Client, Gossip, Link, Members, Network, System
+from dkv_harness.system import CLIENTS, Backups, Certificates, Client, Gossip, Link, Members, Network, System
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem
 from dkv_harness.systems.adapted_lock import LockedRegisters
@@ -34,7 +34,10 @@ from dkv_harness.systems.dkv_backups import DkvBackups
 from dkv_harness.systems.dkv_client import DkvClient, MakeClient
 from dkv_harness.systems.dkv_lock import FencedRegisters, LockClient
 from dkv_harness.systems.dkv_txn import TxnClient
+from dkv_harness.systems.maelstrom import Maelstrom
+from dkv_harness.systems.maelstrom_links import CarriedLinks
 from dkv_harness.systems.network_kernel import KernelNetwork
+from dkv_harness.systems.split_network import SplitNetwork
 from dkv_harness.workloads.pipelines import MakePipeliner
 from dkv_harness.workloads.watchers import Watches
 
@@ -266,6 +269,12 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
     """The target of a foreign system. Only what its adapter promises is judged."""
     adapter, registers = system.adapter, FencedRegisters()
 
+    links: Network | None = network
+    effects: Callable[[Link], int] | None = network.effects if network else None
+    if network is not None and isinstance(adapter, Maelstrom):
+        carried = CarriedLinks(lambda: system.layout)
+        links, effects = SplitNetwork(network, carried), partial(_effects, network, carried)
+
     def for_workload(client: Client) -> Client:
         if workload == "lock":
             return LockedRegisters(registers, client)
@@ -274,7 +283,7 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
     return Target(
         system,
         lambda node, timeout_s: for_workload(system.client_at(node, timeout_s)),
-        network,
+        links,
         for_workload=for_workload,
         hear_start=partial(setattr, system, "say"),
         watch=lambda: nullcontext(AdaptedWatches(adapter, system.layout)),
@@ -282,7 +291,7 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
         files=system,
         disks=system if system.fuse else None,
         clocks=system.clocks,
-        packet_effects=network.effects if network else None,
+        packet_effects=effects,
         log_indexes=adapter.log_indexes,
         ordered_tokens=adapter.ordered_tokens and workload not in ("lock", *BY_TRANSACTIONS),
         digests=None if type(adapter).digest is Adapter.digest else system.digests,
@@ -290,6 +299,10 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
         reads_at_followers=adapter.reads_at_followers,
         cas_creates=adapter.cas_creates,
     )
+
+
+def _effects(kernel: KernelNetwork, carried: CarriedLinks, link: Link) -> int:
+    return kernel.effects(link) if CLIENTS in link else carried.effects(link)
 
 
 def _rest(run_dir: RunDir, node: str) -> str:

@@ -37,12 +37,13 @@ from dkv_harness.cluster.survey import statuses
 from dkv_harness.disk.operations import Faults
 from dkv_harness.errors import Undecided, in_words
 from dkv_harness.history.records import NodeSample, ReplicaSample
-from dkv_harness.system import CLIENTS, Ability, Change, Link, Network, NotApplied, Shape, Unknown
+from dkv_harness.system import Ability, Change, Link, Network, NotApplied, Shape, Unknown
 from dkv_harness.systems import crashes, network_kernel
 from dkv_harness.systems.dkv_client import DkvClient, MakeClient
 from dkv_harness.systems.dkv_pipeline import DkvPipeliner
 from dkv_harness.systems.fault_port import Call, FaultPorts
 from dkv_harness.systems.network_kernel import KernelNetwork
+from dkv_harness.systems.split_network import SplitNetwork
 from dkv_harness.systems.supervised import Supervised
 
 # The network as the nodes themselves break it: by the hook in each node's transport, told over its fault port.
@@ -106,27 +107,6 @@ MOVE_S = 5.0
 """A move that other faults hold up for longer goes on with nobody waiting for it."""
 ASKED_S = 2.0
 """For a node that was asked alone: it has done what it can long before."""
-
-
-class SplitNetwork:
-    """Cut by the kernel, shaped by the nodes' own hook: each does what it does best. The hook knows no clients."""
-
-    def __init__(self, cutter: Network, shaper: Network) -> None:
-        self.cutter, self.shaper = cutter, shaper
-        self.name = cutter.name
-
-    async def cut(self, links: Sequence[Link]) -> None:
-        await self.cutter.cut(links)
-
-    async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        await self.cutter.shape({link: shape for link, shape in shapes.items() if CLIENTS in link})
-        await self.shaper.shape({link: shape for link, shape in shapes.items() if CLIENTS not in link})
-
-    async def heal(self) -> None:
-        await asyncio.gather(self.cutter.heal(), self.shaper.heal())
-
-    async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
-        return await self.cutter.passes(links)
 
 
 class DkvSystem(Supervised):

@@ -3,8 +3,8 @@
 It starts the program, sends it ``init``, and then carries its lines unchanged: to other nodes over TCP between the
 nodes' own addresses, so that the kernel's partitions apply, and to clients through the node that they are connected to.
 
-Invariant: as in Maelstrom's network, a message may be lost or late, and is never changed or delivered twice. Nothing
-waits for a slow receiver: what does not fit its buffer is dropped.
+Invariant: as in Maelstrom's network, a message may be lost, late or overtaken, and is never changed or delivered twice.
+Nothing waits for a slow receiver: what does not fit its buffer is dropped.
 """
 
 from __future__ import annotations
@@ -13,15 +13,18 @@ import argparse
 import asyncio
 import json
 import os
+import random
 import re
 import signal
 import sys
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import closing, suppress
+from pathlib import Path
 from typing import NoReturn
 
 from dkv.runtime import linux
 from dkv_harness.cluster.process import die_with_parent
+from dkv_harness.systems.maelstrom_links import Carrier, home_of
 
 LINE_BYTES_MAX = BUFFER_BYTES_MAX = 16 << 20
 """For a message that holds a whole log."""
@@ -89,11 +92,12 @@ def _host_and_port(address: str) -> tuple[str, int]:
 class Router:
     """``nodes`` has the address at which each node, this one too, takes messages from the others."""
 
-    def __init__(self, name: str, nodes: Mapping[str, str], program: asyncio.subprocess.Process) -> None:
+    def __init__(self, name: str, nodes: Mapping[str, str], program: asyncio.subprocess.Process, home: Path) -> None:
         self._name, self._nodes, self._program = name, nodes, program
         self._links: dict[str, asyncio.StreamWriter] = {}
         self._clients: dict[str, asyncio.StreamWriter] = {}
         self._is_initialized = asyncio.Event()
+        self._carrier = Carrier(home, random.Random())
 
     async def serve(self, clients_address: str) -> None:
         """Listen from when the program has answered ``init``. Raises ProtocolError if it does not."""
@@ -129,7 +133,7 @@ class Router:
                 raise ProtocolError(f"answered init with {line.strip().decode()!r:.200}, and not with init_ok")
             self._is_initialized.set()
         elif node != self._name:
-            _send(self._links.get(node), line)
+            self._carrier.carry(self._nodes[node], line, lambda late: _send(self._links.get(node), late))
         else:
             _send(self._program.stdin if dest == node else self._clients.get(dest), line)
 
@@ -174,7 +178,7 @@ async def run(name: str, nodes: Mapping[str, str], clients_address: str, data_di
         )
     except OSError as error:
         sys.exit(f"dkv-harness: {command[0]} cannot be started: {error.strerror}. A script needs its #! line")
-    router = Router(name, nodes, program)
+    router = Router(name, nodes, program, home_of(data_dir))
     try:
         async with asyncio.TaskGroup() as group:
             group.create_task(router.serve(clients_address))

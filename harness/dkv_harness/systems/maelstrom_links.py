@@ -1,0 +1,125 @@
+"""Faults of links for a Maelstrom program: its messages are delayed, dropped and reordered one by one.
+
+They travel over TCP, which would repair whatever the kernel's network did to their packets. So the sending node's
+``Carrier`` shapes them, as ``CarriedLinks`` in the testbed tells it. The two talk through files beside the node's data
+directory, which works while a node is paused or dead, and holds across its restarts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import random
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+
+import msgspec
+
+from dkv_harness.errors import in_words
+from dkv_harness.system import Link, Shape
+from dkv_harness.systems.adapter import Node
+from dkv_harness.systems.relay import Line
+
+SHAPES = "links.json"
+"""The shapes of a node's outgoing links, by the receiver's address."""
+EFFECTS = "effects-{}"
+"""By the receiver's address, a file that grows by one byte for each message that was late, lost or overtaken."""
+WAITING_BYTES_MAX = 64 << 20
+"""Of delayed messages, four of the longest. Further ones are dropped."""
+
+
+class Carrier:
+    """Shapes what one node sends. ``home`` is the folder of its files. As in Maelstrom, no message is doubled."""
+
+    def __init__(self, home: Path, rng: random.Random) -> None:
+        self._home, self._rng = home, rng
+        self._told = b""
+        self._lines: dict[str, Line] = {}
+        self._waiting: dict[str, list[tuple[float, int, bytes]]] = {}
+        """By address, a heap of the delayed messages with their arrival times and numbers."""
+        self._waiting_bytes = self._sent = 0
+        self._newest: dict[str, int] = {}
+        """By address, the highest number of a message that has arrived."""
+
+    def carry(self, address: str, message: bytes, deliver: Callable[[bytes], None]) -> str:
+        """Call ``deliver`` now, later or never. Returns the message's fate in words, or "" if it goes at once."""
+        loop, line = asyncio.get_running_loop(), self._line(address)
+        self._sent += 1
+        now_s = loop.time()
+        arrivals = [now_s] if line is None else line.arrivals(now_s, len(message), self._rng)
+        if not arrivals or self._waiting_bytes > WAITING_BYTES_MAX:
+            self._count(address)
+            return "lost"
+        heapq.heappush(self._waiting.setdefault(address, []), (arrivals[0], self._sent, message))
+        self._waiting_bytes += len(message)
+        if arrivals[0] <= now_s:
+            self._arrive(address, now_s, deliver)
+            return ""
+        if line is not None and not line.shape.reorder:  # Reordering has had an effect only if a message is overtaken.
+            self._count(address)
+        loop.call_at(arrivals[0], self._arrive, address, arrivals[0], deliver)
+        return f"{(arrivals[0] - now_s) * 1000:.0f} ms late"
+
+    def _arrive(self, address: str, until_s: float, deliver: Callable[[bytes], None]) -> None:
+        """The heap keeps the order of messages with one arrival time, which the loop's timers do not."""
+        waiting = self._waiting[address]
+        while waiting and waiting[0][0] <= until_s:
+            _, number, message = heapq.heappop(waiting)
+            self._waiting_bytes -= len(message)
+            if number < self._newest.get(address, 0):
+                self._count(address)
+            else:
+                self._newest[address] = number
+            deliver(message)
+
+    def _line(self, address: str) -> Line | None:
+        try:
+            told = (self._home / SHAPES).read_bytes()
+        except FileNotFoundError:
+            return None
+        if told != self._told:
+            shapes = msgspec.json.decode(told, type=dict[str, Shape])
+            kept = {to: line for to, line in self._lines.items() if line.shape == shapes.get(to)}
+            self._told, self._lines = told, {to: kept.get(to) or Line(shape) for to, shape in shapes.items()}
+        return self._lines.get(address)
+
+    def _count(self, address: str) -> None:
+        with _effects_file(self._home, address).open("ab") as file:
+            file.write(b".")
+
+
+class CarriedLinks:
+    """The testbed's end, a ``split_network.Shaper``. ``layout`` gives the nodes once they are laid out."""
+
+    def __init__(self, layout: Callable[[], Sequence[Node]]) -> None:
+        self._layout = layout
+
+    async def shape(self, shapes: Mapping[Link, Shape]) -> None:
+        """Exactly these links are shaped from now on. Raises Refused."""
+        for node in self._layout():
+            own = {self._node(to).peer_address: shape for (by, to), shape in shapes.items() if by == node.name}
+            draft = home_of(node.data_dir) / f"{SHAPES}.new"
+            with in_words():
+                draft.write_bytes(msgspec.json.encode(own))
+                draft.replace(draft.with_name(SHAPES))
+
+    async def heal(self) -> None:
+        await self.shape({})
+
+    def effects(self, link: Link) -> int:
+        """How many messages of this link were late, lost or overtaken so far."""
+        sender, receiver = map(self._node, link)
+        file = _effects_file(home_of(sender.data_dir), receiver.peer_address)
+        return file.stat().st_size if file.exists() else 0
+
+    def _node(self, name: str) -> Node:
+        return next(node for node in self._layout() if node.name == name)
+
+
+def home_of(data_dir: str) -> Path:
+    """The folder beside a node's data directory, which faults of disks do not touch."""
+    return Path(data_dir).parent
+
+
+def _effects_file(home: Path, address: str) -> Path:
+    return home / EFFECTS.format(address.replace(":", "-"))  # CI systems refuse to keep a file with a colon.
