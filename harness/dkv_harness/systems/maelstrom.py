@@ -37,6 +37,8 @@ DEFINITE = {
 }
 """The errors by which a program says that nothing happened. After any other code, its own too, the outcome is open."""
 INDEFINITE = {0: "timeout", 13: "crash"}
+FIRST_NODE = "first_node"
+"""The setting that numbers the nodes from 0, as Maelstrom does, or from 1."""
 TEXT_CHARS_MAX = 200
 """Of an error's text, which the history has for each failed operation."""
 OTHERS_FROM = 10**9
@@ -86,10 +88,10 @@ def error_of(reply: Body, asked: str) -> NotApplied | Unknown | None:
 class MaelstromConnection(TcpConnection):
     """One client. Any node may reply to it, and the reply comes back through the node that was asked."""
 
-    def introduce(self, node: Node, nodes: Sequence[Node], keys: Numbering, values: Numbering) -> None:
-        """Called once, before the first request."""
-        self._node, self._nodes, self._keys, self._values = node, nodes, keys, values
-        self._name, self._asked = client_name(1 + secrets.randbelow(CLIENTS), node.number), 0
+    def introduce(self, number: int, nodes: Mapping[str, Node], keys: Numbering, values: Numbering) -> None:
+        """Called once, before the first request. ``number`` and the names of ``nodes`` are the program's."""
+        self._node, self._nodes, self._keys, self._values = f"n{number}", nodes, keys, values
+        self._name, self._asked = client_name(1 + secrets.randbelow(CLIENTS), number), 0
 
     async def read(self, key: str) -> Version:
         try:
@@ -115,12 +117,12 @@ class MaelstromConnection(TcpConnection):
         self.answering = None
         body = {"type": kind, "msg_id": self._asked, "key": self._keys.number(key)}
         body |= {field: self._values.number(text) for field, text in (values or {}).items()}
-        self.send(json.dumps({"src": self._name, "dest": self._node.name, "body": body}).encode() + b"\n")
+        self.send(json.dumps({"src": self._name, "dest": self._node, "body": body}).encode() + b"\n")
         while True:  # A program may answer a request twice, and the second answer is not that of the next one.
             message = json.loads(await self.reader.readuntil(b"\n"))
             if message["body"].get("in_reply_to") == self._asked:
                 break
-        self.answering = next((node for node in self._nodes if node.name == message["src"]), None)
+        self.answering = self._nodes.get(message["src"])
         if error := error_of(message["body"], kind):
             raise error
         return dict(message["body"])
@@ -138,18 +140,18 @@ class Maelstrom(Adapter):
     def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
         return [
             *module_command("dkv_harness.systems.maelstrom_node"),
-            *("--name", node.name, "--clients", node.address, "--data-dir", node.data_dir),
-            *(f"--node={other.name}={other.peer_address}" for other in nodes),
+            *("--name", f"n{self._number(node, nodes)}", "--clients", node.address, "--data-dir", node.data_dir),
+            *(f"--node={name}={other.peer_address}" for name, other in self._by_name(nodes).items()),
             *("--", *self.program),
         ]
 
     async def connect(self, node: Node, nodes: Sequence[Node]) -> MaelstromConnection:
         connection = await MaelstromConnection.open(node.host, node.port)
-        connection.introduce(node, nodes, *self._numberings)
+        connection.introduce(self._number(node, nodes), self._by_name(nodes), *self._numberings)
         return connection
 
     def setting_names(self) -> tuple[str, ...]:
-        return ()
+        return (FIRST_NODE,)
 
     def version(self) -> str:
         return f"{shlex.join(self.program)}, by Maelstrom's protocol"
@@ -160,7 +162,17 @@ class Maelstrom(Adapter):
                 "the system maelstrom is a program of yours, for chaos and pytest: name it, as in "
                 "`dkv-harness chaos --system maelstrom --node-command ./my-raft`"
             )
+        if (first := self.settings.get(FIRST_NODE, 1)) not in (0, 1):
+            raise UsageError(f"{FIRST_NODE} is 0 or 1, not {first}")
         super().require()
+
+    def _number(self, node: Node, nodes: Sequence[Node]) -> int:
+        """The program's number for a node. n0 is the testbed's last node, so that all others keep their names."""
+        return node.number % len(nodes) if self.settings.get(FIRST_NODE) == 0 else node.number
+
+    def _by_name(self, nodes: Sequence[Node]) -> dict[str, Node]:
+        numbered = {self._number(node, nodes): node for node in nodes}
+        return {f"n{number}": numbered[number] for number in sorted(numbered)}
 
     @cached_property
     def _numberings(self) -> tuple[Numbering, Numbering]:

@@ -68,7 +68,8 @@ def destination(line: bytes, names: Collection[str]) -> tuple[str, str]:
         raise ProtocolError(f"asked Maelstrom's service {dest}, which the testbed lacks. It must keep its data itself")
     node = f"n{int(dest[1:]) % NODES}" if re.fullmatch(r"c[0-9]{1,18}", dest) else dest
     if node not in names and dest != INITIATOR:
-        raise ProtocolError(f"sent a message to {dest!r:.60}, which is neither a node nor a client")
+        advice = ". `--setting first_node=0` numbers the nodes from n0" if dest == "n0" else ""
+        raise ProtocolError(f"sent a message to {dest!r:.60}, which is neither a node nor a client{advice}")
     return dest, node
 
 

@@ -1,4 +1,4 @@
-"""A small program for Maelstrom's ``lin-kv``: n1 keeps all data, and the other nodes pass requests on to it.
+"""A small program for Maelstrom's ``lin-kv``: the first node keeps all data, and the others pass requests on to it.
 
 That is linearizable. With the argument ``stale`` the others answer a read with the last write that they passed on.
 """
@@ -22,17 +22,17 @@ def answer(data, body):
 
 
 def main():
-    data, me = {}, None
+    data, me, first = {}, None, None
     for line in sys.stdin:
         message = json.loads(line)
         body = message["body"]
         if body["type"] == "init":
-            me, reply = body["node_id"], {"type": "init_ok"}
-        elif me == "n1" or (sys.argv[1:] == ["stale"] and body["type"] == "read"):
+            me, first, reply = body["node_id"], body["node_ids"][0], {"type": "init_ok"}
+        elif me == first or (sys.argv[1:] == ["stale"] and body["type"] == "read"):
             reply = answer(data, body)
         else:
             answer(data, body)
-            print(json.dumps({**message, "dest": "n1"}), flush=True)
+            print(json.dumps({**message, "dest": first}), flush=True)
             continue
         reply["in_reply_to"] = body["msg_id"]
         print(json.dumps({"src": me, "dest": message["src"], "body": reply}), flush=True)

@@ -76,6 +76,7 @@ def test_a_reply_goes_to_the_node_of_its_client() -> None:
         (b"[]", "no JSON message"),
         (line(None), "no JSON message"),
         (line("n9"), "neither a node nor a client"),
+        (line("n0"), "--setting first_node=0"),
         (line("seq-kv"), "service seq-kv"),
     ],
 )
@@ -103,9 +104,10 @@ def test_what_cannot_be_run(workload: str, command: str | None, told: str) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("argument", "code"), [("", 0), ("stale", 1)])
-def test_a_right_program_passes_and_a_wrong_one_does_not(argument: str, code: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("argument", "first", "code"), [("", 0, 0), ("stale", 1, 1)])
+def test_a_right_program_passes_and_a_wrong_one_does_not(argument: str, first: int, code: int, tmp_path: Path) -> None:
     flags = f"--system maelstrom --nodes 3 --network hook --port-offset {PORT_OFFSET} --time 3 --rate 60 --seed 1"
+    flags += f" --setting first_node={first}"
     command = ("--node-command", f"{STORE} {argument}", "--faults", "none", "--out", str(tmp_path / "run"))
     done = Harness(tmp_path).run("-o", "json", "chaos", *flags.split(), *command)
     assert done.code == code, done.out + done.err
@@ -113,7 +115,7 @@ def test_a_right_program_passes_and_a_wrong_one_does_not(argument: str, code: in
     if not code:
         events = [json.loads(line) for line in (tmp_path / "run" / "history.jsonl").read_text().splitlines()[1:]]
         assert {event["f"] for event in events} == {"read", "write", "cas"}
-        assert {event["node"] for event in events if event["type"] == "ok"} == {"n1"}, "who replied, not who was asked"
+        assert {event["node"] for event in events if event["type"] == "ok"} == {"n3"}, "the program's n0 replied"
 
 
 @pytest.mark.slow
