@@ -314,6 +314,7 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
         system=system,
         settings={**(adapter.fault_settings if adapter else {}), **_settings(options["settings"], system)},
         every_s=options["every_s"],
+        lasting_s=options.get("lasting_s"),
         without=lacking(adapter, options["workload"]) if adapter else (),
     )
 

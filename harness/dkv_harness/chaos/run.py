@@ -244,6 +244,9 @@ class Run:
             own.append(self._pipelines.check())
         if not experiment.is_stopped:  # A run that was cut short was no test of its faults, and found something anyway.
             own.append(checks.harmed(len(due), sum(not idle for _, idle in due)))
+            if self._plan.nodes > 1:
+                leaders = (name for name, _ in experiment.observer.invariants.leaders.values())
+                self._assumptions += checks.failover(due, leaders)
         rate = checks.rate(self._plan.rate, punctuality.succeeded, experiment.elapsed_s)
         statistics = experiment.figures() | {
             "late": asdict(punctuality) | {"latest_s": round(punctuality.latest_s, 3)},

@@ -25,6 +25,7 @@ PLANNED = (
     "seeds",
     "faults",
     "every_s",
+    "lasting_s",
     "workload",
     "rate",
     "clients",
@@ -39,6 +40,8 @@ WORKLOADS = (
 LONGEST_S, RATE_MAX = 86_400.0, 100_000.0
 EVERY_S_MIN = 0.1
 """It takes about so long to inject a fault and to see that it worked."""
+LASTING_S_MIN = 0.2
+"""A plan has no shorter faults."""
 SEEDS_MAX = 100_000
 """More would take weeks."""
 
@@ -115,6 +118,12 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "every_s",
     type=Interval(EVERY_S_MIN, LONGEST_S),
     help="One fault at this interval, such as 1s, or as soon as all nodes are back. Default: a drawn pace.",
+)
+@click.option(
+    "--lasting",
+    "lasting_s",
+    type=Interval(LASTING_S_MIN, LONGEST_S),
+    help="How long each fault lasts, such as 10s. Default: drawn, a few seconds.",
 )
 @click.option(
     "--faults",
@@ -217,6 +226,8 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
     _refuse_what_a_plan_holds(context)
     if options["seeds"] and (options["seed"] is not None or options["hold"]):
         raise click.UsageError("--seed and --hold are for one run, --seeds is for many.")
+    if (options["lasting_s"] or 0) >= (options["every_s"] or math.inf):
+        raise click.UsageError("--lasting must be shorter than --every, whose faults come one at a time.")
     if options["known"] and not options["seeds"]:
         raise click.UsageError("--known needs --seeds, which may be a single one.")
 

@@ -11,7 +11,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dkv_harness.faults.fault import Fault
+from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.fault import Family, Fault
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import (
     DISK_MODEL,
@@ -29,7 +30,7 @@ from dkv_harness.systems.adapter import Role
 from dkv_harness.terminal import counted
 
 PROGRESS, DIGESTS, CRASHES = "progress", "equal digests", "crashes"
-MENDED, AWAKE = "damage mended", "testbed awake"
+MENDED, AWAKE, FAILOVER = "damage mended", "testbed awake", "failover seen"
 WORK, HARM = "something was acknowledged", "faults were felt"
 SHOWN_MAX = 3
 ASKED_PER_SUCCESS_MAX = 100
@@ -376,6 +377,19 @@ def fired(due: Due) -> Assumption:
     more = f"; and {len(idle) - FAULTS_SHOWN_MAX} more" if len(idle) > FAULTS_SHOWN_MAX else ""
     sentence = f"{len(due) - len(idle)} of {len(due)} faults fired" + (f" ({told}{more})" if idle else "")
     return Assumption(name="faults fired", held=not idle, sentence=sentence)
+
+
+def failover(due: Due, leaders: Iterable[str]) -> list[Assumption]:
+    """Whether the leadership ever changed hands, if a fault may have taken a leader away. ``leaders``: all seen."""
+    families = (Family.KILL, Family.PAUSE, Family.PARTITION)
+    able = (fault for fault, idle in due if not idle and fault.kind in KINDS and KINDS[fault.kind].family in families)
+    if not any({"leader", "any"}.intersection(fault.targets) for fault in able):
+        return []
+    names = sorted(set(leaders))
+    if len(names) > 1:
+        return [Assumption(name=FAILOVER, held=True, sentence=f"{len(names)} nodes have led")]
+    seen = f"no fault made another node than {names[0]} lead" if names else "the system tells no leader"
+    return [Assumption(name=FAILOVER, held=False, sentence=f"{seen}; `--lasting` makes faults outlast a slow one")]
 
 
 def pace(planned: int, begun: int) -> Assumption:

@@ -16,7 +16,7 @@ import msgspec
 
 from dkv_harness.errors import HarnessError
 from dkv_harness.faults.catalog import KINDS
-from dkv_harness.faults.fault import ClusterShape, Family, Fault, Injection, Kind
+from dkv_harness.faults.fault import FAILOVER_S, ClusterShape, Family, Fault, Injection, Kind
 from dkv_harness.faults.world import World, resolve
 from dkv_harness.history.records import FaultRecord, Phase
 from dkv_harness.systems.adapter import Role
@@ -27,6 +27,8 @@ FREE_S = 8.0
 """For a node that no other fault has: changes of members, and starts on a busy machine, take longer than planned."""
 TURN_S = 20.0
 """For damaged nodes to be mended and for changes of members to end, where a fault must not meet them."""
+BOTH_LEAD_S = 1.0
+"""After a failover that a fault has waited for, so that clients meet the old leader and the new one."""
 POLL_S = 0.1
 TICK_S = 0.001
 """Plans tell times to a millisecond. What rounding leaves of one no clock moves on by, and a wait for it never ends."""
@@ -87,6 +89,7 @@ class Nemesis:
             hit = injection.nodes or tuple(sorted({name for link in injection.links for name in link}))
             self.active[fault.number] = f"{fault.kind} {','.join(hit)}"
             await self._until(fault.end_s)
+            await self._until_failover(fault, injection)
             if self.prolong is not None:
                 await self.prolong(fault)
             await self._probe(kind, fault, injection)
@@ -101,6 +104,19 @@ class Nemesis:
         """By the run's clock, which stands still with the testbed: what was missed would else come all at once."""
         while (early_s := time_s - self.clock()) > TICK_S:  # noqa: ASYNC110 - nobody sets a clock's hands
             await asyncio.sleep(early_s)
+
+    async def _until_failover(self, fault: Fault, injection: Injection) -> None:
+        """A system that tells no roles is not waited for, since no failover could be seen."""
+        give_up, has_waited = fault.start_s + fault.parameters.get(FAILOVER_S, 0.0), False
+        while self.clock() < give_up:
+            view = self.world.view
+            if any(sample.role == Role.MEMBER for sample in view.samples.values()):
+                return
+            if any(sample.role == Role.LEADER for name, sample in view.samples.items() if name not in injection.nodes):
+                await self._until(min(give_up, self.clock() + has_waited * BOTH_LEAD_S))
+                return
+            has_waited = True
+            await self.world.sleep(POLL_S)
 
     async def _inject(self, kind: Kind, fault: Fault) -> Injection | None:
         rng = random.Random(f"dkv-fault {self.seed} {fault.number}")

@@ -43,6 +43,10 @@ class Family(StrEnum):
     CORRUPTION = "corruption"
 
 
+FAILOVER_S = "failover_s"
+"""A parameter of any fault: it stays beyond its duration until another node leads, but lasts so long at most."""
+
+
 class Fault(msgspec.Struct, frozen=True, kw_only=True):
     """One of a plan's. ``number``: its name in the records, kept when others are taken out of the plan.
 

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import random
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from dkv_harness.faults.catalog import KINDS
-from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, milli
-from dkv_harness.faults.partitions import IsolateFollower
+from dkv_harness.faults.fault import FAILOVER_S, ClusterShape, Draft, Family, Fault, milli
+from dkv_harness.faults.partitions import CUT_S, IsolateFollower, IsolateLeader, MinorityLeader, Partition
+from dkv_harness.faults.process import Pause
 from dkv_harness.faults.schedules.damaged_election import DamagedElection
 from dkv_harness.faults.shards import AddGroup, Moves, MoveSlots
 from dkv_harness.plan import operations as workloads
@@ -59,6 +60,10 @@ AT_ONCE_MAX = 4
 """Faults at the same time: more explain nothing."""
 WAIT_S_MAX = 6.0
 """A fault that does not fit now waits so long for the others to end; else faults that always fit would crowd it out."""
+FAILOVER_S_MAX = 20.0
+"""For another node to take over. NATS needs up to 9 s, and MongoDB 12 s."""
+DEPOSING = (IsolateLeader.name, MinorityLeader.name, Pause.name)
+"""The kinds that leave a former leader alive, which is how a split brain comes about."""
 STRANDED_S, STRANDED_CHAOS_S_MIN = 24.0, 40.0
 """A run with watchers begins with a follower cut off for so long, if it has that much time for faults. No other fault
 outlasts the 15 s for which a watcher may stay behind."""
@@ -117,7 +122,12 @@ def _weights(rng: random.Random, kinds: Sequence[str], families: Sequence[Family
 
 
 def schedule(
-    rng: random.Random, mix: Mix, cluster: ClusterShape, end_s: float, fixed: Sequence[Fault] = ()
+    rng: random.Random,
+    mix: Mix,
+    cluster: ClusterShape,
+    end_s: float,
+    fixed: Sequence[Fault] = (),
+    lasting_s: float | None = None,
 ) -> tuple[Fault, ...]:
     """``fixed`` and drawn faults between the warm-up and ``end_s``, in the order of their starts; all end by then."""
     faults = list(fixed)
@@ -129,7 +139,8 @@ def schedule(
             due = _one_of_each(rng, mix.epochs[epoch]) + due
         is_due = len(due) > 0
         kind = due.pop() if is_due else _drawn(rng, mix.epochs[epoch])
-        fault = _fitting(kind, KINDS[kind].draw(rng, cluster), cluster, faults, now, end_s)
+        draft = KINDS[kind].draw(rng, cluster)
+        fault = _fitting(kind, replace(draft, duration_s=lasting_s or draft.duration_s), cluster, faults, now, end_s)
         if fault is not None:
             faults.append(fault)
         elif is_due:
@@ -140,16 +151,39 @@ def schedule(
 
 
 def steady_schedule(
-    rng: random.Random, kinds: Sequence[str], cluster: ClusterShape, end_s: float, every_s: float
+    rng: random.Random,
+    kinds: Sequence[str],
+    cluster: ClusterShape,
+    end_s: float,
+    every_s: float,
+    lasting_s: float | None = None,
 ) -> tuple[Fault, ...]:
-    """One fault every ``every_s``, for half of that time at most. The nemesis leaves out what comes too soon."""
+    """One fault every ``every_s``, for ``lasting_s`` or half of the interval at most. Partitions that are so rare that
+    none is drawn as long as that half take all of it. The nemesis leaves out what comes too soon."""
     faults: list[Fault] = []
     while kinds and (start_s := milli(WARM_UP_S + len(faults) * every_s)) < end_s - SHORTEST_S:
         kind = rng.choice(kinds)
         draft = KINDS[kind].draw(rng, cluster)
-        duration_s = milli(min(draft.duration_s, every_s / 2, end_s - start_s))
+        is_rare_cut = isinstance(KINDS[kind], Partition) and every_s / 2 > CUT_S[1][1]
+        usual_s = every_s / 2 if is_rare_cut else min(draft.duration_s, every_s / 2)
+        duration_s = milli(min(lasting_s or usual_s, end_s - start_s))
         faults.append(_placed(draft, kind, len(faults) + 1, start_s, duration_s))
     return tuple(faults)
+
+
+def until_failovers(faults: Sequence[Fault], end_s: float) -> tuple[Fault, ...]:
+    """Every second of the longer faults that depose a leader lasts until another node leads, the first among them.
+
+    The short ones stay short, since they find what happens around an election timeout.
+    """
+    able = [f for f in faults if f.kind in DEPOSING and "leader" in f.targets and f.duration_s >= CUT_S[1][0]]
+    bounds_s = {fault.number: milli(min(FAILOVER_S_MAX, end_s - fault.start_s)) for fault in able[::2]}
+    return tuple(
+        msgspec.structs.replace(fault, parameters={**fault.parameters, FAILOVER_S: bounds_s[fault.number]})
+        if fault.number in bounds_s
+        else fault
+        for fault in faults
+    )
 
 
 def _drawn(rng: random.Random, weights: dict[str, float]) -> str:
@@ -241,11 +275,12 @@ def draw(
     settings: Mapping[str, int | str] | None = None,
     every_s: float | None = None,
     without: Collection[str] = (),
+    lasting_s: float | None = None,
 ) -> tuple[Plan, list[Operation]]:
     """``kinds``: what may happen (see ``dkv_harness.faults.catalog.possible``). Same arguments, same bytes.
 
     ``settings``: of the nodes, in place of drawn ones. ``every_s``: the faults come at this pace and not at a
-    drawn one. ``without``: operations that the system lacks.
+    drawn one. ``without``: operations that the system lacks. ``lasting_s``: of every fault.
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
     duration_s, rate = milli(float(duration_s)), milli(float(rate))  # 60 and 60.0 are one plan
@@ -257,10 +292,13 @@ def draw(
     chaos_s = milli(duration_s - quiet_s)
     if every_s is None:
         faults_mix = draw_mix(for_faults, kinds, chaos_s)
-        faults = schedule(for_faults, faults_mix, ClusterShape(nodes), chaos_s, _stranding(workload, kinds, chaos_s))
+        fixed = _stranding(workload, kinds, chaos_s)
+        faults = schedule(for_faults, faults_mix, ClusterShape(nodes), chaos_s, fixed, lasting_s)
+        if system != "dkv" and lasting_s is None:  # The drawn durations were made to outlast dkv's elections.
+            faults = until_failovers(faults, chaos_s)
     else:
         faults_mix = Mix(every_s, chaos_s, (dict.fromkeys(kinds, 1.0),))
-        faults = steady_schedule(for_faults, kinds, ClusterShape(nodes), chaos_s, every_s)
+        faults = steady_schedule(for_faults, kinds, ClusterShape(nodes), chaos_s, every_s, lasting_s)
     work_mix = workloads.draw_mix(for_operations, workload, without)
     drawn = workloads.operations(for_operations, work_mix, clients, rate, duration_s)
     pace: dict[str, Any] = {} if every_s is None else {"every_s": every_s}

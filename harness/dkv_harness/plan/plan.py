@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from dkv_harness.errors import UsageError
-from dkv_harness.faults.fault import Fault, milli
+from dkv_harness.faults.fault import FAILOVER_S, Fault, milli
 from dkv_harness.history.text import NoText, clean
 
 FORMAT = "dkv-plan"
@@ -152,7 +152,9 @@ def with_durations(pair: Pair, durations_s: dict[int, float]) -> Pair:
     """Faults of these numbers last so long."""
     plan, operations = pair
     faults = tuple(
-        msgspec.structs.replace(fault, duration_s=durations_s.get(fault.number, fault.duration_s))
+        _ended(msgspec.structs.replace(fault, duration_s=lasts_s), fault.start_s + lasts_s)
+        if (lasts_s := durations_s.get(fault.number)) is not None
+        else fault
         for fault in plan.faults
     )
     return msgspec.structs.replace(plan, faults=faults), operations
@@ -183,7 +185,10 @@ def clients_of(operations: Sequence[Operation]) -> list[int]:
 
 
 def _ended(fault: Fault, end_s: float) -> Fault:
-    return msgspec.structs.replace(fault, duration_s=milli(min(fault.duration_s, end_s - fault.start_s)))
+    left_s, parameters = milli(end_s - fault.start_s), dict(fault.parameters)
+    if FAILOVER_S in parameters:
+        parameters[FAILOVER_S] = min(parameters[FAILOVER_S], left_s)
+    return msgspec.structs.replace(fault, duration_s=min(fault.duration_s, left_s), parameters=parameters)
 
 
 def _with_operations(plan: Plan, operations: list[Operation]) -> Pair:

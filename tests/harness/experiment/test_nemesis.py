@@ -6,10 +6,12 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any
 
+import pytest
+from dkv_harness.experiment import checks
 from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.faults.fault import Fault
 from dkv_harness.faults.world import View
-from dkv_harness.history.records import FaultRecord, Phase
+from dkv_harness.history.records import FaultRecord, NodeSample, Phase
 
 from tests.harness.fake_system import FakeSystem
 from tests.harness.virtual_time import run
@@ -53,6 +55,38 @@ def tormented(
 
     run(body())
     return records, system
+
+
+@pytest.mark.parametrize(
+    ("takeover_s", "role", "healed_s"),
+    [(0.5, "follower", 2), (6, "follower", 7), (99, "follower", 11), (99, "member", 2)],
+)
+def test_a_fault_may_last_until_another_node_leads(takeover_s: float, role: str, healed_s: float) -> None:
+    records: list[FaultRecord] = []
+
+    def view(*roles: str) -> View:
+        samples = [NodeSample(time_s=0, node=f"n{n}", process="running", role=its) for n, its in enumerate(roles, 1)]
+        return View(tuple(sample.node for sample in samples), {sample.node: sample for sample in samples}, 99)
+
+    async def body() -> None:
+        await (system := FakeSystem(3, 1)).start()
+        loop = asyncio.get_running_loop()
+        world, zero_s = system.target().world(loop.time), loop.time()
+        world.view = view("leader", role, role)
+        loop.call_later(takeover_s, setattr, world, "view", view("leader", "leader", role))
+        nemesis = Nemesis(world, 1, lambda: loop.time() - zero_s, records.append)
+        await nemesis.run([fault(1, "isolate-leader", 1, 1, "leader", failover_s=10)])
+
+    run(body())
+    assert of(records, 1, Phase.PROBE).began_s == pytest.approx(healed_s, abs=0.2)
+
+
+@pytest.mark.parametrize(
+    ("target", "leaders", "held"),
+    [("leader", "ab", [True]), ("leader", "aa", [False]), ("any", "", [False]), ("follower", "a", [])],
+)
+def test_a_run_without_a_failover_says_so(target: str, leaders: str, held: list[bool]) -> None:
+    assert [each.held for each in checks.failover([(fault(1, "pause", 0, 1, target), "")], leaders)] == held
 
 
 def of(records: list[FaultRecord], number: int, phase: Phase) -> FaultRecord:

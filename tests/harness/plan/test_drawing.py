@@ -35,6 +35,24 @@ def drawn(seed: int, nodes: int = 5, duration_s: float = 30.0, words: str = "all
     )
 
 
+@pytest.mark.parametrize(
+    ("every_s", "lasting_s", "durations_s"), [(None, 7, {7}), (8, 7, {7}), (16, None, {8}), (16, 0.5, {0.5})]
+)
+def test_how_long_faults_last(every_s: float | None, lasting_s: float | None, durations_s: set[float]) -> None:
+    load = {"seed": 1, "duration_s": 60, "nodes": 3, "workload": "write", "clients": 1, "rate": 1}
+    plan, _ = draw(kinds=["partition-halves"], every_s=every_s, lasting_s=lasting_s, **load)
+    assert {fault.duration_s for fault in plan.faults[:-1]} == durations_s
+
+
+def test_some_faults_of_another_systems_leader_wait_for_a_failover() -> None:
+    load = {"seed": 1, "duration_s": 120, "nodes": 3, "workload": "write", "clients": 1, "rate": 1}
+    ours, theirs = (draw(kinds=["isolate-leader"], system=system, **load)[0] for system in ("dkv", "etcd"))
+    assert ours.faults == tuple(msgspec.structs.replace(fault, parameters={}) for fault in theirs.faults)
+    ends_s = [fault.start_s + fault.parameters["failover_s"] for fault in theirs.faults if fault.parameters]
+    assert 0 < len(ends_s) < len(theirs.faults)
+    assert max(ends_s) <= theirs.duration_s - theirs.quiet_s + 0.001
+
+
 def lost_at(faults: tuple[Fault, ...], cluster: ClusterShape, time_s: float) -> list[int]:
     return [
         KINDS[fault.kind].lost(fault, cluster)
