@@ -7,6 +7,7 @@ A system starts and stops its processes, tells how its nodes stand, and gives cl
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
@@ -20,6 +21,9 @@ Link = tuple[str, str]
 
 CLIENTS = "clients"
 """The end of a link that is all clients, and the testbed with them."""
+
+acting_process: ContextVar[int | None] = ContextVar("acting_process", default=None)
+"""The history's process whose operation the current task is doing, for a protocol in which clients have names."""
 
 Token = Any
 """A number of whichever type an adapter gives. Compiled code would refuse a float for an int, and round an int that

@@ -35,6 +35,12 @@ def _escape(character: str) -> str:
     return character.encode("unicode_escape", "surrogatepass").decode("ascii")
 
 
+def shortened(text: str, chars_max: int) -> str:
+    """Both ends of a long text, since a traceback tells the most in its last line."""
+    half = chars_max // 2
+    return text if len(text) <= chars_max else f"{text[: half - 2]} … {text[-half + 1 :]}"
+
+
 def bare(text: str) -> str:
     """A text without quotes, if it cannot be taken for anything else then."""
     return json.dumps(text, ensure_ascii=False) if MISTAKABLE.fullmatch(text) else text

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from dkv_harness.history.records import LOG_NAMES, MESSAGES, LogSizes
+from dkv_harness.terminal import shortened
 
 LOG_BYTES_MAX, MESSAGE_BYTES_MAX = 500_000, 500_000
 """What all nodes' lines and messages may add to the page, which is then still small enough for a mail."""
@@ -161,9 +162,3 @@ def readable(text: str, node: str) -> str:
                 f"{name}={value if is_plain else json.dumps(value, ensure_ascii=False, separators=(',', ':'))}"
             )
     return " ".join(words)
-
-
-def shortened(text: str, chars_max: int) -> str:
-    """Both ends of a long text, since a traceback tells the most in its last line."""
-    half = chars_max // 2
-    return text if len(text) <= chars_max else f"{text[: half - 2]} … {text[-half + 1 :]}"

@@ -12,11 +12,11 @@ from collections.abc import Iterable, Sequence
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import LOG_LOOK_S, Check, Validity
 from dkv_harness.report import statistics, summary
-from dkv_harness.report.logs import Line, shortened
+from dkv_harness.report.logs import Line
 from dkv_harness.report.operations import describe
 from dkv_harness.report.recording import Recording, by_number
 from dkv_harness.report.summary import milliseconds
-from dkv_harness.terminal import clean, table
+from dkv_harness.terminal import clean, shortened, table
 
 COLUMNS = 120
 FIRED = {True: "seen to work", False: "DID NOT FIRE", None: "cannot be seen"}

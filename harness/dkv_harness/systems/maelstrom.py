@@ -6,20 +6,21 @@ messages. Maelstrom's clients send only integers, and many programs rely on that
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 import secrets
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
 from dkv_harness.cluster.process import module_command
 from dkv_harness.errors import UsageError
-from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
+from dkv_harness.system import Mismatch, NotApplied, Unknown, Version, acting_process
 from dkv_harness.systems.adapter import Adapter, Node, Unsupported
 from dkv_harness.systems.connections import TcpConnection
-from dkv_harness.systems.maelstrom_node import client_name
+from dkv_harness.systems.maelstrom_node import message_id
 
 Body = Mapping[str, Any]
 
@@ -44,7 +45,8 @@ TEXT_CHARS_MAX = 200
 OTHERS_FROM = 10**9
 """Above all numbers of a plan, and with room below 2**31."""
 CLIENTS = 10**12
-"""A connection draws its name from so many. Programs remember requests by their client, so no name may come twice."""
+"""For requests outside the history, a connection draws its name from so many above OTHERS_FROM. Programs remember
+requests by their client, so no name may come twice."""
 
 
 class Numbering:
@@ -86,12 +88,17 @@ def error_of(reply: Body, asked: str) -> NotApplied | Unknown | None:
 
 
 class MaelstromConnection(TcpConnection):
-    """One client. Any node may reply to it, and the reply comes back through the node that was asked."""
+    """Sends the requests of the history's process 7 as the client c7, whichever node it asks.
 
-    def introduce(self, number: int, nodes: Mapping[str, Node], keys: Numbering, values: Numbering) -> None:
+    Any node may reply, and the reply comes back through the node that was asked.
+    """
+
+    def introduce(
+        self, number: int, nodes: Mapping[str, Node], keys: Numbering, values: Numbering, serials: Iterator[int]
+    ) -> None:
         """Called once, before the first request. ``number`` and the names of ``nodes`` are the program's."""
-        self._node, self._nodes, self._keys, self._values = f"n{number}", nodes, keys, values
-        self._name, self._asked = client_name(1 + secrets.randbelow(CLIENTS), number), 0
+        self._number, self._nodes, self._keys, self._values = number, nodes, keys, values
+        self._serials, self._unrecorded = serials, OTHERS_FROM + secrets.randbelow(CLIENTS)
 
     async def read(self, key: str) -> Version:
         try:
@@ -113,14 +120,15 @@ class MaelstromConnection(TcpConnection):
         return Version(value)
 
     async def _call(self, kind: str, key: str, values: Mapping[str, str] | None = None) -> Body:
-        self._asked += 1
+        asked, process = message_id(next(self._serials), self._number), acting_process.get()
+        client = f"c{self._unrecorded if process is None else process}"
         self.answering = None
-        body = {"type": kind, "msg_id": self._asked, "key": self._keys.number(key)}
+        body = {"type": kind, "msg_id": asked, "key": self._keys.number(key)}
         body |= {field: self._values.number(text) for field, text in (values or {}).items()}
-        self.send(json.dumps({"src": self._name, "dest": self._node, "body": body}).encode() + b"\n")
+        self.send(json.dumps({"src": client, "dest": f"n{self._number}", "body": body}).encode() + b"\n")
         while True:  # A program may answer a request twice, and the second answer is not that of the next one.
             message = json.loads(await self.reader.readuntil(b"\n"))
-            if message["body"].get("in_reply_to") == self._asked:
+            if message["body"].get("in_reply_to") == asked:
                 break
         self.answering = self._nodes.get(message["src"])
         if error := error_of(message["body"], kind):
@@ -147,7 +155,7 @@ class Maelstrom(Adapter):
 
     async def connect(self, node: Node, nodes: Sequence[Node]) -> MaelstromConnection:
         connection = await MaelstromConnection.open(node.host, node.port)
-        connection.introduce(self._number(node, nodes), self._by_name(nodes), *self._numberings)
+        connection.introduce(self._number(node, nodes), self._by_name(nodes), *self._numberings, self._serials)
         return connection
 
     def setting_names(self) -> tuple[str, ...]:
@@ -177,3 +185,8 @@ class Maelstrom(Adapter):
     @cached_property
     def _numberings(self) -> tuple[Numbering, Numbering]:
         return Numbering("k"), Numbering("v")
+
+    @cached_property
+    def _serials(self) -> Iterator[int]:
+        """One count for all connections, so that a client's ids grow also when it changes its node."""
+        return itertools.count(1)

@@ -2,6 +2,7 @@
 
 It starts the program, sends it ``init``, and then carries its lines unchanged: to other nodes over TCP between the
 nodes' own addresses, so that the kernel's partitions apply, and to clients through the node that they are connected to.
+It notes what the program sends and gets in a file, from which the reports show the messages.
 
 Invariant: as in Maelstrom's network, a message may be lost, late or overtaken, and is never changed or delivered twice.
 Nothing waits for a slow receiver: what does not fit its buffer is dropped.
@@ -19,12 +20,15 @@ import signal
 import sys
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import closing, suppress
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from dkv.runtime import linux
 from dkv_harness.cluster.process import die_with_parent
+from dkv_harness.history.records import MESSAGES
 from dkv_harness.systems.maelstrom_links import Carrier, home_of
+from dkv_harness.terminal import clean, shortened
 
 LINE_BYTES_MAX = BUFFER_BYTES_MAX = 16 << 20
 """For a message that holds a whole log."""
@@ -34,25 +38,31 @@ CONNECT_S, RECONNECT_S = 0.5, 0.05
 UNACKNOWLEDGED_MS = 1000
 """A link that was cut for so long is made anew. TCP's own retries would keep it silent long after it is healed."""
 NODES = 100
-"""The last two digits of a client's name are the number of its node."""
+"""The last two digits of a request's ``msg_id`` are the number of the node that was asked."""
 INITIATOR = "c0"
+NOTED_CHARS_MAX = 1000
+"""Of one message in the file. A message may hold a whole log."""
+NOTED_BYTES_MAX = 256 << 20
+"""Of the file, which is about an hour of a busy node."""
 SERVICES = ("lin-kv", "seq-kv", "lww-kv", "lin-tso")
 DATA_DIR = "NODE_DATA_DIR"
 """The variable that tells a program where it may keep files."""
 PRELOAD, PROGRAMS_PRELOAD = "LD_PRELOAD", "DKV_HARNESS_PRELOAD"
+
+Message = dict[str, Any]
 
 
 class ProtocolError(Exception):
     """The program did what Maelstrom would not accept either, or needs what only Maelstrom has."""
 
 
-def client_name(serial: int, node_number: int) -> str:
-    """The name tells every node where to send a reply."""
-    return f"c{serial * NODES + node_number}"
+def message_id(serial: int, node_number: int) -> int:
+    """The id of a client's request. It comes back in ``in_reply_to``, and tells every node where to send the reply."""
+    return serial * NODES + node_number
 
 
-def destination(line: bytes, names: Collection[str]) -> tuple[str, str]:
-    """Whom a line of the program is for, and at which node that is. Raises ProtocolError."""
+def parsed(line: bytes) -> Message:
+    """A line of the program. Raises ProtocolError."""
     try:
         message = json.loads(line)
     except ValueError:
@@ -63,14 +73,54 @@ def destination(line: bytes, names: Collection[str]) -> tuple[str, str]:
             f"wrote {line.strip().decode(errors='replace')!r:.200} to its standard output, which is no JSON message "
             "with src, dest and body. Logs belong on its standard error"
         )
+    return message
+
+
+def destination(message: Message, names: Collection[str]) -> str | None:
+    """The node that has the message's receiver; None for a reply to no request of a client. Raises ProtocolError."""
     dest = message["dest"]
     if dest in SERVICES:
         raise ProtocolError(f"asked Maelstrom's service {dest}, which the testbed lacks. It must keep its data itself")
-    node = f"n{int(dest[1:]) % NODES}" if re.fullmatch(r"c[0-9]{1,18}", dest) else dest
-    if node not in names and dest != INITIATOR:
+    if re.fullmatch(r"c[0-9]{1,18}", dest):
+        asked = message["body"].get("in_reply_to")
+        node = f"n{asked % NODES:.0f}" if isinstance(asked, int | float) else None
+        return node if node in names else None
+    if dest not in names:
         advice = ". `--setting first_node=0` numbers the nodes from n0" if dest == "n0" else ""
         raise ProtocolError(f"sent a message to {dest!r:.60}, which is neither a node nor a client{advice}")
-    return dest, node
+    return str(dest)
+
+
+class MessageLog:
+    """Appends a line for each message that one node's program sends (→) or gets (←), up to NOTED_BYTES_MAX.
+
+    Nothing is buffered, so a node that is killed has noted all that it did.
+    """
+
+    def __init__(self, path: Path, node: str) -> None:
+        self._file, self._node = path.open("ab", buffering=0), node
+
+    def sent(self, message: Message, fate: str = "", at: datetime | None = None) -> None:
+        """A program may pass a request on under its client's name."""
+        sender = "" if message["src"] == self._node else f" as {message['src']}"
+        self._note(f"→ {message['dest']}{sender}{f' ({fate})' if fate else ''}", message, at)
+
+    def got(self, message: Message) -> None:
+        self._note(f"← {message['src']}", message)
+
+    def close(self) -> None:
+        self._file.close()
+
+    def _note(self, way: str, message: Message, at: datetime | None = None) -> None:
+        if self._file.tell() >= NOTED_BYTES_MAX:
+            return
+        body = json.dumps(message["body"], separators=(",", ":"))
+        text = clean(shortened(f"{way} {body}", NOTED_CHARS_MAX))
+        now = (at or datetime.now(UTC)).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+        with suppress(OSError):  # A full disk must not end the node, which would be blamed for that.
+            self._file.write(f"{now} {text}\n".encode())
+            if self._file.tell() >= NOTED_BYTES_MAX:
+                self._file.write(f"{now} this file is full, so later messages are not noted\n".encode())
 
 
 def _send(writer: asyncio.StreamWriter | None, line: bytes) -> None:
@@ -99,11 +149,12 @@ class Router:
         self._clients: dict[str, asyncio.StreamWriter] = {}
         self._is_initialized = asyncio.Event()
         self._carrier = Carrier(home, random.Random())
+        self._log = MessageLog(home / MESSAGES, name)
 
     async def serve(self, clients_address: str) -> None:
         """Listen from when the program has answered ``init``. Raises ProtocolError if it does not."""
         body = {"type": "init", "msg_id": 1, "node_id": self._name, "node_ids": list(self._nodes)}
-        _send(self._program.stdin, json.dumps({"src": INITIATOR, "dest": self._name, "body": body}).encode() + b"\n")
+        self._deliver(json.dumps({"src": INITIATOR, "dest": self._name, "body": body}).encode() + b"\n")
         try:
             await asyncio.wait_for(self._is_initialized.wait(), INIT_S)
         except TimeoutError:
@@ -128,29 +179,44 @@ class Router:
             raise ProtocolError(f"wrote a line of more than {LINE_BYTES_MAX >> 20} MiB") from None
 
     def _route(self, line: bytes) -> None:
-        dest, node = destination(line, self._nodes)
-        if dest == INITIATOR:
-            if json.loads(line)["body"].get("type") != "init_ok":
+        """Send a line of the program on its way."""
+        message = parsed(line)
+        node = destination(message, self._nodes)
+        if message["dest"] == INITIATOR and not self._is_initialized.is_set():
+            if message["body"].get("type") != "init_ok":
                 raise ProtocolError(f"answered init with {line.strip().decode()!r:.200}, and not with init_ok")
+            self._log.sent(message)
             self._is_initialized.set()
-        elif node != self._name:
-            self._carrier.carry(self._nodes[node], line, lambda late: _send(self._links.get(node), late))
+        elif node is None:
+            self._log.sent(message, "dropped, since its in_reply_to names no request")
+        elif node == self._name:
+            self._log.sent(message)
+            self._deliver(line)
         else:
-            _send(self._program.stdin if dest == node else self._clients.get(dest), line)
+            noted_at = datetime.now(UTC)  # The receiver may note the message before the carrier returns.
+            fate = self._carrier.carry(self._nodes[node], line, lambda late: _send(self._links.get(node), late))
+            self._log.sent(message, fate, noted_at)
+
+    def _deliver(self, line: bytes) -> None:
+        """Hand a message that has reached this node to the program, or to a client."""
+        message = json.loads(line)
+        if message["dest"] == self._name:
+            self._log.got(message)
+            _send(self._program.stdin, line)
+        else:
+            _send(self._clients.get(message["dest"]), line)
 
     async def _hear_node(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer):
             async for line in _lines(reader):
-                self._route(line)
+                self._deliver(line)
 
     async def _hear_client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        name = ""
         with closing(writer):
             async for line in _lines(reader):
-                name = name or json.loads(line)["src"]
-                self._clients[name] = writer
-                _send(self._program.stdin, line)
-        self._clients.pop(name, None)
+                self._clients[json.loads(line)["src"]] = writer
+                self._deliver(line)
+        self._clients = {name: other for name, other in self._clients.items() if other is not writer}
 
     async def _keep_link(self, other: str) -> None:
         while True:

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.system import Record, Token
+from dkv_harness.system import Record, Token, acting_process
 
 
 @dataclass
@@ -46,6 +46,7 @@ class Actor:
 
     def invoke(self, f: str, key: str, value: Any) -> None:
         self._began_s = self._recorder.clock()
+        acting_process.set(self.process)
         self._recorder.tell(
             Event(process=self.process, type=EventType.INVOKE, f=f, key=key, value=value, time_s=self._began_s)
         )
@@ -55,6 +56,7 @@ class Actor:
     ) -> EventType:
         """What became of it; returns ``type``."""
         now = self._recorder.clock()
+        acting_process.set(None)
         self._recorder.tell(
             Event(process=self.process, type=type, f=f, key=key, value=value, time_s=now, node=node, error=error)
         )

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import json
 import shlex
+import shutil
+import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -13,11 +16,12 @@ from dkv_harness.cluster.layout import ONE_GROUP
 from dkv_harness.errors import NodeDied, UsageError
 from dkv_harness.experiment.means import means_of
 from dkv_harness.experiment.target import adapter_for, build
-from dkv_harness.systems import Mismatch, NotApplied, Unknown, Unsupported
+from dkv_harness.systems import Mismatch, NotApplied, Unknown, Unsupported, maelstrom_node
 from dkv_harness.systems.maelstrom import Numbering, error_of
-from dkv_harness.systems.maelstrom_node import ProtocolError, client_name, destination
+from dkv_harness.systems.maelstrom_node import MessageLog, ProtocolError, destination, message_id, parsed
 
 from tests.harness.command import PORT_OFFSET, Harness
+from tests.harness.report import unpacking
 
 STORE = shlex.join([sys.executable, str(Path(__file__).with_name("maelstrom_store.py"))])
 
@@ -60,13 +64,36 @@ def test_an_error_keeps_its_text(code: int, text: str, told: str) -> None:
     assert error_of({"type": "error", "code": code, "text": text}, "write").code == told
 
 
-def line(dest: object) -> bytes:
-    return json.dumps({"src": "n1", "dest": dest, "body": {}}).encode()
+def line(dest: object, **body: object) -> bytes:
+    return json.dumps({"src": "n1", "dest": dest, "body": body}).encode()
 
 
-def test_a_reply_goes_to_the_node_of_its_client() -> None:
-    assert destination(line("n2"), ["n1", "n2"]) == ("n2", "n2")
-    assert destination(line(client_name(7, 2)), ["n1", "n2"]) == ("c702", "n2")
+@pytest.mark.parametrize(
+    ("written", "node"),
+    [
+        (line("n2", in_reply_to=101), "n2"),
+        (line("c7", in_reply_to=message_id(31, 2)), "n2"),
+        (line("c0", in_reply_to=float(message_id(32, 1))), "n1"),
+        (line("c7", in_reply_to=message_id(31, 9)), None),
+        (line("c7", in_reply_to="102"), None),
+        (line("c7"), None),
+    ],
+)
+def test_a_reply_goes_to_the_node_that_was_asked(written: bytes, node: str | None) -> None:
+    assert destination(parsed(written), ["n1", "n2"]) == node
+
+
+def test_messages_are_noted_a_line_each_up_to_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(maelstrom_node, "NOTED_BYTES_MAX", 500)
+    with closing(MessageLog(tmp_path / "log", "n1")) as log:
+        log.got({"src": "c7\n\ud800", "dest": "n1", "body": {"type": "read"}})
+        log.sent({"src": "c7", "dest": "n2", "body": {}}, "lost")
+        for _ in range(3):
+            log.sent(parsed(line("n2", entries=[0] * 5000, last=1)))
+    got, passed_on, long, end = (row.partition(" ")[2] for row in (tmp_path / "log").read_text("utf-8").splitlines())
+    assert (got, passed_on) == ('← c7\\n\\ud800 {"type":"read"}', "→ n2 as c7 (lost) {}")
+    assert (len(long), long[:17], long[-10:]) == (maelstrom_node.NOTED_CHARS_MAX, '→ n2 {"entries":[', ',"last":1}')
+    assert end.startswith("this file is full")
 
 
 @pytest.mark.parametrize(
@@ -82,7 +109,7 @@ def test_a_reply_goes_to_the_node_of_its_client() -> None:
 )
 def test_what_is_no_message(written: bytes, told: str) -> None:
     with pytest.raises(ProtocolError, match=told):
-        destination(written, ["n1", "n2"])
+        destination(parsed(written), ["n1", "n2"])
 
 
 @pytest.mark.parametrize(
@@ -116,6 +143,38 @@ def test_a_right_program_passes_and_a_wrong_one_does_not(argument: str, first: i
         events = [json.loads(line) for line in (tmp_path / "run" / "history.jsonl").read_text().splitlines()[1:]]
         assert {event["f"] for event in events} == {"read", "write", "cas"}
         assert {event["node"] for event in events if event["type"] == "ok"} == {"n3"}, "the program's n0 replied"
+
+
+@pytest.mark.slow
+def test_a_violation_leads_to_its_messages_and_is_shrunk_from_another_folder(tmp_path: Path) -> None:
+    project, elsewhere = tmp_path / "project", tmp_path / "elsewhere"
+    project.mkdir()
+    elsewhere.mkdir()
+    shutil.copy(Path(__file__).with_name("maelstrom_store.py"), project / "store.py")
+
+    def chaos(folder: Path, *words: str) -> Any:
+        command = [sys.executable, "-m", "dkv_harness", "chaos", "-o", "json", "--port-offset", PORT_OFFSET, *words]
+        done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=100, check=False)
+        assert done.returncode == 1, done.stdout + done.stderr
+        return json.loads(done.stdout.splitlines()[-1])
+
+    flags = "--system maelstrom --nodes 3 --network hook --time 5 --rate 60 --seed 1 --faults none --out ../run"
+    verdict = chaos(project, *flags.split(), "--node-command", shlex.join([sys.executable, "store.py", "stale"]))
+    told = unpacking.data((tmp_path / "run" / "report.html").read_text("utf-8"))["logs"]
+    for operation in verdict["checks"][0]["operations"]:
+        during = [
+            text
+            for at_us, text in zip(told["time"], told["text"], strict=True)
+            if operation["invoke_s"] - 0.1 <= at_us / 1e6 <= operation["return_s"] + 0.1
+        ]
+        assert any(text.startswith(f'← c{operation["process"]} {{"type":"{operation["f"]}"') for text in during)
+
+    shrunk = chaos(elsewhere, "--shrink", "../run", "--reruns", "1", "--shrink-time", "1", "--out", "small")
+    assert (shrunk["run"], shrunk["of"]) == (str(elsewhere / "small" / "smallest"), 4)
+    assert [path.name for path in (elsewhere / "small").iterdir()] == ["smallest"]
+    plain = (elsewhere / "small" / "smallest" / "report.txt").read_text("utf-8")
+    assert f"--replay {shrunk['run']}\n" in plain
+    assert "LAST MESSAGES BEFORE THE VIOLATION" in plain
 
 
 @pytest.mark.slow
