@@ -28,6 +28,7 @@ from dkv_harness.experiment import checks, gossip_checks
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.experiment.final_phase import FinalPhase
 from dkv_harness.experiment.invariants import DURABLE, Invariants
+from dkv_harness.experiment.log_excerpts import LogExcerpts
 from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.online_checker import OnlineChecker
 from dkv_harness.experiment.target import Target
@@ -98,6 +99,7 @@ class Experiment:
         self.observer = Observer(self.world, self.clock, files.sample, self._looked, invariants)
         self.world.look = partial(self.observer.look, digests=True)
         self.world.busy_keys = lambda: [each for key in self.busy_keys() for each in stored_keys(key, plan.workload)]
+        self._logs = LogExcerpts(target.log_files, self.clock) if target.log_files else None
         self._health: dict[str, Assumption] = {}
         self._violated = asyncio.Event()
         self._violated_at_s: float | None = None
@@ -163,6 +165,8 @@ class Experiment:
         async with asyncio.TaskGroup() as group:
             self._observing = group.create_task(self.observer.run())
             tasks = [group.create_task(self._now.beat())]
+            if self._logs is not None:
+                tasks.append(group.create_task(self._logs.run()))
             if self._checker is not None:
                 tasks += map(group.create_task, (self._checker.run(self.files.header), self._heed(self._checker)))
             yield
@@ -232,6 +236,9 @@ class Experiment:
             if times := [check.time_s for check in found if check.validity is Validity.INVALID and check.time_s]:
                 statistics["verdict_delay_s"] = round(self._violated_at_s - min(times), 3)
         verdict = checks.verdict(found, assumptions, statistics)
+        if self._logs is not None:
+            self._logs.look()
+            self.files.logs(self._logs.around(self.clock() if verdict.violation_s is None else verdict.violation_s))
         self.files.verdict(verdict)
         return verdict
 

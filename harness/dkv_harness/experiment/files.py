@@ -18,13 +18,14 @@ from dkv_harness.cluster.builds import part
 from dkv_harness.errors import UsageError
 from dkv_harness.history.events import Event, Header
 from dkv_harness.history.files import Writer
-from dkv_harness.history.records import FaultRecord, NodeSample, Verdict
+from dkv_harness.history.records import FaultRecord, LogLine, NodeSample, Verdict
 from dkv_harness.history.text import NoText, clean
 from dkv_harness.plan import plan as plans
 from dkv_harness.plan.plan import Operation, Plan
 
 MANIFEST, PLAN, OPERATIONS = "manifest.json", "plan.json", "operations.jsonl"
 HISTORY, FAULTS, NODES, VERDICT, CLUSTER = "history.jsonl", "faults.jsonl", "nodes.jsonl", "verdict.json", "cluster"
+LOGS = "logs.jsonl"
 
 T = TypeVar("T")
 
@@ -105,6 +106,9 @@ class RunFiles:
 
     def sample(self, sample: NodeSample) -> None:
         self._nodes.write(self._encoder.encode(sample) + b"\n")
+
+    def logs(self, lines: list[LogLine]) -> None:
+        (self.path / LOGS).write_bytes(self._encoder.encode_lines(lines))
 
     def flush(self) -> None:
         self._history.flush()

@@ -17,11 +17,13 @@ from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.disk import mounts
 from dkv_harness.errors import UsageError
+from dkv_harness.experiment.log_excerpts import LogFiles
 from dkv_harness.experiment.means import clocks_of
 from dkv_harness.faults.catalog import needs_disks
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.links import Links
 from dkv_harness.faults.world import Clocks, DataFiles, Disks, FaultHooks, World
+from dkv_harness.history.records import LOG, MESSAGES
 from dkv_harness.system import CLIENTS, Backups, Certificates, Client, Gossip, Link, Members, Network, System
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem
@@ -35,7 +37,7 @@ from dkv_harness.systems.dkv_client import DkvClient, MakeClient
 from dkv_harness.systems.dkv_lock import FencedRegisters, LockClient
 from dkv_harness.systems.dkv_txn import TxnClient
 from dkv_harness.systems.maelstrom import Maelstrom
-from dkv_harness.systems.maelstrom_links import CarriedLinks
+from dkv_harness.systems.maelstrom_links import MESSAGES_LOG, CarriedLinks, home_of
 from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.systems.split_network import SplitNetwork
 from dkv_harness.workloads.pipelines import MakePipeliner
@@ -78,6 +80,7 @@ class Target:
     """Makes the workload's client of one of the system's. ``client_at`` has done that already."""
     hear_start: Callable[[Callable[[str], None]], None] = lambda _: None
     """Takes a function that is told now and then what a slow start waits for."""
+    log_files: LogFiles | None = None
     promise: str = Promise.LINEARIZABLE
     """What the history is judged by."""
     log_indexes: bool = True
@@ -258,6 +261,7 @@ def dkv_target(system: DkvSystem) -> Target:
         pipeliner=system.pipeliner,
         backups=DkvBackups(system),
         certificates=system if system.tls else None,
+        log_files=partial(_log_files, system),
         shards=system,
         files=system,
         disks=system if system.fuse else None,
@@ -287,6 +291,7 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
         for_workload=for_workload,
         hear_start=partial(setattr, system, "say"),
         watch=lambda: nullcontext(AdaptedWatches(adapter, system.layout)),
+        log_files=partial(_log_files, system),
         exact_terms=False,
         files=system,
         disks=system if system.fuse else None,
@@ -299,6 +304,13 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
         reads_at_followers=adapter.reads_at_followers,
         cas_creates=adapter.cas_creates,
     )
+
+
+def _log_files(system: DkvSystem | AdaptedSystem) -> dict[tuple[str, str], Path]:
+    logs = {(name, LOG): system.run_dir.log(name) for name in system.nodes}
+    if isinstance(system, AdaptedSystem) and isinstance(system.adapter, Maelstrom):
+        logs |= {(node.name, MESSAGES): home_of(node.data_dir) / MESSAGES_LOG for node in system.layout}
+    return logs
 
 
 def _effects(kernel: KernelNetwork, carried: CarriedLinks, link: Link) -> int:

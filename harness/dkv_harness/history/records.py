@@ -1,4 +1,4 @@
-"""What else a run leaves behind, a file each: faults.jsonl, nodes.jsonl, verdict.json.
+"""What else a run leaves behind, a file each: faults.jsonl, nodes.jsonl, logs.jsonl, verdict.json.
 
 Times are of the same clock as the history's, so that everything can be drawn on one axis.
 """
@@ -83,6 +83,20 @@ class NodeSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     replicas: tuple[ReplicaSample, ...] = ()
 
 
+LOG, MESSAGES = "log", "messages"
+LOG_LOOK_S = 0.025
+"""Between two looks at the sizes of the logs, and so the most by which a line's time is late on an idle machine."""
+
+
+class LogLine(msgspec.Struct, frozen=True):
+    """A line of logs.jsonl. ``source`` is LOG for what a node logged, or MESSAGES for one of its messages."""
+
+    time_s: float
+    node: str
+    source: str
+    text: str
+
+
 class Validity(StrEnum):
     """A verdict's three values; the exit codes 0, 1, 2 of ``check`` and ``chaos``."""
 
@@ -135,3 +149,10 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     checks: tuple[Check, ...]
     assumptions: tuple[Assumption, ...]
     statistics: dict[str, Any]
+
+    @property
+    def violation_s(self) -> float | None:
+        """When the first violation happened, or else when it was seen; None if there is none, or it has no time."""
+        times_s = [each.time_s for each in self.checks if each.validity is Validity.INVALID and each.time_s is not None]
+        seen_s = self.statistics.get("violation_seen_s")
+        return min([*times_s, *([seen_s] if isinstance(seen_s, int | float) else [])], default=None)

@@ -193,7 +193,8 @@ def faults(these: Iterable[Band]) -> list[dict[str, Any]]:
             "began_s": band.began_s,
             "set_s": band.set_s,
             "healed_s": band.healed_s,
-            "nodes": band.nodes,
+            "nodes": band.hit,
+            "where": band.where,
             "links": band.links,
             "fired": band.fired,
             "detail": band.detail,
@@ -214,6 +215,7 @@ SCRIPTS = (
     "cluster.js",
     "clients.js",
     "tell.js",
+    "logs.js",
     "story.js",
     "answer.js",
     "report.js",
@@ -270,6 +272,8 @@ def document(recording: Recording) -> dict[str, Any]:
         ],
         "latency": {f: asdict(latency) for f, latency in statistics.latency_by_f(recording.operations).items()},
         "stories": _stories(recording),
+        "logs": [(line.time_s, line.node, line.source, line.text) for line in recording.logs],
+        "violation_s": recording.verdict.violation_s,
     }
 
 

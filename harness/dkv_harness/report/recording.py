@@ -15,13 +15,13 @@ from dkv_harness.errors import Refused
 from dkv_harness.history import files as history_files
 from dkv_harness.history.events import Header
 from dkv_harness.history.operations import HistoryError, Operation
-from dkv_harness.history.records import FaultRecord, NodeSample, Validity, Verdict
+from dkv_harness.history.records import FaultRecord, LogLine, NodeSample, Validity, Verdict
 from dkv_harness.history.text import NoText, clean
 from dkv_harness.report.operations import paired
 from dkv_harness.report.statistics import Band, bands
 
 HISTORY = "history.jsonl"
-FILES = ("manifest.json", HISTORY, "faults.jsonl", "nodes.jsonl", "verdict.json")
+FILES = ("manifest.json", HISTORY, "faults.jsonl", "nodes.jsonl", "logs.jsonl", "verdict.json")
 """What of a run's directory is read."""
 UNJUDGED = "No verdict was written: the run ended before it was judged, so nothing is known."
 
@@ -39,6 +39,7 @@ class Recording:
     faults: tuple[Band, ...]
     samples: tuple[NodeSample, ...]
     verdict: Verdict
+    logs: tuple[LogLine, ...] = ()
 
     @property
     def duration_s(self) -> float:
@@ -74,6 +75,7 @@ def parse(directory: str, files: Mapping[str, bytes]) -> Recording:
         faults=bands(_records("faults.jsonl", files, FaultRecord)),
         samples=tuple(sorted(_records("nodes.jsonl", files, NodeSample), key=lambda sample: sample.time_s)),
         verdict=_document("verdict.json", files, Verdict) or _unjudged(),
+        logs=tuple(_records("logs.jsonl", files, LogLine)),
     )
 
 

@@ -16,6 +16,9 @@ from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import FaultRecord, NodeSample, Phase
 from dkv_harness.report.operations import answered
 
+LINKS_TOLD_MAX = 10
+"""All pairs of five nodes."""
+
 # Bands: each fault from being set to being taken back, out of the records of its phases.
 
 
@@ -37,6 +40,30 @@ class Band:
     fired: bool | None = None
     detail: str = ""
     refusal: str = ""
+
+    @property
+    def hit(self) -> tuple[str, ...]:
+        """The nodes that suffered it: for a fault of links their ends, and not those that it was aimed at."""
+        ends = {name for link in self.links for name in link}
+        return tuple(sorted(ends, key=lambda name: (len(name), name))) if self.is_of_links else self.nodes
+
+    @property
+    def is_of_links(self) -> bool:
+        """Whether only its links tell where it was, because they are not just all links of its nodes."""
+        others = {name for link in self.links for name in link}.difference(self.nodes)
+        around = {link for node in self.nodes for other in others for link in ((node, other), (other, node))}
+        return bool(self.links) and set(self.links) != around
+
+    @property
+    def where(self) -> str:
+        """Its nodes, or its links; ↔ joins both directions."""
+        if not self.is_of_links:
+            return " ".join(self.nodes)
+        pairs = [(a, "↔" if (b, a) in self.links else "→", b) for a, b in self.links]
+        told = ["".join(pair) for pair in pairs if pair[1] == "→" or pair[0] < pair[2]]
+        return " ".join(told[:LINKS_TOLD_MAX]) + (
+            f" and {len(told) - LINKS_TOLD_MAX} more" if told[LINKS_TOLD_MAX:] else ""
+        )
 
 
 def bands(records: Iterable[FaultRecord]) -> tuple[Band, ...]:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 import textwrap
 import xml.etree.ElementTree as ElementTree
 from collections.abc import Iterable, Sequence
 
 from dkv_harness.history.operations import Operation
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.history.records import LOG, LOG_LOOK_S, Check, Validity
 from dkv_harness.report import statistics, summary
 from dkv_harness.report.operations import describe
 from dkv_harness.report.recording import Recording
@@ -20,6 +21,8 @@ from dkv_harness.terminal import clean, table
 COLUMNS = 120
 FIRED = {True: "seen to work", False: "DID NOT FIRE", None: "cannot be seen"}
 NEVER = "never"
+LAST_FAULTS, LAST_LINES = 3, 8
+"""Before a violation: of the run, and of each node's log. A CI system shows about a screen of a failure."""
 
 
 def render(recording: Recording) -> str:
@@ -36,6 +39,7 @@ def render(recording: Recording) -> str:
             [line for a in summary.broken(recording) for line in _wrapped(f"{a.name}: {a.sentence}")],
         ),
         *((f"sub-history of {check.name}", story(check)) for check in verdict.checks),
+        ("before the violation", before_violation(recording)),
         (
             "checks",
             table([(c.name, "not run" if c.why_not_run else str(c.validity), c.sentence) for c in verdict.checks]),
@@ -114,7 +118,7 @@ def faults(recording: Recording) -> list[str]:
             (
                 str(band.fault),
                 band.kind,
-                where(band),
+                band.where or "–",
                 f"{band.began_s:.2f} s",
                 f"{band.healed_s:.2f} s" if band.healed_s is not None else "not healed",
                 FIRED[band.fired],
@@ -124,9 +128,24 @@ def faults(recording: Recording) -> list[str]:
     return table(rows)
 
 
-def where(band: Band) -> str:
-    """Its nodes, else its links."""
-    return " ".join(band.nodes) or " ".join(f"{source}→{target}" for source, target in band.links) or "–"
+def before_violation(recording: Recording) -> list[str]:
+    """The last faults with what they did, and each node's last lines. Without a time, a violation is at the end."""
+    if recording.verdict.validity is not Validity.INVALID:
+        return []
+    moment_s = math.inf if recording.verdict.violation_s is None else recording.verdict.violation_s
+    begun = [band for band in recording.faults if band.began_s <= moment_s and band.fired is not False]
+    lines = [_fault_in_words(band) for band in begun[-LAST_FAULTS:]]
+    logged = [line for line in recording.logs if line.source == LOG and line.time_s <= moment_s + LOG_LOOK_S]
+    for node in dict.fromkeys(sorted(line.node for line in logged)):
+        own = [line for line in logged if line.node == node][-LAST_LINES:]
+        lines += [f"{node} logged:", *(f"  {line.time_s:7.3f} s  {line.text}" for line in own)]
+    return [clean(line) for line in lines]
+
+
+def _fault_in_words(band: Band) -> str:
+    until = "on" if band.healed_s is None else f"to {band.healed_s:.2f} s"
+    detail = f": {band.detail}" if band.detail else ""
+    return f"fault {band.fault}, {band.kind} {band.where}, from {band.began_s:.2f} s {until}{detail}"
 
 
 def _latency(recording: Recording) -> list[str]:
@@ -196,7 +215,8 @@ def _case(suite: ElementTree.Element, name: str, check: Check, recording: Record
         told = ElementTree.SubElement(
             case, OUTCOMES[check.validity], type=str(check.validity), message=_legal(sentence)
         )
-        told.text = _legal("\n".join([sentence, *story(check), f"again: {summary.replay(recording)}"]))
+        before = before_violation(recording) if check.validity is Validity.INVALID else []
+        told.text = _legal("\n".join([sentence, *story(check), *before, f"again: {summary.replay(recording)}"]))
 
 
 def _legal(given: str) -> str:

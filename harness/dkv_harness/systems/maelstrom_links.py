@@ -24,6 +24,8 @@ SHAPES = "links.json"
 """The shapes of a node's outgoing links, by the receiver's address."""
 EFFECTS = "effects-{}"
 """By the receiver's address, a file that grows by one byte for each message that was late, lost or overtaken."""
+MESSAGES_LOG = "messages.log"
+"""A line for each message that a node's program sent, or got from a client."""
 WAITING_BYTES_MAX = 64 << 20
 """Of delayed messages, four of the longest. Further ones are dropped."""
 

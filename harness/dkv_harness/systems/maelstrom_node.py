@@ -24,10 +24,12 @@ from typing import NoReturn
 
 from dkv.runtime import linux
 from dkv_harness.cluster.process import die_with_parent
-from dkv_harness.systems.maelstrom_links import Carrier, home_of
+from dkv_harness.systems.maelstrom_links import MESSAGES_LOG, Carrier, home_of
 
 LINE_BYTES_MAX = BUFFER_BYTES_MAX = 16 << 20
 """For a message that holds a whole log."""
+LOGGED_BYTES_MAX, LOG_BYTES_MAX = 400, 256 << 20
+"""Of one message, and of the log of messages, which then stops: about a million of them."""
 INIT_S = 30.0
 """For the program to start and to answer ``init``, on a busy machine."""
 CONNECT_S, RECONNECT_S = 0.5, 0.05
@@ -99,6 +101,7 @@ class Router:
         self._clients: dict[str, asyncio.StreamWriter] = {}
         self._is_initialized = asyncio.Event()
         self._carrier = Carrier(home, random.Random())
+        self._log = os.open(home / MESSAGES_LOG, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
 
     async def serve(self, clients_address: str) -> None:
         """Listen from when the program has answered ``init``. Raises ProtocolError if it does not."""
@@ -123,20 +126,27 @@ class Router:
         try:
             async for line in _lines(self._program.stdout):
                 if line.strip():
-                    self._route(line)
+                    self._note(line, self._route(line))
         except asyncio.LimitOverrunError:
             raise ProtocolError(f"wrote a line of more than {LINE_BYTES_MAX >> 20} MiB") from None
 
-    def _route(self, line: bytes) -> None:
+    def _note(self, line: bytes, fate: str = "") -> None:
+        with suppress(OSError):  # A full disk is no fault of the program's.
+            if os.fstat(self._log).st_size < LOG_BYTES_MAX:
+                os.write(self._log, (f"({fate}) " if fate else "").encode() + line.strip()[:LOGGED_BYTES_MAX] + b"\n")
+
+    def _route(self, line: bytes) -> str:
+        """Returns what a fault of links does to the message, or ""."""
         dest, node = destination(line, self._nodes)
         if dest == INITIATOR:
             if json.loads(line)["body"].get("type") != "init_ok":
                 raise ProtocolError(f"answered init with {line.strip().decode()!r:.200}, and not with init_ok")
             self._is_initialized.set()
         elif node != self._name:
-            self._carrier.carry(self._nodes[node], line, lambda late: _send(self._links.get(node), late))
+            return self._carrier.carry(self._nodes[node], line, lambda late: _send(self._links.get(node), late))
         else:
             _send(self._program.stdin if dest == node else self._clients.get(dest), line)
+        return ""
 
     async def _hear_node(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer):
@@ -149,6 +159,7 @@ class Router:
             async for line in _lines(reader):
                 name = name or json.loads(line)["src"]
                 self._clients[name] = writer
+                self._note(line)
                 _send(self._program.stdin, line)
         self._clients.pop(name, None)
 

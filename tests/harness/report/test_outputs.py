@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import os
+import re
 import xml.etree.ElementTree as ElementTree
 from pathlib import Path
 
@@ -15,12 +16,13 @@ from dkv_harness.cli.report import report
 from dkv_harness.errors import Refused
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import Operation
-from dkv_harness.history.records import Check, FaultRecord, Phase, Validity
+from dkv_harness.history.records import Check, FaultRecord, LogLine, Phase, Validity
 from dkv_harness.report import files, summary, text
 from dkv_harness.report.recording import parse
-from dkv_harness.report.statistics import bands
+from dkv_harness.report.statistics import Band, bands
 from dkv_harness.report.summary import milliseconds
 
+from tests import browser
 from tests.harness.report import synthetic
 from tests.harness.report.test_page import HOSTILE, hostile, recording
 
@@ -43,11 +45,67 @@ def test_text_has_what_a_ci_log_must_tell(runs: Path) -> None:
     headings = [line for line in found.splitlines() if line.isupper() and not line.startswith(" ")]
     assert headings == [
         "VIOLATION", "RUN", "AGAIN", "COUNTS", "ASSUMPTIONS THAT DID NOT HOLD", "SUB-HISTORY OF LINEARIZABILITY",
-        "CHECKS", "FAULTS", "LATENCY",
+        "BEFORE THE VIOLATION", "CHECKS", "FAULTS", "LATENCY",
     ]  # fmt: skip
     assert f"dkv-harness chaos --replay {runs / 'violation'}" in found
     assert "it was: dkv-harness chaos --nodes 5 --time 30 --seed 42" in found
     assert "6 fired, 1 did not" in found
+
+
+def with_logs(run: Path) -> None:
+    """A violation, with twenty lines of each of two nodes before it and one after it."""
+    synthetic.write(run, stale=True)
+    moment_s = recording(run).verdict.violation_s
+    lines = [
+        LogLine(moment_s - 2 + n / 10, node, "log", f"{node} says {n}") for n in range(20) for node in ("n1", "n2")
+    ]
+    (run / "logs.jsonl").write_bytes(
+        msgspec.json.Encoder().encode_lines([*lines, LogLine(moment_s + 1, "n1", "log", HOSTILE)])
+    )
+    files.write(run)
+
+
+def test_a_failure_has_the_last_faults_and_lines(tmp_path: Path) -> None:
+    with_logs(run := tmp_path / "run")
+    for found in (told(run), ElementTree.parse(run / files.JUNIT).find("testcase/failure").text):
+        assert re.findall(r"n1 says (\d+)", found) == [str(number) for number in range(12, 20)]
+        assert re.search(r"fault \d+, [\w-]+ n\d.*, from [\d.]+ s", found)
+        assert "alert" not in found
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_the_page_opens_its_logs_at_the_violation_and_filters_them(tmp_path: Path) -> None:
+    if (program := browser.program()) is None:
+        pytest.skip("no Chromium is installed")
+    with_logs(run := tmp_path / "run")
+    texts = "[...document.querySelectorAll('.log-lines code')].map((line) => line.textContent)"
+    async with browser.browser(program) as page:
+        await page.open(1200, 800)
+        await page.visit((run / files.PAGE).as_uri(), "document.querySelector('.log-lines .mark')")
+        mark = "document.querySelector('.log-lines .mark')"
+        assert (await page.evaluate(f"{mark}.textContent")).endswith("the violation")
+        assert (await page.evaluate(f"{mark}.previousSibling.textContent")).endswith("n2 says 19")
+        assert (await page.evaluate(texts))[-1].startswith("</script><script>alert(1)")
+        await page.evaluate("document.querySelector('select').value = 'n2'")
+        search = "document.querySelector('input[placeholder^=any]')"
+        await page.evaluate(f"{search}.value = 'SAYS 7'; {search}.dispatchEvent(new Event('input'))")
+        await page.until(f"{texts}.join() === 'n2 says 7'")
+        assert page.complaints == []
+
+
+@pytest.mark.parametrize(
+    ("nodes", "links", "where", "hit"),
+    [
+        ("a", "ab ac ba ca", "a", "a"),
+        ("ab", "bc cb", "b↔c", "bc"),
+        ("ab", "ba ca", "b→a c→a", "abc"),
+        ("a", "", "a", "a"),
+    ],
+)
+def test_a_fault_is_shown_where_it_was(nodes: str, links: str, where: str, hit: str) -> None:
+    band = Band(1, "cut", 0, 0, None, tuple(nodes), tuple(map(tuple, links.split())))
+    assert (band.where, band.hit) == (where, tuple(hit))
 
 
 def test_the_sub_history_lines_up(runs: Path) -> None:

@@ -6,7 +6,7 @@ const FAULT_ROW = 22;
 const PROBED = { true: '✓', false: '✕ did not fire', null: '' };
 const LETTER = 0.0068; // of a wide screen's time axis
 
-const where = (fault) => (fault.nodes.length ? fault.nodes.join(' ') : fault.links.map(([a, b]) => `${a}→${b}`).join(' '));
+const where = (fault) => fault.where;
 const faultName = (fault) => `${fault.kind} ${clipped(where(fault), 30)} ${PROBED[fault.fired]}`.trim();
 
 const faultRow = (() => {

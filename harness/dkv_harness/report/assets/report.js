@@ -85,6 +85,7 @@ if (told.samples.time.length) {
 }
 tracks.push([track('Clients', [legend('write', 'write'), legend('read', 'read'), legend('fail', 'failed ×'), legend('unknown', 'unknown, open to the right')],
   () => Math.max(1, ops.lanes.length) * CLIENT_ROW, drawClients, `${ops.count} operations of ${ops.lanes.length} clients`), operationAt]);
+if (logs.length) tracks.splice(-1, 0, [track('Logs', '', () => logNodes.length * LOG_ROW, drawLogs, `${logs.length} log lines`), logAt]);
 const painted = [overview, axis, ...tracks.map(([one]) => one)];
 
 const crosshair = element('div.crosshair', { hidden: true }, element('span'));
@@ -187,7 +188,7 @@ const stories = told.stories.map((story) => element('section', {},
   storyOf(story)));
 const recorded = ops.count + told.faults.length + told.samples.time.length > 0;
 page.append(answer(jump), assumptions(), ...stories,
-  recorded ? instrument : element('p.quiet', {}, 'Nothing was recorded: no operation, no fault, no look at a node.'), checks(showCheck), faultTable(showFault),
+  recorded ? instrument : element('p.quiet', {}, 'Nothing was recorded: no operation, no fault, no look at a node.'), logSection(), checks(showCheck), faultTable(showFault),
   element('div.pair', {}, latencyTable(), particulars()), tip);
 
 if (!readAddress() && violation) {
