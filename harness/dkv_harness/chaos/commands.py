@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import os
 import random
 import re
 import shlex
@@ -191,8 +192,11 @@ class Setting:
 def chaos(*, as_json: bool, **options: Any) -> int:
     """The exit code. Raises HarnessError for trouble that is not the system's."""
     given = options["replay"] or options["shrink"]
-    setting = _setting(options, load_manifest(given) if given else None, as_json)
+    former = load_manifest(given) if given else None
+    setting = _setting(options, former, as_json)
     out = options["out"] or Path("runs") / datetime.now(UTC).strftime("%Y%m%d-%H%M%S")
+    if former is not None and options["node_command"] is None:
+        out = _enter_folder_of(former, options, out)
     try:
         _warn_of_unchecked(options["system"], options["settings"])
         if options["shrink"]:
@@ -211,6 +215,17 @@ def chaos(*, as_json: bool, **options: Any) -> int:
     finally:
         if setting.kernel is not None:
             setting.kernel.close()
+
+
+def _enter_folder_of(former: Manifest, options: dict[str, Any], out: Path) -> Path:
+    """Work where that run did, since its node command and its adapter may name files there. The paths among the
+    ``options``, and ``out`` as it is returned, stay what they were. A folder that is gone changes nothing."""
+    if not former.folder or not Path(former.folder).is_dir() or Path(former.folder).samefile("."):
+        return out
+    options.update({name: value.absolute() for name, value in options.items() if isinstance(value, Path)})
+    out = out.absolute()
+    os.chdir(former.folder)
+    return out
 
 
 def _warn_of_unchecked(system: str, settings: Sequence[str]) -> None:
@@ -357,6 +372,7 @@ def execute(
         replicas=setting.replicas,
         fuse=setting.fuse,
         writeback_s=setting.writeback_s,
+        folder=os.getcwd(),
     )
     files = RunFiles(out, manifest, plan, operations)
     target = build(
@@ -450,28 +466,33 @@ def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:
     if best is None:
         say(f"the plan of {original} did not fail again in {counted(shrinker.trials, 'run')}: nothing was shrunk")
         return VERDICTS[Validity.UNKNOWN]
-    failures = shrinker.measure(best, MEASURED)
+    best, failures = shrinker.surest(MEASURED)
     say(
         f"faults {len(pair[0].faults)} → {len(best[0].faults)}, seconds {pair[0].duration_s:g} → "
         f"{best[0].duration_s:g}, clients {pair[0].clients} → {best[0].clients}; failed {failures} of {MEASURED}; "
         f"{counted(shrinker.trials, 'run')}"
     )
-    if trials.smallest is not None:
-        smallest = out / "smallest"
-        shutil.move(trials.smallest, smallest)
-        say(f"dkv-harness chaos --replay {smallest}")
+    trials.keep_only(best, out / "smallest")
+    say(f"dkv-harness chaos --replay {out / 'smallest'}")
     if setting.as_json:
         print(json.dumps({"ok": True, "run": str(out / "smallest"), "failed": failures, "of": MEASURED}))
     return VERDICTS[Validity.INVALID]
 
 
 class _Trials:
-    """Runs of candidates; keeps the directory of the last that failed, and of the others nothing."""
+    """Runs of candidates; keeps of each plan the directory of its last run that failed."""
 
     def __init__(self, out: Path, setting: Setting, names: set[str], say: Callable[[str], None]) -> None:
         self._out, self._setting, self._names, self._say = out, setting, names, say
         self._count = 0
         self.smallest: Path | None = None
+        self._failed: dict[bytes, Path] = {}
+
+    def keep_only(self, pair: Pair, path: Path) -> None:
+        """Move this plan's failed run to ``path``, and delete all others."""
+        shutil.move(self._failed.pop(to_json(pair[0])), path)
+        for other in self._failed.values():
+            shutil.rmtree(other)
 
     def run(self, pair: Pair) -> Outcome:
         self._count += 1
@@ -486,9 +507,9 @@ class _Trials:
         if not (failed & self._names if self._names else failed):
             shutil.rmtree(path)
             return Outcome(False)
-        if self.smallest is not None:
-            shutil.rmtree(self.smallest)
-        self.smallest = path
+        if (earlier := self._failed.get(to_json(pair[0]))) is not None:
+            shutil.rmtree(earlier)
+        self.smallest = self._failed[to_json(pair[0])] = path
         reports.write(path)
         shutil.rmtree(path / CLUSTER / "nodes", ignore_errors=True)
         return Outcome(True, float(verdict.statistics.get("violation_seen_s", pair[0].duration_s)))

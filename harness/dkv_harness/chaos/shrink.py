@@ -42,24 +42,38 @@ class Shrinker:
     trials: int = field(default=0, init=False)
     last: Outcome = field(default=Outcome(False), init=False)
     """The last failing one."""
+    stages: list[Pair] = field(default_factory=list, init=False)
+    """The whole plan, and each smaller one that a step of the search ended with."""
 
     def shrink(self, pair: Pair) -> Pair | None:
         """The smallest found; None if even the whole plan did not fail again."""
         if not self._fails("the whole plan", pair, WHOLE * self.reruns):
             return None
-        best = self._until_violation(pair)
-        best = self._fewer_faults(best)
-        best = self._shorter_faults(best)
-        best = self._fewer_clients(best)
-        return self._until_violation(best)
+        self.stages = [pair]
+        steps = (self._fewer_faults, self._shorter_faults, self._fewer_clients)
+        for step in (self._until_violation, *steps, self._until_violation):
+            if (smaller := step(self.stages[-1])) != self.stages[-1]:
+                self.stages.append(smaller)
+        return self.stages[-1]
 
-    def measure(self, pair: Pair, times: int) -> int:
+    def surest(self, times: int) -> tuple[Pair, int]:
+        """The smallest of the stages that fail most often in so many runs, and how often it failed.
+
+        A candidate was taken after one failure, which may have been luck. Larger ones are run until one always fails.
+        """
+        best, most = self.stages[-1], self.measure(self.stages[-1], times)
+        for pair in reversed(self.stages[:-1]):
+            if most < times and (failures := self.measure(pair, times, "a larger plan")) > most:
+                best, most = pair, failures
+        return best, most
+
+    def measure(self, pair: Pair, times: int, what: str = "the smallest plan") -> int:
         """How often the plan fails, of so many runs."""
         failures = 0
         for number in range(1, times + 1):
             self.trials += 1
             failures += self.trial(pair).failed
-            self.say(f"the smallest plan failed {failures} of {number}")
+            self.say(f"{what} failed {failures} of {number}")
         return failures
 
     def _fails(self, what: str, pair: Pair, reruns: int = 0) -> bool:

@@ -60,6 +60,8 @@ class Manifest:
     """Whether the testbed's own disks were asked for. Another system also has them if its plan has disk faults."""
     writeback_s: float | None = None
     """The age at which unflushed changes survive a power loss; None if they never do."""
+    folder: str = ""
+    """The working directory of a chaos run, in which it is repeated."""
 
 
 def new_manifest(plan: Plan, versions: Mapping[str, str] | None = None, **fields: Any) -> Manifest:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -75,6 +76,18 @@ def test_a_run_from_before_the_option_replays_without_writeback(
     asked_s: float | None, is_replay: bool, used_s: float | None
 ) -> None:
     assert commands._writeback_s(asked_s, "zookeeper", MANIFEST if is_replay else None, fuse=False) == used_s
+
+
+@pytest.mark.parametrize(("folder", "entered"), [("first", "first"), ("gone", ".")])
+def test_a_replay_works_in_the_folder_of_its_run(
+    folder: str, entered: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "first").mkdir()
+    monkeypatch.chdir(tmp_path)
+    options = {"replay": Path("run")}
+    out = commands._enter_folder_of(replace(MANIFEST, folder=str(tmp_path / folder)), options, Path("out"))
+    assert Path.cwd() == tmp_path / entered
+    assert (options["replay"].absolute(), out.absolute()) == (tmp_path / "run", tmp_path / "out")
 
 
 def test_a_run_begins_without_the_cuts_of_the_one_before(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -51,6 +51,19 @@ def test_a_bug_that_needs_one_kind_of_fault_is_left_with_that_fault(tmp_path: Pa
     assert said[-1] == "the smallest plan failed 2 of 2"
 
 
+@pytest.mark.parametrize(
+    ("failures", "chosen", "runs"), [((3, 3, 3), 2, 3), ((3, 3, 1), 1, 6), ((2, 1, 1), 0, 9), ((1, 2, 2), 2, 9)]
+)
+def test_no_plan_is_handed_over_that_fails_less_than_an_earlier_one(
+    failures: tuple[int, ...], chosen: int, runs: int
+) -> None:
+    outcomes = [iter([True] * count) for count in failures]
+    shrinker = Shrinker(lambda pair: Outcome(next(outcomes[pair[0].seed], False)), 1, lambda _: None)
+    shrinker.stages = [planned(seed, "", rate=1) for seed in range(3)]
+    assert shrinker.surest(3) == (shrinker.stages[chosen], failures[chosen])
+    assert shrinker.trials == runs
+
+
 def test_what_does_not_fail_again_is_not_shrunk() -> None:
     shrinker = Shrinker(lambda _: Outcome(False), 3, lambda _: None)
     assert shrinker.shrink(planned(1, "kill")) is None
