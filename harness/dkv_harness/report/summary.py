@@ -97,7 +97,7 @@ def where(band: Band) -> str:
     """A fault's nodes and links: ``n1``, ``n1 ↔ n2 n3``, ``n3; n1 → n2``. Nodes are left out if the links name them."""
     both = {(source, target) for source, target in band.links if (target, source) in band.links}
     named = {node for link in band.links for node in link}
-    parts = [] if named.issuperset(band.nodes) else [" ".join(band.nodes)]
+    parts = [others] if (others := " ".join(node for node in band.nodes if node not in named)) else []
     if len(named) > 2 and len(both) == len(named) * (len(named) - 1):
         return "; ".join([*parts, f"all links among {' '.join(sorted(named, key=by_number))}"])
     order = [*band.nodes, *sorted(named, key=by_number)]
