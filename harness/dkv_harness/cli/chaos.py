@@ -25,6 +25,7 @@ PLANNED = (
     "seeds",
     "faults",
     "every_s",
+    "lasting_s",
     "workload",
     "rate",
     "clients",
@@ -39,6 +40,8 @@ WORKLOADS = (
 LONGEST_S, RATE_MAX = 86_400.0, 100_000.0
 EVERY_S_MIN = 0.1
 """It takes about so long to inject a fault and to see that it worked."""
+LASTING_S_MIN = 0.2
+"""A plan has no shorter faults."""
 SEEDS_MAX = 100_000
 """More would take weeks."""
 
@@ -63,6 +66,13 @@ class Interval(Number):
         if found is None:
             self.fail(f"{value!r} is no time such as 1s, 500ms or 2m.", parameter, context)
         return super().convert(float(found[1]) * {"ms": 0.001, "m": 60}.get(found[2], 1), parameter, context)
+
+
+class Age(Interval):
+    """A time, or "never", which is infinite."""
+
+    def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> Any:
+        return math.inf if value == "never" else super().convert(value, parameter, context)
 
 
 def _seeds(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int, ...]:
@@ -108,6 +118,12 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "every_s",
     type=Interval(EVERY_S_MIN, LONGEST_S),
     help="One fault at this interval, such as 1s, or as soon as all nodes are back. Default: a drawn pace.",
+)
+@click.option(
+    "--lasting",
+    "lasting_s",
+    type=Interval(LASTING_S_MIN, LONGEST_S),
+    help="How long each fault lasts, such as 10s. Default: drawn, a few seconds.",
 )
 @click.option(
     "--faults",
@@ -167,6 +183,14 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @click.option(
     "--fuse", is_flag=True, help="dkv's disk faults come from the testbed's file system, as other systems' always do."
 )
+@click.option(
+    "--writeback",
+    "writeback_s",
+    type=Age(0.001, LONGEST_S),
+    metavar="TIME|never",
+    help="Unflushed writes of this age, such as Linux's 30s, and those from before the load survive a power loss. "
+    "Default: never, unless the adapter asks for it.",
+)
 @click.option("--node-command", help="What starts a node, before its flags.")
 @click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
 @click.option("--out", type=click.Path(path_type=Path), help="Directory for the run (default: runs/TIME-seed).")
@@ -202,6 +226,8 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
     _refuse_what_a_plan_holds(context)
     if options["seeds"] and (options["seed"] is not None or options["hold"]):
         raise click.UsageError("--seed and --hold are for one run, --seeds is for many.")
+    if (options["lasting_s"] or 0) >= (options["every_s"] or math.inf):
+        raise click.UsageError("--lasting must be shorter than --every, whose faults come one at a time.")
     if options["known"] and not options["seeds"]:
         raise click.UsageError("--known needs --seeds, which may be a single one.")
 

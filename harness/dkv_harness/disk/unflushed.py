@@ -7,6 +7,8 @@ systems all keep:
 - A flush of a folder makes the names in it durable, and its path, but not the contents of its files.
 - A change of names is atomic, and takes along the earlier ones that it builds on, such as the making of its folder.
 - A sector is written whole or not at all.
+- What was not flushed may have reached the disk in part: a truncation without the write behind it, a new name without
+  the file's contents (Pillai et al., OSDI 2014).
 
 Invariant: the log is bounded. What is oldest beyond a bound counts as durable, as after the kernel's own writeback.
 """
@@ -43,6 +45,7 @@ class Write:
     """What was overwritten or cut off. Holes that were cut off may be left out."""
     written: range = range(0)
     """The offsets that it wrote; none for a truncation."""
+    at_s: float = 0.0
 
     @property
     def tears(self) -> range:
@@ -66,10 +69,17 @@ class NameChange:
     """The inodes whose flush makes it durable: its folders, and what has the new name."""
     kept: str | None = None
     """Where the disk keeps what was removed or replaced, until this is durable."""
+    is_exchange: bool = False
+    """Whether ``old`` and ``new`` have swapped their files, so that both are new names."""
+    at_s: float = 0.0
 
     @property
     def paths(self) -> list[str]:
         return [path for path in (self.old, self.new) if path is not None]
+
+    def gives(self, paths: set[str]) -> bool:
+        """Whether it gives a file one of these names."""
+        return self.new in paths or (self.is_exchange and self.old in paths)
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +97,9 @@ class Lost:
     writes: Sequence[Write]
     names: Sequence[NameChange]
     torn: int
-    """Of how many of the writes a part stays."""
+    """How many files keep a part of their unflushed changes."""
+    kept_names: Sequence[NameChange] = ()
+    """The unflushed changes of names that stay."""
 
 
 @dataclass
@@ -117,7 +129,7 @@ class Unflushed:
     def flush(self, inode: int, path: str = "") -> Durable:
         """``fsync`` or ``fdatasync`` of a file or a folder, which has this ``path`` now."""
         above = set(_folders_of(path))
-        names = self._take_names(lambda change: inode in change.flushed_by or change.new in above)
+        names = self._take_names(lambda change: inode in change.flushed_by or change.gives(above))
         return Durable(self.write_back(inode).files, names)
 
     def write_back(self, inode: int) -> Durable:
@@ -126,24 +138,38 @@ class Unflushed:
         self._size_bytes -= sum(map(_cost_bytes, writes))
         return Durable([inode] if writes else [])
 
+    def age(self, until_s: float) -> Durable:
+        """The changes that were made before this time become durable, as by the kernel's writeback."""
+        files: list[int] = []
+        for inode, writes in [*self._writes.items()]:
+            if young := [write for write in writes if write.at_s >= until_s]:
+                self._size_bytes -= sum(map(_cost_bytes, writes[: -len(young)]))
+                self._writes[inode] = young
+            else:
+                files += self.write_back(inode).files
+        return Durable(files, self._take_names(lambda change: change.at_s < until_s))
+
     def flush_all(self) -> Durable:
         durable = Durable([*self._writes], self._names)
         self._writes, self._names, self._size_bytes = {}, [], 0
         return durable
 
     def lose(self, tearing: random.Random | None = None) -> Lost:
-        """The power fails. With ``tearing``, each file keeps its writes up to a drawn one, and the first sectors of
-        that. A file none of whose writes spans two sectors loses them all."""
+        """The power fails. With ``tearing``, each file that can be torn keeps its changes up to a drawn place, which
+        lies within a write or behind a truncation, and the changes of names stay up to a drawn one."""
         writes: list[Write] = []
         torn = 0
         for its in self._writes.values():
-            spanning = [index for index, write in enumerate(its) if write.tears]
-            if tearing is not None and spanning:
-                index = tearing.choice(spanning)
-                its = [its[index].rest(tearing.choice(its[index].tears)), *its[index + 1 :]]
+            places = [at for at, write in enumerate(its) if write.tears or (not write.written and at + 1 < len(its))]
+            if tearing is not None and places:
+                index = tearing.choice(places)
+                rest = [its[index].rest(tearing.choice(its[index].tears))] if its[index].written else []
+                its = [*rest, *its[index + 1 :]]
                 torn += 1
             writes += reversed(its)
-        return Lost(writes, self.flush_all().names[::-1], torn)
+        names = self.flush_all().names
+        kept = tearing.randint(0, len(names)) if tearing is not None else 0
+        return Lost(writes, names[kept:][::-1], torn, names[:kept])
 
     def _take_names(self, is_flushed: Callable[[NameChange], bool]) -> list[NameChange]:
         """Changes whose paths are unrelated commute, so those that stay can still be undone, newest first."""

@@ -11,9 +11,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dkv_harness.faults.fault import Fault
+from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.fault import Family, Fault
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import (
+    DISK_MODEL,
     NOT_APPLICABLE,
     Assumption,
     Check,
@@ -28,7 +30,7 @@ from dkv_harness.systems.adapter import Role
 from dkv_harness.terminal import counted
 
 PROGRESS, DIGESTS, CRASHES = "progress", "equal digests", "crashes"
-MENDED, AWAKE = "damage mended", "testbed awake"
+MENDED, AWAKE, FAILOVER = "damage mended", "testbed awake", "failover seen"
 WORK, HARM = "something was acknowledged", "faults were felt"
 SHOWN_MAX = 3
 ASKED_PER_SUCCESS_MAX = 100
@@ -377,6 +379,19 @@ def fired(due: Due) -> Assumption:
     return Assumption(name="faults fired", held=not idle, sentence=sentence)
 
 
+def failover(due: Due, leaders: Iterable[str]) -> list[Assumption]:
+    """Whether the leadership ever changed hands, if a fault may have taken a leader away. ``leaders``: all seen."""
+    families = (Family.KILL, Family.PAUSE, Family.PARTITION)
+    able = (fault for fault, idle in due if not idle and fault.kind in KINDS and KINDS[fault.kind].family in families)
+    if not any({"leader", "any"}.intersection(fault.targets) for fault in able):
+        return []
+    names = sorted(set(leaders))
+    if len(names) > 1:
+        return [Assumption(name=FAILOVER, held=True, sentence=f"{len(names)} nodes have led")]
+    seen = f"no fault made another node than {names[0]} lead" if names else "the system tells no leader"
+    return [Assumption(name=FAILOVER, held=False, sentence=f"{seen}; `--lasting` makes faults outlast a slow one")]
+
+
 def pace(planned: int, begun: int) -> Assumption:
     """Of a steady plan, whose faults wait until all nodes are back from the one before."""
     sentence = f"the nodes were back in time for {begun} of {planned} faults"
@@ -402,6 +417,14 @@ def awake(lost_s: float) -> Assumption:
         else "the testbed never stood still"
     )
     return Assumption(name=AWAKE, held=not lost_s, sentence=sentence)
+
+
+def disk_model(writeback_s: float) -> Assumption:
+    """What the testbed's disks keep through a power loss. It always holds, and tells how to read the verdict."""
+    sentence = f"a power loss keeps what was flushed, is {writeback_s:g} s old, or was written before the load"
+    if writeback_s == math.inf:
+        sentence = "a power loss keeps only what was flushed; `--writeback`, or `writeback_s`, lets old writes stay"
+    return Assumption(name=DISK_MODEL, held=True, sentence=sentence)
 
 
 def sequential(events: Iterable[Event]) -> Assumption:

@@ -15,6 +15,7 @@ applies is run, unless the caller names it in ``left_out``. Invariant: no proces
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -27,6 +28,7 @@ from dkv_harness.experiment import checks, gossip_checks
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.experiment.final_phase import FinalPhase
 from dkv_harness.experiment.invariants import DURABLE, Invariants
+from dkv_harness.experiment.log_sizes import LogFollower
 from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.online_checker import OnlineChecker
 from dkv_harness.experiment.target import Target
@@ -97,6 +99,7 @@ class Experiment:
         self.observer = Observer(self.world, self.clock, files.sample, self._looked, invariants)
         self.world.look = partial(self.observer.look, digests=True)
         self.world.busy_keys = lambda: [each for key in self.busy_keys() for each in stored_keys(key, plan.workload)]
+        self._logs = LogFollower(files.cluster / "nodes", self.clock, files.log_sizes)
         self._health: dict[str, Assumption] = {}
         self._violated = asyncio.Event()
         self._violated_at_s: float | None = None
@@ -130,6 +133,7 @@ class Experiment:
     async def start(self) -> None:
         """Start the system, and wait until it is healthy. Raises HarnessError if it does not start."""
         self.announce("starting")
+        self.target.hear_start(lambda awaited: self.announce(f"starting: {awaited}"))
         await self.target.system.start()
         give_up = self._now() + READY_S
         while True:
@@ -137,6 +141,8 @@ class Experiment:
             if health.held or self._now() > give_up:
                 break
             await asyncio.sleep(READY_POLL_S)
+        if self.target.disks is not None and self.target.disks.writeback_s < math.inf:
+            await self.target.disks.flush_disks()  # As if the cluster had been idle for so long.
         self.reset_clock()
 
     async def stop(self) -> None:
@@ -158,7 +164,7 @@ class Experiment:
         """Inside, the observer and the online checker are at work. At the end the checker judges the whole history."""
         async with asyncio.TaskGroup() as group:
             self._observing = group.create_task(self.observer.run())
-            tasks = [group.create_task(self._now.beat())]
+            tasks = [group.create_task(self._now.beat()), group.create_task(self._logs.run())]
             if self._checker is not None:
                 tasks += map(group.create_task, (self._checker.run(self.files.header), self._heed(self._checker)))
             yield
@@ -218,6 +224,8 @@ class Experiment:
             *(checks.not_applicable(name, why) for name, why in self._left_out.items() if name != checks.AWAKE),
         ]
         assumptions = [*self._health.values(), *own_assumptions, checks.sequential(self.events)]
+        if self.target.disks is not None:
+            assumptions.append(checks.disk_model(self.target.disks.writeback_s))
         if checks.AWAKE not in self._left_out:
             assumptions.append(checks.awake(self._now.lost_s))
         statistics = dict(statistics or self.figures())
@@ -226,6 +234,7 @@ class Experiment:
             if times := [check.time_s for check in found if check.validity is Validity.INVALID and check.time_s]:
                 statistics["verdict_delay_s"] = round(self._violated_at_s - min(times), 3)
         verdict = checks.verdict(found, assumptions, statistics)
+        self._logs.look()
         self.files.verdict(verdict)
         return verdict
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import math
 import shlex
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import nullcontext
@@ -21,7 +22,7 @@ from dkv_harness.faults.catalog import needs_disks
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.links import Links
 from dkv_harness.faults.world import Clocks, DataFiles, Disks, FaultHooks, World
-from dkv_harness.system import Backups, Certificates, Client, Gossip, Link, Members, Network, System
+from dkv_harness.system import CLIENTS, Backups, Certificates, Client, Gossip, Link, Members, Network, System
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem
 from dkv_harness.systems.adapted_lock import LockedRegisters
@@ -33,7 +34,10 @@ from dkv_harness.systems.dkv_backups import DkvBackups
 from dkv_harness.systems.dkv_client import DkvClient, MakeClient
 from dkv_harness.systems.dkv_lock import FencedRegisters, LockClient
 from dkv_harness.systems.dkv_txn import TxnClient
+from dkv_harness.systems.maelstrom import Maelstrom
+from dkv_harness.systems.maelstrom_links import CarriedLinks
 from dkv_harness.systems.network_kernel import KernelNetwork
+from dkv_harness.systems.split_network import SplitNetwork
 from dkv_harness.workloads.pipelines import MakePipeliner
 from dkv_harness.workloads.watchers import Watches
 
@@ -72,6 +76,8 @@ class Target:
     packet_effects: Callable[[Link], int] | None = None
     for_workload: Callable[[Client], Client] = lambda client: client
     """Makes the workload's client of one of the system's. ``client_at`` has done that already."""
+    hear_start: Callable[[Callable[[str], None]], None] = lambda _: None
+    """Takes a function that is told now and then what a slow start waits for."""
     promise: str = Promise.LINEARIZABLE
     """What the history is judged by."""
     log_indexes: bool = True
@@ -117,12 +123,14 @@ def build(
     layout: Layout = ONE_GROUP,
     fuse: bool = False,
     kinds: Collection[str] = (),
+    writeback_s: float | None = None,
 ) -> Target:
     """A real one under ``path``, not started. ``kernel``: the network to live in, if any. Raises HarnessError.
 
     ``settings``: of dkv's nodes (``[raft_options]``), with names as theirs. ``workload``: what its clients are for.
     ``fuse``: the nodes' data lie on the testbed's own disks. ``kinds``: of the faults that are planned, for which
-    another system's nodes get such disks too, and clocks that can be set.
+    another system's nodes get such disks too, and clocks that can be set. ``writeback_s``: see ``Disks``; by
+    default as the adapter asks.
     """
     fuse = fuse or (system != "dkv" and needs_disks(kinds))
     if fuse:
@@ -141,7 +149,7 @@ def build(
             layout=layout,
             fuse=fuse,
         )
-        dkv.make_client = _maker(workload)
+        dkv.make_client, dkv.writeback_s = _maker(workload), writeback_s or math.inf
         return dkv_target(dkv)
     if layout != ONE_GROUP:
         raise UsageError(f"groups, replicas and zones are for dkv, not for {registry.name_of(system)}")
@@ -157,6 +165,7 @@ def build(
         fuse=fuse,
         clock=next(iter(clocks_of(kinds)), None),
     )
+    adapted.writeback_s = writeback_s or adapted.adapter.writeback_s or math.inf
     return adapted_target(adapted, kernel, workload)
 
 
@@ -260,6 +269,12 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
     """The target of a foreign system. Only what its adapter promises is judged."""
     adapter, registers = system.adapter, FencedRegisters()
 
+    links: Network | None = network
+    effects: Callable[[Link], int] | None = network.effects if network else None
+    if network is not None and isinstance(adapter, Maelstrom):
+        carried = CarriedLinks(lambda: system.layout)
+        links, effects = SplitNetwork(network, carried), partial(_effects, network, carried)
+
     def for_workload(client: Client) -> Client:
         if workload == "lock":
             return LockedRegisters(registers, client)
@@ -268,14 +283,15 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
     return Target(
         system,
         lambda node, timeout_s: for_workload(system.client_at(node, timeout_s)),
-        network,
+        links,
         for_workload=for_workload,
+        hear_start=partial(setattr, system, "say"),
         watch=lambda: nullcontext(AdaptedWatches(adapter, system.layout)),
         exact_terms=False,
         files=system,
         disks=system if system.fuse else None,
         clocks=system.clocks,
-        packet_effects=network.effects if network else None,
+        packet_effects=effects,
         log_indexes=adapter.log_indexes,
         ordered_tokens=adapter.ordered_tokens and workload not in ("lock", *BY_TRANSACTIONS),
         digests=None if type(adapter).digest is Adapter.digest else system.digests,
@@ -283,6 +299,10 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
         reads_at_followers=adapter.reads_at_followers,
         cas_creates=adapter.cas_creates,
     )
+
+
+def _effects(kernel: KernelNetwork, carried: CarriedLinks, link: Link) -> int:
+    return kernel.effects(link) if CLIENTS in link else carried.effects(link)
 
 
 def _rest(run_dir: RunDir, node: str) -> str:

@@ -19,8 +19,8 @@ from dkv_harness.errors import NodeDied, Refused, Undecided, in_words
 from dkv_harness.history.records import NodeSample
 from dkv_harness.system import Ability, NotApplied, Unknown
 from dkv_harness.systems import crashes, registry
-from dkv_harness.systems.adapted_client import FAILURES, AdaptedClient, answer_of, status_of, why_silent
-from dkv_harness.systems.adapter import Adapter, Node, Role, Status
+from dkv_harness.systems.adapted_client import FAILURES, AdaptedClient, answer_of, plain, status_of, why_silent
+from dkv_harness.systems.adapter import Adapter, Node, Role, Status, Unsupported
 from dkv_harness.systems.faketime import MONOTONIC, WALL, FakeClocks
 from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.systems.supervised import Supervised
@@ -33,10 +33,13 @@ SETUP_S = 1.0
 DIGEST_S = 10.0
 """A digest may read all of a node's data."""
 POLL_S = 0.1
+SAY_EVERY_S = 5.0
+"""While a start waits. Most systems serve before the first time."""
 LOG_LINES = 20
 PROBE_KEY = "dkv-harness-up"
 """It has no slash, so that it can stand in a URL or be a file's name."""
 UNDER_FAKETIME = "the nodes ran under libfaketime, which some programs do not bear: try without the family clock"
+USUAL_EXIT = "if that is usual for it, give the adapter `usual_exit_codes = (0,)`"
 CLOCKS = {WALL: Ability.WALL_CLOCK, MONOTONIC: Ability.CLOCK}
 
 
@@ -96,13 +99,17 @@ class AdaptedSystem(Supervised):
         clock: str | None = None,
     ) -> None:
         adapter.require()
-        super().__init__(run_dir, adapter.crash, adapter.stop_exit_codes, fuse=fuse)
+        stopped, usual = crashes.STOPPED.union(adapter.stop_exit_codes), frozenset(adapter.usual_exit_codes)
+        super().__init__(run_dir, adapter.crash, crashes.Exits(stopped, usual, advice=USUAL_EXIT), fuse=fuse)
         self.name, self.adapter = name, adapter
         self.abilities = abilities_of(type(adapter), has_kernel=kernel is not None)
         means = {Ability.DISK: fuse, Ability.SHAPE: kernel is not None}
         self.abilities |= {ability for ability in on_request_of(type(adapter)) if means.get(ability)}
         self.clocks = FakeClocks(clock) if clock else None
         self.layout: tuple[Node, ...] = ()
+        self.say: Callable[[str], None] = lambda _: None
+        """Is told now and then what a start still waits for."""
+        self._awaited = ""
         self._count, self._port_offset, self._kernel = count, port_offset, kernel
         self._rng = random.Random()
         self._copies: dict[str, Path] = {}
@@ -175,7 +182,7 @@ class AdaptedSystem(Supervised):
         """Of each node's own copy; None for a node that does not tell."""
         nodes = [node for node in self.layout if node.name in self.nodes]
         answers = await asyncio.gather(*(answer_of(self.adapter.digest(node), DIGEST_S) for node in nodes))
-        return {node.name: answer for node, answer in zip(nodes, answers, strict=True)}
+        return {node.name: plain(answer) for node, answer in zip(nodes, answers, strict=True)}
 
     # ---- faults.world.DataFiles
 
@@ -204,14 +211,28 @@ class AdaptedSystem(Supervised):
             return True
 
     async def _wait_complete(self, lacking: Callable[[], Awaitable[str]], deadline: AwakeDeadline) -> None:
-        """Until nothing is lacking. Raises Undecided, NodeDied."""
-        while what := await lacking():
-            for facts in await self._refresh():
-                if facts["exit_code"] is not None:
-                    raise NodeDied(facts["name"], facts["exit_code"], self.run_dir.log_tail(facts["name"], LOG_LINES))
-            if deadline.is_over:
-                logs = f"the logs are in {self.run_dir.path}"
-                raise Undecided(f"{self.name} did not serve within {SERVE_S:g} s: {what}; {logs}")
+        """Until nothing is lacking. Raises Undecided, NodeDied, Refused."""
+        telling = asyncio.create_task(self._tell_awaited(deadline))
+        try:
+            while what := await lacking():
+                self._awaited = what
+                for facts in await self._refresh():
+                    if (code := facts["exit_code"]) is not None:
+                        raise NodeDied(facts["name"], code, self.run_dir.log_tail(facts["name"], LOG_LINES))
+                if deadline.is_over:
+                    logs = f"the logs are in {self.run_dir.path}"
+                    raise Undecided(f"{self.name} did not serve within {SERVE_S:g} s: {what}; {logs}")
+                await asyncio.sleep(POLL_S)
+        finally:
+            telling.cancel()
+
+    async def _tell_awaited(self, deadline: AwakeDeadline) -> None:
+        """It also looks at the deadline often, which would take an attempt of seconds for a sleep of the machine."""
+        due_s = time.monotonic() + SAY_EVERY_S
+        while not deadline.is_over:
+            if self._awaited and time.monotonic() >= due_s:
+                self.say(f"waiting, for {SERVE_S:g} s at most, since {self._awaited}")
+                due_s = time.monotonic() + SAY_EVERY_S
             await asyncio.sleep(POLL_S)
 
     async def _lacking_setup(self) -> str:
@@ -231,14 +252,24 @@ class AdaptedSystem(Supervised):
                 return f"{node.name} does not answer at {node.address} ({why})"
             if sample.role == Role.CANDIDATE:
                 return f"{node.name} follows nobody at {node.address}"
-        client = self.client(WRITE_S)
-        try:
-            await client.write(PROBE_KEY, "serving")
-        except (NotApplied, Unknown) as error:
-            return f"a write at {error.node} ended with {error.code}"
-        finally:
-            await client.close()
-        return ""
+        if (error := await _first_write(self.client(WRITE_S))) is None:
+            return ""
+        if isinstance(error.__cause__, Unsupported):
+            errors = await asyncio.gather(*(_first_write(self.client_at(node.name, WRITE_S)) for node in self.layout))
+            if all(each is not None and isinstance(each.__cause__, Unsupported) for each in errors):
+                raise Refused(f"{self.name} cannot be tested, since every node refuses to write for good: {error.code}")
+        return f"a write at {error.node} ended with {error.code}"
+
+
+async def _first_write(client: AdaptedClient) -> NotApplied | Unknown | None:
+    """The client's error, whose cause is the adapter's own; None if the write was acknowledged."""
+    try:
+        await client.write(PROBE_KEY, "serving")
+    except (NotApplied, Unknown) as error:
+        return error
+    finally:
+        await client.close()
+    return None
 
 
 def _copied(source: Path, target: Path) -> Path:

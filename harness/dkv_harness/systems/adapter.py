@@ -83,6 +83,10 @@ class Conflict(NotApplied):
         super().__init__(code, node)
 
 
+class Unsupported(NotApplied):
+    """The system lacks this operation, and waiting cannot change that. A start ends when every node says so."""
+
+
 class Transaction(ABC, AdapterCode):
     """Comes from ``Connection.begin``. Its methods raise what a connection's do, or Conflict.
 
@@ -202,6 +206,11 @@ class Adapter(ABC, AdapterCode):
     """How long it may take, after the last fault, until all nodes serve."""
     stop_exit_codes: ClassVar[Sequence[int]] = ()
     """Further exit codes that are no crash after SIGTERM."""
+    usual_exit_codes: ClassVar[Sequence[int]] = ()
+    """Exit codes with which a node may end by itself. Any other one is a crash, 0 too."""
+    writeback_s: ClassVar[float | None] = None
+    """Set this if the system leaves a file to the kernel's writeback. Unflushed changes of this age, and those from
+    before the load, then survive a power loss."""
     durability: ClassVar[str] = "not stated"
     """What an acknowledged write survives. Benchmarks keep it beside their figures."""
     linearizable_reads: ClassVar[bool] = True

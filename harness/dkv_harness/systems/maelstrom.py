@@ -6,27 +6,28 @@ messages. Maelstrom's clients send only integers, and many programs rely on that
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 import secrets
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
 from dkv_harness.cluster.process import module_command
 from dkv_harness.errors import UsageError
-from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
-from dkv_harness.systems.adapter import Adapter, Node
+from dkv_harness.system import Mismatch, NotApplied, Unknown, Version, acting_process
+from dkv_harness.systems.adapter import Adapter, Node, Unsupported
 from dkv_harness.systems.connections import TcpConnection
-from dkv_harness.systems.maelstrom_node import client_name
+from dkv_harness.systems.maelstrom_node import message_id
 
 Body = Mapping[str, Any]
 
-KEY_DOES_NOT_EXIST, PRECONDITION_FAILED = 20, 22
+NOT_SUPPORTED, KEY_DOES_NOT_EXIST, PRECONDITION_FAILED = 10, 20, 22
 DEFINITE = {
     1: "node-not-found",
-    10: "not-supported",
+    NOT_SUPPORTED: "not-supported",
     11: "temporarily-unavailable",
     12: "malformed-request",
     14: "abort",
@@ -37,10 +38,15 @@ DEFINITE = {
 }
 """The errors by which a program says that nothing happened. After any other code, its own too, the outcome is open."""
 INDEFINITE = {0: "timeout", 13: "crash"}
+FIRST_NODE = "first_node"
+"""The setting that numbers the nodes from 0, as Maelstrom does, or from 1."""
+TEXT_CHARS_MAX = 200
+"""Of an error's text, which the history has for each failed operation."""
 OTHERS_FROM = 10**9
 """Above all numbers of a plan, and with room below 2**31."""
 CLIENTS = 10**12
-"""A connection draws its name from so many. Programs remember requests by their client, so no name may come twice."""
+"""For requests outside the history, a connection draws its name from so many above OTHERS_FROM. Programs remember
+requests by their client, so no name may come twice."""
 
 
 class Numbering:
@@ -74,22 +80,31 @@ def error_of(reply: Body, asked: str) -> NotApplied | Unknown | None:
         return Unknown(f"a {asked} was answered with {json.dumps(reply):.100}")
     if asked == "cas" and code in (KEY_DOES_NOT_EXIST, PRECONDITION_FAILED):
         return Mismatch()
-    return NotApplied(DEFINITE[code]) if code in DEFINITE else Unknown(INDEFINITE.get(code, f"error {code}"))
+    name, text = DEFINITE.get(code) or INDEFINITE.get(code, f"error {code}"), reply.get("text")
+    told = f"{name}: {text!s:.{TEXT_CHARS_MAX}}".encode(errors="backslashreplace").decode() if text else name
+    if code == NOT_SUPPORTED:
+        return Unsupported(f"{told} (the testbed's workload is lin-kv)")
+    return NotApplied(told) if code in DEFINITE else Unknown(told)
 
 
 class MaelstromConnection(TcpConnection):
-    """One client. Any node may reply to it, and the reply comes back through the node that was asked."""
+    """Sends the requests of the history's process 7 as the client c7, whichever node it asks.
 
-    def introduce(self, node: Node, nodes: Sequence[Node], keys: Numbering, values: Numbering) -> None:
-        """Called once, before the first request."""
-        self._node, self._nodes, self._keys, self._values = node, nodes, keys, values
-        self._name, self._asked = client_name(1 + secrets.randbelow(CLIENTS), node.number), 0
+    Any node may reply, and the reply comes back through the node that was asked.
+    """
+
+    def introduce(
+        self, number: int, nodes: Mapping[str, Node], keys: Numbering, values: Numbering, serials: Iterator[int]
+    ) -> None:
+        """Called once, before the first request. ``number`` and the names of ``nodes`` are the program's."""
+        self._number, self._nodes, self._keys, self._values = number, nodes, keys, values
+        self._serials, self._unrecorded = serials, OTHERS_FROM + secrets.randbelow(CLIENTS)
 
     async def read(self, key: str) -> Version:
         try:
             number = (await self._call("read", key)).get("value")
         except NotApplied as error:
-            if error.code != DEFINITE[KEY_DOES_NOT_EXIST]:
+            if error.code.partition(":")[0] != DEFINITE[KEY_DOES_NOT_EXIST]:
                 raise
             return Version(None)
         return Version(None if number is None else self._values.text(number))
@@ -105,16 +120,17 @@ class MaelstromConnection(TcpConnection):
         return Version(value)
 
     async def _call(self, kind: str, key: str, values: Mapping[str, str] | None = None) -> Body:
-        self._asked += 1
+        asked, process = message_id(next(self._serials), self._number), acting_process.get()
+        client = f"c{self._unrecorded if process is None else process}"
         self.answering = None
-        body = {"type": kind, "msg_id": self._asked, "key": self._keys.number(key)}
+        body = {"type": kind, "msg_id": asked, "key": self._keys.number(key)}
         body |= {field: self._values.number(text) for field, text in (values or {}).items()}
-        self.send(json.dumps({"src": self._name, "dest": self._node.name, "body": body}).encode() + b"\n")
+        self.send(json.dumps({"src": client, "dest": f"n{self._number}", "body": body}).encode() + b"\n")
         while True:  # A program may answer a request twice, and the second answer is not that of the next one.
             message = json.loads(await self.reader.readuntil(b"\n"))
-            if message["body"].get("in_reply_to") == self._asked:
+            if message["body"].get("in_reply_to") == asked:
                 break
-        self.answering = next((node for node in self._nodes if node.name == message["src"]), None)
+        self.answering = self._nodes.get(message["src"])
         if error := error_of(message["body"], kind):
             raise error
         return dict(message["body"])
@@ -132,18 +148,18 @@ class Maelstrom(Adapter):
     def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
         return [
             *module_command("dkv_harness.systems.maelstrom_node"),
-            *("--name", node.name, "--clients", node.address, "--data-dir", node.data_dir),
-            *(f"--node={other.name}={other.peer_address}" for other in nodes),
+            *("--name", f"n{self._number(node, nodes)}", "--clients", node.address, "--data-dir", node.data_dir),
+            *(f"--node={name}={other.peer_address}" for name, other in self._by_name(nodes).items()),
             *("--", *self.program),
         ]
 
     async def connect(self, node: Node, nodes: Sequence[Node]) -> MaelstromConnection:
         connection = await MaelstromConnection.open(node.host, node.port)
-        connection.introduce(node, nodes, *self._numberings)
+        connection.introduce(self._number(node, nodes), self._by_name(nodes), *self._numberings, self._serials)
         return connection
 
     def setting_names(self) -> tuple[str, ...]:
-        return ()
+        return (FIRST_NODE,)
 
     def version(self) -> str:
         return f"{shlex.join(self.program)}, by Maelstrom's protocol"
@@ -154,8 +170,23 @@ class Maelstrom(Adapter):
                 "the system maelstrom is a program of yours, for chaos and pytest: name it, as in "
                 "`dkv-harness chaos --system maelstrom --node-command ./my-raft`"
             )
+        if (first := self.settings.get(FIRST_NODE, 1)) not in (0, 1):
+            raise UsageError(f"{FIRST_NODE} is 0 or 1, not {first}")
         super().require()
+
+    def _number(self, node: Node, nodes: Sequence[Node]) -> int:
+        """The program's number for a node. n0 is the testbed's last node, so that all others keep their names."""
+        return node.number % len(nodes) if self.settings.get(FIRST_NODE) == 0 else node.number
+
+    def _by_name(self, nodes: Sequence[Node]) -> dict[str, Node]:
+        numbered = {self._number(node, nodes): node for node in nodes}
+        return {f"n{number}": numbered[number] for number in sorted(numbered)}
 
     @cached_property
     def _numberings(self) -> tuple[Numbering, Numbering]:
         return Numbering("k"), Numbering("v")
+
+    @cached_property
+    def _serials(self) -> Iterator[int]:
+        """One count for all connections, so that a client's ids grow also when it changes its node."""
+        return itertools.count(1)

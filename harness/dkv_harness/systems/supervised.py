@@ -7,6 +7,7 @@ in the thread that outlives the system, because the kernel ends the supervisor, 
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import signal
 import subprocess
@@ -25,7 +26,7 @@ from dkv_harness.disk.mounts import LOG, Mount
 from dkv_harness.disk.operations import Faults, Loss
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.systems import crashes
-from dkv_harness.systems.crashes import Armed, Sign
+from dkv_harness.systems.crashes import Armed, Exits, Sign
 
 GRACE_S = 10.0
 """Before a node that was asked to stop is killed."""
@@ -43,10 +44,11 @@ class Supervised:
     ``fuse``: each node's data directory lies on a disk of the testbed's (``dkv_harness.disk``).
     """
 
-    def __init__(self, run_dir: RunDir, sign: Sign, stop_exit_codes: Sequence[int] = (), *, fuse: bool = False) -> None:
+    def __init__(self, run_dir: RunDir, sign: Sign, exits: Exits = crashes.DKV_EXITS, *, fuse: bool = False) -> None:
         self.run_dir, self.fuse = run_dir, fuse
+        self.writeback_s = math.inf
         self._mounts: dict[str, Mount] = {}
-        self._sign, self._stopped = sign, crashes.STOPPED.union(stop_exit_codes)
+        self._sign, self._exits = sign, exits
         self._supervisor: subprocess.Popen[bytes] | None = None
         self._facts: dict[str, dict[str, Any]] = {}
         self._armed: list[Armed] = []
@@ -124,7 +126,7 @@ class Supervised:
         return [
             sentence
             for life in crashes.with_the_living(over, sorted(names))
-            for sentence in crashes.sentences(life, logs[life.node], self._armed, self._sign, self._stopped)
+            for sentence in crashes.sentences(life, logs[life.node], self._armed, self._sign, self._exits)
         ]
 
     # ---- faults.world.Disks
@@ -143,11 +145,15 @@ class Supervised:
         cuts = [(self._mounts[name].cut_power, tearing.getrandbits(64) if tearing else None) for name in names]
         async with self._on_files:
             await self._ask("signal", names=list(names), signal=int(signal.SIGKILL), wait=False)
-            losses = await asyncio.gather(*(asyncio.to_thread(cut, seed) for cut, seed in cuts))
+            losses = await asyncio.gather(*(asyncio.to_thread(cut, seed, self.writeback_s) for cut, seed in cuts))
             await self.kill(names)
             for name in names:
                 await self.set_disk(name, Faults())
         return dict(zip(names, losses, strict=True))
+
+    async def flush_disks(self) -> None:
+        for name in [*self._mounts]:
+            await self._flush_disk(name)
 
     async def heal_disks(self) -> None:
         for name in [*self._mounts]:

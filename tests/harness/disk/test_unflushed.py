@@ -85,6 +85,17 @@ def test_what_is_oldest_beyond_a_bound_is_durable() -> None:
     assert [log.named(CHANGES[name]).names for name in ("mkdir a", "mkdir ab")] == [[], [CHANGES["mkdir a"]]]
 
 
+@pytest.mark.parametrize(("until_s", "files", "lost_s"), [(0, [], [1, 2, 3]), (2.5, [Y], [3]), (4, [X, Y], [])])
+def test_what_is_old_enough_stays(until_s: float, files: list[int], lost_s: list[int]) -> None:
+    log = Unflushed()
+    for at_s, inode in enumerate((X, Y, X), 1):
+        log.wrote(Write(inode, 0, at_s=at_s))
+        log.named(NameChange(None, f"/{at_s}", frozenset(), at_s=at_s))
+    assert log.age(until_s).files == files
+    lost = log.lose()
+    assert sorted(write.at_s for write in lost.writes) == sorted(name.at_s for name in lost.names) == lost_s
+
+
 def put(file: bytearray, offset: int, data: bytes) -> None:
     file.extend(bytes(max(0, offset - len(file))))
     file[offset : offset + len(data)] = data
@@ -95,16 +106,20 @@ def resize(file: bytearray, size_bytes: int) -> None:
 
 
 def history(rng: random.Random, log: Unflushed, file: bytearray) -> tuple[bytes, set[bytes]]:
-    """Returns the contents at the last flush, and all that a write which stops after a sector gives since then."""
+    """Returns the contents at the last flush, and all that a torn write or a lone truncation gives since then."""
     flushed, torn = bytes(file), set[bytes]()
+    truncated = set[bytes]()
     for _ in range(rng.randrange(1, 12)):
         offset, data, draw = rng.randrange(3000), rng.randbytes(rng.randrange(1, 1500)), rng.random()
         if draw < 0.15:
             log.flush(X)
-            flushed, torn = bytes(file), set()
-        elif draw < 0.3:
+            flushed, torn, truncated = bytes(file), set(), set()
+            continue
+        torn |= truncated
+        if draw < 0.3:
             log.wrote(Write(X, len(file), ((offset, bytes(file[offset:])),) if offset < len(file) else ()))
             resize(file, offset)
+            truncated = {bytes(file)}
         else:
             old = ((offset, bytes(file[offset : offset + len(data)])),) if offset < len(file) else ()
             log.wrote(Write(X, len(file), old, range(offset, offset + len(data))))
