@@ -399,6 +399,7 @@ class CompareExit(ExitCode):
 
     FINE = 0, "nothing of dkv is slower"
     SLOWER = 1, "something is"
+    UNDECIDED = 2, "nothing could be judged, or an event that both runs have could not be"
     TROUBLE = 3, "a directory is no run of `bench`"
     USAGE = 64, "wrong usage"
     INTERRUPTED = 130, "interrupted"

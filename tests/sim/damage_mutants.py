@@ -232,7 +232,7 @@ RULES = (
          (edit(test_digests, "compare", ("2 * count > len(voters)", "2 * count >= len(voters)")),)),
     Rule("only a replica that has moved away may stay damaged",
          _table(test_readmission.test_a_replica_that_has_moved_away_costs_no_identity), "AssertionError",
-         (edit(readmission, "judge", (" and former.name not in group.hosts", "")),)),
+         (edit(test_readmission, "judge", (" and former.name not in group.hosts", "")),)),
     Rule("readmission needs a majority", READMISSION, "AssertionError",
          (edit(readmission, "_has_majority", ("> len(voters)", ">= len(voters)")),)),
     Rule("readmission needs it in every group", READMISSION, "AssertionError",

@@ -28,8 +28,6 @@ from dkv_harness.terminal import table
 
 MATTERS = 0.05
 """A difference below is not called one, however sure: two runs of one and the same program differ by as much."""
-UNDECIDED = 2
-"""The exit code if nothing could be judged, or an event that both runs have could not be."""
 EVENTS = ("failover", EVENT_STALL)
 """How the names of the figures begin that tell what an event costs."""
 STALL_FACTOR, STALL_MS = 2.0, 250.0
@@ -87,7 +85,7 @@ class Comparison:
         """Whether anything of ours became slower."""
         if any(row.is_regression for row in self.rows):
             return CompareExit.SLOWER
-        return UNDECIDED if self.undecided else CompareExit.FINE
+        return CompareExit.UNDECIDED if self.undecided else CompareExit.FINE
 
 
 def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
