@@ -1,1 +1,1 @@
-"""Gossip: a member of a Serf cluster, in memberlist's and Serf's wire protocol, beside HashiCorp's own agents."""
+"""Cluster membership by gossip. It speaks memberlist's and Serf's wire protocols, so HashiCorp's agents can join."""

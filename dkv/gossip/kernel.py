@@ -1,7 +1,8 @@
-"""A whole member of a Serf cluster without input and output: SWIM below, Serf above, and their conversation.
+"""A complete member of a Serf cluster without I/O: the SWIM layer, the Serf layer above it, and the glue between them.
 
-The shell moves bytes and time, and takes what happened (``next_event``); everything that the layers ask of each other
-is done in here. ``Rekey`` comes out as well: the new keyring is in use already, but wants to be kept on disk.
+The shell (``dkv.gossip.agent``) supplies bytes and time, and collects events with ``next_event``. What the layers ask
+of each other is handled here. ``Rekey`` is also passed out: the new keyring is already in use, but the shell must save
+it.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ KernelEvent = SerfEvent | JoinSettled | Refuted | AckReceived
 
 @dataclass(slots=True)
 class _Join:
-    """One that is under way."""
+    """A join in progress. ``waiting`` holds the addresses whose push/pull has not finished."""
 
     number: int
     replay: bool
@@ -57,7 +58,7 @@ def _tag_in(tag: str, meta: bytes) -> str:
 
 
 class Kernel:
-    """One member. It is alive, and alone, from the start."""
+    """One member's gossip state machine. It starts alive and alone."""
 
     def __init__(
         self,
@@ -75,10 +76,10 @@ class Kernel:
         ack_payload: Callable[[], bytes] = lambda: b"",
         identity_tag: str = "",
     ) -> None:
-        """``address``: where others reach us. ``new_nonce``: 12 fresh random bytes. ``recovered``: of the snapshot.
+        """Create the member. Raises ``limits.TooLarge`` if the tags do not fit.
 
-        ``identity_tag``: the tag by which a member is recognized at another address.
-        Raises ``limits.TooLarge`` for the tags.
+        ``address`` is the advertised address. ``new_nonce`` returns 12 fresh random bytes. ``recovered`` holds the
+        snapshot's Lamport times. ``identity_tag`` names the tag by which a member is recognized at a new address.
         """
         self.serf = Serf(name, address, rng=rng, now=now, profile=profile, keyring=keyring, recovered=recovered)
         self.swim = Swim(
@@ -104,56 +105,56 @@ class Kernel:
     # --- the machine --------------------------------------------------------------------------------------------------
 
     def receive_packet(self, data: bytes, source: Address, now: float) -> None:
-        """A datagram."""
+        """Handle a datagram."""
         self.swim.receive_packet(data, source, now)
         self._settle(now)
 
     def packets_to_send(self, now: float) -> list[tuple[bytes, Address]]:
-        """Datagrams, in this order, each with its destination."""
+        """Take the datagrams to send, in order, each with its destination."""
         return self.swim.packets_to_send(now)
 
     def receive_stream(self, request: StreamMessage, source: Address, now: float) -> StreamMessage | None:
-        """A request over TCP → the answer; None: close without one."""
+        """Handle a TCP request. Returns the answer, or None to close the connection without one."""
         answer = self.swim.receive_stream(request, source, now)
         self._settle(now)
         return answer
 
     def streams_to_open(self, now: float) -> list[StreamRequest]:
-        """Requests to make over TCP, all at the same time; each to be reported once."""
+        """Take the TCP requests to make, concurrently. Report each once, to ``stream_done`` or ``stream_failed``."""
         return self.swim.streams_to_open(now)
 
     def stream_done(self, stream: int, answer: StreamMessage, now: float) -> None:
-        """The answer to one of them."""
+        """Handle the answer to a TCP request."""
         self.swim.stream_done(stream, answer, now)
         self._settle(now)
 
     def stream_failed(self, stream: int, reason: str, now: float) -> None:
-        """There is none. ``reason``: for people."""
+        """Handle a failed TCP request. ``reason`` is text for the log."""
         self.swim.stream_failed(stream, reason, now)
         self._settle(now)
 
     def next_timer(self) -> float:
-        """When ``fire_timer`` is due."""
+        """Return the time at which ``fire_timer`` is due."""
         return min(self.swim.next_timer(), self.serf.next_timer())
 
     def fire_timer(self, now: float) -> None:
-        """All that is due."""
+        """Run all timers that are due."""
         self.swim.fire_timer(now)
         if self.serf.next_timer() <= now:
             self.serf.fire_timer(now)
         self._settle(now)
 
     def next_event(self, now: float) -> KernelEvent | None:
-        """The oldest that was not taken yet, after all that ``serf`` was asked for since."""
+        """Carry out pending commands to ``serf``, then take the oldest event, if there is one."""
         self._settle(now)
         return self._events.popleft() if self._events else None
 
     # --- what users want ----------------------------------------------------------------------------------------------
 
     def join(self, addresses: Iterable[Address], now: float, *, replay: bool = False) -> int:
-        """Exchange states with all of them; ``JoinSettled`` with the number given here tells the outcome.
+        """Start a push/pull with each address, and return a number. ``JoinSettled`` reports the result under it.
 
-        ``replay``: deliver the user events of before. Raises ``serf.Leaving``.
+        With ``replay``, user events from before the join are delivered too. Raises ``serf.Leaving``.
         """
         self.serf.begin_join(replay=replay)
         self._joins_begun += 1
@@ -165,13 +166,13 @@ class Kernel:
         return join.number
 
     def exchange(self, now: float) -> None:
-        """A push/pull with any living member, out of turn."""
+        """Start an extra push/pull with a random alive member."""
         self.swim.exchange(now)
 
     # --- inside -------------------------------------------------------------------------------------------------------
 
     def _settle(self, now: float) -> None:
-        """Until neither layer has anything to say to the other."""
+        """Pass events between the two layers until neither has any left."""
         while self._from_swim(now) or self._from_serf(now):
             pass
 

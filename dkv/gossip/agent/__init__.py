@@ -1,1 +1,1 @@
-"""The asyncio shell: sockets, files and clock around the kernel."""
+"""The asyncio shell around the gossip kernel: sockets, files and timers."""

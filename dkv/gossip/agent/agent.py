@@ -1,7 +1,7 @@
-"""A member of a Serf cluster that runs: the kernel, its sockets, its clock, its files, and the RPC for operators.
+"""A running member of a Serf cluster: the kernel with its sockets, its files, and the RPC port for operators.
 
-``Kernel`` decides what is said, ``Driver`` moves it, ``Memory`` keeps what a restart needs, ``Contacts`` says whom to
-call, ``Journal`` tells people. Invariant: no input from outside, however hostile, stops the agent.
+``Kernel`` decides what to send and ``Driver`` sends it. ``Memory`` saves what a restart needs, ``Contacts`` chooses the
+addresses to join, and ``Journal`` writes the log. Invariant: no input from the network stops the agent.
 """
 
 from __future__ import annotations
@@ -50,14 +50,16 @@ if TYPE_CHECKING:
     import random
 
 
-# The tasks of a member: started by the node, ended with the member.
+# Starts a coroutine as a task of the node, so that the node sees its exceptions.
 
 
 Spawn = Callable[[Coroutine[Any, Any, None]], object]
 
 
 class Tasks:
-    """``spawn`` starts a task of the node's, where what goes wrong is seen."""
+    """The agent's background tasks. The node starts each one (``spawn``), and they are cancelled when the agent
+    stops.
+    """
 
     def __init__(self, spawn: Spawn) -> None:
         self._spawn = spawn
@@ -65,11 +67,11 @@ class Tasks:
         self._ended = False
 
     def start(self, work: Coroutine[Any, Any, None]) -> None:
-        """``work`` runs until it is over, or ``end``."""
+        """Run ``work`` until it finishes or ``end`` is called."""
         self._spawn(self._run(work))
 
     async def end(self) -> None:
-        """Cancels all and waits for them, but for the one that calls this."""
+        """Cancel all tasks except the calling one, and wait for them."""
         self._ended = True
         running = self._running - {asyncio.current_task()}
         for task in running:
@@ -97,7 +99,7 @@ __all__ = ["Agent", "MemberView"]
 
 
 class Agent:
-    """One member. ``start``, then ``leave`` (or not), then ``stop``."""
+    """The node's interface to gossip. Call ``start``, then optionally ``leave``, then ``stop``."""
 
     def __init__(
         self,
@@ -117,18 +119,21 @@ class Agent:
         version: str = "",
         new_nonce: Callable[[], bytes] = lambda: os.urandom(NONCE_BYTES),
     ) -> None:
-        """``wall_s``: seconds since the epoch, for lines of log. ``spawn`` starts a task of the node's.
+        """Set the agent up, without opening anything.
 
-        ``on_change``: any member, status or tag has changed. ``on_departed``: an operator let us leave (``serf leave``)
-        and everybody has heard of it; not after ``leave``. ``on_name_lost``: another member has our name, and the
-        others know it under that name, not us; this one is silent from now on, as Serf's agents end then.
-        ``version``: for ``serf info``. ``new_nonce``: 12 bytes that never come twice under one key.
+        - ``wall_s`` returns seconds since the epoch, for log lines. ``spawn`` starts a task of the node.
+        - ``on_change`` is called when the list of members, a status or a tag has changed.
+        - ``on_departed`` is called when an operator's ``serf leave`` has been announced, but not after our own
+          ``leave``.
+        - ``on_name_lost`` is called when we lose a name conflict. The agent then goes silent; Serf's agent would exit.
+        - ``version`` is shown by ``serf info``. ``new_nonce`` returns 12 bytes that never repeat under one key.
         """
         self._name, self._options, self._tags, self._own_tags = name, options, dict(tags), set(tags)
         self._clock, self._rng, self._new_nonce, self._version = clock, rng, new_nonce, version
         self._on_change, self._on_departed, self._on_name_lost = on_change, on_departed, on_name_lost
         self._tasks, self._tally, self._views = Tasks(spawn), Tally(), Views()
-        self._journal = Journal(time.monotonic, wall_s, self._show)  # a log that a lying clock stops is no witness
+        # The journal uses the real clock, so that an injected clock fault cannot stall its rate limit.
+        self._journal = Journal(time.monotonic, wall_s, self._show)
         self._links = None if faults is None else FaultyLinks(faults, rng)
         self._memory = Memory(options.directory, files, self._clocks, self._complain)
         self._roster_version = -1
@@ -143,16 +148,16 @@ class Agent:
 
     @property
     def address(self) -> Address:
-        """Where others reach us; with the real port after ``start``."""
+        """The address at which other members reach this one. After ``start`` it has the real port."""
         return self._address
 
     @property
     def rpc_address(self) -> Address | None:
-        """Where the RPC is served, with the real port; after ``start``."""
+        """The RPC port's real address. None before ``start``, or if RPC is off."""
         return None if self._rpc is None else self._rpc.address
 
     async def start(self, sockets: Sockets | None = None) -> None:
-        """Listen and begin; ``sockets``: taken already, with ``sockets.bind``. Raises ``StartupError``."""
+        """Start gossiping, on ``sockets`` if the caller has bound them already. Raises ``StartupError``."""
         sockets = sockets or bind(self._options.address)
         try:
             await self._begin(sockets)
@@ -162,11 +167,11 @@ class Agent:
             raise
 
     def members(self) -> list[MemberView]:
-        """By name, ourselves among them; none before ``start``."""
+        """Return all members including this one, sorted by name. The list is empty before ``start``."""
         return self._views.all()
 
     def set_tags(self, tags: Mapping[str, str]) -> None:
-        """Instead of those that were given before; tags that operators added stay as long as there is room."""
+        """Replace the node's own tags. Tags that operators added are kept if they still fit."""
         self._tags = dict(tags)
         self._own_tags |= tags.keys()
         if self._kernel is None:
@@ -181,22 +186,25 @@ class Agent:
                 self._journal.write(Level.WARN, f"no room for the tags {', '.join(sorted(operators))} beside our own")
                 self._kernel.serf.set_tags(tags)
         except Leaving:
-            return  # it is of no interest any more
+            return  # The tags of a leaving member do not matter.
         self._running.wake()
 
     def force_leave(self, name: str) -> None:
-        """``name``, which failed, is gone for good; nothing if it is alive and objects."""
+        """Mark a failed member as left. A member that is in fact alive refutes this."""
         if self._kernel is not None:
             self._kernel.serf.force_leave(name, self._clock.now())
             self._running.wake()
 
     def call(self, address: Address) -> None:
-        """Exchange states with whoever is at ``address``, now: it may not know of us."""
+        """Join the member at ``address`` now, because it may not know this one."""
         if self._kernel is not None:
             self._calls.call(address)
 
     async def leave(self, timeout_s: float) -> None:
-        """Go, so that everybody sees ``left`` and nobody ``failed``; returns when that is told, or out of time."""
+        """Leave gracefully, so that others see ``left`` instead of ``failed``.
+
+        Returns once the leave has been announced, or after ``timeout_s``.
+        """
         if self._kernel is None:
             return
         self._leaving = True
@@ -209,7 +217,7 @@ class Agent:
             self._journal.write(Level.WARN, f"not everybody heard within {timeout_s:g} s that we leave")
 
     async def stop(self) -> None:
-        """Close everything, without a word to the others."""
+        """Close all sockets and files, without notifying other members."""
         if self._rpc is not None:
             await self._rpc.close()
         if self._driver is not None:
@@ -218,7 +226,7 @@ class Agent:
         await self._memory.close()
 
     def figures(self) -> GossipFigures:
-        """The numbers of now."""
+        """Return the current gauges and counters."""
         if self._kernel is None:
             return GossipFigures()
         return figures_of(self._kernel, self._tally, 0 if self._rpc is None else len(self._rpc))
@@ -339,7 +347,7 @@ class Agent:
             return
         self._journal.write(Level.ERR, f"our name {self._name} belongs to another member ({counted}): we are silent")
         self._running.close()
-        self._departed.set()  # there is nobody to say farewell to
+        self._departed.set()  # A later ``leave`` has nothing to wait for.
         self._on_name_lost()
 
     def _refuse(self, kind: str, source: Address, why: str) -> None:

@@ -1,9 +1,11 @@
-"""Whom to call so that we are not alone: the seeds that operators named, and those that we knew before a restart.
+"""Joins the cluster through the configured seeds and the members that the snapshot remembers.
 
-While we are alone everybody is called again and again; later only those of them who are not with us, ever more seldom:
-who lost its only contact early is an island, which neither gossip nor Serf's own reconnection ever finds. A newcomer
-exchanges states out of turn besides: in a small cluster news is told so few times (the local profile: twice by each)
-that one in twenty members misses some, and would hear of it with the next regular push/pull only.
+While this member is alone, it retries all contacts. Afterwards it retries those that are not alive members, with
+growing pauses. Otherwise a member that lost its only contact early would stay isolated: neither gossip nor Serf's
+reconnection would find it.
+
+A newcomer also makes extra push/pulls. In a small cluster each broadcast is sent so few times (twice per member in the
+local profile) that one member in twenty misses some, and would learn them only from the next regular push/pull.
 """
 
 from __future__ import annotations
@@ -34,25 +36,30 @@ if TYPE_CHECKING:
 PAUSE_S_MIN: Final = 0.2
 ALONE_PAUSE_S_MAX: Final = 5.0
 PAUSE_S_MAX: Final = 30.0
-"""Serf's ReconnectInterval. The pauses double up to here, or to the one above while nobody answers."""
+"""Serf's ReconnectInterval. The pause between rounds doubles up to this, or up to ``ALONE_PAUSE_S_MAX`` while alone."""
 
 EARLY_ROUNDS: Final = 8
 EARLY_MEMBERS_MAX: Final = 64
-"""So many exchanges out of turn, within half a minute, up to this size of cluster: larger ones tell news more often."""
+"""A newcomer makes ``EARLY_ROUNDS`` extra push/pulls, within half a minute, in clusters of up to this size. Larger
+clusters repeat their broadcasts often enough.
+"""
 
 CALLED_MAX: Final = 16
-"""Known members in one round; all seeds besides. Any one that answers tells of all others."""
+"""The most remembered members tried in one round, besides all seeds. One answer is enough to learn all members."""
 
 KNOWN_FOR_S: Final = 24 * 3600.0
-"""Serf's ReconnectTimeout: who was not seen for so long will not come back to its old address."""
+"""Serf's ReconnectTimeout: a member that was not seen for this long is not expected back at its old address."""
 
 LINES_S: Final = 5.0
 LINES_S_MAX: Final = 60.0
-"""Between two lines of log that say that nobody answers: the first, and what they grow to."""
+"""The first and the longest interval between log lines that report that no contact answers."""
 
 
 class Contacts:
-    """``known``: name → address, of the snapshot, without ourselves."""
+    """Decides which addresses to join in each round, and when. It does no I/O.
+
+    ``known`` maps the names of the other members in the snapshot to their addresses.
+    """
 
     def __init__(self, known: Mapping[str, Address], rng: random.Random, now: float) -> None:
         self._known = dict(known)
@@ -63,13 +70,16 @@ class Contacts:
 
     @property
     def known(self) -> dict[str, Address]:
-        """Those of the snapshot of whom we have not heard yet."""
+        """The members from the snapshot that have not been heard of since the start."""
         return dict(self._known)
 
     def choose(
         self, seeds: Collection[Address], alive: Collection[Address], named: Collection[str], now: float
     ) -> list[Address]:
-        """The next round. ``alive``: addresses of living members, ours too; ``named``: all names that we know."""
+        """Return the addresses to join in the next round.
+
+        ``alive`` holds the addresses of alive members, including ours. ``named`` holds the names of all members.
+        """
         old = now - self._began > KNOWN_FOR_S
         self._known = {name: place for name, place in self._known.items() if not old and name not in named}
         known = list(self._known.values())
@@ -78,7 +88,7 @@ class Contacts:
         return [address for address in dict.fromkeys((*seeds, *known)) if address not in alive]
 
     def pause_s(self, *, alone: bool) -> float:
-        """Until the next round."""
+        """Count a round, and return the pause before the next one."""
         if alone is not self._was_alone:
             self._rounds = 0
         self._was_alone = alone
@@ -87,11 +97,11 @@ class Contacts:
         return pause_s * self._rng.uniform(0.75, 1.25)
 
     def is_early(self, members: int) -> bool:
-        """Time for an exchange out of turn? Once a round, not while we are alone."""
+        """Return whether this round should include an extra push/pull. Never while this member is alone."""
         return not self._was_alone and self._rounds <= EARLY_ROUNDS and members <= EARLY_MEMBERS_MAX
 
     def complaint(self, refusals: Mapping[str, str], now: float) -> str:
-        """Nobody answered, place → why: a line for the log, empty if there was one lately."""
+        """Return a log line that says why each address failed, or "" if such a line was returned recently."""
         if now < self._line_due or not refusals:
             return ""
         self._line_pause_s = min(self._line_pause_s * 2, LINES_S_MAX)
@@ -100,13 +110,10 @@ class Contacts:
         return f"no member of the cluster could be reached, trying on ({reasons})"
 
 
-# Calls the contacts, until we are not alone and for as long as one of them is not with us.
-
-
 class Calls:
-    """Of the member ``name``, which starts its tasks with ``spawn``.
+    """Resolves and joins the addresses that ``Contacts`` chooses.
 
-    No call and no look-up waits for another: where a host has gone, they take many seconds to fail.
+    Joins and DNS look-ups run concurrently, because each takes many seconds to fail if its host is gone.
     """
 
     def __init__(
@@ -128,7 +135,7 @@ class Calls:
         self._refusals: dict[str, str] = {}
 
     def settled(self, event: JoinSettled) -> None:
-        """A join is over, perhaps one of an operator's."""
+        """Record the result of a join. Joins that an operator started are ignored."""
         place = self._joins.pop(event.join, None)
         if place is not None and event.joined:
             self._refusals.clear()
@@ -137,14 +144,14 @@ class Calls:
             self._note(place, event.refusals[place])
 
     async def keep(self, contacts: Contacts) -> None:
-        """Returns when there is nobody left to look for, or we leave."""
+        """Run rounds of joins until no contact is left to try, or this member leaves."""
         while self._kernel.serf.stage is Stage.STAYING:
             self._round(contacts)
             alone = self._is_alone()
             if alone and (complaint := contacts.complaint(self._refusals, self._clock.now())):
                 self._journal.write(Level.WARN, complaint)
             await asyncio.sleep(contacts.pause_s(alone=alone))
-            if alone and not self._is_alone():  # The exchanges out of turn count from now.
+            if alone and not self._is_alone():  # The extra push/pulls are counted from now.
                 contacts.pause_s(alone=False)
             if contacts.is_early(len(self._views.all())):
                 self._kernel.exchange(self._clock.now())
@@ -153,7 +160,7 @@ class Calls:
                 return
 
     def call(self, place: Address, but: Collection[Address] = ()) -> None:
-        """Exchange states with whoever is at ``place``; if it is a name, at each of its addresses ``but`` those."""
+        """Join the member at ``place``. A host name is joined at each of its addresses, except those in ``but``."""
         if place not in self._looking_up:
             self._looking_up.add(place)
             self._spawn(self._call(place, but))
@@ -186,7 +193,7 @@ class Calls:
         self._driver.wake()
 
     def _note(self, place: Address, why: str) -> None:
-        """Keep the latest reasons for the next complaint."""
+        """Remember why a join failed, for the next log line."""
         self._refusals.pop(_shown(place), None)
         self._refusals[_shown(place)] = why
         if len(self._refusals) > CALLED_MAX:

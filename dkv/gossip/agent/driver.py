@@ -1,7 +1,7 @@
-"""Moves bytes and time between the kernel and the world, and does nothing else.
+"""Connects the gossip kernel to its UDP socket, its TCP connections and the event loop's timer.
 
-A pump: events out, then packets, then streams, then the timer anew. Before a timer fires all datagrams that wait come
-in: there are the answers for which it waited.
+``Driver.pump`` delivers the kernel's events, sends its packets, opens its streams, and sets the timer again. All
+waiting datagrams are read before a timer fires, because they may hold the acks that the timer waits for.
 """
 
 from __future__ import annotations
@@ -28,20 +28,17 @@ from dkv.gossip.wire.streams import StreamMessage, encode_stream
 from dkv.protocol.addresses import is_wildcard
 from dkv.runtime.clock import Clock
 
-# The UDP socket on the event loop, read by hand: before a timer fires, all that waits has to come in.
-#
-# A loop's own transport gives one datagram, or some, and then the timers their turn: a member that was late would
-# suspect others whose acks lie in its socket.
-
 
 TURN_PACKETS_MAX: Final = 64
-"""In one turn of the loop: some milliseconds; whoever floods us must not keep the others waiting."""
+"""The most datagrams read in one turn of the event loop: a few milliseconds, so that a flood cannot starve other
+work.
+"""
 
 DRAINED_PACKETS_MAX: Final = 1024
-"""Before a timer. A full receive buffer of the usual size holds a few hundred packets."""
+"""The most datagrams read before a timer fires. A full receive buffer of the usual size holds a few hundred."""
 
 _MAPPED: Final = "::ffff:"
-"""A socket for both families writes this before an IPv4 address."""
+"""The prefix that a dual-stack socket puts before an IPv4 address."""
 
 
 def _source(host: str, port: int) -> Address:
@@ -49,7 +46,12 @@ def _source(host: str, port: int) -> Address:
 
 
 class Datagrams:
-    """``take`` gets each one, ``after`` is called at the end of a turn that had any."""
+    """Reads and writes the UDP socket, without an asyncio transport.
+
+    A transport delivers one or a few datagrams and then lets timers run, so a member that was delayed would suspect
+    others whose acks are waiting in its socket. ``take`` receives each datagram, and ``after`` is called after each
+    batch.
+    """
 
     def __init__(
         self, sock: socket.socket, tally: Tally, take: Callable[[bytes, Address], None], after: Callable[[], None]
@@ -58,30 +60,32 @@ class Datagrams:
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def open(self) -> None:
-        """Begin to read."""
+        """Start reading."""
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(self._socket, self._turn)
 
     def close(self) -> None:
-        """A second time nothing happens."""
+        """Close the socket. Calling this again does nothing."""
         if self._loop is not None:
             self._loop.remove_reader(self._socket)
             self._loop = None
         self._socket.close()
 
     def drain(self, packets_max: int = DRAINED_PACKETS_MAX) -> None:
-        """All that waits, up to a limit."""
+        """Read the waiting datagrams, up to ``packets_max``."""
         for _ in range(packets_max if self._loop is not None else 0):
             try:
                 data, source = self._socket.recvfrom(DATAGRAM_BYTES_MAX)
-            except OSError:  # nothing more; or news of an earlier packet that did not arrive, which is no news here
+            except OSError:  # The socket is empty, or reports that an earlier packet was not delivered.
                 return
             self._tally.packets_received += 1
             self._tally.bytes_received += len(data)
             self._take(data, _source(*source[:2]))
 
     def send(self, data: bytes, address: Address) -> None:
-        """As far as the system will: what it does not take is lost, as packets are. Addresses are others' words."""
+        """Send a datagram. An error only counts as a lost packet: the address came from the network and may be
+        invalid.
+        """
         if ":" not in address.host and self._socket.family == socket.AF_INET6:
             address = Address(_MAPPED + address.host, address.port)
         try:
@@ -97,19 +101,22 @@ class Datagrams:
         self._after()
 
 
-# Requests over TCP that the kernel wants made: dial, write, read the one answer, all before its deadline.
-
-
 DIALS_MAX: Final = 64
-"""At one time; the others wait, within their deadlines. An operator may name as many places to join."""
+"""The most outgoing connections at a time; others wait within their deadlines. An operator may name this many addresses
+in one join.
+"""
 
 
 class NoAnswer(Exception):
-    """The text is the reason, for people."""
+    """A TCP request failed. The message gives the reason in words."""
 
 
 class Dialling:
-    """``host``: where we listen. ``get_envelope``: keys rotate. ``new_nonce``: 12 fresh random bytes."""
+    """Makes the kernel's TCP requests: connects, writes the request, and reads one answer.
+
+    ``host`` is the listening address, from which connections are made. ``get_envelope`` is a function because keys can
+    be rotated. ``new_nonce`` returns 12 fresh random bytes.
+    """
 
     def __init__(
         self,
@@ -126,7 +133,7 @@ class Dialling:
         self._room = asyncio.Semaphore(DIALS_MAX)
 
     async def ask(self, request: StreamRequest, timeout_s: float) -> StreamMessage:
-        """Raises ``NoAnswer``."""
+        """Send the request and return its answer within ``timeout_s``. Raises ``NoAnswer``."""
         try:
             async with asyncio.timeout(timeout_s), self._room:
                 return await self._exchange(request)
@@ -160,21 +167,19 @@ class Dialling:
             writer.transport.abort()
 
 
-# Requests over TCP that others make: one message in, at most one out, and the connection is closed.
-#
-# Strangers may open as many as they like: beyond a limit the oldest goes, since an honest exchange takes
-# milliseconds.
-
-
 STREAMS_MAX: Final = 64
-"""At one time; a cluster of thousands has a handful."""
+"""The most incoming connections at a time. Even a cluster of thousands has only a handful."""
 
 Answer = Callable[[StreamMessage, Address], StreamMessage | None]
-"""A request and whence it came → the answer; None: close without one."""
+"""Takes a request and its source, and returns the answer, or None to close the connection without one."""
 
 
 class Listening:
-    """``refused(kind, source, why)`` hears of those that came in vain."""
+    """Serves incoming TCP requests: reads one message, writes at most one, and closes the connection.
+
+    Beyond ``STREAMS_MAX`` connections the oldest is dropped, since a real exchange takes only milliseconds.
+    ``refused(kind, source, why)`` is called for a request that is malformed, times out, or has too large an answer.
+    """
 
     def __init__(
         self,
@@ -195,11 +200,11 @@ class Listening:
         self._writers: dict[asyncio.StreamWriter, None] = {}
 
     async def open(self, sock: socket.socket) -> None:
-        """``sock`` is bound, and ours from now on."""
+        """Start accepting connections on a bound socket, and take ownership of it."""
         self._server = await asyncio.start_server(self._arrive, sock=sock, limit=CHUNK_BYTES, backlog=STREAMS_MAX)
 
     def close(self) -> None:
-        """At once."""
+        """Stop listening and abort all connections."""
         if self._server is not None:
             self._server.close()
         for writer in self._writers:
@@ -217,7 +222,7 @@ class Listening:
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         source = _source(*(writer.get_extra_info("peername") or ("?", 0))[:2])
-        writer.transport.set_write_buffer_limits(0)  # ``drain`` returns when all is out
+        writer.transport.set_write_buffer_limits(0)  # ``drain`` then returns only when everything is written.
         try:
             async with asyncio.timeout(self._timeout_s):
                 await self._exchange(reader, writer, source)
@@ -240,7 +245,7 @@ class Listening:
             request = await self._reception.read(reader, envelope, dialling=False)
         except BadPacket as bad:
             self._refused(bad.kind, source, str(bad))
-            answer: StreamMessage | None = ErrorReply(error=str(bad))  # for the operator over there
+            answer: StreamMessage | None = ErrorReply(error=str(bad))  # The other side's operator sees this.
         else:
             if self._links is not None:
                 name = self._links.sender_of(request, source)
@@ -259,14 +264,19 @@ class Listening:
 
 
 TIMER_SLACK_S: Final = 0.0015
-"""uvloop rounds to milliseconds, and may ring so much too early. A third of all calls would then find nothing due."""
+"""Added to each timer, because uvloop rounds to milliseconds and may fire this much too early. Without it, a third of
+all timers would find nothing due.
+"""
 
 LOOK_AGAIN_S: Final = 1.0
-"""At the latest: a clock whose rate changes meanwhile could make us sleep much too long."""
+"""The longest sleep. Without this limit, a change of the clock's rate could make a timer fire much too late."""
 
 
 class Driver:
-    """``deliver(event, now)`` gets each event, ``settle(now)`` is called after them, before anything is sent."""
+    """Feeds packets, streams and time into the kernel, and carries out what the kernel returns.
+
+    ``deliver(event, now)`` receives each event. ``settle(now)`` is called after the events, before anything is sent.
+    """
 
     def __init__(
         self,
@@ -305,13 +315,13 @@ class Driver:
         self._closed = False
 
     async def open(self) -> None:
-        """Begin. Raises ``OSError``."""
+        """Start listening and gossiping. Raises ``OSError``."""
         await self._listening.open(self._listener)
         self._datagrams.open()
         self.pump()
 
     def close(self) -> None:
-        """At once, without a word; a second time nothing happens."""
+        """Close all sockets without sending anything. Calling this again does nothing."""
         self._closed = True
         for handle in (self._timer, self._wake):
             if handle is not None:
@@ -324,12 +334,12 @@ class Driver:
             self._links.close()
 
     def wake(self) -> None:
-        """A pump soon: the kernel was asked for something."""
+        """Schedule a ``pump``. Call this after giving the kernel a command."""
         if self._wake is None and not self._closed:
             self._wake = asyncio.get_running_loop().call_soon(self.pump)
 
     def pump(self) -> None:
-        """All that the kernel has to say."""
+        """Deliver the kernel's events, send its packets and requests, and set the timer."""
         if self._closed:
             return
         if self._wake is not None:
@@ -337,7 +347,7 @@ class Driver:
             self._wake = None
         try:
             self._empty(self._clock.now())
-        finally:  # whatever was wrong with one event: who stops to answer is dead
+        finally:  # Even if an event's handler raised: a member that stops responding is declared dead.
             self._set_timer()
 
     def _empty(self, now: float) -> None:

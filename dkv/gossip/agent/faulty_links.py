@@ -1,8 +1,11 @@
-"""The rules of ``LinkFaults`` for gossip: what is sent to a peer and what comes from it, by its name.
+"""Applies injected link faults (``LinkFaults``) to gossip traffic.
 
-Datagrams find their peer's name by address. A connection comes from any port: where several members share a host its
-first message has to say whose it is. A ping names its sender, and our nodes put themselves first in what they tell of
-the members. Invariant: a cut is silence. Datagrams are lost in it, streams wait for its end or their deadline.
+Faults name their peers, so traffic must be mapped to a member's name. A datagram is mapped by its address. A connection
+comes from an arbitrary port, so if several members share a host, its first message decides: a ping names its sender,
+and dkv's nodes list themselves first in a push/pull.
+
+Invariant: a cut link causes silence, never an error. Datagrams are dropped, and streams wait until the link heals or
+their deadline passes.
 """
 
 from __future__ import annotations
@@ -23,14 +26,14 @@ if TYPE_CHECKING:
     import random
 
 NAMES_MAX: Final = 4096
-"""Addresses whose names are remembered, those of members that moved or were forgotten among them."""
+"""The most addresses whose names are remembered, including those of members that have moved or were reaped."""
 
 HELD_BYTES_MAX: Final = 4 * 1024 * 1024
-"""On one lane: a slow one loses what is more, as a router's queue does."""
+"""The most bytes queued for one peer and direction. Further datagrams are dropped, as by a router's queue."""
 
 
 class FaultyLinks:
-    """Those of one member."""
+    """Drops and delays one member's gossip traffic according to the injected faults."""
 
     def __init__(self, faults: LinkFaults, rng: random.Random) -> None:
         self._faults, self._rng = faults, rng
@@ -38,7 +41,7 @@ class FaultyLinks:
         self._lanes: dict[tuple[str, Direction], Lane] = {}
 
     def know(self, addresses: Mapping[str, Address]) -> None:
-        """Who is where, by name."""
+        """Record the address of each named member."""
         for name, address in addresses.items():
             if self._names.get(address) != name:
                 self._names[address] = name
@@ -46,11 +49,11 @@ class FaultyLinks:
             del self._names[next(iter(self._names))]
 
     def name_at(self, address: Address) -> str | None:
-        """None: nobody that we know."""
+        """Return the name of the member at ``address``, or None if it is unknown."""
         return self._names.get(address)
 
     def sender_of(self, request: StreamMessage, source: Address) -> str | None:
-        """Who made a request over TCP; None: nobody that we know."""
+        """Return the name of the member that sent a TCP request, or None if it is unknown."""
         here = {name for address, name in self._names.items() if address.host == source.host}
         if len(here) == 1:
             return here.pop()
@@ -64,15 +67,15 @@ class FaultyLinks:
     # --- datagrams ----------------------------------------------------------------------------------------------------
 
     def send(self, send: Callable[[bytes, Address], None], data: bytes, address: Address) -> None:
-        """``send(data, address)``: now, later, twice or never."""
+        """Call ``send(data, address)`` now, later, twice or never, as the faults dictate."""
         self._put(Direction.SEND, address, partial(send, data, address), len(data))
 
     def receive(self, take: Callable[[bytes, Address], None], data: bytes, source: Address) -> None:
-        """``take(data, source)``, likewise."""
+        """Call ``take(data, source)`` now, later, twice or never, as the faults dictate."""
         self._put(Direction.RECEIVE, source, partial(take, data, source), len(data))
 
     def close(self) -> None:
-        """What is still under way is lost."""
+        """Drop all delayed datagrams."""
         for lane in self._lanes.values():
             self._faults.close_lane(lane)
         self._lanes.clear()
@@ -91,11 +94,11 @@ class FaultyLinks:
     # --- streams ------------------------------------------------------------------------------------------------------
 
     async def pass_out(self, name: str | None, size_bytes: int) -> None:
-        """Before ``size_bytes`` are sent to a peer."""
+        """Wait as long as the faults delay sending ``size_bytes`` to a peer."""
         await self._pass(name, Direction.SEND, size_bytes)
 
     async def pass_in(self, name: str | None, size_bytes: int) -> None:
-        """After they came from it, before anybody reads them."""
+        """Wait as long as the faults delay receiving ``size_bytes`` from a peer."""
         await self._pass(name, Direction.RECEIVE, size_bytes)
 
     async def _pass(self, name: str | None, direction: Direction, size_bytes: int) -> None:

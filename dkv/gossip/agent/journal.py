@@ -1,6 +1,6 @@
-"""What a member has to say: into the node's log, and as Serf's agent words it to those who watch with ``serf monitor``.
+"""Gossip's log. Each line goes to the node's log, and in Serf's wording to clients of ``serf monitor``.
 
-Strangers can make any number of lines: beyond a rate they are counted, and the next line tells how many are missing.
+Outside traffic can cause any number of lines, so they are rate-limited. The next line reports how many were dropped.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from dkv.gossip.wire.particulars import Address
 
 BURST_LINES: Final = 200
 LINES_PER_S: Final = 20.0
-"""A cluster of two hundred may come all at once; what goes on for longer is better read in metrics."""
+"""The rate limit. The burst lets 200 members join at once; anything that lasts longer is better read from metrics."""
 
 REFUSALS_S: Final = 5.0
-"""Between two lines about packets and streams that came in vain."""
+"""The shortest interval between two lines about rejected packets and streams."""
 
 _LEVELS: Final = {
     Level.DEBUG: logging.DEBUG,
@@ -40,7 +40,11 @@ log = logging.getLogger("dkv.gossip")
 
 
 class Journal:
-    """``now`` counts lines, ``wall_s`` (seconds since the epoch) dates them; ``watch`` gets each."""
+    """Writes rate-limited log lines.
+
+    ``now`` drives the rate limit, ``wall_s`` (seconds since the epoch) dates the lines, and ``watch`` receives each
+    line.
+    """
 
     def __init__(self, now: Callable[[], float], wall_s: Callable[[], float], watch: Callable[[LogLine], None]) -> None:
         self.tail = LogTail()
@@ -49,11 +53,11 @@ class Journal:
         self._refused, self._refusal_due = 0, float("-inf")
 
     def write(self, level: Level, text: str, **fields: Any) -> None:
-        """A line; ``fields`` are for the node's log alone."""
+        """Write a line. ``fields`` appear only in the node's log."""
         self._put(level, text, f"agent: {text}", fields)
 
     def member(self, event: MemberEvent) -> None:
-        """A member's status or tags changed."""
+        """Log a change of a member's status or tags."""
         verb, serfs_name = _CHANGES[event.change]
         name, address = event.member.node, event.member.address
         level = Level.WARN if event.change is MemberChange.FAILED else Level.INFO
@@ -65,7 +69,7 @@ class Journal:
         )
 
     def refused(self, kind: str, source: Address | None, why: str) -> None:
-        """Something came in vain: a line now and then."""
+        """Count a rejected packet or stream, and log it unless another was logged within ``REFUSALS_S``."""
         self._refused += 1
         if self._now() < self._refusal_due:
             return

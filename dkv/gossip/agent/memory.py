@@ -1,9 +1,11 @@
-"""What a member remembers on disk: ``serf.snapshot`` (whom it knew, how late it was) and ``keyring.json``.
+"""Gossip's files: ``serf.snapshot`` (known members and Lamport times) and ``keyring.json``.
 
-Lines are appended as things happen, by a thread of its own and without fsync: a killed process loses nothing, and whom
-a power cut makes us forget the others tell us, or else Raft's members do (``dkv.cluster.gossip_repair``). A compacted
-snapshot, a keyring and our own leave are durable at once.
-Invariant: a failing disk loses these files, never the membership; only an unreadable keyring stops the start.
+A dedicated thread appends lines to the snapshot without fsync. Written lines survive a killed process. Members
+forgotten in a power cut are learned again from other members, or from Raft (``dkv.cluster.gossip_repair``). A compacted
+snapshot, the keyring and our own leave are fsynced.
+
+Invariant: a failing disk can lose these files, but never the membership. Only a file that cannot be read, or an invalid
+keyring, stops the start.
 """
 
 from __future__ import annotations
@@ -24,20 +26,23 @@ SNAPSHOT: Final = "serf.snapshot"
 KEYRING: Final = "keyring.json"
 
 FLUSH_S: Final = 0.5
-"""Serf's flushInterval: what happens in between is written together."""
+"""Serf's flushInterval. Changes within this time are written together."""
 
 RETRY_S: Final = 30.0
-"""After the disk failed the whole content is written anew, so late."""
+"""The pause after a failed write. The whole snapshot is then rewritten."""
 
 READ_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Of either file: what compaction leaves of 16,384 members is two; the rest of a larger one is not looked at."""
+"""The most bytes read of either file; the rest is ignored. A compacted snapshot of 16,384 members has 2 MB."""
 
 
 T = TypeVar("T")
 
 
 class Memory:
-    """``get_clocks``: the last Lamport times seen. ``complain`` gets a sentence when the disk fails."""
+    """Reads gossip's files at the start, and keeps them up to date.
+
+    ``get_clocks`` returns the last Lamport times seen. ``complain`` receives an error message when a write fails.
+    """
 
     def __init__(
         self, directory: Path, files: Files, get_clocks: Callable[[], Clocks], complain: Callable[[str], None]
@@ -56,7 +61,7 @@ class Memory:
     # --- the past -----------------------------------------------------------------------------------------------------
 
     async def recall(self) -> tuple[SnapshotFile, Keyring | None]:
-        """What the files say. Raises ``StartupError``."""
+        """Read the snapshot and the keyring (None if there is no such file). Raises ``StartupError``."""
         text = await self._in_thread(lambda: self._read(SNAPSHOT))
         self._snapshot = SnapshotFile.replay(text or "")
         keys = await self._in_thread(lambda: self._read(KEYRING))
@@ -86,37 +91,37 @@ class Memory:
     # --- the present --------------------------------------------------------------------------------------------------
 
     def note(self, event: MemberEvent) -> None:
-        """A member came, went, or has another address. Not after we left: nobody is to be rejoined then."""
+        """Record a member's change. Ignored after our own leave, since a restart must then not rejoin anyone."""
         if not self._has_left:
             self._lines.append(self._snapshot.member(event))
             self._news.set()
 
     def note_time(self) -> None:
-        """The clocks may have moved."""
+        """Schedule a write of the Lamport clocks, which may have advanced."""
         self._news.set()
 
     def note_leave(self) -> None:
-        """We leave on purpose."""
+        """Record that this member leaves on purpose."""
         if not self._has_left:
             self._has_left = True
             self._lines.append(self._snapshot.leave())
             self._news.set()
 
     def note_keyring(self, keyring: Keyring) -> None:
-        """The keys have changed."""
+        """Schedule a write of the changed keyring."""
         self._keyring = keyring
         self._news.set()
 
     # --- the disk -----------------------------------------------------------------------------------------------------
 
     async def keep(self) -> None:
-        """Writes what is noted, for ever."""
+        """Write recorded changes until cancelled."""
         while True:
             await self._news.wait()
             await asyncio.sleep(FLUSH_S if await self.flush() else RETRY_S)
 
     async def flush(self) -> bool:
-        """Writes what is noted. False: the disk failed."""
+        """Write the recorded changes, and return False if the disk failed."""
         self._news.clear()
         keyring, self._keyring = self._keyring, None
         if not self._has_left:
@@ -137,7 +142,7 @@ class Memory:
         return True
 
     async def close(self) -> None:
-        """The last words, if there was a first; a second time nothing happens."""
+        """Flush and close the files, if they were read at the start. Calling this again does nothing."""
         if not self._closed:
             self._closed = True
             if self._recalled:
@@ -159,7 +164,7 @@ class Memory:
                 self._file.sync()
 
     def _begin_anew(self, data: bytes) -> Writable:
-        """A snapshot that is durable, and open for more."""
+        """Replace the snapshot atomically and durably, and return the file, open for appending."""
         path, draft = self._directory / SNAPSHOT, self._directory / f"{SNAPSHOT}.compact"
         file = self._files.create(draft)
         try:
@@ -178,5 +183,5 @@ class Memory:
             file.close()
 
     async def _in_thread(self, call: Callable[[], T]) -> T:
-        # Shielded: what was begun is ended, also when we stop meanwhile.
+        # Shielded, so that a file operation is completed even if the calling task is cancelled.
         return await asyncio.shield(asyncio.get_running_loop().run_in_executor(self._thread, call))

@@ -1,4 +1,4 @@
-"""Host names and the addresses behind them. Nothing is remembered here, because a name may mean another host soon."""
+"""Resolves host names. Nothing is cached, because a name may soon point to another host."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from dkv.gossip.wire.particulars import U16_MAX, Address
 from dkv.protocol.addresses import is_loopback, is_name
 
 LOOK_UP_S: Final = 12.0
-"""The C library gives each name server 5 s, so this is enough for the third one to answer."""
+"""The timeout of a look-up. The C library gives each name server 5 s, so this lets the third one answer."""
 
 ADDRESSES_MAX: Final = 16
-"""Of one name. Any member that answers tells of all the others."""
+"""The most addresses used of one name. One member that answers is enough to learn all others."""
 
 
 class NotFound(Exception):
-    """The text is the reason, for people."""
+    """An address is malformed or cannot be resolved. The message gives the reason in words."""
 
 
 def read_place(place: str, default_port: int) -> Address:
-    """``10.0.0.1:7946``, ``db``, ``[::1]:7946``, ``::1`` → host and port. Raises ``NotFound``."""
+    """Parse ``10.0.0.1:7946``, ``db``, ``[::1]:7946`` or ``::1`` into host and port. Raises ``NotFound``."""
     host, port = place, str(default_port)
     if place.startswith("["):
         host, _, rest = place[1:].partition("]")
@@ -36,17 +36,17 @@ def read_place(place: str, default_port: int) -> Address:
 
 
 async def look_up(place: str, default_port: int) -> list[Address]:
-    """All addresses of a place that an operator named. Raises ``NotFound``."""
+    """Parse and resolve a ``HOST[:PORT]`` that an operator gave. Raises ``NotFound``."""
     return await resolve(read_place(place, default_port))
 
 
 async def resolve(address: Address) -> list[Address]:
-    """The same port at each IP address of the host. Raises ``NotFound``."""
+    """Return each IP address of the host, with the same port. Raises ``NotFound``."""
     return [Address(ip, address.port) for ip in (await ips_of(address.host))[:ADDRESSES_MAX]]
 
 
 async def ips_of(host: str) -> list[str]:
-    """At least one, in the resolver's order. Raises ``NotFound``."""
+    """Return the host's IP addresses, at least one, in the resolver's order. Raises ``NotFound``."""
     if not is_name(host):
         return [str(ip_address(host))]
     try:
@@ -61,7 +61,7 @@ async def ips_of(host: str) -> list[str]:
 
 
 def is_local(ip: str) -> bool:
-    """Whether this machine has that address. Nothing is sent."""
+    """Return whether this machine has the address. No packet is sent."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET, socket.SOCK_DGRAM) as trial:
             trial.bind((ip, 0))
@@ -71,10 +71,11 @@ def is_local(ip: str) -> bool:
 
 
 def choose_own(ips: Sequence[str], bound: str, current: str = "", is_ours: Callable[[str], bool] = is_local) -> str:
-    """Which of the addresses of its own name a member tells, when it listens on ``bound`` and has told ``current``.
+    """Choose the IP address to advertise, among those to which the member's own host name resolves.
 
-    Gossip has room for one. Loopback comes last, since many systems list their own name there. An address that this
-    machine does not have may be stale, but it may also be translated to ours. Raises ``NotFound``.
+    Gossip carries only one. ``bound`` is the listening address, and ``current`` the one advertised so far. Loopback
+    comes last, since many systems map their own name to it. An address that this machine lacks may be stale, but is
+    still usable, because NAT may translate it to ours. Raises ``NotFound``.
     """
     usable = [ip for ip in ips if bound == "::" or (":" in ip) == (":" in bound)]
     if not usable:

@@ -1,4 +1,4 @@
-"""How one member of a Serf cluster is set up: where it listens, whom it asks first, what it shares with the others."""
+"""The settings of a gossip agent."""
 
 from __future__ import annotations
 
@@ -13,11 +13,14 @@ from dkv.gossip.wire.particulars import Address
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """``address``: where it listens, UDP and TCP; the host may be a name, and port 0 is any that is free.
+    """The settings of one member of a Serf cluster.
 
-    ``join``: any members, tried until one answers, and later again while one is not alive in our view, so that islands
-    merge. ``directory``: keeps ``serf.snapshot`` and ``keyring.json``; the latter outweighs ``keyring``. ``rpc``: where
-    ``serf ... -rpc-addr`` is served, None: nowhere; ``rpc_token``: what its clients must show, empty: nothing.
+    - ``address``: where to listen, on UDP and TCP. The host may be a name, and port 0 picks a free port.
+    - ``join``: seed members. They are tried until one answers, and again whenever one is not alive in our view, so that
+      separated parts of the cluster merge.
+    - ``directory``: holds ``serf.snapshot`` and ``keyring.json``. That file takes precedence over ``keyring``.
+    - ``rpc``: where to serve ``serf ... -rpc-addr``; None turns RPC off.
+    - ``rpc_token``: the token that RPC clients must present; empty if none is needed.
     """
 
     address: Address
@@ -29,8 +32,10 @@ class Options:
     rpc_token: str = ""
     join: tuple[Address, ...] = ()
     advertise: Address | None = None
-    """The IP address and port that others are told; None: where it listens."""
+    """The IP address and port announced to other members. None announces the listening address."""
     hosts: Mapping[str, str] = field(default_factory=dict)
-    """The host names of members, by which they are found if they are no longer where the snapshot has them."""
+    """Host names by member name. They are used to find a member that is no longer at its address in the snapshot."""
     identity_tag: str = ""
-    """Members with the same name and the same value in this tag are one member, at whatever address."""
+    """The tag that identifies a member: the same name and the same value mean the same member, even at a new
+    address.
+    """

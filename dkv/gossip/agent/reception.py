@@ -1,4 +1,4 @@
-"""One message read from a connection, with bounds on memory and on what the event loop has to wait for."""
+"""Reads one message from a TCP connection, with limits on memory and on how long the event loop is blocked."""
 
 from __future__ import annotations
 
@@ -14,25 +14,26 @@ from dkv.gossip.wire.streams import StreamMessage, StreamReader
 CHUNK_BYTES: Final = 64 * 1024
 
 INLINE_BYTES_MAX: Final = 8 * 1024
-"""What is larger is decoded in a thread: compressed, this much takes the loop 20 ms already."""
+"""Larger messages are decoded in a thread. Decompressing this much can already block the loop for 20 ms."""
 
 LARGE_BYTES: Final = 64 * 1024
 LARGE_MAX: Final = 4
-"""So many messages that are larger than that are read at one time, the others wait in their sockets: two megabytes each
-are too many for every connection that a stranger may open."""
+"""The most messages above ``LARGE_BYTES`` that are read at a time; the others wait in their sockets. Each may take 2
+MB, which is too much to allow for every incoming connection.
+"""
 
 
 class Reception:
-    """Shared by all connections of a member."""
+    """Reads and decodes stream messages. All connections of a member share one instance, and so share its limits."""
 
     def __init__(self, tally: Tally) -> None:
         self._tally, self._closed = tally, False
         self._large = asyncio.Semaphore(LARGE_MAX)
-        # One: decoding holds the interpreter's lock, and nobody gains by two.
+        # One thread is enough, because decoding holds the GIL.
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="gossip-decoding")
 
     async def read(self, reader: asyncio.StreamReader, envelope: Envelope, *, dialling: bool) -> StreamMessage:
-        """Raises ``BadPacket``; ``OSError`` if the connection ends; no time limit."""
+        """Read one message, without a timeout. Raises ``BadPacket``, or ``OSError`` if the connection ends."""
         message = StreamReader(envelope, dialling=dialling)
         size_bytes, done = 0, None
         while done is None and size_bytes <= LARGE_BYTES:
@@ -49,7 +50,7 @@ class Reception:
         return done
 
     def close(self) -> None:
-        """What is being decoded is of no interest any more."""
+        """Cancel the decoding that is still queued."""
         self._closed = True
         self._thread.shutdown(wait=False, cancel_futures=True)
 

@@ -1,6 +1,6 @@
-"""Where Serf's own command line is served: ``RpcSession`` over TCP. For operators, not for members.
+"""The TCP port that serves Serf's command line, with one ``RpcSession`` per connection. Members do not use it.
 
-Each connection writes only as fast as its client reads: what waits is in the session, which knows its bounds.
+A connection writes only as fast as its client reads. Unsent output stays in the session, which limits it.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ from dkv.gossip.wire.particulars import Address
 from dkv.runtime.clock import Clock
 
 SESSIONS_MAX: Final = 64
-"""Connections. A monitor keeps one for days, a command one for milliseconds."""
+"""The most connections at a time. ``serf monitor`` keeps one for days, other commands for milliseconds."""
 
 FIRST_WORD_S: Final = 10.0
-"""A connection that has said nothing for so long is closed."""
+"""A new connection that sends nothing for this long is closed."""
 
 FAREWELL_S: Final = 1.0
-"""For what is still to be written when we stop: the answer to ``serf leave``."""
+"""How long ``close`` waits for unsent output, such as the answer to ``serf leave``."""
 
 DEFAULT_PORT: Final = 7946
-"""Serf's, for ``serf join HOST``."""
+"""Serf's default gossip port, used for ``serf join HOST``."""
 
 Stats = Callable[[], Mapping[str, Mapping[str, str]]]
 
 
 class RpcPort:
-    """``wake``: the kernel was asked for something."""
+    """The RPC server. It calls ``wake`` after it may have given the kernel a command."""
 
     def __init__(
         self,
@@ -58,11 +58,11 @@ class RpcPort:
         self.address: Address | None = None
 
     def __len__(self) -> int:
-        """Connections."""
+        """Return the number of open connections."""
         return len(self._connections)
 
     async def open(self, address: Address) -> None:
-        """Raises ``StartupError``."""
+        """Start listening. Raises ``StartupError``."""
         try:
             self._server = await asyncio.start_server(self._arrive, *address, limit=64 * 1024)
         except (OSError, OverflowError) as error:
@@ -71,7 +71,7 @@ class RpcPort:
         self.address = Address(address.host, self._server.sockets[0].getsockname()[1])
 
     async def close(self) -> None:
-        """After what there is to say."""
+        """Stop listening, and close each connection once its output is written or the time is up."""
         if self._server is not None:
             self._server.close()
         for connection in self._connections:
@@ -85,13 +85,13 @@ class RpcPort:
                 connection.abort()
 
     def deliver(self, event: KernelEvent, now: float) -> None:
-        """Everybody hears of everything."""
+        """Pass a kernel event to every session."""
         for connection in self._connections:
             connection.session.deliver(event, now)
             connection.news.set()
 
     def log(self, line: LogLine) -> None:
-        """For those who watch."""
+        """Pass a log line to every session, for ``serf monitor``."""
         for connection in self._connections:
             connection.session.log(line)
             connection.news.set()
@@ -136,7 +136,7 @@ class RpcPort:
 
 
 class _Connection:
-    """One client. ``over``: it is closed."""
+    """One RPC client's connection. ``news`` is set when there may be output, and ``over`` once it is closed."""
 
     def __init__(self, session: RpcSession, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.session, self.news, self.over = session, asyncio.Event(), asyncio.Event()
@@ -145,17 +145,17 @@ class _Connection:
         writer.transport.set_write_buffer_limits(0)
 
     def end(self) -> None:
-        """After what there is to say."""
+        """Close the connection after writing the remaining output."""
         self.session.closed = True
         self.news.set()
 
     def abort(self) -> None:
-        """Now."""
+        """Close the connection at once."""
         self._writer.transport.abort()
         self.over.set()
 
     async def serve(self, take: Callable[[bytes], None]) -> None:
-        """``take`` gets what comes. Raises ``OSError`` (in a group)."""
+        """Pass received bytes to ``take`` and write the session's output. Raises an exception group of ``OSError``."""
         async with asyncio.TaskGroup() as group:
             reading = group.create_task(self._read(take))
             await self._write()
@@ -172,7 +172,7 @@ class _Connection:
             take(data)
             self._written.clear()
             self.news.set()
-            await self._written.wait()  # no more requests than somebody reads answers
+            await self._written.wait()  # Backpressure: read more requests only once the answers are written.
         self.end()
 
     async def _write(self) -> None:

@@ -1,4 +1,4 @@
-"""The two sockets of a member, UDP and TCP on one port, as memberlist wants them."""
+"""Binds a member's UDP and TCP sockets. memberlist requires both on the same port."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from dkv.gossip.wire.particulars import Address
 from dkv.protocol import addresses
 
 ATTEMPTS_MAX: Final = 32
-"""At finding a port that is free for both, when any will do: most are, so that the second one is rare."""
+"""Attempts to find a port that is free for both UDP and TCP, if port 0 was given. A second attempt is rarely needed."""
 
 RECEIVE_BUFFER_BYTES: Final = 2 * 1024 * 1024
-"""Memberlist's UDP buffer. It is halved until the system allows it; Linux's default limit is 208 KiB."""
+"""memberlist's UDP receive buffer. The size is halved until the system accepts it; Linux's default limit is 208 KiB."""
 
 
 class Sockets(NamedTuple):
-    """Bound, not yet listening; ``address``: an IP address, and the real port."""
+    """A member's sockets, bound but not yet listening. ``address`` has the IP address and the real port."""
 
     udp: socket.socket
     tcp: socket.socket
@@ -31,7 +31,7 @@ class Sockets(NamedTuple):
 
 
 def bind(address: Address) -> Sockets:
-    """Take the port (0: any) on both. ``address.host`` may be a name. Raises ``StartupError``."""
+    """Bind both sockets. The host may be a name, and port 0 picks a free port. Raises ``StartupError``."""
     where = addresses.Address(*address)
     if not 0 <= address.port < 65536:
         raise StartupError(f"cannot use {where} for gossip: no such port")
@@ -55,7 +55,7 @@ def _bind_both(family: int, host: str, port: int) -> Sockets:
     tcp, udp = socket.socket(family, socket.SOCK_STREAM), socket.socket(family, socket.SOCK_DGRAM)
     try:
         tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if host == "::":  # It takes IPv4 as well, whatever the system's default is.
+        if host == "::":  # Accept IPv4 as well, whatever the system's default is.
             for each in (tcp, udp):
                 each.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         tcp.bind((host, port))
@@ -72,7 +72,7 @@ def _bind_both(family: int, host: str, port: int) -> Sockets:
 
 
 def _enlarge(udp: socket.socket) -> None:
-    """What comes while we do something else must wait there: who loses an ack suspects its sender."""
+    """Enlarge the receive buffer. An ack that is dropped while this process is busy would make its sender a suspect."""
     size_bytes = RECEIVE_BUFFER_BYTES
     while size_bytes > udp.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF):
         with suppress(OSError):

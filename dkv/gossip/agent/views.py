@@ -1,4 +1,4 @@
-"""The members as the node sees them: by name, each with the time since when it has had its status."""
+"""What the node can read of gossip: the members with their statuses, and the agent's metrics."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dkv.gossip.wire.particulars import Address
 
 @dataclass(frozen=True, slots=True)
 class MemberView:
-    """One member. ``since``: the clock's time at which ``status`` was seen to change."""
+    """One member. ``since`` is the time, by the node's clock, at which its current ``status`` was first seen."""
 
     name: str
     address: Address
@@ -24,13 +24,13 @@ class MemberView:
 
 
 class Views:
-    """Remembers when each status began."""
+    """The list of members, which remembers when each member's status began."""
 
     def __init__(self) -> None:
         self._views: dict[str, MemberView] = {}
 
     def update(self, members: Iterable[Member], now: float) -> None:
-        """All that there are now; the others are forgotten."""
+        """Replace the list by ``members``."""
         before = self._views
         self._views = {
             each.node: MemberView(
@@ -40,7 +40,7 @@ class Views:
         }
 
     def all(self) -> list[MemberView]:
-        """By name."""
+        """Return the members, sorted by name."""
         return list(self._views.values())
 
 
@@ -48,17 +48,15 @@ def _since(before: MemberView | None, member: Member, now: float) -> float:
     return before.since if before is not None and before.status is member.status else now
 
 
-# A member's numbers, for metrics, ``/status`` and ``serf info``.
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GossipFigures:
-    """Those of the first group are as they are now, the others count from the start of the agent.
+    """Gossip's metrics, for ``/metrics`` and ``/status``. The first five are gauges; the others count from the start.
 
-    ``members``: status (``alive``, ``leaving``, ``left``, ``failed``; all four are there) → how many. ``health_score``:
-    Lifeguard's, 0 is healthy. ``suspected``: members under suspicion. ``broadcasts_queued``: news still to be told.
-    ``refused``: reason (few, fixed words) → packets, parts of packets, streams and RPC connections that came in vain.
-    ``packets_*`` and ``bytes_*`` are datagrams and their payloads; ``stream_*`` is what went over TCP, RPC not counted.
+    - ``members``: the number of members that are ``alive``, ``leaving``, ``left`` and ``failed``. All four keys exist.
+    - ``health_score``: Lifeguard's local health; 0 is healthy.
+    - ``suspected``: members under suspicion. ``broadcasts_queued``: broadcasts that are still to be sent.
+    - ``refused``: rejected packets, parts of packets, streams and RPC connections, by one of a few fixed reasons.
+    - ``packets_*`` and ``bytes_*`` count datagrams and their payloads. ``stream*`` counts TCP traffic, without RPC.
     """
 
     members: Mapping[str, int] = field(default_factory=dict)
@@ -82,16 +80,13 @@ class GossipFigures:
     probe_failures: int = 0
 
 
-# What a member's sockets have done, counted; the kernel counts what it understands, this what goes in and out.
-
-
 _STATUSES: Final = (Status.ALIVE, Status.LEAVING, Status.LEFT, Status.FAILED)
 _QUEUES: Final = ("intent_queue", "event_queue", "query_queue")
 
 
 @dataclass(slots=True)
 class Tally:
-    """Since the start. ``refused``: reason, one of few words, → how many."""
+    """Counts the traffic on the sockets since the start. ``refused`` counts by one of a few fixed reasons."""
 
     packets_sent: int = 0
     packets_received: int = 0
@@ -106,7 +101,7 @@ class Tally:
 
 
 def figures_of(kernel: Kernel, tally: Tally, rpc_sessions: int) -> GossipFigures:
-    """What the kernel and the sockets have counted."""
+    """Combine the kernel's and the sockets' counters."""
     swim, stats = kernel.swim, kernel.serf.stats()
     statuses = [member.status for member in kernel.serf.members()]
     return GossipFigures(

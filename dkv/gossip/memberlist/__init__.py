@@ -1,1 +1,1 @@
-"""SWIM with Lifeguard, as memberlist does it: who is there, by probing and gossip."""
+"""Membership and failure detection: SWIM with the Lifeguard extensions, as in HashiCorp's memberlist."""

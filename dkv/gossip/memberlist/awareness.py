@@ -1,12 +1,14 @@
-"""How much a member trusts itself (Lifeguard's local health): probes of its own that fail without nacks, and having
-been accused, speak against it. A member that doubts itself waits longer before it suspects others.
+"""Lifeguard's local health: a member's estimate of whether it is itself slow.
+
+The score worsens when the member's probes fail without nacks, and when it has to refute a claim about itself. A member
+with a bad score waits longer before it suspects others.
 """
 
 from __future__ import annotations
 
 
 class Awareness:
-    """A score from 0, healthy, to ``multiplier_max - 1``."""
+    """The local health score, from 0 (healthy) to ``multiplier_max - 1``."""
 
     __slots__ = ("_multiplier_max", "score")
 
@@ -16,9 +18,9 @@ class Awareness:
         self.score = 0
 
     def change(self, delta: int) -> None:
-        """Worse by ``delta``; better if it is negative."""
+        """Add ``delta`` to the score, within its range. A positive ``delta`` means worse health."""
         self.score = min(max(0, self.score + delta), self._multiplier_max - 1)
 
     def scale_s(self, timeout_s: float) -> float:
-        """A timeout as long as we should wait in our state."""
+        """Return the timeout, stretched according to the score."""
         return timeout_s * (self.score + 1)

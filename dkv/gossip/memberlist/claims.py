@@ -1,7 +1,8 @@
-"""What is said of members, by themselves or others, and what follows from it: rules.py decides, this carries it out.
+"""Applies claims, which are SWIM's alive, suspect and dead messages, to the member table.
 
-Whatever is believed is told on, so that everybody hears of it; every suspicion has a timer, at whose end its member is
-dead unless it objected under a higher incarnation.
+``rules.py`` decides whether a claim is accepted. Each accepted claim is broadcast again, so that it reaches all
+members. Each suspicion has a timer, and its member is declared dead unless it refutes with a higher incarnation in
+time.
 """
 
 from __future__ import annotations
@@ -30,26 +31,30 @@ from dkv.gossip.wire.messages import Alive, Dead, Suspect, encode
 from dkv.gossip.wire.particulars import U32_MAX, Address
 from dkv.gossip.wire.push_pull import NodeState, State
 
-# How long a suspicion lasts before it is a verdict (Lifeguard's "LHA-Suspicion").
-#
-# It starts long: perhaps it is the accuser who is slow. Each independent accuser shortens it, down to a minimum that
-# still leaves the suspect time to hear of it and to object.
-
 
 def suspicion_min_s(profile: Profile, members: int) -> float:
-    """suspicion_mult * log10(n) * probe interval, the logarithm at least 1 and cut to three decimals (Go's)."""
+    """Return the shortest suspicion timeout: suspicion_mult * log10(members) * probe interval.
+
+    As in memberlist, the logarithm is at least 1 and is cut to three decimals.
+    """
     scale = math.floor(1000 * max(1.0, math.log10(max(1, members)))) / 1000
     return profile.suspicion_mult * scale * profile.probe_interval_s
 
 
 def confirmations_wanted(profile: Profile, members: int) -> int:
-    """How many accusers besides the first shorten it all the way; 0 if there are not as many members to ask."""
+    """Return how many further accusers shorten a suspicion to its minimum, or 0 if the cluster is too small for
+    that.
+    """
     wanted = profile.suspicion_mult - 2
     return wanted if members - 2 >= wanted else 0
 
 
 class Suspicion:
-    """One member's, from the first accusation on. ``due``: when it becomes a verdict."""
+    """The timeout of one suspicion (Lifeguard's "LHA-Suspicion"). At ``due`` the suspect is declared dead.
+
+    The timeout starts long, because the accuser may be the slow one. Each independent accuser shortens it, down to a
+    minimum that still lets the suspect hear of the suspicion and refute it.
+    """
 
     __slots__ = ("_accusers", "_confirmations", "_max_s", "_min_s", "_started", "_wanted", "due")
 
@@ -57,13 +62,13 @@ class Suspicion:
         self._min_s = suspicion_min_s(profile, members)
         self._max_s = self._min_s * profile.suspicion_max_timeout_mult
         self._wanted = confirmations_wanted(profile, members)
-        self._accusers = {accuser}  # who cannot confirm himself
+        self._accusers = {accuser}  # The first accuser cannot confirm its own suspicion.
         self._confirmations = 0
         self._started = now
         self.due = now + self._total_s()
 
     def confirm(self, accuser: str) -> bool:
-        """Another accusation: was it news, and more than nothing? Then it is worth gossiping on."""
+        """Count a further accuser. Returns True if it is new and still counts, and so is worth broadcasting."""
         if self._confirmations >= self._wanted or accuser in self._accusers:
             return False
         self._accusers.add(accuser)
@@ -80,9 +85,9 @@ class Suspicion:
 
 
 class Moves(NamedTuple):
-    """What it takes to tell a member that has moved from a namesake, and from a copy of itself.
+    """Functions that distinguish a member that has moved from another member with its name, or from a copy of it.
 
-    ``identity_in(meta)`` says who a member is, or nothing. ``ping(address, now, then)`` asks for our own name at that
+    ``identity_in(meta)`` returns a member's identity, or "". ``ping(address, now, then)`` pings our own name at that
     address, and later calls ``then(answered, now)``.
     """
 
@@ -91,7 +96,7 @@ class Moves(NamedTuple):
 
 
 class Claims:
-    """Applies claims to the table. ``ourselves``: the entry that we start with; it is announced at once."""
+    """Applies claims to the member table. ``ourselves`` is this member's first entry, which is broadcast at once."""
 
     def __init__(
         self,
@@ -113,25 +118,25 @@ class Claims:
         self._suspicions: dict[str, Suspicion] = {}
         self.leaving = False
         self.suspicions = 0
-        """Those that were believed, since the start."""
+        """The number of suspicions accepted since the start."""
         self.refutations = 0
-        """Untruths about us that we answered, since the start."""
+        """The number of claims about this member that it has refuted since the start."""
         self.turned_away = 0
-        """Claims ignored because the table has no room for them."""
+        """The number of claims ignored because the table had no room."""
         self._believe_alive(ourselves, now)
 
     @property
     def ourselves(self) -> NodeState:
-        """Our own entry."""
+        """This member's entry in the table."""
         return self._members[self._name]
 
     @property
     def suspected(self) -> int:
-        """How many members are suspected now."""
+        """The number of members that are suspected now."""
         return len(self._suspicions)
 
     def alive(self, claim: Alive, now: float) -> None:
-        """A member says that, and what, it is."""
+        """Handle an alive message, which gives a member's address, metadata and incarnation."""
         address = self.completed(claim.address)
         if address is not claim.address:
             claim = msgspec.structs.replace(claim, address=address)
@@ -166,7 +171,7 @@ class Claims:
             self._believe_alive(node, now)
 
     def suspect(self, claim: Suspect, now: float) -> None:
-        """Somebody got no answer from a member."""
+        """Handle a suspect message: a probe of the member has failed."""
         known = self._members.get(claim.node)
         verdict = judge_suspect(known, claim, about_us=claim.node == self._name)
         if verdict is Verdict.REFUTE:
@@ -186,7 +191,7 @@ class Claims:
             self._replace(known, State.SUSPECT, claim.incarnation, now)
 
     def dead(self, claim: Dead, now: float) -> None:
-        """Nobody got an answer from a member; or it says itself that it leaves."""
+        """Handle a dead message: a suspicion has timed out, or, if the member sent it itself, the member leaves."""
         known = self._members.get(claim.node)
         verdict = judge_dead(known, claim, about_us=claim.node == self._name, leaving=self.leaving)
         if verdict is Verdict.REFUTE:
@@ -200,20 +205,20 @@ class Claims:
             self._emit(MemberLeft(described(gone)) if left else MemberFailed(described(gone)))
 
     def suspicion_is_over(self, name: str, now: float) -> None:
-        """It did not object in time."""
+        """Declare a suspect dead, because it did not refute in time."""
         self.dead(Dead(incarnation=self._members[name].incarnation, node=name, from_node=self._name), now)
 
     def restate(self, meta: bytes, now: float) -> None:
-        """We have other meta than before."""
+        """Announce this member's new metadata, with a higher incarnation."""
         self._rise_above(self.ourselves.incarnation, meta, now)
 
     def leave(self, now: float) -> None:
-        """We go: all are told, and nothing said of us matters any more."""
+        """Announce that this member leaves. It refutes nothing from now on."""
         self.leaving = True
         self.dead(Dead(incarnation=self.ourselves.incarnation, node=self._name, from_node=self._name), now)
 
     def completed(self, address: Address) -> Address:
-        """A port of 0 means ours."""
+        """Return the address, with this member's port in place of a port of 0."""
         return address if address.port else Address(address.host, self.ourselves.address.port)
 
     def _has_moved(self, known: NodeState, claim: Alive) -> bool:
@@ -221,8 +226,11 @@ class Claims:
         return known.address != claim.address and identity_in(known.meta) == identity_in(claim.meta) != ""
 
     def _inquire(self, former: NodeState, now: float) -> None:
-        """Take our name to our own address, unless it is in use at the other: two copies would outbid each other for
-        ever. One inquiry at a time is enough, because a claim that still stands comes again."""
+        """Ping our own name at our former address, and move the name to this address if there is no answer.
+
+        Two running copies would otherwise raise their incarnations against each other forever. One ping at a time is
+        enough, because a claim that still stands arrives again.
+        """
 
         def conclude(answered: bool, now: float) -> None:
             self._inquiring = False
@@ -236,14 +244,19 @@ class Claims:
             self._moves.ping(former.address, now, conclude)
 
     def _refute(self, accused_incarnation: int, now: float) -> None:
-        """It is gossiped as often as any news: it may come when we know nobody yet to tell it to."""
+        """Refute a claim about this member. The refutation is queued like any broadcast, as no peer may be known
+        yet.
+        """
         self._awareness.change(+1)
         self.refutations += 1
         self._rise_above(max(self.ourselves.incarnation, accused_incarnation), self.ourselves.meta, now)
         self._emit(Refuted(self.ourselves.incarnation))
 
     def _rise_above(self, incarnation: int, meta: bytes, now: float) -> None:
-        """The last incarnation only a forger comes to; then we can but wait until the others forget what he said."""
+        """Announce that this member is alive, with the next incarnation after ``incarnation``.
+
+        Only a forged claim reaches the largest incarnation. It cannot be outbid, and lasts until the others forget it.
+        """
         incarnation = min(incarnation + 1, U32_MAX)
         self._believe_alive(msgspec.structs.replace(self.ourselves, meta=meta, incarnation=incarnation), now)
 
@@ -278,7 +291,7 @@ class Claims:
 
 
 def announcement(node: NodeState) -> Alive:
-    """An entry as what its member says of itself."""
+    """Return the alive message that announces a table entry."""
     return Alive(
         incarnation=node.incarnation,
         node=node.node,

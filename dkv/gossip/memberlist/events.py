@@ -1,7 +1,7 @@
-"""What ``Swim`` tells the layer above, and what it asks of the shell below. Values only.
+"""The events that ``Swim`` passes up to Serf, and the TCP requests that it asks the shell to make.
 
-memberlist has one event for a member that is gone; here it is two, failed and left (it said so itself). Serf takes its
-own intents besides, so that it may read both as "gone".
+memberlist has a single event for a member that is gone. Here there are two, ``MemberFailed`` and ``MemberLeft``. Serf
+tracks leave intents of its own, so it may treat both alike.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dkv.gossip.wire.push_pull import PushPull
 
 
 class Member(msgspec.Struct, frozen=True, kw_only=True):
-    """One member as it describes itself. ``meta``: its tags, encoded. ``versions``: None if it did not say."""
+    """A member as it describes itself. ``meta`` holds its encoded tags. ``versions`` is None if it sent none."""
 
     name: str
     address: Address
@@ -24,57 +24,57 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MemberJoined(msgspec.Struct, frozen=True):
-    """A member that was unknown, failed or left is alive. We ourselves are the first one."""
+    """A member that was unknown, failed or left is now alive. The first such event is for this member itself."""
 
     member: Member
 
 
 class MemberUpdated(msgspec.Struct, frozen=True):
-    """A living member has other meta than before."""
+    """An alive member's metadata or address has changed."""
 
     member: Member
 
 
 class MemberFailed(msgspec.Struct, frozen=True):
-    """A member did not answer anybody, and did not refute it in time."""
+    """A member was suspected, and did not refute it in time."""
 
     member: Member
 
 
 class MemberLeft(msgspec.Struct, frozen=True):
-    """A member said that it leaves."""
+    """A member announced that it leaves."""
 
     member: Member
 
 
 class Refuted(msgspec.Struct, frozen=True):
-    """Somebody had something untrue about us; we said it better, under this new ``incarnation``."""
+    """This member refuted a claim about itself, with this new ``incarnation``."""
 
     incarnation: int
 
 
 class NameConflict(msgspec.Struct, frozen=True):
-    """Two members, perhaps we and another, use one name at two addresses. ``existing`` stays in the table."""
+    """Two addresses claim the same name, which may be ours. ``existing`` stays in the table."""
 
     existing: Member
     other: Member
 
 
 class UserMessage(msgspec.Struct, frozen=True):
-    """What came for the layer above. ``payload``: a Serf message, its type byte first."""
+    """A message for the Serf layer. ``payload`` begins with the type byte."""
 
     payload: bytes
 
 
 class StateReceived(msgspec.Struct, frozen=True):
-    """The other side's state of a push/pull that was accepted. ``join``: the exchange made us, or it, a member."""
+    """The peer's Serf state, from an accepted push/pull. ``join`` is set if either side was joining."""
 
     user_state: bytes
     join: bool
 
 
 class AckReceived(msgspec.Struct, frozen=True):
-    """A member answered our ping directly, ``rtt_s`` after it was sent, with a ``payload`` (its coordinate)."""
+    """A member answered a direct ping after ``rtt_s``. ``payload`` holds its network coordinate."""
 
     member: Member
     rtt_s: float
@@ -82,7 +82,7 @@ class AckReceived(msgspec.Struct, frozen=True):
 
 
 class JoinFinished(msgspec.Struct, frozen=True):
-    """What became of ``Swim.join``. ``refusal``: why it did not work, for people; empty if it did."""
+    """The result of ``Swim.join``. ``refusal`` gives the reason for a failure in words, and is empty on success."""
 
     address: Address
     refusal: str = ""
@@ -103,9 +103,9 @@ Event = (
 
 
 class StreamRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """For the shell: dial ``address``, send ``request``, read the answer; report under ``stream``.
+    """Asks the shell to connect to ``address``, send ``request``, and report the answer under the number ``stream``.
 
-    ``deadline``: the time (``now``) at which it has failed, whatever is still under way.
+    At ``deadline``, on the kernel's clock, the request counts as failed even if it is still in progress.
     """
 
     stream: int

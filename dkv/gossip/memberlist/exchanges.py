@@ -1,6 +1,6 @@
-"""Push/pull: two members tell each other all they know, and each takes what it hears as claims.
+"""Push/pull: two members exchange their whole tables over TCP, and each handles the other's entries as claims.
 
-It makes a newcomer known, and repairs what gossip missed.
+This introduces a newcomer to the cluster, and repairs what gossip missed.
 """
 
 from __future__ import annotations
@@ -17,15 +17,13 @@ from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.push_pull import NodeState, PushPull, State
 from dkv.gossip.wire.streams import StreamMessage
 
-# Requests over TCP, which the shell makes for us: each is kept until it reports, or its deadline passes.
-
 
 Finish = Callable[[StreamMessage | None, str, float], object]
-"""``(answer, reason, now)``: the answer, or None and why there is none, for people."""
+"""Called with ``(answer, reason, now)``. If ``answer`` is None, ``reason`` says why in words."""
 
 
 class Requests:
-    """Requests over TCP under way."""
+    """The TCP requests in progress. Each is kept until the shell reports its result or its deadline passes."""
 
     def __init__(self, timers: Timers) -> None:
         self._timers = timers
@@ -34,7 +32,7 @@ class Requests:
         self._last = 0
 
     def open(self, address: Address, request: Ping | PushPull, deadline: float, finish: Finish) -> None:
-        """Ask the shell for one; ``finish`` is called once, at the deadline at the latest."""
+        """Queue a request for the shell. ``finish`` is called once, at the deadline at the latest."""
         self._last += 1
         self._finishes[self._last] = finish
         self._timers.set(Timer.STREAM, deadline, self._last)
@@ -43,7 +41,7 @@ class Requests:
         )
 
     def ping(self, address: Address, ping: Ping, deadline: float, reached: Callable[[int], None]) -> None:
-        """``reached`` is called with the ping's sequence number if it is answered."""
+        """Ping over TCP. If the ping is acknowledged, ``reached`` is called with its sequence number."""
 
         def finish(answer: StreamMessage | None, reason: str, now: float) -> None:
             if isinstance(answer, Ack) and answer.sequence == ping.sequence:
@@ -52,20 +50,20 @@ class Requests:
         self.open(address, ping, deadline, finish)
 
     def finish(self, stream: int, answer: StreamMessage | None, reason: str, now: float) -> None:
-        """Nothing if it is finished already: a report may cross its deadline."""
+        """Complete a request. It may be complete already, because the shell's report can arrive after the deadline."""
         finish = self._finishes.pop(stream, None)
         if finish is not None:
             self._timers.cancel(Timer.STREAM, stream)
             finish(answer, reason, now)
 
     def drain(self) -> list[StreamRequest]:
-        """Everything since the last time."""
+        """Take the requests queued since the last call."""
         requests, self._requests = self._requests, []
         return requests
 
 
 class Exchanges:
-    """Gives our state to one member, and takes its state. ``local_state(join)``: of the layer above."""
+    """Starts push/pulls and merges their results. ``local_state(join)`` returns the Serf layer's state."""
 
     def __init__(
         self,
@@ -81,14 +79,14 @@ class Exchanges:
         self._timers, self._local_state, self._emit = timers, local_state, emit
 
     def tick(self, now: float) -> None:
-        """One with a random living member. It repairs what gossip missed."""
+        """Start the periodic push/pull with a random alive member, and schedule the next."""
         self._timers.set(Timer.PUSH_PULL, now + self._profile.scaled_push_pull_s(len(self._members)))
         ourselves = self._claims.ourselves.node
         for peer in self._members.pick(1, lambda node: node.state is State.ALIVE and node.node != ourselves):
             self._open(peer.address, False, now, self._merge_answer)
 
     def join(self, address: Address, now: float) -> None:
-        """With somebody of whom we know nothing but the address; ``JoinFinished`` tells how it went."""
+        """Join through a push/pull with ``address``. ``JoinFinished`` reports the result."""
         if address == self._claims.ourselves.address:
             self._emit(JoinFinished(address, "that is our own address"))
             return
@@ -99,11 +97,11 @@ class Exchanges:
         self._open(address, True, now, finish)
 
     def state(self, join: bool) -> PushPull:
-        """All that we know, the gone included."""
+        """Return this member's whole state, including dead and left members."""
         return PushPull(join=join, nodes=tuple(self._members), user_state=self._local_state(join))
 
     def merge(self, theirs: PushPull, now: float) -> str:
-        """Take all that another one knows, or nothing of it; then the reason why not, for people."""
+        """Merge a peer's whole state and return "", or merge nothing and return the reason in words."""
         refusal = incompatibility(self._members, theirs.nodes)
         if refusal:
             return refusal
@@ -115,7 +113,7 @@ class Exchanges:
         return ""
 
     def _claim(self, node: NodeState, now: float) -> None:
-        """An entry as the claim that it is. The dead are only suspected: they get a chance to object."""
+        """Handle a peer's entry as a claim. A dead member is only suspected, so that it gets a chance to refute."""
         if node.state is State.ALIVE:
             self._claims.alive(announcement(node), now)
         elif node.state is State.LEFT:
