@@ -22,11 +22,11 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from dkv.config_files import (
     data_directory,
-    decode_cursor,
     decode_text,
     read_bytes,
     read_keyring,
     read_secret,
+    read_token,
     typography_hint,
 )
 from dkv.errors import StartupError
@@ -388,7 +388,7 @@ def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
     if key_file := parsed.get("gossip_key"):
         parsed["gossip_keyring"] = read_keyring(key_file)
     if token_file := parsed.get("gossip_rpc_auth"):
-        parsed["gossip_rpc_token"] = decode_cursor("--gossip-rpc-auth", token_file)
+        parsed["gossip_rpc_token"] = read_token("--gossip-rpc-auth", token_file)
     config = Config(**parsed)
     config.validate()
     return config

@@ -75,7 +75,7 @@ def read_keyring(path: Path) -> Keyring:
         ) from None
 
 
-def decode_cursor(flag: str, path: Path) -> str:
+def read_token(flag: str, path: Path) -> str:
     token = decode_text(read_bytes(flag, path), errors="replace").strip()
     if not token:
         raise StartupError(f"{flag} {path}: the file is empty.")

@@ -45,7 +45,7 @@ def cluster_commands() -> list[click.Command]:
 
 def member_rows(nodes: Any) -> list[dict[str, Any]]:
     """``/nodes``: each member with gossip's word for it, then whom gossip alone knows."""
-    members = [_with_gossip(row, lambda gossip: gossip.get("status")) | _told(row) for row in rows_of(nodes)]
+    members = [_with_gossip(row, lambda gossip: gossip.get("status")) | _gossiped_fields(row) for row in rows_of(nodes)]
     others = nodes.get("others", []) if isinstance(nodes, dict) else []
     return members + [{"id": other.get("name"), "gossip": other.get("status")} for other in others]
 
@@ -76,7 +76,7 @@ def remarks(answers: Iterable[Mapping[str, Any]]) -> list[str]:
     return lines
 
 
-def _told(member: Mapping[str, Any]) -> dict[str, str]:
+def _gossiped_fields(member: Mapping[str, Any]) -> dict[str, str]:
     """What a member says of itself in gossip. Older versions say less."""
     gossip = member.get("gossip") or {}
     told = {"version": gossip["version"]} if gossip.get("version") else {}

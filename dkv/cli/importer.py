@@ -65,12 +65,12 @@ Answers = list[Answer | DkvError]
 
 @dataclass(slots=True)
 class _Batch:
-    """``is_odd``: a node might refuse a line of it. Such a batch flies alone, so that nothing behind it is stored."""
+    """``is_risky``: a node might refuse a line of it. Such a batch flies alone, so that nothing behind it is stored."""
 
     numbers: list[int] = field(default_factory=list)
     commands: list[Command] = field(default_factory=list)
     keys: set[str] = field(default_factory=set)
-    is_odd: bool = False
+    is_risky: bool = False
     answers: Future[Answers] = field(default_factory=Future)
 
 
@@ -125,7 +125,7 @@ class Importer:
             batch.numbers.append(number)
             batch.commands.append(command)
             batch.keys.add(key)
-            batch.is_odd |= (
+            batch.is_risky |= (
                 not 0 < len(key) <= KEY_BYTES_MAX // 4 or key[0] == SYSTEM_PREFIX or len(raw) > VALUE_BYTES_MAX
             )
         return batch
@@ -161,23 +161,23 @@ class Importer:
         if not batch.numbers:
             return
         flying = self._in_flight
-        batch.is_odd |= not (flying or self.stored or self.kept)  # The first one finds the leader, or what is wrong.
+        batch.is_risky |= not (flying or self.stored or self.kept)  # The first one finds the leader, or what is wrong.
         while flying and (
-            batch.is_odd
-            or flying[0].is_odd
+            batch.is_risky
+            or flying[0].is_risky
             or flying[0].answers.done()
             or len(flying) == IN_FLIGHT_MAX
             or any(not batch.keys.isdisjoint(each.keys) for each in flying)
         ):
             self._confirm_oldest()
         flying.append(batch)
-        threading.Thread(target=self._fly, args=(batch,), daemon=True).start()  # Ctrl-C waits for no daemon.
+        threading.Thread(target=self._send_in_thread, args=(batch,), daemon=True).start()  # Ctrl-C waits for no daemon.
 
     def _finish(self) -> None:
         while self._in_flight:
             self._confirm_oldest()
 
-    def _fly(self, batch: _Batch) -> None:
+    def _send_in_thread(self, batch: _Batch) -> None:
         try:
             batch.answers.set_result(self._ask_cheaply(batch))
         except Exception as error:
@@ -192,7 +192,7 @@ class Importer:
         call = None
         if self._client._session.nodes.routes.is_sharded:
             call = calls.sets(batch.commands, _new_id(), atomic=False)
-        elif not self._keep and not batch.is_odd and len(batch.keys) == len(batch.commands):
+        elif not self._keep and not batch.is_risky and len(batch.keys) == len(batch.commands):
             call = calls.sets_in_txn(batch.commands, _new_id())
         if call is not None and self._is_new_enough:
             try:

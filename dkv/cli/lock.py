@@ -41,8 +41,8 @@ PASSED_ON: Final = (
 BY_TERMINAL: Final = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH})
 """Sent to everybody in the foreground: a command in a terminal has them already."""
 
-TELL_S: Final = 0.25
-TELL_SHARE: Final = 0.05
+UPDATE_INTERVAL_S: Final = 0.25
+UPDATE_INTERVAL_SHARE: Final = 0.05
 """The watchdog hears of a renewal after that time at most, or after this share of the time to live if it is less."""
 
 NOT_EXECUTABLE, NOT_FOUND, BY_SIGNAL = 126, 127, 128
@@ -180,7 +180,7 @@ class Run:
             self._pass_on(number)
         try:
             while not channel.is_over:
-                match channel.receive(min(TELL_S, self._ttl_s * TELL_SHARE)):
+                match channel.receive(min(UPDATE_INTERVAL_S, self._ttl_s * UPDATE_INTERVAL_SHARE)):
                     case [["failed", number]]:
                         complain(f"{self._command[0]} cannot be run: {os.strerror(number)}")
                         return NOT_FOUND if number == errno.ENOENT else NOT_EXECUTABLE

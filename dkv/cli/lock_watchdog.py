@@ -34,10 +34,10 @@ MARGIN_S: Final = 0.5
 MARGIN_SHARE: Final = 0.1
 """Likewise from SIGKILL to the end of the lock, for a machine that is slow to wake the watchdog."""
 
-LOOK_S: Final = 0.25
+POLL_INTERVAL_S: Final = 0.25
 """The longest wait. Timers stand still while the machine sleeps, and the lock's time does not."""
 
-ENDING_LOOK_S: Final = 0.01
+EXIT_POLL_INTERVAL_S: Final = 0.01
 KILL_ROUNDS_MAX: Final = 200
 """A process may fork while its siblings are killed. One that outlasts so many rounds hangs in the kernel."""
 
@@ -77,7 +77,7 @@ def kill_descendants() -> None:
     for _ in range(KILL_ROUNDS_MAX):
         if not signal_descendants(signal.SIGKILL):
             return
-        time.sleep(ENDING_LOOK_S)
+        time.sleep(EXIT_POLL_INTERVAL_S)
 
 
 class Channel:
@@ -115,19 +115,21 @@ class Watchdog:
         self._job: subprocess.Popen[bytes] | None = None
         self._held_until, self._ttl_s = float("-inf"), 0.0
         self._status: int | None = None
-        self._is_cut = False
+        self._must_terminate = False
 
     def run(self, bell: socket.socket) -> None:
         """``bell`` gets a byte whenever a child ends."""
-        while self._status is None and not self._is_cut:
-            left_s = LOOK_S if self._job is None else schedule(self._held_until, self._ttl_s)[0] - now()
-            for kind, *arguments in self._channel.receive(min(LOOK_S, left_s), bell):
+        while self._status is None and not self._must_terminate:
+            left_s = POLL_INTERVAL_S if self._job is None else schedule(self._held_until, self._ttl_s)[0] - now()
+            for kind, *arguments in self._channel.receive(min(POLL_INTERVAL_S, left_s), bell):
                 getattr(self, f"_on_{kind}")(*arguments)
             self._reap()
-            self._is_cut |= self._status is None and (self._channel.is_over or (self._job is not None and self._is_due))
-        if self._is_cut:
-            self._cut()
-        self._channel.send("ended", self._status, self._is_cut)
+            self._must_terminate |= self._status is None and (
+                self._channel.is_over or (self._job is not None and self._is_due)
+            )
+        if self._must_terminate:
+            self._terminate_job()
+        self._channel.send("ended", self._status, self._must_terminate)
 
     @property
     def _is_due(self) -> bool:
@@ -138,8 +140,8 @@ class Watchdog:
 
     def _on_start(self, command: list[str], environment: dict[str, str], process_group: int, ttl_s: float) -> None:
         self._ttl_s = ttl_s
-        self._is_cut = self._is_due
-        if not self._is_cut:
+        self._must_terminate = self._is_due
+        if not self._must_terminate:
             try:
                 self._job = subprocess.Popen(command, env=environment, process_group=process_group)
             except OSError as error:
@@ -159,12 +161,12 @@ class Watchdog:
                 if self._job is not None and ended[0] == self._job.pid:
                     self._status = self._job.returncode = os.waitstatus_to_exitcode(ended[1])
 
-    def _cut(self) -> None:
+    def _terminate_job(self) -> None:
         kill_at = min(schedule(self._held_until, self._ttl_s)[1], now() + KILL_AFTER_S)
         if now() < kill_at:
             signal_descendants(signal.SIGTERM)
         while now() < kill_at and signal_descendants(0):
-            time.sleep(ENDING_LOOK_S)
+            time.sleep(EXIT_POLL_INTERVAL_S)
         kill_descendants()
         self._reap()
 

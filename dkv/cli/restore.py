@@ -105,7 +105,7 @@ def _restore(sources: tuple[str, ...], data_dir: Path, name: str, partial: bool,
                     _warn_of_losses(found)
                 _require_whole(found, partial)
             founded = restore.restore(state, data_dir, name, above=above, wall_ms=_wall_ms())
-        _tell(founded, data_dir, output, more)
+        _print_result(founded, data_dir, output, more)
 
 
 @click.command("recover", epilog=exit_codes("dkv"))
@@ -170,10 +170,10 @@ def _recover(
             return
         _require_whole(found, partial)
         if not yes:
-            _ask(is_possible=output == "text")
+            _confirm(is_possible=output == "text")
         founded = recover.recover(found, above=above, wall_ms=_wall_ms())
         line.say("")
-        _tell(founded, data_dir, output, told)
+        _print_result(founded, data_dir, output, told)
 
 
 def _require_whole(found: Survivors, partial: bool) -> None:
@@ -279,7 +279,7 @@ def _warn_of_groups(found: Survivors) -> None:
     print_line("")
 
 
-def _ask(*, is_possible: bool) -> None:
+def _confirm(*, is_possible: bool) -> None:
     if not is_possible or sys.stdin is None or not sys.stdin.isatty():
         raise StartupError("nobody can be asked here. To go on, add --yes.")
     try:
@@ -289,7 +289,7 @@ def _ask(*, is_possible: bool) -> None:
         raise KeyboardInterrupt from None
 
 
-def _tell(founded: Founded, data_dir: Path, output: str, more: Mapping[str, Any]) -> None:
+def _print_result(founded: Founded, data_dir: Path, output: str, more: Mapping[str, Any]) -> None:
     if output == "json":
         print_json({**founded._asdict(), "data_dir": str(data_dir), **more})
         return

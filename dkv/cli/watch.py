@@ -25,7 +25,7 @@ from dkv.client.watch_sync import Watch
 from dkv.client.watching import WatchEvent
 from dkv.errors import ClientExit, Compacted
 
-LOOK_S = 0.5
+POLL_INTERVAL_S = 0.5
 """Between two looks at whether the watch is in trouble."""
 
 
@@ -48,7 +48,7 @@ def watch_command(options: Options, prefix: str, token: str | None) -> None:
     has_left = threading.Event()
     show = _show_json if options.json else _show
     try:
-        with options.client() as client, client.watch(prefix, token=token) as events, _telling_trouble(events):
+        with options.client() as client, client.watch(prefix, token=token) as events, _reporting_trouble(events):
 
             def end() -> None:
                 has_left.set()
@@ -82,13 +82,13 @@ def _show_json(event: WatchEvent) -> None:
 
 
 @contextmanager
-def _telling_trouble(events: Watch) -> Iterator[None]:
+def _reporting_trouble(events: Watch) -> Iterator[None]:
     """Says when trouble begins and when it ends, since a watch that nobody serves prints as little as a quiet one."""
     ended = threading.Event()
 
     def look() -> None:
         was_troubled = False
-        while not ended.wait(LOOK_S):
+        while not ended.wait(POLL_INTERVAL_S):
             trouble = events.trouble
             if trouble is not None and not was_troubled:
                 complain(f"the watch may be behind, and keeps trying: {trouble.message}")

@@ -278,7 +278,7 @@ class FaultyFiles:
         """As in ``Files``."""
         with self._disk.lock:
             self._disk.check_io()
-            self._settle(path)
+            self._apply_renames(path)
             self._forget(path)
             return self._track(path, os.open(path, os.O_CREAT | os.O_TRUNC | os.O_RDWR, 0o600))
 
@@ -315,7 +315,7 @@ class FaultyFiles:
         """As in ``Files``."""
         with self._disk.lock:
             self._on_disk(path)
-            self._settle(path)
+            self._apply_renames(path)
             self._forget(path)
             os.unlink(path)
 
@@ -369,7 +369,7 @@ class FaultyFiles:
         os.stat(found)
         return found
 
-    def _settle(self, path: Path) -> None:
+    def _apply_renames(self, path: Path) -> None:
         # Whoever uses the name again must not meet the file that still bears it on disk.
         _rename_all(self._renames.take_of(path))
 

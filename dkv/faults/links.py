@@ -4,7 +4,7 @@ A rule is for a peer's *name* (``n2``, whatever its incarnation) and a direction
 for every byte that goes that way: messages, signs of life, handshakes. ``messages`` in it is for some of them, by name:
 ``{"n2": {"send": {"delay_s": 0.1, "messages": {"Vote": {"duplicate": 1}}}}}`` (``sorter``). A *cut* is silence, as
 packets that vanish make it: nothing arrives, nobody is told, new connections do not come about, and what is closed
-meanwhile is closed without a word (``bury``). Invariant: rules are of this node alone. One that is at both ends of a
+meanwhile is closed without a word (``close_when_healed``). Invariant: rules are of this node alone. One that is at both ends of a
 link (``send`` here, ``receive`` there) holds even when a process dies meanwhile; one at one end cannot keep the kernel
 from reporting that.
 """
@@ -109,7 +109,7 @@ class Sorter(Generic[T]):
             pipe.clear()
 
 
-BURIED_MAX = 256
+HELD_OPEN_MAX = 256
 """Connections that were closed in silence and whose other side must not know. A cut peer costs one every few seconds,
 at most; beyond this many the oldest is closed aloud, because descriptors are few."""
 
@@ -135,7 +135,7 @@ _NONE = _Rules()
 
 
 class Transport(Protocol):
-    """What is buried."""
+    """What is held_open."""
 
     def abort(self) -> None: ...
 
@@ -169,18 +169,18 @@ class Lane:
     def put(self, call: Callable[[], object], size_bytes: int, kind: Kind, name: str = "") -> None:
         """``call`` is called when its time has come: at once, later, twice or never."""
         self._pipe.put(call, size_bytes, self._clock.now(), kind, name)
-        self._let_out()
+        self._deliver_due()
 
     def reshape(self, course: Course) -> None:
         self._pipe.reshape(course, self._clock.now())
-        self._let_out()
+        self._deliver_due()
 
     def clear(self) -> None:
         """The link is gone."""
         self._pipe.clear()
-        self._let_out()
+        self._deliver_due()
 
-    def _let_out(self) -> None:
+    def _deliver_due(self) -> None:
         for call in self._pipe.take_due(self._clock.now() + SLACK_S):
             call()
         if self._timer is not None:
@@ -188,7 +188,7 @@ class Lane:
             self._timer = None
         due = self._pipe.next_due()
         if due != float("inf"):
-            self._timer = asyncio.get_running_loop().call_later(max(0.0, due - self._clock.now()), self._let_out)
+            self._timer = asyncio.get_running_loop().call_later(max(0.0, due - self._clock.now()), self._deliver_due)
 
 
 class LinkFaults:
@@ -208,7 +208,7 @@ class LinkFaults:
         self._rules: dict[str, _Rules] = {}
         self._lanes: dict[Lane, tuple[str, Direction]] = {}
         self._effects: dict[str, dict[str, int]] = {}
-        self._buried: deque[tuple[str, Transport]] = deque()
+        self._held_open: deque[tuple[str, Transport]] = deque()
         self._watchers: dict[Callable[[], None], None] = {}
         self._changed = asyncio.Event()
         self._closing = False
@@ -231,7 +231,7 @@ class LinkFaults:
         for watcher in list(self._watchers):
             if watcher in self._watchers:  # still: the one before may have ended it
                 watcher()
-        self._bring_to_light()
+        self._close_healed()
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -286,23 +286,23 @@ class LinkFaults:
     def unwatch(self, watcher: Callable[[], None]) -> None:
         self._watchers.pop(watcher, None)
 
-    def bury(self, name: str, transport: Transport) -> None:
+    def close_when_healed(self, name: str, transport: Transport) -> None:
         """Close ``transport`` once the way to ``name`` is open again: until then nothing can tell the other side."""
-        self._buried.append((name, transport))
-        if self._closing or len(self._buried) > BURIED_MAX:
-            self._buried.popleft()[1].abort()
+        self._held_open.append((name, transport))
+        if self._closing or len(self._held_open) > HELD_OPEN_MAX:
+            self._held_open.popleft()[1].abort()
 
     def close(self) -> None:
         """The node stops, and with it every pretence: what is still open is closed."""
         self._closing = True
-        while self._buried:
-            self._buried.popleft()[1].abort()
+        while self._held_open:
+            self._held_open.popleft()[1].abort()
 
-    def _bring_to_light(self) -> None:
-        buried, self._buried = self._buried, deque()
-        for name, transport in buried:
+    def _close_healed(self) -> None:
+        held_open, self._held_open = self._held_open, deque()
+        for name, transport in held_open:
             if self.shape(name, Direction.SEND).cut:
-                self._buried.append((name, transport))
+                self._held_open.append((name, transport))
             else:
                 transport.abort()
 

@@ -55,7 +55,7 @@ class _Shaped(Link):
     _lanes: Lanes | None = None
     _paused = False
     _gone = False
-    """Whether writing is over: the transport has closed and the lane delays that, or ``LinkFaults.bury`` has it."""
+    """Whether writing is over: the transport has closed and the lane delays that, or a cut link holds it open."""
 
     _finished = False
     """Whether this end has half-closed the connection. Messages that were still in the lane are lost."""
@@ -148,7 +148,7 @@ class _Shaped(Link):
                 self._gone = True
                 if not self._paused and not self._transport.is_closing():
                     self._transport.pause_reading()
-                self._faults.bury(lanes.name, self._transport)
+                self._faults.close_when_healed(lanes.name, self._transport)
             asyncio.get_running_loop().call_soon(self.connection_lost, None)
         else:
             super().abort(why)

@@ -84,7 +84,7 @@ class LineFormatter:
             return self._encode({name: ascii(value) for name, value in fields.items()}) + b"\n"
 
 
-class _Entrance(QueueHandler):
+class _DroppingQueueHandler(QueueHandler):
     """The loop's side: never waits."""
 
     def __init__(self, lines: queue.Queue[logging.LogRecord | None]) -> None:
@@ -120,7 +120,7 @@ class Log:
         self._fd = fd
         self._formatter = LineFormatter(node)
         self._lines: queue.Queue[logging.LogRecord | None] = queue.Queue(lines_max)
-        self.entrance = _Entrance(self._lines)
+        self.entrance = _DroppingQueueHandler(self._lines)
         self._unwritten = 0
         # A daemon: if its pipe is blocked for ever, the process can still end.
         self._writer = threading.Thread(target=self._write, name="log", daemon=True)
@@ -156,7 +156,7 @@ class Log:
 def is_blocked() -> bool:
     """Whether lines are being lost, because the writer does not come round to them."""
     return any(
-        isinstance(handler, _Entrance) and isinstance(handler.queue, queue.Queue) and handler.queue.full()
+        isinstance(handler, _DroppingQueueHandler) and isinstance(handler.queue, queue.Queue) and handler.queue.full()
         for handler in logging.getLogger().handlers
     )
 

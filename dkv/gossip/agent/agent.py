@@ -135,7 +135,7 @@ class Agent:
         # The journal uses the real clock, so that an injected clock fault cannot stall its rate limit.
         self._journal = Journal(time.monotonic, wall_s, self._show)
         self._links = None if faults is None else FaultyLinks(faults, rng)
-        self._memory = Memory(options.directory, files, self._clocks, self._complain)
+        self._memory = Memory(options.directory, files, self._clocks, self._log_error)
         self._roster_version = -1
         self._leaving, self._departed = False, asyncio.Event()
         self._calls: Calls
@@ -358,7 +358,7 @@ class Agent:
         if self._rpc is not None:
             self._rpc.log(line)
 
-    def _complain(self, text: str) -> None:
+    def _log_error(self, text: str) -> None:
         self._journal.write(Level.ERR, text)
 
     # --- inside -------------------------------------------------------------------------------------------------------

@@ -28,7 +28,6 @@ from dkv.gossip.wire.streams import StreamMessage, encode_stream
 from dkv.protocol.addresses import is_wildcard
 from dkv.runtime.clock import Clock
 
-
 TURN_PACKETS_MAX: Final = 64
 """The most datagrams read in one turn of the event loop: a few milliseconds, so that a flood cannot starve other
 work.
@@ -268,7 +267,7 @@ TIMER_SLACK_S: Final = 0.0015
 all timers would find nothing due.
 """
 
-LOOK_AGAIN_S: Final = 1.0
+SLEEP_S_MAX: Final = 1.0
 """The longest sleep. Without this limit, a change of the clock's rate could make a timer fire much too late."""
 
 
@@ -368,7 +367,7 @@ class Driver:
         if self._timer is not None:
             self._timer.cancel()
         if not self._closed:
-            pause_s = min(self._clock.until(self._kernel.next_timer()), LOOK_AGAIN_S)
+            pause_s = min(self._clock.until(self._kernel.next_timer()), SLEEP_S_MAX)
             self._timer = asyncio.get_running_loop().call_later(pause_s + TIMER_SLACK_S, self._fire)
 
     def _fire(self) -> None:

@@ -48,7 +48,7 @@ class Memory:
         self, directory: Path, files: Files, get_clocks: Callable[[], Clocks], complain: Callable[[str], None]
     ) -> None:
         self._directory, self._files = directory, files
-        self._get_clocks, self._complain = get_clocks, complain
+        self._get_clocks, self._log_error = get_clocks, complain
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="gossip-files")
         self._news = asyncio.Event()
         self._snapshot = SnapshotFile()
@@ -135,9 +135,9 @@ class Memory:
             await self._in_thread(lambda: self._write(keyring, data, anew=anew))
         except OSError as error:
             self._keyring = self._keyring or keyring
-            await self._in_thread(self._let_go)
+            await self._in_thread(self._close_snapshot)
             self._news.set()
-            self._complain(f"cannot write to {self._directory}: {error.strerror}; a restart may need --join")
+            self._log_error(f"cannot write to {self._directory}: {error.strerror}; a restart may need --join")
             return False
         return True
 
@@ -147,14 +147,14 @@ class Memory:
             self._closed = True
             if self._recalled:
                 await self.flush()
-                await self._in_thread(self._let_go)
+                await self._in_thread(self._close_snapshot)
             self._thread.shutdown(wait=False)
 
     def _write(self, keyring: Keyring | None, data: bytes, *, anew: bool) -> None:
         if keyring is not None:
             replace_file(self._files, self._directory / KEYRING, keyring_as_json(keyring).encode())
         if anew:
-            self._let_go()
+            self._close_snapshot()
             self._file, self._size_bytes = self._begin_anew(data), len(data)
         elif data:
             assert self._file is not None, "appending to no file"
@@ -177,7 +177,7 @@ class Memory:
             raise
         return file
 
-    def _let_go(self) -> None:
+    def _close_snapshot(self) -> None:
         file, self._file = self._file, None
         if file is not None:
             file.close()

@@ -14,7 +14,7 @@ from dkv.errors import StartupError
 from dkv.gossip.agent.names import NotFound, look_up
 from dkv.gossip.agent.views import Tally
 from dkv.gossip.kernel import Kernel, KernelEvent
-from dkv.gossip.rpc.session import JoinWish, RpcSession
+from dkv.gossip.rpc.session import PendingJoin, RpcSession
 from dkv.gossip.rpc.subscriptions import LogLine, LogTail
 from dkv.gossip.wire.particulars import Address
 from dkv.runtime.clock import Clock
@@ -22,10 +22,10 @@ from dkv.runtime.clock import Clock
 SESSIONS_MAX: Final = 64
 """The most connections at a time. ``serf monitor`` keeps one for days, other commands for milliseconds."""
 
-FIRST_WORD_S: Final = 10.0
+FIRST_REQUEST_TIMEOUT_S: Final = 10.0
 """A new connection that sends nothing for this long is closed."""
 
-FAREWELL_S: Final = 1.0
+CLOSE_TIMEOUT_S: Final = 1.0
 """How long ``close`` waits for unsent output, such as the answer to ``serf leave``."""
 
 DEFAULT_PORT: Final = 7946
@@ -77,7 +77,7 @@ class RpcPort:
         for connection in self._connections:
             connection.end()
         try:
-            async with asyncio.timeout(FAREWELL_S):
+            async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 for connection in list(self._connections):
                     await connection.over.wait()
         except TimeoutError:
@@ -120,10 +120,10 @@ class RpcPort:
     def _take(self, connection: _Connection, data: bytes) -> None:
         connection.session.receive(data, self._clock.now())
         for wish in connection.session.wishes():
-            self._spawn(self._fulfil(connection, wish))
+            self._spawn(self._resolve_join(connection, wish))
         self._wake()
 
-    async def _fulfil(self, connection: _Connection, wish: JoinWish) -> None:
+    async def _resolve_join(self, connection: _Connection, wish: PendingJoin) -> None:
         addresses, failures = list[Address](), dict[str, str]()
         for place in wish.places:
             try:
@@ -162,7 +162,7 @@ class _Connection:
             reading.cancel()
 
     async def _read(self, take: Callable[[bytes], None]) -> None:
-        timeout_s: float | None = FIRST_WORD_S
+        timeout_s: float | None = FIRST_REQUEST_TIMEOUT_S
         while not self.session.closed:
             async with asyncio.timeout(timeout_s):
                 data = await self._reader.read(64 * 1024)

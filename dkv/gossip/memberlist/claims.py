@@ -198,7 +198,7 @@ class Claims:
             self._refute(claim.incarnation, now)
         elif verdict is Verdict.ACCEPT:
             assert known is not None, f"the death of the stranger {claim.node}"
-            self._acquit(claim.node)
+            self._end_suspicion(claim.node)
             self._tell(claim.node, claim)
             left = claim.from_node == claim.node
             gone = self._replace(known, State.LEFT if left else State.DEAD, claim.incarnation, now)
@@ -210,7 +210,7 @@ class Claims:
 
     def restate(self, meta: bytes, now: float) -> None:
         """Announce this member's new metadata, with a higher incarnation."""
-        self._rise_above(self.ourselves.incarnation, meta, now)
+        self._announce_above(self.ourselves.incarnation, meta, now)
 
     def leave(self, now: float) -> None:
         """Announce that this member leaves. It refutes nothing from now on."""
@@ -237,7 +237,7 @@ class Claims:
             if answered:
                 self._emit(NameConflict(described(self.ourselves), described(former)))
             elif not self.leaving:
-                self._rise_above(max(self.ourselves.incarnation, former.incarnation), self.ourselves.meta, now)
+                self._announce_above(max(self.ourselves.incarnation, former.incarnation), self.ourselves.meta, now)
 
         if not self._inquiring:
             self._inquiring = True
@@ -249,10 +249,10 @@ class Claims:
         """
         self._awareness.change(+1)
         self.refutations += 1
-        self._rise_above(max(self.ourselves.incarnation, accused_incarnation), self.ourselves.meta, now)
+        self._announce_above(max(self.ourselves.incarnation, accused_incarnation), self.ourselves.meta, now)
         self._emit(Refuted(self.ourselves.incarnation))
 
-    def _rise_above(self, incarnation: int, meta: bytes, now: float) -> None:
+    def _announce_above(self, incarnation: int, meta: bytes, now: float) -> None:
         """Announce that this member is alive, with the next incarnation after ``incarnation``.
 
         Only a forged claim reaches the largest incarnation. It cannot be outbid, and lasts until the others forget it.
@@ -265,7 +265,7 @@ class Claims:
         if node.node != self._name and not self._members.has_room(node):
             self.turned_away += 1
             return
-        self._acquit(node.node)
+        self._end_suspicion(node.node)
         self._members.put(node, now)
         self._tell(node.node, announcement(node))
         if known is None or known.state in GONE:
@@ -278,7 +278,7 @@ class Claims:
         self._members.put(node, now)
         return node
 
-    def _acquit(self, name: str) -> None:
+    def _end_suspicion(self, name: str) -> None:
         if self._suspicions.pop(name, None) is not None:
             self._timers.cancel(Timer.SUSPICION, name)
 

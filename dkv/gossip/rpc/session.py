@@ -89,7 +89,7 @@ OUTPUT_BYTES_MAX: Final = 32 * 1024 * 1024
 NO_COORDINATES: Final = "this member keeps no network coordinates"
 
 
-class JoinWish(msgspec.Struct, frozen=True):
+class PendingJoin(msgspec.Struct, frozen=True):
     """Look up ``places`` (``HOST:PORT``, ``HOST`` or an address) and report with ``RpcSession.looked_up``."""
 
     sequence: int
@@ -119,7 +119,7 @@ class RpcSession:
         self._reader, self._subscriptions = RequestReader(), Subscriptions()
         self._shook_hands, self._authenticated = False, not token
         self._output = bytearray()
-        self._wishes: list[JoinWish] = []
+        self._wishes: list[PendingJoin] = []
         self._joins: dict[int, tuple[int, Mapping[str, str]]] = {}
         self._inquiries = RpcInquiries(self._serf, self._answer, self._record)
         self._leaves: list[int] = []
@@ -144,12 +144,14 @@ class RpcSession:
         self._output.clear()
         return data
 
-    def wishes(self) -> list[JoinWish]:
+    def wishes(self) -> list[PendingJoin]:
         """Joins to prepare; each is given once."""
         wishes, self._wishes = self._wishes, []
         return wishes
 
-    def looked_up(self, wish: JoinWish, addresses: Sequence[Address], failures: Mapping[str, str], now: float) -> None:
+    def looked_up(
+        self, wish: PendingJoin, addresses: Sequence[Address], failures: Mapping[str, str], now: float
+    ) -> None:
         """Where the places of a wish are, and why some have no address."""
         try:
             number = self._kernel.join(addresses, now, replay=wish.replay)
@@ -231,11 +233,11 @@ class RpcSession:
             case Unsupported():
                 raise Refused("Unsupported command")
             case _:
-                self._perform_at_length(request, now)
+                self._perform_with_body(request, now)
                 return
         self._answer(sequence)
 
-    def _perform_at_length(self, request: Request, now: float) -> None:
+    def _perform_with_body(self, request: Request, now: float) -> None:
         """Commands whose answers have a body, come later, or go on."""
         sequence, command = request.sequence, request.command
         match command:
@@ -251,7 +253,7 @@ class RpcSession:
             case GetCoordinate():
                 self._answer(sequence, NO_COORDINATES, rpc_responses.no_coordinate_body())
             case Join():
-                self._wishes.append(JoinWish(sequence, command.existing, command.replay))
+                self._wishes.append(PendingJoin(sequence, command.existing, command.replay))
             case Leave():
                 self._leaves.append(sequence)
                 self._serf.leave(now)

@@ -38,35 +38,35 @@ _CHANGES: Final[Mapping[str, Callable[[Keyring, bytes], Keyring]]] = {
 }
 
 
-class Reply(msgspec.Struct, frozen=True):
+class InternalAnswer(msgspec.Struct, frozen=True):
     """``payload`` None: no answer (beyond the ack). ``keyring``: ours from now on, None as before."""
 
     payload: bytes | None = None
     keyring: Keyring | None = None
 
 
-_SILENCE: Final = Reply()
+_SILENCE: Final = InternalAnswer()
 
 
 def reply(
     name: str, payload: bytes, *, us: str, member_of: Callable[[str], Member | None], ring: Keyring | None
-) -> Reply:
+) -> InternalAnswer:
     """To the internal query ``name``: ``us`` is our own name, ``member_of`` finds whom we know under one."""
     match name:
         case InternalQuery.CONFLICT:
             return _reply_about_conflict(payload, us, member_of)
         case InternalQuery.LIST_KEYS:
-            return Reply(encode_key_response(_list_keys(ring)))
+            return InternalAnswer(encode_key_response(_list_keys(ring)))
         case _ if name in _CHANGES:
             response, changed = _change_keys(_CHANGES[name], payload, ring)
-            return Reply(encode_key_response(response), changed)
+            return InternalAnswer(encode_key_response(response), changed)
     return _SILENCE
 
 
-def _reply_about_conflict(payload: bytes, us: str, member_of: Callable[[str], Member | None]) -> Reply:
+def _reply_about_conflict(payload: bytes, us: str, member_of: Callable[[str], Member | None]) -> InternalAnswer:
     """A vote in one's own cause is none."""
     name = payload.decode(errors="replace")
-    return _SILENCE if name == us else Reply(encode_member(member_of(name)))
+    return _SILENCE if name == us else InternalAnswer(encode_member(member_of(name)))
 
 
 def _change_keys(

@@ -37,12 +37,12 @@ class Outflow:
     def event(self, payload: bytes) -> None:
         _queue(self.events, payload)
 
-    def farewell(self, payload: bytes) -> None:
+    def own_leave(self, payload: bytes) -> None:
         """Our own leave intent, which somebody waits for."""
         self.intents.queue(payload, _LEAVE)
 
     @property
-    def farewell_is_told(self) -> bool:
+    def own_leave_is_sent(self) -> bool:
         return _LEAVE not in self.intents
 
     @property

@@ -373,7 +373,7 @@ RECONNECT_TIMEOUT_S: Final = 24 * 3600.0
 TOMBSTONE_TIMEOUT_S: Final = 24 * 3600.0
 """For so long nobody takes a left member for a living one by an old rumour. All four are Serf's defaults."""
 
-FAREWELLS_MAX: Final = 64
+DIRECT_LEAVES_MAX: Final = 64
 """In a cluster up to this size everybody is told of our leaving directly as well: news is told so few times there (the
 local profile: twice by each) that one in eight misses it, and who hears only of the death takes it for a failure.
 Serf's agents leave that to chance."""
@@ -458,13 +458,13 @@ class Presence:
         self._tell(self.roster.hear(intent, now, staying=False)[1])
         others = self.roster.with_status(Status.ALIVE)  # we ourselves are leaving by now
         if others:
-            self._outflow.farewell(encode(intent))
-        for member in others if len(others) <= FAREWELLS_MAX else ():
+            self._outflow.own_leave(encode(intent))
+        for member in others if len(others) <= DIRECT_LEAVES_MAX else ():
             self._emit(SendUserMessage(member.address, encode(intent)))
 
     def advance_departure(self, now: float, *, death_is_told: bool) -> None:
         """On to the next stage, if it is time."""
-        told = self._outflow.farewell_is_told
+        told = self._outflow.own_leave_is_sent
         match self._departure.advance(now, intent_is_told=told, death_is_told=death_is_told):
             case Stage.DEATH:
                 self._emit(LeaveSwim())

@@ -8,7 +8,7 @@ import random
 import pytest
 
 from dkv.errors import BadRequest
-from dkv.faults.links import BURIED_MAX, Course, Direction, LinkFaults, Sorter, name_in
+from dkv.faults.links import HELD_OPEN_MAX, Course, Direction, LinkFaults, Sorter, name_in
 from dkv.faults.pipe import STRAIGHT, Kind, Shape
 
 
@@ -152,18 +152,18 @@ def test_what_is_buried_is_closed_when_its_way_out_is_open_again():
     faults = links()
     faults.set({"n2": {"send": {"cut": True}}, "n3": {"send": {"cut": True}}})
     two, three = Grave(), Grave()
-    faults.bury("n2", two)
-    faults.bury("n3", three)
+    faults.close_when_healed("n2", two)
+    faults.close_when_healed("n3", three)
     faults.set({"n3": {"send": {"cut": True}}})
     assert (two.aborted, three.aborted) == (True, False)
-    graves = [Grave() for _ in range(BURIED_MAX)]
+    graves = [Grave() for _ in range(HELD_OPEN_MAX)]
     for grave in graves:
-        faults.bury("n3", grave)
+        faults.close_when_healed("n3", grave)
     assert three.aborted, "the oldest makes room"
     faults.close()
     assert all(grave.aborted for grave in graves)
     late = Grave()
-    faults.bury("n3", late)
+    faults.close_when_healed("n3", late)
     assert late.aborted
 
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from dkv.gossip.rpc.inquiries import KeyTally
 from dkv.gossip.serf.events import MemberChange, MemberEvent, NameConflictSettled, QueryKey
-from dkv.gossip.serf.internal import Reply, reply
+from dkv.gossip.serf.internal import InternalAnswer, reply
 from dkv.gossip.serf.queries import Vote
 from dkv.gossip.serf.roster import BROADCAST_TIMEOUT_S, PROPAGATE_DELAY_S, Departure, Stage
 from dkv.gossip.serf.snapshot_file import COMPACTION_BYTES_MIN, Clocks, SnapshotFile
@@ -35,7 +35,7 @@ def member(name: str = "x", address: Address = HERE) -> Member:
     return Member(node=name, address=address, tags={})
 
 
-def ask(query: str, payload: bytes = b"", ring: Keyring | None = None) -> Reply:
+def ask(query: str, payload: bytes = b"", ring: Keyring | None = None) -> InternalAnswer:
     return reply(query, payload, us="us", member_of={"x": member()}.get, ring=ring)
 
 
@@ -44,11 +44,11 @@ def about(key: bytes) -> bytes:
 
 
 def test_names() -> None:
-    assert ask(InternalQuery.CONFLICT, b"x") == Reply(encode_member(member()))
-    assert ask(InternalQuery.CONFLICT, b"nobody") == Reply(encode_member(None))
-    assert ask(InternalQuery.CONFLICT, b"us") == Reply()
-    assert ask(InternalQuery.PING) == Reply()
-    assert ask("_serf_of-a-later-version") == Reply()
+    assert ask(InternalQuery.CONFLICT, b"x") == InternalAnswer(encode_member(member()))
+    assert ask(InternalQuery.CONFLICT, b"nobody") == InternalAnswer(encode_member(None))
+    assert ask(InternalQuery.CONFLICT, b"us") == InternalAnswer()
+    assert ask(InternalQuery.PING) == InternalAnswer()
+    assert ask("_serf_of-a-later-version") == InternalAnswer()
 
 
 @pytest.mark.parametrize(
@@ -74,10 +74,10 @@ def test_keys(query: str, key: bytes, after: tuple[bytes, ...] | None, message: 
 def test_keys_without_encryption_or_sense() -> None:
     for query in (InternalQuery.INSTALL_KEY, InternalQuery.USE_KEY, InternalQuery.REMOVE_KEY):
         refusal = KeyResponse(result=False, message="No keyring to modify (encryption not enabled)")
-        assert ask(query, about(ONE)) == Reply(encode_key_response(refusal))
+        assert ask(query, about(ONE)) == InternalAnswer(encode_key_response(refusal))
         assert not decode_key_response(ask(query, b"\x07\xff", Keyring(ONE)).payload or b"").result
     refusal = KeyResponse(result=False, message="Keyring is empty (encryption not enabled)")
-    assert ask(InternalQuery.LIST_KEYS) == Reply(encode_key_response(refusal))
+    assert ask(InternalQuery.LIST_KEYS) == InternalAnswer(encode_key_response(refusal))
 
 
 def test_lists_of_keys_fit_an_answer() -> None:

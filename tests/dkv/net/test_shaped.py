@@ -309,7 +309,7 @@ async def test_closing_under_a_cut_leaves_nothing_behind(pair) -> None:
     await pair.one.peers.close()
     assert pair.faults._lanes == {}
     assert pair.faults._watchers == {}
-    assert not pair.faults._buried
+    assert not pair.faults._held_open
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
