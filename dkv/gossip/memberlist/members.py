@@ -1,6 +1,10 @@
-"""The table of members: what is known of each, since when the gone ones are gone, and the order in which to probe.
+"""The member table, and memberlist's rules for accepting or ignoring a claim about a member.
 
-An entry is what a push/pull says of a member, so that the table can be sent as it is. Entries are immutable.
+Only a member itself may raise its incarnation, and the higher incarnation wins. At equal incarnations, dead beats
+suspect and suspect beats alive. The other rules handle a name that returns: from another address, after a leave, or
+after a long death.
+
+Entries are immutable and have the form of a push/pull's entries, so the table can be sent as it is.
 """
 
 from __future__ import annotations
@@ -19,13 +23,6 @@ if TYPE_CHECKING:
     import random
 
 
-# What to make of a claim about a member: memberlist's accept and ignore rules, as decisions without effects.
-#
-# A member alone may raise its incarnation, and everybody believes the higher one; among equals dead beats suspect
-# beats alive. Everything else here is about names that come back: from another address, after a leave, after a long
-# death.
-
-
 GONE = (State.DEAD, State.LEFT)
 
 
@@ -35,20 +32,23 @@ class Verdict(Enum):
     IGNORE = auto()
     ACCEPT = auto()
     REFUTE = auto()
-    """It is about us and untrue: say so under a higher incarnation."""
+    """The claim is about this member and is untrue: refute it with a higher incarnation."""
     CONFIRM = auto()
     """It is about a member that is suspected already."""
     CONFLICT = auto()
-    """A name of one member, from the address of another."""
+    """A known name is claimed from another address."""
     INQUIRE = auto()
-    """It is our very self at another address: where we were before, unless a copy of us answers there."""
+    """The claim has our name and identity but another address: our former one, unless a copy of us answers there."""
 
 
 def judge_alive(
     known: NodeState | None, claim: Alive, *, about_us: bool, leaving: bool, reclaimable: bool, same: bool = False
 ) -> Verdict:
-    """``reclaimable``: the known member is dead for so long that its name may go to another address. ``same``: the
-    claim is that member's own and no namesake's, so its address changes as its meta does, by a higher incarnation."""
+    """Decide what to do with an alive message.
+
+    ``reclaimable``: the known member has been dead long enough for its name to move to another address. ``same``: the
+    claim has the known member's identity, so a higher incarnation may change its address.
+    """
     if (about_us and leaving) or _impossible(claim.versions):
         return Verdict.IGNORE
     if known is None:  # as if known dead, under incarnation 0
@@ -69,7 +69,7 @@ def judge_alive(
 
 
 def judge_suspect(known: NodeState | None, claim: Suspect, *, about_us: bool) -> Verdict:
-    """The claim that a member does not answer."""
+    """Decide what to do with a suspect message."""
     if known is None or claim.incarnation < known.incarnation or known.state in GONE:
         return Verdict.IGNORE
     if known.state is State.SUSPECT:
@@ -78,17 +78,17 @@ def judge_suspect(known: NodeState | None, claim: Suspect, *, about_us: bool) ->
 
 
 def judge_dead(known: NodeState | None, claim: Dead, *, about_us: bool, leaving: bool) -> Verdict:
-    """The claim that a member is dead, or left (if it is its own)."""
+    """Decide what to do with a dead message."""
     if known is None or claim.incarnation < known.incarnation or known.state in GONE:
         return Verdict.IGNORE
     return Verdict.REFUTE if about_us and not leaving else Verdict.ACCEPT
 
 
 def incompatibility(ours: Iterable[NodeState], theirs: Iterable[NodeState]) -> str:
-    """Why two groups of members cannot be one; empty if they can.
+    """Return why two groups of members have incompatible protocol versions, or "" if they can merge.
 
-    Every member has to speak what all living ones understand. Those that told no versions stand in nobody's way here
-    (agents end the exchange, for ever, as soon as there is one).
+    Each member must speak a version that all alive members understand. Members that sent no versions are ignored here;
+    Serf's agents fail every exchange once there is such a member.
     """
     nodes = [node for node in (*ours, *theirs) if node.versions is not None]
     living = {node.versions for node in nodes if node.state is State.ALIVE}
@@ -106,22 +106,22 @@ def incompatibility(ours: Iterable[NodeState], theirs: Iterable[NodeState]) -> s
 
 
 def _impossible(versions: Versions | None) -> bool:
-    """A protocol range that is none."""
+    """Return whether the protocol range is invalid."""
     return versions is not None and not 0 < versions.protocol_min <= versions.protocol_max
 
 
 TABLE_BYTES_MAX = STREAM_BYTES_MAX - USER_STATE_BYTES_MAX - 1024
-"""So that a push/pull always has room for it, with Serf's state and a header."""
+"""The largest table. It must fit a push/pull together with Serf's state and a header."""
 
 ENTRY_BYTES = 96
 """Of a member in a push/pull, besides its name and meta: field names, numbers, an IPv6 address."""
 
 _ALL_TRIED_MAX = 32
-"""Up to so many members a pick tries all; above, three times as many draws as there are members (memberlist's)."""
+"""Up to this many members, ``pick`` tries all. Above, it makes three draws per member, as memberlist does."""
 
 
 def described(node: NodeState) -> Member:
-    """What events say of an entry."""
+    """Convert a table entry to the form used in events."""
     return Member(
         name=node.node,
         address=node.address,
@@ -132,7 +132,7 @@ def described(node: NodeState) -> Member:
 
 
 class Members:
-    """All that is known of everybody, ourselves included."""
+    """The table of all known members, including this one, and the order in which they are probed."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
@@ -143,7 +143,7 @@ class Members:
         self._size_bytes = 0
 
     def __len__(self) -> int:
-        """Of all states: the n of memberlist's formulas."""
+        """Return the number of members in any state: the n of memberlist's formulas."""
         return len(self._nodes)
 
     def __iter__(self) -> Iterator[NodeState]:
@@ -156,7 +156,6 @@ class Members:
         return self._nodes[name]
 
     def get(self, name: str) -> NodeState | None:
-        """None for a stranger."""
         return self._nodes.get(name)
 
     def has_room(self, node: NodeState) -> bool:
@@ -167,7 +166,7 @@ class Members:
         return count <= NODES_MAX and size_bytes <= TABLE_BYTES_MAX
 
     def put(self, node: NodeState, now: float) -> None:
-        """A new member, at a random place among those to probe; or a new entry of one."""
+        """Add or replace a member's entry."""
         old = self._nodes.get(node.node)
         if old is None:
             self._insert(node.node)
@@ -185,7 +184,7 @@ class Members:
         return now - self._gone_since.get(name, now)
 
     def pick(self, count: int, fits: Callable[[NodeState], bool]) -> list[NodeState]:
-        """Up to ``count`` different members at random."""
+        """Choose up to ``count`` different members at random, among those that ``fits`` accepts."""
         size = len(self._order)
         picked: dict[str, NodeState] = {}
         for name in self._draws(size):
@@ -197,9 +196,9 @@ class Members:
         return list(picked.values())
 
     def next_to_probe(self, ourselves: str, forget_after_s: float, now: float) -> NodeState | None:
-        """Round robin over the living in a random order, a new one in each round, in which the long gone are forgotten.
+        """Return the next member to probe, or None if there is no other that is alive or suspect.
 
-        None if there is nobody else.
+        Each round has a new random order, and drops the members that have been gone for ``forget_after_s``.
         """
         for _ in range(len(self._order) + 1):
             if self._next >= len(self._order):
@@ -222,7 +221,7 @@ class Members:
         self._next = 0
 
     def _insert(self, name: str) -> None:
-        """Not at the end: there, new members would all wait for a whole round, and the bound on detection be worse."""
+        """Insert a new member at a random place in the probe order. At the end, it would wait for a whole round."""
         self._order.append(name)
         place = int(self._rng.random() * len(self._order))
         self._order[place], self._order[-1] = self._order[-1], self._order[place]

@@ -1,4 +1,4 @@
-"""What is to be sent as datagrams: each is filled up with gossip as far as it stays within one packet."""
+"""Outgoing datagrams, and the queue of broadcasts that are piggybacked on them as far as a packet has room."""
 
 from __future__ import annotations
 
@@ -13,11 +13,6 @@ from dkv.gossip.wire.packets import PART_OVERHEAD_BYTES, Envelope, encode_packet
 from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.push_pull import NodeState
 
-# What is to be gossiped: each message is sent a limited number of times, and a newer one about a name replaces it.
-#
-# Order: what was sent least often first, of those the largest first (small ones fill the rest of a packet), then the
-# newest. So news is never held up by what everybody has heard. The queue is always in this order.
-
 
 class _Broadcast:
     __slots__ = ("data", "name", "number", "transmits")
@@ -30,10 +25,11 @@ class _Broadcast:
 
 
 class Broadcasts:
-    """A transmit-limited queue.
+    """A queue of broadcasts, each of which is sent a limited number of times.
 
-    ``broadcasts_max``: beyond it what was sent most often goes (Serf's queues hold 4,096). memberlist's own queue
-    needs none: it has one message for each member at most.
+    The queue is always sorted: fewest transmits first, so that news is never held up; then the largest, so that small
+    ones fill the rest of a packet; then the newest. Beyond ``broadcasts_max`` the last is dropped. memberlist's own
+    queue needs no limit, since it holds at most one message per member.
     """
 
     def __init__(self, broadcasts_max: int | None = None) -> None:
@@ -51,7 +47,7 @@ class Broadcasts:
         return name in self._named
 
     def queue(self, data: bytes, name: str | None = None) -> None:
-        """One more to send; the older one of the same ``name`` will not be sent again. None: replaces nothing."""
+        """Queue a broadcast. It replaces an earlier one with the same ``name``, unless that is None."""
         assert data, "an empty broadcast"
         broadcast = _Broadcast(name, data, next(self._numbers))
         if name is not None:
@@ -65,10 +61,10 @@ class Broadcasts:
             self.dropped += 1
 
     def take(self, overhead_bytes: int, limit_bytes: int, transmits_max: int) -> list[bytes]:
-        """Messages for one packet, counted as sent once more.
+        """Take the messages for one packet, and count a transmit for each.
 
-        Each takes its size and ``overhead_bytes`` of ``limit_bytes``. Those that were now sent ``transmits_max``
-        times are over; what is larger than the room stays.
+        Each uses its size plus ``overhead_bytes`` of ``limit_bytes``. A message leaves the queue after
+        ``transmits_max``.
         """
         taken: list[int] = []
         room = limit_bytes
@@ -103,11 +99,11 @@ GetBroadcasts = Callable[[int, int], list[bytes]]
 
 _USER_TYPE_BYTES: Final = 1
 _CHECKSUMS_SINCE: Final = 5
-"""memberlist protocol: older members do not know type 12."""
+"""The first memberlist protocol version that knows checksums (message type 12)."""
 
 
 class Outbox:
-    """Packets until the shell takes them. ``envelope`` may change at any time (key rotation)."""
+    """Builds packets and holds them until the shell takes them. Key rotation may replace ``envelope`` at any time."""
 
     def __init__(
         self,
@@ -124,26 +120,28 @@ class Outbox:
         self._packets: list[tuple[bytes, Address]] = []
 
     def send(self, *messages: Message, address: Address) -> None:
-        """To anybody, member or not."""
+        """Send messages to any address, with piggybacked broadcasts."""
         self._pack([encode(message) for message in messages], address)
 
     def send_alone(self, message: Message, address: Address) -> None:
-        """Without gossip (memberlist's SendBestEffort): answers would spend a query's few transmits on its asker."""
+        """Send without broadcasts (memberlist's SendBestEffort), so that answers do not use up a query's few
+        transmits.
+        """
         self._enclose([encode(message)], address, checksum=False)
 
     def send_to(self, node: NodeState, *messages: Message) -> None:
-        """To a member, of whom we know what it understands."""
+        """Send messages to a member, with piggybacked broadcasts, and with a checksum if the member supports it."""
         self._pack([encode(message) for message in messages], node.address, checksum=_knows_checksums(node))
 
     def gossip_to(self, node: NodeState) -> bool:
-        """What is to be told, if there is anything."""
+        """Send a packet of broadcasts only. Returns False if there were none."""
         parts = self._gossip(self.envelope.room_bytes())
         if parts:
             self._enclose(parts, node.address, _knows_checksums(node))
         return bool(parts)
 
     def drain(self) -> list[tuple[bytes, Address]]:
-        """Everything since the last time."""
+        """Take the packets built since the last call."""
         packets, self._packets = self._packets, []
         return packets
 
@@ -153,7 +151,7 @@ class Outbox:
         self._enclose(parts, address, checksum)
 
     def _gossip(self, room_bytes: int) -> list[bytes]:
-        """Encoded messages that fit: of members first, then of the layer above."""
+        """Take encoded broadcasts that fit: SWIM's first, then Serf's."""
         parts = self._broadcasts.take(PART_OVERHEAD_BYTES, room_bytes, self._transmits_max())
         room_bytes -= sum(len(part) + PART_OVERHEAD_BYTES for part in parts)
         overhead_bytes = PART_OVERHEAD_BYTES + _USER_TYPE_BYTES

@@ -24,7 +24,7 @@ from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.push_pull import NodeState, State
 
 _TCP_PINGS_SINCE, _NACKS_SINCE = 3, 4
-"""memberlist protocols."""
+"""The first memberlist protocol versions with TCP pings and with nacks."""
 
 
 @dataclass(slots=True)
@@ -40,7 +40,7 @@ class _Probe:
 
 
 class Prober:
-    """One probe at a time. ``suspect`` is called with what it finds."""
+    """Probes one member at a time, and calls ``suspect`` when a probe fails."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class Prober:
         """Probes that ended in a suspicion, since the start."""
 
     def tick(self, now: float) -> None:
-        """The next member's turn; if the last probe still waits, as soon as it is over."""
+        """Probe the next member. If the last probe is still running, the next starts when it ends."""
         self._timers.set(Timer.PROBE, now + self._profile.probe_interval_s)
         self._overdue = self._probe is not None
         if self._overdue:
@@ -81,7 +81,7 @@ class Prober:
         self._timers.set(Timer.PROBE_TIMEOUT, now + self._profile.probe_timeout_s)
 
     def ask_others(self, now: float) -> None:
-        """The probe timeout: no ack came directly. If we are late ourselves, the others get their time nevertheless."""
+        """Handle the probe timeout: start indirect and TCP pings. If this timer fired late, the deadline moves too."""
         probe = self._running()
         probe.others_asked = True
         probe.deadline += now - (probe.began + self._profile.probe_timeout_s)
@@ -95,7 +95,7 @@ class Prober:
         self._timers.set(Timer.PROBE_DEADLINE, probe.deadline)
 
     def conclude(self, now: float) -> None:
-        """The deadline: no ack came at all."""
+        """Handle the probe's deadline: suspect the target, unless it answered over TCP."""
         probe = self._running()
         self._end(now)
         if probe.reached_over_tcp:  # somebody's UDP is wrong, but nobody is dead
@@ -106,7 +106,7 @@ class Prober:
         self._suspect(self._accusation(probe.target), now)
 
     def acked(self, sequence: int, payload: bytes, now: float) -> bool:
-        """Was it an ack for the running probe? Whoever sent it: over others it comes from them."""
+        """Handle an ack, direct or relayed. Returns whether it belongs to the running probe."""
         probe = self._probe
         if probe is None or probe.ping.sequence != sequence:
             return False
@@ -117,7 +117,7 @@ class Prober:
         return True
 
     def nacked(self, sequence: int) -> None:
-        """One of those that were asked did not reach the target either, but us."""
+        """Handle a nack: a helper could not reach the target, but can reach this member."""
         probe = self._probe
         if probe is not None and probe.ping.sequence == sequence and probe.nacks < probe.nacks_wanted:
             probe.nacks += 1
@@ -154,12 +154,8 @@ class Prober:
         return lambda node: node.state is State.ALIVE and node.node not in (target, self._name)
 
 
-# Pings on behalf of others: their target's ack goes back to them; a nack if there is none, so that they know at least
-# that we are well, and that they can hear us.
-
-
 RELAYS_MAX = 1024
-"""At a time (each lasts one probe timeout): memberlist's HandoffQueueDepth. Anybody can ask for one."""
+"""The most relayed pings at a time (memberlist's HandoffQueueDepth). Each lasts at most one probe timeout."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +166,10 @@ class _Relay:
 
 
 class Relays:
-    """Pings that others asked for and that are not answered yet, by the sequence number that we gave them."""
+    """Indirect pings that this member makes for others, by the sequence number that it gave them.
+
+    The target's ack is passed back. Otherwise a nack tells the asker that its link to this member works.
+    """
 
     def __init__(self, profile: Profile, timers: Timers, outbox: Outbox, our_ping: Callable[[str], Ping]) -> None:
         self._profile, self._timers, self._outbox, self._our_ping = profile, timers, outbox, our_ping
@@ -189,14 +188,14 @@ class Relays:
         self._outbox.send(ping, address=target)
 
     def acked(self, sequence: int) -> None:
-        """A target answered, if it is one of ours."""
+        """Pass an ack back to the asker, if it belongs to a relayed ping."""
         relay = self._relays.pop(sequence, None)
         if relay is not None:
             self._timers.cancel(Timer.RELAY, sequence)
             self._outbox.send(Ack(sequence=relay.sequence), address=relay.asker)
 
     def is_over(self, sequence: int) -> None:
-        """A target did not answer in time."""
+        """Handle a relayed ping's timeout, and send a nack if the asker wanted one."""
         relay = self._relays.pop(sequence)
         if relay.nack:
             self._outbox.send(Nack(sequence=relay.sequence), address=relay.asker)

@@ -12,21 +12,20 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
-    """The timing of SWIM. memberlist's own name follows where ours is another.
+    """SWIM's timing. memberlist's name is given where it differs from ours.
 
-    stream_timeout_s           TCPTimeout: one whole exchange over TCP
-    probe_interval_s           one member is probed in each
-    probe_timeout_s            without an ack for so long, others are asked to ping too
-    indirect_checks            how many others
-    suspicion_mult             suspicion lasts at least suspicion_mult * log10(n) * probe_interval_s, see suspicion.py
-    suspicion_max_timeout_mult and at most so many times longer, while nobody confirms it
-    awareness_max_multiplier   a member that doubts itself waits up to so many probe intervals for an ack
-    gossip_interval_s          in each, broadcasts go to
-    gossip_nodes               so many members
-    retransmit_mult            each member sends a broadcast retransmit_mult * ceil(log10(n + 1)) times in total
-    gossip_to_the_dead_s       GossipToTheDeadTime: so long the dead are told, so that they can object; then forgotten
-    push_pull_interval_s       base for 32 members, see ``scaled_push_pull_s``
-    dead_node_reclaim_s        DeadNodeReclaimTime: after it a dead member's name may have a new address; 0: never
+    - ``stream_timeout_s`` (TCPTimeout): the limit for one exchange over TCP.
+    - ``probe_interval_s``: one member is probed per interval.
+    - ``probe_timeout_s``: without an ack in this time, ``indirect_checks`` other members are asked to ping.
+    - ``suspicion_mult``: a suspicion lasts at least this * log10(n) * ``probe_interval_s``, and up to
+      ``suspicion_max_timeout_mult`` times as long while it is unconfirmed.
+    - ``awareness_max_multiplier``: an unhealthy member waits up to this many probe intervals for an ack.
+    - ``gossip_interval_s``: in each interval, broadcasts are sent to ``gossip_nodes`` members.
+    - ``retransmit_mult``: each member sends a broadcast this * ceil(log10(n + 1)) times.
+    - ``gossip_to_the_dead_s`` (GossipToTheDeadTime): dead members get gossip for this long, so that they can refute.
+      Then they are forgotten.
+    - ``push_pull_interval_s``: the interval for up to 32 members; see ``scaled_push_pull_s``.
+    - ``dead_node_reclaim_s`` (DeadNodeReclaimTime): when a dead member's name may move to a new address; 0 is never.
     """
 
     stream_timeout_s: float
@@ -48,7 +47,7 @@ class Profile:
         return self.retransmit_mult * math.ceil(math.log10(members + 1))
 
     def scaled_push_pull_s(self, members: int) -> float:
-        """The whole state costs n in each exchange: large clusters exchange it less often."""
+        """Return the push/pull interval. It grows with the cluster, because each exchange carries all members."""
         if members <= 32:
             return self.push_pull_interval_s
         return self.push_pull_interval_s * (math.ceil(math.log2(members) - 5) + 1)

@@ -1,9 +1,8 @@
-"""A member of a memberlist cluster, as a machine without input and output: bytes and time in, bytes and events out.
+"""The SWIM state machine of one member, without I/O: bytes and time go in, bytes and events come out.
 
-Five verbs, as in aioquic: ``receive_packet``, ``packets_to_send``, ``next_timer``, ``fire_timer``, ``next_event``; and
-their likes for TCP, whose exchanges the shell performs as values. After whatever it does to this machine the shell
-takes packets, streams and events, until there are none, and sets its timer anew. After a pause it should hand in what
-waits in its sockets before it fires timers: there are the answers for which the timers waited.
+The interface follows aioquic: ``receive_packet``, ``packets_to_send``, ``next_timer``, ``fire_timer``, ``next_event``,
+and their counterparts for TCP. After each call, the shell takes all packets, streams and events, and sets its timer
+again. After a pause it should read its sockets before it fires timers, because the awaited acks may be there.
 """
 
 from __future__ import annotations
@@ -35,9 +34,9 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Counters:
-    """Since the start, for metrics. ``last_refusal``: why the last packet, or part of one, was not understood.
+    """Counts received packets since the start.
 
-    ``refused``: kind of ``BadPacket``, or ``part``, → how many.
+    ``refused`` counts by the kind of ``BadPacket``, or "part". ``last_refusal`` is the latest reason in words.
     """
 
     packets_received: int = 0
@@ -48,7 +47,7 @@ class Counters:
 
 
 class Swim:
-    """One member. It is alive, and alone, from the start."""
+    """One member's SWIM layer. It starts alive and alone."""
 
     def __init__(
         self,
@@ -69,12 +68,11 @@ class Swim:
         ack_payload: Callable[[], bytes] = lambda: b"",
         identity_in: Callable[[bytes], str] = lambda meta: "",
     ) -> None:
-        """``address``: where others reach us. ``new_nonce``: 12 fresh random bytes, needed with a keyring.
+        """Create the member at its advertised ``address``. With a keyring, ``new_nonce`` must return 12 fresh bytes.
 
-        Of the layer above: ``get_broadcasts(overhead_bytes, limit_bytes)`` gives payloads to gossip, each of which
-        costs its size and the overhead; ``has_broadcasts()`` whether it has any; ``local_state(join)`` its part of a
-        push/pull; ``ack_payload()`` what goes with our acks (a coordinate); ``identity_in(meta)`` who a member is at
-        any address, if it says so.
+        The Serf layer supplies the other functions. ``get_broadcasts`` and ``has_broadcasts`` give its payloads to
+        gossip, ``local_state(join)`` its part of a push/pull, ``ack_payload()`` the payload of our acks, and
+        ``identity_in(meta)`` the identity by which a member is recognized at any address.
         """
         assert address.port, "members are told a port of 0 as their own"
         _check_meta(meta)
@@ -84,7 +82,7 @@ class Swim:
         self._ack_payload, self._identity_in = ack_payload, identity_in
         self._has_broadcasts = has_broadcasts
         self._silent_since: float | None = None
-        """The last round of gossip, while the next waits for something to tell."""
+        """The time of the last gossip round while gossip is paused for lack of broadcasts, else None."""
         self._events: deque[Event] = deque()
         self._sequence = rng.getrandbits(31)
         self._timers, self._members, self._broadcasts = Timers(), Members(rng), Broadcasts()
@@ -101,7 +99,7 @@ class Swim:
     # --- datagrams ------------------------------------------------------------------------------------------------
 
     def receive_packet(self, data: bytes, source: Address, now: float) -> None:
-        """A datagram. What nobody could understand is counted and ignored."""
+        """Handle a datagram. Malformed packets and parts are counted and ignored."""
         self.counters.packets_received += 1
         try:
             packet = decode_packet(data, self._outbox.envelope)
@@ -129,29 +127,29 @@ class Swim:
     # --- streams --------------------------------------------------------------------------------------------------
 
     def receive_stream(self, request: StreamMessage, source: Address, now: float) -> StreamMessage | None:
-        """A request that somebody made over TCP → the answer; None: close without one."""
+        """Handle a TCP request. Returns the answer, or None to close the connection without one."""
         if isinstance(request, PushPull):
             answer = self.push_pull_state(request.join, now)  # before the merge: as agents do
             self.merge(request, source, now)
             return answer
         if isinstance(request, Ping):
             if (request.source_node, request.source) == (self._name, self._address):
-                return None  # Our former address still leads here, and we are no copy of ourselves.
+                return None  # Our own ping to our former address has arrived here, so no copy of us runs there.
             return Ack(sequence=request.sequence) if request.node in ("", self._name) else None
         if isinstance(request, User):
             self._events.append(UserMessage(request.payload))
         return None
 
     def push_pull_state(self, join: bool, now: float) -> PushPull:
-        """All that we know."""
+        """Return this member's whole state, for a push/pull."""
         return self._exchanges.state(join)
 
     def merge(self, theirs: PushPull, source: Address, now: float) -> str:
-        """Take all that another one knows. A text: why nothing of it was taken; empty if it was."""
+        """Merge a peer's whole state and return "", or merge nothing and return the reason."""
         return self._exchanges.merge(theirs, now)
 
     def streams_to_open(self, now: float) -> list[StreamRequest]:
-        """Requests to make over TCP, all at the same time; each to be reported once."""
+        """Take the TCP requests to make, concurrently. Report each once, to ``stream_done`` or ``stream_failed``."""
         return self._requests.drain()
 
     def stream_done(self, stream: int, answer: StreamMessage, now: float) -> None:
@@ -159,7 +157,7 @@ class Swim:
         self._requests.finish(stream, answer, "it did not answer with its state", now)
 
     def stream_failed(self, stream: int, reason: str, now: float) -> None:
-        """There is no answer. ``reason``: for people."""
+        """Handle a failed TCP request. ``reason`` is text for the log."""
         self._requests.finish(stream, None, reason, now)
 
     # --- time and events ------------------------------------------------------------------------------------------
@@ -169,12 +167,12 @@ class Swim:
         return self._timers.next_due()
 
     def fire_timer(self, now: float) -> None:
-        """All that is due."""
+        """Run all timers that are due."""
         while (key := self._timers.pop(now)) is not None:
             self._fire(*key, now)
 
     def next_event(self) -> Event | None:
-        """The oldest that was not taken yet."""
+        """Take the oldest event, if there is one."""
         return self._events.popleft() if self._events else None
 
     # --- what we do of ourselves ----------------------------------------------------------------------------------
@@ -200,7 +198,7 @@ class Swim:
 
     @property
     def leave_is_told(self) -> bool:
-        """Our leave was gossiped as often as any news, or there is nobody to tell it to."""
+        """Whether our leave has been broadcast the full number of times, or no other member is left."""
         nobody = not any(node.state not in GONE for node in self._members)
         return self._claims.leaving and (nobody or self._name not in self._broadcasts)
 
@@ -223,7 +221,7 @@ class Swim:
 
     @property
     def suspicions(self) -> int:
-        """How many there have been, others' among them."""
+        """The number of suspicions so far, including those that other members raised."""
         return self._claims.suspicions
 
     @property
@@ -238,7 +236,7 @@ class Swim:
 
     @property
     def broadcasts_queued(self) -> int:
-        """News of members still to be told; the layer above has its own."""
+        """The number of SWIM's queued broadcasts, without Serf's."""
         return len(self._broadcasts)
 
     @property
@@ -253,7 +251,7 @@ class Swim:
 
     @property
     def envelope(self) -> Envelope:
-        """Label and keys. Settable: keys rotate."""
+        """The label and the keyring. Key rotation sets a new one."""
         return self._outbox.envelope
 
     @envelope.setter
@@ -282,7 +280,7 @@ class Swim:
         )
 
     def _stagger(self, now: float) -> None:
-        """So that members that start together do not act together for ever."""
+        """Start each periodic timer at a random phase, so that members that start together do not stay in step."""
         intervals = {
             Timer.GOSSIP: self._profile.gossip_interval_s,
             Timer.PROBE: self._profile.probe_interval_s,
@@ -332,7 +330,7 @@ class Swim:
                 self._requests.finish(stream, None, "no answer in time", now)
 
     def _gossip(self, now: float) -> None:
-        """To a few members at random, the lately dead among them: they may be alive, and then object."""
+        """Send broadcasts to a few random members, including recently dead ones, which may be alive and refute."""
         if not self._has_gossip():
             self._silent_since = now  # An idle node would wake for each empty round.
             return
@@ -351,7 +349,7 @@ class Swim:
         return bool(self._broadcasts) or self._has_broadcasts()
 
     def _resume_gossip(self, now: float) -> None:
-        """In the old rhythm, so that those who hear the same news do not all pass it on at once."""
+        """Restart paused gossip in its old phase, so that members that hear the same news do not all send at once."""
         if self._silent_since is not None and self._has_gossip():
             interval_s = self._profile.gossip_interval_s
             self._timers.set(Timer.GOSSIP, now + interval_s - (now - self._silent_since) % interval_s)
@@ -362,7 +360,7 @@ class Swim:
         return Ping(sequence=self._sequence, node=target, source=self._address, source_node=self._name)
 
     def _ping_namesake(self, address: Address, now: float, then: Callable[[bool, float], None]) -> None:
-        """Over TCP, which loses nothing and says at once if the port is closed."""
+        """Ping our own name at ``address`` over TCP, which loses nothing and fails at once if the port is closed."""
         ping, deadline = self._our_ping(self._name), now + self._profile.probe_interval_s
         self._requests.open(address, ping, deadline, lambda answer, _, now: then(isinstance(answer, Ack), now))
 

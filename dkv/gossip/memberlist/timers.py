@@ -26,7 +26,7 @@ Key = tuple[Timer, str | int]
 
 
 class Timers:
-    """A heap in which a moved or cancelled alarm stays until it comes up: cheap, since most are never moved."""
+    """A heap of timers. A moved or cancelled entry is dropped only when it reaches the top, since few are moved."""
 
     def __init__(self) -> None:
         self._due: dict[Key, float] = {}
@@ -34,12 +34,12 @@ class Timers:
         self._ties = count()
 
     def set(self, timer: Timer, due: float, subject: str | int = "") -> None:
-        """A new alarm, or another time for it."""
+        """Set a timer, or move it if it is set already."""
         self._due[timer, subject] = due
         heapq.heappush(self._heap, (due, next(self._ties), (timer, subject)))
 
     def cancel(self, timer: Timer, subject: str | int = "") -> None:
-        """No alarm; there need not be one."""
+        """Cancel a timer, if it is set."""
         self._due.pop((timer, subject), None)
 
     def next_due(self) -> float:

@@ -1,1 +1,1 @@
-"""One connection of an operator to the agent, without input and output."""
+"""The protocol of Serf's RPC port, which the ``serf`` command uses. This package does no I/O."""

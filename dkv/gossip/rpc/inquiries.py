@@ -19,11 +19,9 @@ from dkv.gossip.wire.internal_queries import InternalQuery, KeyRequest, Status, 
 from dkv.gossip.wire.limits import BadPacket, TooLarge
 from dkv.gossip.wire.serf_messages import Filter, NodeFilter, TagFilter
 
-# How all members fared with a change of keys, or with a list of them: one query's answers, added up for operators.
-
 
 class KeyTally:
-    """``nodes``: how many members ought to answer. ``lists``: keys are asked for, not changed."""
+    """Adds up the members' answers to a key query. ``nodes`` answers are expected; ``lists`` marks list-keys."""
 
     def __init__(self, nodes: int, *, lists: bool) -> None:
         self._nodes, self._lists = nodes, lists
@@ -78,7 +76,10 @@ _KEY_QUERIES: Final = {
 
 
 class RpcInquiries:
-    """``answer(sequence, error, body)`` sends an answer, ``record(data)`` a record that may be lost."""
+    """Runs one RPC connection's queries.
+
+    ``answer(sequence, error, body)`` sends a response, and ``record(data)`` sends a record that may be dropped.
+    """
 
     def __init__(self, serf: Serf, answer: Callable[[int, str, bytes], None], record: Callable[[bytes], None]) -> None:
         self._serf, self._answer, self._record = serf, answer, record
@@ -115,7 +116,7 @@ class RpcInquiries:
         self._tallies[asked] = sequence, tally
 
     def deliver(self, event: QueryAcked | QueryAnswered | QueryFinished) -> None:
-        """News of a query, perhaps another connection's."""
+        """Pass a query's ack, answer or end to the client, if the query is this connection's."""
         match event:
             case QueryFinished():
                 self._finish(event.key)
@@ -141,7 +142,7 @@ class RpcInquiries:
 
 
 def _about_keys(command: ListKeys | ChangeKeys) -> Question:
-    """Raises ``KeyringError``."""
+    """Build the internal query for a key command. Raises ``KeyringError``."""
     if isinstance(command, ListKeys):
         return Question(name=InternalQuery.LIST_KEYS, payload=encode_key_request(KeyRequest()))
     request = KeyRequest(key_from_text(command.key))

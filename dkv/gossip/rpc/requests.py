@@ -23,7 +23,7 @@ class Handshake(msgspec.Struct, frozen=True):
 
 
 class Auth(msgspec.Struct, frozen=True):
-    """The second one, where a token is required."""
+    """Present the token. It follows the handshake if a token is required."""
 
     token: str
 
@@ -51,7 +51,7 @@ class Join(msgspec.Struct, frozen=True):
 
 
 class Members(msgspec.Struct, frozen=True):
-    """Those whose tags, status and name match regular expressions; "" and no tags: all."""
+    """List the members whose tags, status and name match regular expressions. Empty filters match all."""
 
     tags: Mapping[str, str]
     status: str = ""
@@ -103,7 +103,7 @@ class Respond(msgspec.Struct, frozen=True):
 
 
 class GetCoordinate(msgspec.Struct, frozen=True):
-    """Of a member."""
+    """Ask for a member's network coordinate."""
 
     node: str
 
@@ -117,7 +117,7 @@ class Stats(msgspec.Struct, frozen=True):
 
 
 class ListKeys(msgspec.Struct, frozen=True):
-    """Of all members."""
+    """List the encryption keys of all members."""
 
 
 class ChangeKeys(msgspec.Struct, frozen=True):
@@ -128,7 +128,7 @@ class ChangeKeys(msgspec.Struct, frozen=True):
 
 
 class Unsupported(msgspec.Struct, frozen=True):
-    """Nobody knows where its body ends, if it has one: answer and close."""
+    """An unknown command. The end of its body cannot be found, so the connection is answered and closed."""
 
     command: str
 
@@ -156,7 +156,7 @@ Command = (
 
 
 class Request(msgspec.Struct, frozen=True):
-    """``sequence`` is the client's; it comes back in the response."""
+    """A command with the client's ``sequence`` number, which the response repeats."""
 
     sequence: int
     command: Command

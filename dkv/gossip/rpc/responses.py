@@ -17,7 +17,7 @@ from dkv.gossip.wire.msgpack import NIL, array, boolean, integer, new_binary, ne
 
 
 class KeyReport(msgspec.Struct, frozen=True, kw_only=True):
-    """How all members fared with a command about keys: ``messages`` by node, ``keys`` (of a list only) → holders."""
+    """The result of a key command. ``messages`` is by node; for list-keys, ``keys`` counts each key's holders."""
 
     nodes: int
     responses: int
@@ -27,12 +27,12 @@ class KeyReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def header(sequence: int, error: str = "") -> bytes:
-    """The whole of a response without a body, the beginning of every other and of every record."""
+    """Encode the header that begins every response and record."""
     return msgpack.fields({"Error": new_text(error), "Seq": integer(sequence)})
 
 
 def joined_body(count: int) -> bytes:
-    """How many could be joined; also behind an error."""
+    """Encode the number of members joined. It also follows an error."""
     return msgpack.fields({"Num": integer(count)})
 
 
@@ -47,7 +47,7 @@ def stats_body(stats: Mapping[str, Mapping[str, str]]) -> bytes:
 
 
 def keys_body(report: KeyReport) -> bytes:
-    """Of all four commands about keys; also behind an error."""
+    """Encode the response to any of the four key commands. It also follows an error."""
     holders = report.keys.items() if report.keys is not None else ()
     keys = msgpack.mapping((new_text(key), integer(count)) for key, count in holders)
     return msgpack.fields(
@@ -62,7 +62,7 @@ def keys_body(report: KeyReport) -> bytes:
 
 
 def no_coordinate_body() -> bytes:
-    """The command waits for a body, also where there is none to tell of."""
+    """Encode "no coordinate". The client waits for a body even after an error."""
     return msgpack.fields({"Coord": NIL, "Ok": boolean(False)})
 
 
@@ -98,7 +98,7 @@ def query_record(id: int, ltime: int, name: str, payload: bytes) -> bytes:
 
 
 def answer_record(kind: str, from_node: str = "", payload: bytes | None = None) -> bytes:
-    """Of a query that we ask for a client; ``kind``: ack, response, and done when its time is over."""
+    """Encode a record of a client's query. ``kind`` is "ack", "response", or "done" after the timeout."""
     packed = NIL if payload is None else new_binary(payload)
     return msgpack.fields({"Type": new_text(kind), "From": new_text(from_node), "Payload": packed})
 

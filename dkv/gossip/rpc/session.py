@@ -1,8 +1,8 @@
-"""One connection to the agent's RPC (``serf members`` and its like), without input and output.
+"""The state of one RPC connection (``serf members`` and the like), without I/O.
 
-Bytes in (``receive``), what happened in (``deliver``, ``log``), bytes out (``data_to_send``). What it cannot do itself
-it wishes from the shell: names have to be looked up before a join. It behaves as Serf's agent does, the wording of
-errors included, since operators and their scripts read them.
+``receive`` takes bytes, ``deliver`` and ``log`` take events, and ``data_to_send`` returns bytes. The shell resolves
+host names for joins (``wishes``). The session behaves like Serf's agent, down to the wording of errors, which scripts
+read.
 """
 
 from __future__ import annotations
@@ -56,11 +56,9 @@ from dkv.gossip.wire.internal_queries import Member
 from dkv.gossip.wire.limits import BadPacket, TooLarge
 from dkv.gossip.wire.particulars import Address
 
-# The members that an operator selects by regular expressions on their tags, status and name (each on all of it).
-
 
 def select(members: Iterable[Member], wanted: Members) -> list[Member]:
-    """In their order. Raises ``BadExpression``."""
+    """Return the members whose tags, status and name match ``wanted``, in order. Raises ``BadExpression``."""
     tags = {tag: _whole(pattern) for tag, pattern in wanted.tags.items()}
     status, name = _whole(wanted.status), _whole(wanted.name)
     return [
@@ -73,7 +71,7 @@ def select(members: Iterable[Member], wanted: Members) -> list[Member]:
 
 
 def _whole(pattern: str) -> Expression:
-    """As the agent does it: of ``a|b`` the ends belong to one branch each."""
+    """Anchor a pattern as Serf does, without a group: ``a|b`` becomes ``^a|b$``."""
     return Expression(f"^{pattern}$")
 
 
@@ -98,7 +96,7 @@ class PendingJoin(msgspec.Struct, frozen=True):
 
 
 class RpcSession:
-    """One connection. ``closed``: send what there is, then close."""
+    """One RPC connection. Once ``closed`` is set, the shell sends the remaining output and closes it."""
 
     def __init__(
         self,
@@ -109,9 +107,9 @@ class RpcSession:
         token: str = "",
         own_tags: frozenset[str] = frozenset(),
     ) -> None:
-        """``stats``: sections for ``serf info`` (agent, runtime, serf) beside Serf's own values and the tags.
+        """Create a session. ``stats`` returns further sections for ``serf info``.
 
-        ``token``: what clients must show, empty: nothing. ``own_tags``: those that operators may not change.
+        Clients must present ``token``, unless it is empty. Operators may not change the tags in ``own_tags``.
         """
         self.closed = False
         self._kernel, self._serf, self._log_tail, self._stats = kernel, kernel.serf, log_tail, stats
@@ -145,14 +143,14 @@ class RpcSession:
         return data
 
     def wishes(self) -> list[PendingJoin]:
-        """Joins to prepare; each is given once."""
+        """Take the joins whose host names the shell must resolve."""
         wishes, self._wishes = self._wishes, []
         return wishes
 
     def looked_up(
         self, wish: PendingJoin, addresses: Sequence[Address], failures: Mapping[str, str], now: float
     ) -> None:
-        """Where the places of a wish are, and why some have no address."""
+        """Start a pending join with the resolved ``addresses``. ``failures`` says why other names did not resolve."""
         try:
             number = self._kernel.join(addresses, now, replay=wish.replay)
         except Leaving as error:
@@ -312,6 +310,6 @@ class RpcSession:
 
 
 def _joined_errors(refusals: Mapping[str, str]) -> str:
-    """As the agent lists them."""
+    """Format join errors as Serf's agent does."""
     count = f"{len(refusals)} error{'' if len(refusals) == 1 else 's'} occurred"
     return f"{count}:\n" + "".join(f"\t* Failed to join {place}: {why}\n" for place, why in refusals.items()) + "\n"

@@ -11,11 +11,8 @@ from dkv.gossip.rpc import responses as rpc_responses
 from dkv.gossip.serf.events import MemberChange, MemberEvent, QueryKey, QueryReceived, UserEventReceived
 from dkv.gossip.serf.queries import PENDING_MAX
 
-# The last lines of the log, for operators who begin to watch (``serf monitor`` shows them first).
-
-
 LINES_MAX: Final = 512
-"""As the agent's own buffer."""
+"""The size of Serf's own log buffer."""
 
 LEVELS: Final = ("TRACE", "DEBUG", "INFO", "WARN", "ERR")
 """By the agent's names, from the least to the most important."""
@@ -34,7 +31,7 @@ def is_at_least(line: LogLine, level: str) -> bool:
 
 
 class LogTail:
-    """The older lines go."""
+    """The last lines of the log, which ``serf monitor`` shows first."""
 
     def __init__(self) -> None:
         self._lines: deque[LogLine] = deque(maxlen=LINES_MAX)
@@ -62,11 +59,11 @@ StreamedEvent = MemberEvent | UserEventReceived | QueryReceived
 
 
 class Refused(Exception):
-    """A wish that is not granted, in the agent's words."""
+    """An RPC command is refused. The message has Serf's wording."""
 
 
 class _Filter(msgspec.Struct, frozen=True):
-    """``name``: only the user events or queries of this name; empty: all."""
+    """Selects events of one ``kind``, and, if ``name`` is not empty, only user events or queries of that name."""
 
     kind: str
     name: str = ""
@@ -87,7 +84,7 @@ def _read_filters(kinds: str) -> tuple[_Filter, ...]:
 
 
 class Subscriptions:
-    """By the sequence of the request that began each. Its records are given back as bytes, to be sent."""
+    """A connection's event streams and log monitor, by the sequence number of the request that opened each."""
 
     def __init__(self) -> None:
         self._streams: dict[int, tuple[_Filter, ...]] = {}
@@ -104,7 +101,7 @@ class Subscriptions:
         self._streams[sequence] = _read_filters(kinds)
 
     def open_monitor(self, sequence: int, level: str) -> str:
-        """The level as it is called. Raises ``Refused``."""
+        """Open the monitor, and return its level in upper case. Raises ``Refused``."""
         if self._monitor is not None:
             raise Refused("Monitor already exists")
         if level.upper() not in LEVELS:
@@ -113,7 +110,7 @@ class Subscriptions:
         return level.upper()
 
     def stop(self, sequence: int) -> None:
-        """There need not be one."""
+        """Close the stream or monitor with this sequence number, if there is one."""
         self._streams.pop(sequence, None)
         if self._monitor is not None and self._monitor[0] == sequence:
             self._monitor = None
@@ -123,7 +120,7 @@ class Subscriptions:
         return self._queries.get(id)
 
     def records(self, event: StreamedEvent) -> list[bytes]:
-        """One for each stream that it belongs to."""
+        """Encode the event once for each stream that selects it."""
         kind, name = _kind(event)
         listening = [
             sequence for sequence, filters in self._streams.items() if any(each.passes(kind, name) for each in filters)
@@ -131,7 +128,7 @@ class Subscriptions:
         return [rpc_responses.header(sequence) + self._record(event) for sequence in listening]
 
     def log_records(self, *lines: LogLine) -> list[bytes]:
-        """For the monitor, if there is one, of what is important enough for it."""
+        """Encode the lines that reach the monitor's level, if a monitor is open."""
         if self._monitor is None:
             return []
         sequence, level = self._monitor

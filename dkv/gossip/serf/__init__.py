@@ -1,1 +1,1 @@
-"""Serf above it: intents, Lamport time, events, queries, and what a restart needs."""
+"""The Serf layer on top of SWIM: join and leave intents, Lamport clocks, user events, queries and the snapshot."""

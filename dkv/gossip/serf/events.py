@@ -13,7 +13,7 @@ from dkv.gossip.wire.particulars import Address
 
 
 class MemberChange(StrEnum):
-    """By their names in Serf's streams of events."""
+    """The kinds of member events, with Serf's names."""
 
     JOIN = "member-join"
     LEAVE = "member-leave"
@@ -23,7 +23,7 @@ class MemberChange(StrEnum):
 
 
 class Level(StrEnum):
-    """Of a line of log, by Serf's names."""
+    """The levels of log lines, with Serf's names."""
 
     DEBUG = "DEBUG"
     INFO = "INFO"
@@ -49,7 +49,7 @@ class MemberEvent(msgspec.Struct, frozen=True):
 
 
 class UserEventReceived(msgspec.Struct, frozen=True):
-    """Once for each user event, our own too. ``coalesce``: of those with one name only the newest matters."""
+    """A user event, delivered once, even if it is our own. With ``coalesce``, only the newest of a name matters."""
 
     ltime: int
     name: str
@@ -111,7 +111,7 @@ class Note(msgspec.Struct, frozen=True):
 
 
 class JoinSettled(msgspec.Struct, frozen=True):
-    """What became of ``Kernel.join``: how many could be ``joined``, and why the others could not, for people."""
+    """The result of ``Kernel.join``: how many addresses were ``joined``, and why each of the others failed."""
 
     join: int
     joined: int
@@ -135,7 +135,7 @@ class Reconnect(msgspec.Struct, frozen=True):
 
 
 class Advertise(msgspec.Struct, frozen=True):
-    """Our tags changed: say so with a new incarnation (``Swim.update``)."""
+    """Our tags have changed: announce them with a new incarnation (``Swim.update_meta``)."""
 
     meta: bytes
 

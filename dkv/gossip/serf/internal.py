@@ -1,7 +1,7 @@
-"""Our answers to what members ask each other behind the users' backs.
+"""Answers Serf's internal queries, about name conflicts and keys. Users never see these.
 
-Everybody has to answer: a member that is silent about a name loses its peers their names, one that is silent about keys
-makes ``serf keys`` fail for all.
+Every member must answer. Silence in a name conflict can cost a peer its name, and silence about keys makes ``serf
+keys`` fail for the whole cluster.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _CHANGES: Final[Mapping[str, Callable[[Keyring, bytes], Keyring]]] = {
 
 
 class InternalAnswer(msgspec.Struct, frozen=True):
-    """``payload`` None: no answer (beyond the ack). ``keyring``: ours from now on, None as before."""
+    """The result of an internal query: the ``payload`` to send, if any, and the new ``keyring``, if it changed."""
 
     payload: bytes | None = None
     keyring: Keyring | None = None
@@ -51,7 +51,7 @@ _SILENCE: Final = InternalAnswer()
 def reply(
     name: str, payload: bytes, *, us: str, member_of: Callable[[str], Member | None], ring: Keyring | None
 ) -> InternalAnswer:
-    """To the internal query ``name``: ``us`` is our own name, ``member_of`` finds whom we know under one."""
+    """Answer the internal query ``name``. ``us`` is our own name, and ``member_of`` looks a member up by name."""
     match name:
         case InternalQuery.CONFLICT:
             return _reply_about_conflict(payload, us, member_of)
@@ -64,7 +64,7 @@ def reply(
 
 
 def _reply_about_conflict(payload: bytes, us: str, member_of: Callable[[str], Member | None]) -> InternalAnswer:
-    """A vote in one's own cause is none."""
+    """Report the member that we know by the disputed name. A member does not vote on its own name."""
     name = payload.decode(errors="replace")
     return _SILENCE if name == us else InternalAnswer(encode_member(member_of(name)))
 

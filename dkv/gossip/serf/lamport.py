@@ -1,6 +1,6 @@
-"""A Lamport clock: "later than everything that I have heard of", without a wall clock. Serf has three of them.
+"""A Lamport clock, which orders messages without a wall clock. Serf has one each for members, events and queries.
 
-What we say carries the present time, and is then witnessed as what others say is: the next one is later.
+A message carries the current time. The sender then witnesses it like a received one, so that its next is later.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from typing import Final
 from dkv.gossip.wire.particulars import U64_MAX
 
 LTIME_MAX: Final = 2**63
-"""Later times are refused: a stranger who names 2^64 - 1 sets agents' clocks to 0, and would leave ours without a time
-that can be sent. Honest clocks count messages; none comes near. What we say ourselves may go beyond."""
+"""Received times from here on are refused. A forged 2^64 - 1 wraps Serf's clocks to 0, and would leave ours without a
+time that can be encoded. Real clocks count messages and never come near. Our own messages may exceed this limit.
+"""
 
 
 def is_plausible(ltime: int) -> bool:
@@ -20,7 +21,7 @@ def is_plausible(ltime: int) -> bool:
 
 
 class LamportClock:
-    """Begins at 1, so that 0 can mean "never"."""
+    """A Lamport clock. It begins at 1, so that 0 can mean "never"."""
 
     __slots__ = ("_time",)
 
@@ -33,6 +34,6 @@ class LamportClock:
         return self._time
 
     def witness(self, ltime: int) -> None:
-        """Somebody, perhaps we ourselves, is at ``ltime``: we are later."""
+        """Advance the clock beyond ``ltime``."""
         assert 0 <= ltime < U64_MAX, f"a Lamport time of {ltime} got past the gate"
         self._time = max(self._time, ltime + 1)

@@ -1,4 +1,4 @@
-"""What the Serf layer gossips: three queues, served in Serf's order, since news of members is worth most."""
+"""Serf's three broadcast queues. They are served in Serf's order of priority: intents, queries, user events."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _FRAME_BYTES: Final = 2 + 2 + 1 + SEALED_OVERHEAD_BYTES
 """Around the only message of a packet: compound, its part, the type of a user message, encryption."""
 
 GOSSIPED_BYTES_MAX: Final = PACKET_BYTES_MAX - _FRAME_BYTES
-"""What is larger fits no packet, and would stay for ever: it travels by push/pull alone."""
+"""The largest broadcast. A larger one fits no packet and would stay queued forever, so only push/pull carries it."""
 
 _LEAVE: Final = "leave"
 
@@ -38,7 +38,7 @@ class Outflow:
         _queue(self.events, payload)
 
     def own_leave(self, payload: bytes) -> None:
-        """Our own leave intent, which somebody waits for."""
+        """Queue our own leave intent under a name, so that ``own_leave_is_sent`` can track it."""
         self.intents.queue(payload, _LEAVE)
 
     @property

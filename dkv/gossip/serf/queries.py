@@ -1,4 +1,8 @@
-"""Queries that others ask us: seen before or not, for us or not, answered or not yet."""
+"""Serf's queries: asking them, answering them, and the vote that settles a name conflict.
+
+A query is gossiped to all members. Each answer goes directly to the asker, once, over UDP, and also through relays if
+the asker wants that. Internal queries (``_serf_*``) are answered here and not shown to users.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +62,7 @@ PENDING_MAX: Final = 1024
 """Queries that wait for an answer of ours. Nobody has to answer; they go at their deadlines, or the oldest first."""
 
 TIMEOUT_MAX_S: Final = 600.0
-"""However long the asker would wait."""
+"""The longest timeout of a query, whatever the asker requests."""
 
 _NS: Final = 1_000_000_000
 
@@ -71,7 +75,7 @@ class ResponseRefused(Exception):
 
 
 class QueryRing:
-    """The queries of the last 512 Lamport times, by their ids. It moves the ``clock`` for queries."""
+    """Detects duplicates among the queries of the last 512 Lamport times, and advances the query ``clock``."""
 
     def __init__(self, clock: LamportClock) -> None:
         self._clock = clock
@@ -98,7 +102,7 @@ class QueryRing:
 
 
 def is_for(filters: Sequence[Filter], name: str, tags: Mapping[str, str]) -> bool:
-    """Do all filters let a member through? One that we cannot understand, or afford, does not."""
+    """Return whether a member passes all filters. An unknown, invalid or too expensive filter excludes it."""
     budget = STATES_MAX
     for each in filters:
         match each:
@@ -129,7 +133,7 @@ class Pending(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PendingQueries:
-    """Those that users may answer."""
+    """The received queries that users may still answer."""
 
     def __init__(self) -> None:
         self._by_key: dict[QueryKey, Pending] = {}
@@ -138,17 +142,17 @@ class PendingQueries:
         return len(self._by_key)
 
     def add(self, pending: Pending) -> None:
-        """The oldest makes room."""
+        """Add a query, and drop the oldest if there are too many."""
         self._by_key[pending.key] = pending
         if len(self._by_key) > PENDING_MAX:
             del self._by_key[next(iter(self._by_key))]
 
     def expire(self, now: float) -> None:
-        """Whoever asked does not listen any more."""
+        """Drop the queries whose deadline has passed."""
         self._by_key = {key: pending for key, pending in self._by_key.items() if now <= pending.deadline}
 
     def settle(self, key: QueryKey, name: str, payload: bytes, now: float) -> tuple[Pending, QueryResponse]:
-        """The answer of the member ``name``, to be sent. Raises ``ResponseRefused``; a later answer still may do."""
+        """Build our answer and close the query. Raises ``ResponseRefused``, which leaves the query as it was."""
         pending = self._by_key.get(key)
         if pending is None:
             raise ResponseRefused("response already sent")
@@ -189,17 +193,14 @@ def response(query: Pending, name: str, payload: bytes | None, flags: int = 0) -
     return answer
 
 
-# Queries that we ask: each collects one ack and one answer of each member until its time is over.
-
-
 QUERY_TIMEOUT_MULT: Final = 16
-"""Serf's: a query reaches everybody in a few rounds of gossip, and their answers come back directly."""
+"""Serf's QueryTimeoutMult: a query reaches all members in a few gossip rounds, and answers return directly."""
 
 OPEN_MAX: Final = 1024
 """Queries of ours under way: whoever asks faster than they end has to wait."""
 
 ANSWERERS_MAX: Final = 16 * 1024
-"""Different names whose answers to one query are taken: anybody can send some."""
+"""The most members whose answers to one query are accepted, since answers can be forged."""
 
 
 class TooManyQueries(Exception):
@@ -207,7 +208,7 @@ class TooManyQueries(Exception):
 
 
 class Question(msgspec.Struct, frozen=True, kw_only=True):
-    """What to ask. ``timeout_s`` 0: the default. ``relay_factor``: through how many others answers come besides."""
+    """A query to ask. A ``timeout_s`` of 0 means the default. Answers also pass through ``relay_factor`` members."""
 
     name: str
     payload: bytes = b""
@@ -251,7 +252,7 @@ class _Open:
 
 
 class OpenQueries:
-    """Those under way."""
+    """Our own open queries. Each accepts one ack and one answer per member until its deadline."""
 
     def __init__(self) -> None:
         self._by_key: dict[QueryKey, _Open] = {}
@@ -263,7 +264,7 @@ class OpenQueries:
         self._by_key[key] = _Open(deadline)
 
     def take(self, response: QueryResponse) -> QueryAcked | QueryAnswered | None:
-        """None: to no query of ours, too late, or a double (which relays make on purpose)."""
+        """Convert a response to an event. Returns None if it is unknown, late, or a duplicate from a relay."""
         key = QueryKey(response.ltime, response.id)
         query = self._by_key.get(key)
         if query is None:
@@ -287,14 +288,11 @@ class OpenQueries:
             yield key
 
 
-# Two members with our name: who stays? Everybody is asked whom they know under it, and the majority decides.
-#
-# Serf's rule: with the answers of ``n`` members we stay if ``n // 2 + 1`` of them have our address. With none at all
-# we lose, so that an answer of ours to such a question is a duty, and silence the same as a vote against.
-
-
 class Vote:
-    """On whether the member at ``address`` keeps its name, by the answers to the query ``key``."""
+    """Decides a name conflict: the query ``key`` asks all members which address they know for our name.
+
+    By Serf's rule, we keep the name if ``n // 2 + 1`` of ``n`` answers have our ``address``. With no answers we lose.
+    """
 
     def __init__(self, key: QueryKey, address: Address) -> None:
         self.key, self._address = key, address
@@ -311,26 +309,19 @@ class Vote:
         self._matching += member is not None and member.address == self._address
 
     def close(self) -> NameConflictSettled:
-        """When the query's time is over."""
+        """Return the result, after the query's deadline."""
         majority = self._responses // 2 + 1
         return NameConflictSettled(self._matching < majority, self._matching, self._responses)
 
 
-# Everything about queries: those that others ask are gossiped on, acked and answered, ours collect their answers.
-#
-# An answer goes straight to the asker, over UDP and once, and through some others besides if the asker wants that.
-# The members' own questions to each other (``_serf_*``) are answered here and shown to nobody.
-
-
 RELAYS_MAX: Final = 8
-"""Members through which one answer of ours goes besides, whatever the asker wants: a byte could say 255, and one forged
-query would make a packet for each of them."""
+"""The most relays for one answer. A forged query could ask for 255, and cause a packet for each."""
 
 _RELAYING_PROTOCOL: Final = 5
 
 
 class Inquiries:
-    """Of the member ``name`` at ``address``; ``keyring``: None without encryption."""
+    """Asks and answers the queries of the member ``name``. ``keyring`` is None without encryption."""
 
     def __init__(
         self,
@@ -376,7 +367,7 @@ class Inquiries:
         self._emit(event)
 
     def settle_name(self, now: float) -> None:
-        """Another member has our name: who stays? The claim comes again and again, so that a vote can wait."""
+        """Start a vote on our name, unless one is running. If it cannot start, the conflict will be reported again."""
         if self._vote is not None:
             return
         question = Question(name=InternalQuery.CONFLICT, payload=self._name.encode())
@@ -411,7 +402,7 @@ class Inquiries:
         self._send(asked, answer)
 
     def relay(self, message: Relay) -> None:
-        """Pass somebody's answer on to the asker: nothing else is worth a relay, or asked for one by agents."""
+        """Forward a relayed answer to the asker. Serf's agents relay nothing else, so other messages are dropped."""
         if message.message[0] == SerfType.QUERY_RESPONSE and message.address.port:
             self._emit(SendUserMessage(message.address, message.message))
 
@@ -463,7 +454,7 @@ class Inquiries:
                 self._emit(SendUserMessage(member.address, wrapped))
 
     def _relays(self, factor: int) -> list[Member]:
-        """Some others at random; a cluster that has not so many needs none."""
+        """Choose random members as relays. A cluster with too few members uses none."""
         if len(self._roster) < factor + 1:
             return []
         others = [

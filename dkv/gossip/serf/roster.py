@@ -44,16 +44,15 @@ if TYPE_CHECKING:
     import random
 
 
-# Join and leave intents: when one says something new about a member, and those that came before the member itself.
-#
-# Invariant: of a member's intents the one with the greatest Lamport time counts, in whatever order they arrive.
+# An intent is a member's announcement that it joins or leaves. Invariant: of a member's intents, the one with the
+# greatest Lamport time counts, in whatever order they arrive.
 
 
 RECENT_INTENT_TIMEOUT_S: Final = 300.0
 """Serf's RecentIntentTimeout: an intent travels in seconds, the member that it is about not much slower."""
 
 RECENT_INTENTS_MAX: Final = 4096
-"""Intents about unknown names cost a stranger nothing; as many as Serf's queue of broadcasts holds."""
+"""The most intents kept about unknown members, since they can be forged. It equals the size of Serf's queue."""
 
 Intent = JoinIntent | LeaveIntent
 
@@ -74,7 +73,7 @@ _BY_LEAVE: Final = {Status.ALIVE: Verdict.BEGIN_LEAVING, Status.FAILED: Verdict.
 
 
 def judge(intent: Intent, status: Status, status_ltime: int, *, about_us_staying: bool) -> Verdict:
-    """Of a member with that status, whose last intent was of ``status_ltime`` (0: none was seen)."""
+    """Decide what an intent does to a member with ``status``, whose last intent had ``status_ltime`` (0 if none)."""
     if intent.ltime <= status_ltime:
         return Verdict.IGNORE
     if isinstance(intent, JoinIntent):
@@ -108,7 +107,7 @@ class RecentIntents:
         return True
 
     def newest(self, name: str) -> Intent | None:
-        """What is known about somebody who joins just now. It stays: the member can be forgotten and come again."""
+        """Return the newest intent about a name. It is kept, because the member may be reaped and join again."""
         known = self._by_name.get(name)
         return known.intent if known else None
 
@@ -122,7 +121,7 @@ class RecentIntents:
 
 
 MEMBERS_MAX: Final = NODES_MAX
-"""SWIM's table has the same limit, but forgets the dead in seconds: here those who are gone longest make room."""
+"""SWIM's table has the same limit, but drops dead members within seconds. Here the longest-gone makes room."""
 
 _UNTOLD: Final = Versions(0, 0, 0, 0, 0, 0)
 _GONE: Final = (Status.FAILED, Status.LEFT)
@@ -144,7 +143,7 @@ class Entry(msgspec.Struct):
 
 
 class Roster:
-    """``name``: our own. ``prune_delay_s``: how long a leaving member has for its farewell before it is pruned."""
+    """Serf's member list. ``name`` is our own. A leaving member is pruned only after ``prune_delay_s``."""
 
     def __init__(self, name: str, prune_delay_s: float) -> None:
         self._name, self._prune_delay_s = name, prune_delay_s
@@ -152,7 +151,7 @@ class Roster:
         self._recent = RecentIntents()
         self._prune_due: dict[str, float] = {}
         self.version = 0
-        """Another one after each change of a member's status, address or tags."""
+        """Grows with each change of a member's status, address or tags."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -197,7 +196,9 @@ class Roster:
         return [MemberEvent(MemberChange.UPDATE, entry.member)]
 
     def gone(self, name: str, now: float) -> list[MemberEvent]:
-        """A member does not answer, or says farewell; only an intent of its own makes the second of the first."""
+        """Handle SWIM's report that a member is gone. It has left if its leave intent came first, else it has
+        failed.
+        """
         entry = self._entries.get(name)
         if entry is None or entry.status in _GONE:
             return []
@@ -210,9 +211,9 @@ class Roster:
     # --- what intents say ---------------------------------------------------------------------------------------------
 
     def hear(self, intent: Intent, now: float, *, staying: bool = True) -> tuple[Verdict | None, list[MemberEvent]]:
-        """An intent's verdict (None: about nobody that we know, and new), and what happened.
+        """Apply an intent, and return the verdict and the events. The verdict is None for news of an unknown member.
 
-        ``staying``: whether we mean to stay, for the intents that are about us.
+        ``staying`` says whether this member intends to stay, which matters for intents about itself.
         """
         entry = self._entries.get(intent.node)
         if entry is None:
@@ -243,7 +244,7 @@ class Roster:
         return [self._forget(entry) for entry in entries if entry.status in (Status.LEAVING, Status.LEFT)]
 
     def reap(self, now: float, *, failed_s: float, left_s: float) -> list[MemberEvent]:
-        """Forgets who failed or left longer ago than that, and intents about nobody."""
+        """Drop members that failed more than ``failed_s`` or left more than ``left_s`` ago, and expired intents."""
         self._recent.expire(now)
         limits = {Status.FAILED: failed_s, Status.LEFT: left_s}
         due = [entry for entry in self if entry.status in limits and now - entry.gone_since > limits[entry.status]]
@@ -268,7 +269,7 @@ class Roster:
 
 
 def _read(told: events.Member, status: Status) -> Member:
-    """Tags that cannot be read are none: it is their member's business alone."""
+    """Convert SWIM's member to Serf's. Unreadable tags count as no tags."""
     try:
         tags = decode_tags(told.meta)
     except BadPacket:
@@ -304,12 +305,6 @@ _CHANGES: Final = {
 }
 
 
-# How to go so that everybody sees ``left`` and nobody ``failed``: the intent first, then the death, then a while
-# more.
-#
-# Each step has a time-out: a member whose peers do not answer any more may go too.
-
-
 BROADCAST_TIMEOUT_S: Final = 5.0
 """Serf's BroadcastTimeout, of the intent and of the death each."""
 
@@ -336,7 +331,10 @@ _STEPS: Final = {
 
 
 class Departure:
-    """Begins once and never turns back."""
+    """The stages of a graceful leave: broadcast the intent, broadcast the death, then answer pings a while longer.
+
+    Others then see ``left`` instead of ``failed``. Each stage has a timeout, so a member can leave without live peers.
+    """
 
     def __init__(self) -> None:
         self.stage, self._due = Stage.STAYING, math.inf
@@ -363,26 +361,24 @@ class Departure:
         return self.stage
 
 
-# Who is there, by what SWIM sees and by what is intended, ours included: the members' clock, the roster, our going.
-
-
 REAP_INTERVAL_S: Final = 15.0
 RECONNECT_INTERVAL_S: Final = 30.0
 RECONNECT_TIMEOUT_S: Final = 24 * 3600.0
-"""For so long a failed member may come back under what is known of it."""
+"""How long a failed member is remembered, and may be reconnected."""
 TOMBSTONE_TIMEOUT_S: Final = 24 * 3600.0
-"""For so long nobody takes a left member for a living one by an old rumour. All four are Serf's defaults."""
+"""How long a left member is remembered, so that old gossip cannot revive it. All four are Serf's defaults."""
 
 DIRECT_LEAVES_MAX: Final = 64
-"""In a cluster up to this size everybody is told of our leaving directly as well: news is told so few times there (the
-local profile: twice by each) that one in eight misses it, and who hears only of the death takes it for a failure.
-Serf's agents leave that to chance."""
+"""Up to this cluster size, our leave intent is also sent to each member directly, which Serf does not do. Small
+clusters repeat broadcasts so rarely (twice per member in the local profile) that one member in eight would miss the
+intent, and take the leave for a failure.
+"""
 
 Seen = events.MemberJoined | events.MemberUpdated | events.MemberFailed | events.MemberLeft
 
 
 class Presence:
-    """Of the member ``name``."""
+    """Serf's membership for the member ``name``: the roster, the Lamport clock of intents, and our own leave."""
 
     def __init__(
         self, name: str, *, rng: random.Random, now: float, outflow: Outflow, emit: Callable[[SerfEvent], None]
@@ -412,7 +408,9 @@ class Presence:
     # --- intents ------------------------------------------------------------------------------------------------------
 
     def hear(self, intent: Intent, payload: bytes | None, now: float) -> None:
-        """An intent. ``payload``: as it came; None from a push/pull, which reaches everybody by itself."""
+        """Handle an intent, and broadcast its encoded ``payload`` if it is new. That is None if a push/pull brought
+        it.
+        """
         self.clock.witness(intent.ltime)
         verdict, happened = self.roster.hear(intent, now, staying=self._departure.staying)
         self._tell(happened)
@@ -423,10 +421,10 @@ class Presence:
             self._outflow.intent(payload)
 
     def merge_left(self, name: str, ltime: int, now: float) -> None:
-        """Somebody has ``name`` as left, by an intent of ``ltime``.
+        """Merge a peer's report that ``name`` has left, with an intent of ``ltime``.
 
-        Serf takes it as an intent one later, so that it counts where that intent came before the failure, too. It does
-        so about members that it has as left itself, whose times thus grow with every exchange: ours do not.
+        Serf treats this as an intent at ``ltime + 1``, so that it also counts where the intent came before the failure.
+        Serf does so even for members that it knows have left, whose times then grow with every exchange. Ours do not.
         """
         entry = self.roster.get(name)
         if entry is not None and entry.status is Status.LEFT:
@@ -436,7 +434,7 @@ class Presence:
             self.hear(LeaveIntent(ltime=ltime + 1, node=name), None, now)
 
     def tell_that_we_stay(self, now: float) -> None:
-        """A join intent of the present time: later than all that was said of us. Not while we leave."""
+        """Broadcast a join intent that is newer than all intents about this member, unless it is leaving."""
         if self._departure.staying:
             intent = JoinIntent(ltime=self.clock.time, node=self.name)
             self.hear(intent, encode(intent), now)
@@ -488,7 +486,7 @@ class Presence:
             self._maybe_reconnect()
 
     def _maybe_reconnect(self) -> None:
-        """The more of us there are, the less often each one tries: together about once an interval for each failed."""
+        """Perhaps try a failed member. The chance is such that the cluster tries each about once per interval."""
         failed = self.roster.with_status(Status.FAILED)
         present = len(self.roster.with_status(Status.ALIVE, Status.LEAVING))
         if failed and self._departure.staying and self._rng.random() <= len(failed) / max(1, present):

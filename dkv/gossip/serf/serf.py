@@ -1,8 +1,8 @@
-"""The Serf layer of one member, as a machine: SWIM's events and users' wishes in, what happened and what to do out.
+"""The Serf state machine of one member: it takes SWIM's events and users' commands, and returns events.
 
-It knows nothing of packets and streams: SWIM below asks it for payloads to gossip (``get_broadcasts``) and for its part
-of a push/pull (``local_state``), and hands it what came (``receive``). Every message that is new is delivered once and
-gossiped on as it came. ``Kernel`` puts both layers together.
+It knows nothing of packets and streams. SWIM asks it for broadcasts (``get_broadcasts``) and for its part of a
+push/pull (``local_state``), and passes it what arrives (``receive``). Each new message is delivered once, and broadcast
+again unchanged. ``Kernel`` connects the two layers.
 """
 
 from __future__ import annotations
@@ -49,11 +49,11 @@ if TYPE_CHECKING:
 
 
 class Leaving(Exception):
-    """Who leaves cannot do that any more, in the agent's words."""
+    """An operation is refused because this member is leaving. The message has Serf's wording."""
 
 
 class Serf:
-    """One member. ``recovered``: the clocks of its snapshot file; what is older than them is not delivered again."""
+    """One member's Serf layer. Events older than the snapshot's ``recovered`` clocks are not delivered again."""
 
     def __init__(
         self,
@@ -99,7 +99,7 @@ class Serf:
         return min(self._presence.next_timer(), self._inquiries.next_timer())
 
     def fire_timer(self, now: float) -> None:
-        """All that is due; the stages of a departure are ``advance_departure``'s."""
+        """Run the timers that are due, except those of a leave, which ``advance_departure`` handles."""
         self._inquiries.fire_timer(now)
         self._presence.fire_timer(now)
 
@@ -125,7 +125,7 @@ class Serf:
         return not self._outflow.is_empty
 
     def local_state(self, join: bool) -> bytes:
-        """Our part of a push/pull, whatever ``join`` says. Strangers' events and names cannot make it too large."""
+        """Encode Serf's part of a push/pull. If it is too large, it carries only the clocks."""
         roster = self._presence.roster
         state = SerfState(
             ltime=self._presence.clock.time,
@@ -165,12 +165,12 @@ class Serf:
         self._events.append(Advertise(encode_tags(tags)))
 
     def begin_join(self, *, replay: bool) -> None:
-        """Before the push/pulls of a join. ``replay``: deliver the user events of before."""
+        """Call this before a join's push/pulls. With ``replay``, earlier user events are delivered too."""
         self._must_stay("join")
         self._joins_without_history += not replay
 
     def end_join(self, joined: int, now: float, *, replay: bool) -> None:
-        """After them; ``joined``: how many succeeded."""
+        """Call this after a join's push/pulls, of which ``joined`` succeeded."""
         self._joins_without_history -= not replay
         if joined:
             self._presence.tell_that_we_stay(now)
@@ -214,7 +214,7 @@ class Serf:
 
     @property
     def roster_version(self) -> int:
-        """Another one whenever ``members`` would say something new."""
+        """A number that changes whenever the result of ``members`` does."""
         return self._presence.roster.version
 
     def status_ltime(self, name: str) -> int | None:
@@ -276,9 +276,9 @@ class Serf:
     # --- the state of others ------------------------------------------------------------------------------------------
 
     def _merge(self, user_state: bytes, join: bool, now: float) -> None:
-        """Those who left first: otherwise the times of the others' intents would be taken for theirs."""
+        """Merge a peer's Serf state. Left members come first, or their times would be taken for join intents."""
         if not user_state:
-            return  # a member of memberlist alone
+            return  # The peer runs memberlist without Serf.
         try:
             state = decode_state(user_state)
         except BadPacket as bad:
@@ -298,7 +298,7 @@ class Serf:
                     self._receive_event(UserEvent(ltime=past.ltime, name=each.name, payload=each.payload), None)
 
     def _witness(self, state: SerfState) -> None:
-        """Nothing was sent yet with the times that they stand at, only before."""
+        """Witness a peer's clocks, less one: they show the times of its next messages."""
         told = (state.ltime, self._presence.clock), (state.event_ltime, self._event_clock)
         for ltime, clock in (*told, (state.query_ltime, self._inquiries.clock)):
             if ltime > 0 and is_plausible(ltime):

@@ -41,9 +41,9 @@ _CLOCK_LINES: Final = {"clock": "members", "event-clock": "events", "query-clock
 
 
 class SnapshotFile:
-    """The file's content, and the lines to append to it: every verb that changes something returns them.
+    """The content of the snapshot file. Each method that changes it returns the lines to append.
 
-    ``rejoin_after_leave``: keep the members through a graceful leave, so that a restart joins them again.
+    With ``rejoin_after_leave``, members are kept after a graceful leave, so that a restart joins them again.
     """
 
     def __init__(self, *, rejoin_after_leave: bool = False) -> None:
@@ -69,10 +69,10 @@ class SnapshotFile:
         return dict(self._alive)
 
     def member(self, event: MemberEvent) -> str:
-        """A member came, went, or has another address.
+        """Record a member's change.
 
-        Who failed is not forgotten, other than by Serf: it may only be cut off, and if both sides restart while they
-        are, neither would ever call the other again.
+        Unlike in Serf, a failed member is kept. It may only be cut off, and if both sides restarted during the
+        partition, neither would contact the other again.
         """
         name, address = event.member.node, event.member.address
         if event.change is MemberChange.FAILED:
@@ -85,7 +85,7 @@ class SnapshotFile:
         return f"not-alive: {name}\n" if self._alive.pop(name, None) else ""
 
     def clock(self, seen: Clocks) -> str:
-        """How late it is by now; the clocks only grow."""
+        """Record the clocks that have advanced."""
         lines = ""
         for label, field in _CLOCK_LINES.items():
             if (ltime := getattr(seen, field)) > getattr(self._clocks, field):
@@ -105,7 +105,7 @@ class SnapshotFile:
         return members + clocks
 
     def is_due_for_compaction(self, size_bytes: int) -> bool:
-        """``size_bytes``: of the file as it is."""
+        """Return whether a file of ``size_bytes`` should be rewritten."""
         return size_bytes > max(COMPACTION_BYTES_MIN, _GROWTH * MEMBER_BYTES * len(self._alive))
 
     def _forget(self) -> None:

@@ -1,7 +1,7 @@
-"""The last user events, by Lamport time: what is new is delivered once and gossiped on, the rest is old news.
+"""The ring of recent user events, which detects duplicates and is sent in each push/pull.
 
-A ring of 512 slots, as Serf's: an event finds its slot by its time, and what is 512 behind the clock is refused, so
-that no slot is asked about a time that it has forgotten. It also is what a push/pull tells others.
+As in Serf it has 512 slots, indexed by Lamport time. Events more than 512 behind the clock are refused, because their
+slots may have been reused.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ EVENT_ACCEPTED_BYTES_MAX: Final = 9 * 1024
 """Name and payload of somebody else's event: Serf's hard limit, whatever it is configured to."""
 
 RING_BYTES_MAX: Final = 512 * 1024
-"""Of all events kept, half of what a push/pull's user state may be. Honest ones take half of it at most."""
+"""The most bytes of events kept: half of a push/pull's user state. Events of the normal size take half of this."""
 
 _EVENT_OVERHEAD_BYTES: Final = 16
 """Of an event without name and payload in a push/pull, about."""
@@ -48,7 +48,7 @@ class _Slot:
 
 
 class EventRing:
-    """``clock`` is the one for user events; the ring moves it."""
+    """The recent user events. Taking an event advances ``clock``."""
 
     def __init__(self, clock: LamportClock) -> None:
         self._clock = clock
@@ -61,7 +61,7 @@ class EventRing:
         self._ltime_min = max(self._ltime_min, ltime)
 
     def take(self, event: UserEvent) -> bool:
-        """Whether it is new. The clock witnesses it in any case."""
+        """Store an event, and return whether it is new. The clock witnesses it in any case."""
         self._clock.witness(event.ltime)
         size, past = _size(event), PastEvent(event.name, event.payload)
         if event.ltime < self._oldest() or size > EVENT_ACCEPTED_BYTES_MAX:
@@ -85,7 +85,7 @@ class EventRing:
         return max(self._ltime_min, self._clock.time - SLOTS)
 
     def _slot(self, ltime: int) -> _Slot:
-        """Within the window two times never share a slot: what is in it otherwise is too old by now."""
+        """Return the slot for ``ltime``. Events of another time in that slot are too old by now, and are dropped."""
         index = ltime % SLOTS
         if index in self._slots and self._slots[index].ltime != ltime:
             self._drop(index)

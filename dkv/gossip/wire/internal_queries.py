@@ -1,4 +1,4 @@
-"""What members ask each other behind the users' backs (queries named ``_serf_*``): payloads, answers, their bytes."""
+"""The payloads and answers of Serf's internal queries (``_serf_*``), and their encoding."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ VERSION_FIELDS = ("ProtocolMin", "ProtocolMax", "ProtocolCur", "DelegateMin", "D
 
 
 class InternalQuery(StrEnum):
-    """Their names. ``PING`` is only acked; the payload of ``CONFLICT`` is a name; the others' a ``KeyRequest``."""
+    """The names of internal queries. ``PING`` is only acked, ``CONFLICT`` carries a name, the rest a ``KeyRequest``."""
 
     PING = "_serf_ping"
     CONFLICT = "_serf_conflict"
@@ -37,7 +37,7 @@ class InternalQuery(StrEnum):
 
 
 class Status(IntEnum):
-    """A member as Serf sees it. The numbers travel."""
+    """A member's status in Serf. The numbers are part of the wire format."""
 
     NONE = 0
     ALIVE = 1
@@ -47,7 +47,7 @@ class Status(IntEnum):
 
 
 class Member(msgspec.Struct, frozen=True, kw_only=True):
-    """Whom the answerer knows under the name that is in conflict."""
+    """A member as Serf describes it, in the roster and in the answer to a name conflict."""
 
     node: str
     address: Address
@@ -63,7 +63,7 @@ class KeyRequest(msgspec.Struct, frozen=True):
 
 
 class KeyResponse(msgspec.Struct, frozen=True, kw_only=True):
-    """How that went; of a list the keys in base64, the primary's besides."""
+    """A member's answer to a key query. For list-keys it has the keys and the primary key, in base64."""
 
     result: bool
     message: str = ""

@@ -1,7 +1,7 @@
-"""What a packet may be: every bound on what is received or sent, its reason, and the one exception beyond them.
+"""The limits on what gossip receives and sends, with their reasons, and the exceptions for bad input.
 
-Whoever reaches the port can send anything, so that all work and memory is bounded by these numbers and by the size of
-what came in, never by what it claims.
+Anyone who reaches the port can send anything. So work and memory are bounded by these numbers and by the actual size of
+the input, never by a size that the input claims.
 """
 
 from __future__ import annotations
@@ -19,25 +19,25 @@ class BadPacket(Exception):
 
 
 class WrongLabel(BadPacket):
-    """Of another cluster, by its label."""
+    """The packet has another cluster's label."""
 
     kind = "label"
 
 
 class NotOurKey(BadPacket):
-    """Encrypted and we are not, or not and we are, or by a key that we do not have; or damaged on its way."""
+    """The packet's encryption does not match ours, its key is unknown, or it was damaged."""
 
     kind = "encryption"
 
 
 class TooMuch(BadPacket):
-    """Beyond a limit of what is received."""
+    """Received data exceeds a limit."""
 
     kind = "size"
 
 
 class TooLarge(ValueError):
-    """What we would send is more than members read. Its size depends on what others told us: no bug of ours."""
+    """An outgoing message exceeds what members accept. This is no bug: its size depends on what others sent."""
 
 
 # --- what is received -------------------------------------------------------------------------------------------------
@@ -46,8 +46,9 @@ DATAGRAM_BYTES_MAX = 65_535
 """The largest UDP payload; agents take any size too, although they send 1,405 bytes at most."""
 
 UNWRAPPED_BYTES_MAX = 64 * 1024
-"""Of all that one datagram decompresses to: as much as it could hold as it is. Members fill packets to 1,400 bytes
-before they compress them, and LZW can turn as many into 400 KB."""
+"""The most that one datagram may decompress to, which is what it could hold uncompressed. Members fill packets to 1,400
+bytes before compressing, but LZW can expand 1,400 bytes to 400 KB.
+"""
 
 WRAPS_MAX = 4
 """Compounds and compressions inside one another. Agents send two (a compressed compound)."""
@@ -66,8 +67,9 @@ USER_STATE_BYTES_MAX = 1024 * 1024
 """Serf's part of a push/pull: 20 bytes a member, and 512 events of at most 512 bytes."""
 
 COMPRESSED_BYTES_MAX = 256 * 1024
-"""Of one message over TCP, before decompression, whose time goes by this size: half a second for this much. What is
-said about members compresses four to one at least: ten thousand of them."""
+"""The largest compressed TCP message. Decompressing it takes half a second. Member entries compress at least four to
+one, so it holds ten thousand.
+"""
 
 STRUCT_BYTES_MAX = 64 * 1024
 """Of one struct over TCP (a member, a header, a ping), with all fields that we do not know."""
@@ -99,7 +101,7 @@ PACKET_BYTES_MAX = 1400
 """memberlist's UDPBufferSize: what fits an Ethernet frame under any usual tunnel."""
 
 PARTS_MAX = 127
-"""Of a compound: memberlist before 0.3.1 doubles the count in 8 bits, and misreads the whole packet above this."""
+"""The most parts of a compound. memberlist before 0.3.1 doubles the count in 8 bits, and misreads larger packets."""
 
 META_BYTES_MAX = 512
 """memberlist's MetaMaxSize, for our own tags."""

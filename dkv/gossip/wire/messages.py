@@ -53,7 +53,7 @@ class MessageType(IntEnum):
 
 
 class Ping(msgspec.Struct, frozen=True, kw_only=True):
-    """Are you there? Ignored unless ``node`` is the receiver's name or empty. ``source``: where the ack shall go."""
+    """A probe, ignored unless ``node`` is the receiver's name or empty. The ack goes to ``source``."""
 
     sequence: int
     node: str = ""
@@ -73,14 +73,14 @@ class IndirectPing(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Ack(msgspec.Struct, frozen=True, kw_only=True):
-    """I am, or the one that you asked me to ping. ``payload``: the network coordinate of a member that has one."""
+    """The answer to a direct or indirect ping. ``payload`` is the member's network coordinate, if it has one."""
 
     sequence: int
     payload: bytes = b""
 
 
 class Nack(msgspec.Struct, frozen=True, kw_only=True):
-    """The one that you asked me to ping did not answer me either."""
+    """The answer to an indirect ping whose target did not respond."""
 
     sequence: int
 
@@ -112,7 +112,7 @@ class Dead(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class User(msgspec.Struct, frozen=True, kw_only=True):
-    """What is not memberlist's: Serf's messages, gossiped on as they came."""
+    """A payload that memberlist only carries: one of Serf's messages."""
 
     payload: bytes
 
@@ -124,7 +124,7 @@ class ErrorReply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 Message = Ping | IndirectPing | Ack | Nack | Suspect | Alive | Dead | User | ErrorReply
-"""Everything that is a message of its own. A push/pull exists over TCP only: see ``dkv.gossip.push_pull``."""
+"""All self-contained messages. A push/pull exists only over TCP; see ``push_pull``."""
 
 
 def encode(message: Message) -> bytes:
@@ -229,7 +229,7 @@ def _read_error(fields: Fields) -> ErrorReply:
 
 
 def _read_source(fields: Fields) -> Address | None:
-    """Only both parts together are worth anything: agents answer to the datagram's source otherwise."""
+    """Read the address to answer to. Unless both host and port are given, the datagram's source is used."""
     if not fields["SourceAddr"].raw() or not fields["SourcePort"].integer(U16_MAX):
         return None
     return read_address(fields["SourceAddr"], fields["SourcePort"])

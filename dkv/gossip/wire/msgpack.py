@@ -1,10 +1,11 @@
-"""Reading msgpack from strangers: old and new types, lazily, typed by whoever asks.
+"""Reads untrusted msgpack lazily, and writes msgpack as memberlist's Go codec does.
 
-The strategy: a map is only indexed (name → where its value begins), values are read when asked for, by the type that
-the field must have, and what nobody asks for is stepped over without recursion. So nothing is built from what is
-claimed, nesting costs nothing, and the cost is linear in the bytes. A missing field and nil are the zero value, as in
-Go. (The msgpack library builds everything first, sixty bytes for each byte of empty lists, and cannot tell text from
-``bin``. It takes a sixth of the time; at a few hundred messages a second neither is felt.)
+A map is only indexed. A value is decoded on request, as the type that its field must have, and all others are skipped
+without recursion. So nothing is allocated for a claimed size, and the cost is linear in the bytes. As in Go, nil and a
+missing field give the zero value.
+
+The msgpack library decodes everything first, which takes 60 bytes per byte of empty lists, and cannot tell text from
+``bin``. It is six times as fast, which does not matter at a few hundred messages a second.
 """
 
 from __future__ import annotations
@@ -278,11 +279,9 @@ class Fields:
         return Value(_NIL, 0, name) if offset is None else Value(self._data, offset, name)
 
 
-# Writing msgpack as memberlist's Go codec does: each function gives the bytes of one value. msgspec writes the same
-# ones, but for the old raw family, which it does not have.
-#
-# Gossip uses the old raw family for text and bytes alike (never ``d9`` or ``c4..c6``): agents refuse a text that
-# comes as ``bin``. The agent's RPC uses the new types. A struct is a map of its field names in byte order.
+# Each of the writers below returns the bytes of one value. Gossip uses the old raw family for both text and bytes
+# (never ``d9`` or ``c4..c6``), because Serf's agents refuse text sent as ``bin``; msgspec lacks that family. RPC uses
+# the new types. A struct is a map of its field names in byte order.
 
 
 NIL = b"\xc0"

@@ -32,10 +32,8 @@ from dkv.gossip.wire.messages import Message, MessageType, decode
 from dkv.gossip.wire.msgpack import Fields, fields_of
 from dkv.gossip.wire.particulars import U16_MAX
 
-# LZW as Go's compress/lzw writes it: least significant bit first, 8-bit literals, codes of 9 to 12 bits.
-#
-# The decoder's output is bounded: a kilobyte can be made to stand for hundreds. The encoder gives the agents' very
-# bytes.
+# The LZW variant is that of Go's compress/lzw: least significant bit first, 8-bit literals, codes of 9 to 12 bits. The
+# decoder limits its output, since one kilobyte can expand to hundreds. The encoder's output equals Go's.
 
 
 _CLEAR, _END = 256, 257
@@ -157,9 +155,9 @@ _LABEL_BYTES_MAX = 255
 
 @dataclass(frozen=True, slots=True)
 class Envelope:
-    """What all members of a cluster share. With a ``keyring`` everything is encrypted, and nothing else is read.
+    """The label and keyring that a cluster's members share. With a keyring, only encrypted traffic is accepted.
 
-    ``label``: tells clusters apart that share ports (memberlist >= 0.3; Serf agents have none).
+    The label separates clusters that share ports (memberlist >= 0.3; Serf's agents have none).
     """
 
     label: bytes = b""
@@ -222,7 +220,7 @@ def decode_packet(data: bytes, envelope: Envelope = PLAIN) -> Packet:
 
 
 def compound(parts: Sequence[bytes]) -> bytes:
-    """Several messages as one. An empty part kills old agents, and one too many confuses them."""
+    """Combine messages into a compound. An empty part crashes old Serf agents, and they misread too many parts."""
     assert 1 <= len(parts) <= PARTS_MAX, f"a compound of {len(parts)} parts"
     assert all(0 < len(part) <= U16_MAX for part in parts), "an empty part in a compound, or one larger than a packet"
     head = bytes((MessageType.COMPOUND, len(parts)))
@@ -260,7 +258,7 @@ def strip_label(data: bytes, label: bytes) -> bytes:
 
 
 def _checked(data: bytes) -> bytes:
-    """What a checksum is in front of, if there is one."""
+    """Verify and strip the checksum, if there is one."""
     if data[:1] != bytes((MessageType.CRC,)) or len(data) < _CRC.size:
         return data
     _, checksum = _CRC.unpack_from(data)
@@ -270,7 +268,7 @@ def _checked(data: bytes) -> bytes:
 
 
 class _Unwrapping:
-    """The work on one datagram: what was found, and what may still be spent."""
+    """Unpacks one datagram, within its budget of bytes, messages and depth."""
 
     def __init__(self) -> None:
         self.messages: list[Message] = []
@@ -303,7 +301,7 @@ class _Unwrapping:
 
 
 def _parts(data: bytes) -> list[bytes]:
-    """Of a compound; those that are cut off are missing."""
+    """Split a compound into its parts, leaving out truncated ones."""
     count = data[1] if len(data) > 1 else 0
     begin = 2 + 2 * count
     if len(data) < begin:

@@ -1,4 +1,4 @@
-"""What is told about a member wherever it is named: its name, address, versions and meta, and how each travels."""
+"""Encodes and decodes the fields that describe a member: name, address, protocol versions, and metadata with tags."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def read_meta(value: Value) -> bytes:
 
 
 def read_versions(value: Value) -> Versions | None:
-    """Six bytes, or a list of six numbers; nothing at all is allowed. A few of them kill old agents: refused."""
+    """Read six bytes or a list of six numbers, or None if empty. Other lengths crash old agents and are refused."""
     data = bytes(octet.integer(U8_MAX) for octet in value.array(6)) if value.is_array() else value.raw()
     if data and len(data) != 6:
         raise BadPacket(f"versions of {len(data)} bytes instead of 6")
@@ -95,7 +95,7 @@ def pack_versions(versions: Versions | None) -> bytes:
     return msgpack.raw_or_nil(bytes(versions) if versions else None)
 
 
-# Tags: what a member says about itself, in the Meta of its alive messages (``ff | map``).
+# Tags are encoded in the Meta field of alive messages as this byte and a msgpack map.
 
 
 _MAGIC = 0xFF

@@ -1,8 +1,8 @@
-"""The exchange of everything that two members know, over TCP: every member, and Serf's state as opaque bytes.
+"""Encodes and decodes a push/pull: the sender's whole member table, followed by Serf's state.
 
-``06 | struct(Join, Nodes, UserStateLen) | Nodes structs | UserStateLen bytes``, without any length in front: a reader
-has to count. A member that could not be one is left out and the rest is kept: otherwise one bad entry, which old
-agents pass on to everybody for ever, would end all our exchanges.
+The format is ``06 | struct(Join, Nodes, UserStateLen) | Nodes structs | UserStateLen bytes``, without a total length.
+Invalid entries, in either part, are skipped and counted. Otherwise one bad entry, which old agents pass on forever,
+would break all exchanges.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from dkv.gossip.wire.serf_messages import SerfType
 
 
 class State(IntEnum):
-    """A member as SWIM sees it. The numbers travel."""
+    """A member's state in SWIM. The numbers are part of the wire format."""
 
     ALIVE = 0
     SUSPECT = 1
@@ -53,9 +53,9 @@ class NodeState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PushPull(msgspec.Struct, frozen=True, kw_only=True):
-    """All that the sender knows. ``join``: the exchange makes it, or the receiver, a member.
+    """The sender's whole state. ``join`` is set if either side is joining.
 
-    ``user_state``: Serf's, see ``dkv.gossip.serf_state``. ``left_out``: entries that could not be members; not sent.
+    ``user_state`` is an encoded ``SerfState``. ``left_out`` counts invalid entries, and is not sent.
     """
 
     join: bool
@@ -125,12 +125,6 @@ def _pack_node(node: NodeState) -> bytes:
     )
 
 
-# What Serf adds to a push/pull: its three clocks, when each member was last spoken of, who left, recent events.
-#
-# Entries that cannot be (a name that is no text) are left out and counted; the rest is kept, as in the push/pull
-# itself.
-
-
 class PastEvent(msgspec.Struct, frozen=True):
     """A user event of the ring."""
 
@@ -146,9 +140,10 @@ class PastEvents(msgspec.Struct, frozen=True):
 
 
 class SerfState(msgspec.Struct, frozen=True, kw_only=True):
-    """``status_ltimes``: member → the time of its last intent (0: none seen). ``left_members`` are among them.
+    """Serf's part of a push/pull: its three clocks, the members' intents, and recent user events.
 
-    ``left_out``: entries that were not understood; not sent.
+    ``status_ltimes`` has the time of each member's last intent (0 if none), also for ``left_members``. ``left_out``
+    counts invalid entries, and is not sent.
     """
 
     ltime: int

@@ -27,7 +27,7 @@ from dkv.gossip.wire.particulars import (
     read_name_or_nothing,
 )
 
-# Whom a query is for. A member answers if all filters let it through; a kind that it does not know never does.
+# The first byte of a query's filter. A member answers only if it passes all filters.
 
 
 _NODE, _TAG = 0, 1
@@ -50,7 +50,7 @@ class TagFilter(msgspec.Struct, frozen=True):
 
 
 class UnknownFilter(msgspec.Struct, frozen=True):
-    """A kind of a later version, as it came: nobody."""
+    """A filter from a later version of Serf, kept as bytes. No member passes it."""
 
     data: bytes
 
@@ -98,7 +98,7 @@ class SerfType(IntEnum):
 
 
 class QueryFlag(IntFlag):
-    """Of a query."""
+    """The flags of a query."""
 
     ACK = 1
     """Say at once that you got it."""
@@ -153,7 +153,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class QueryResponse(msgspec.Struct, frozen=True, kw_only=True):
-    """An answer, or with the flag ``RESPONSE_ACK`` the promise of one; ``payload`` None: nil, as in every ack."""
+    """An answer to a query, or an ack if ``RESPONSE_ACK`` is set. An ack's ``payload`` is None."""
 
     ltime: int
     id: int
