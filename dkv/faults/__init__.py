@@ -1,5 +1,5 @@
-"""Faults that a node inflicts on itself when it is told to: on its links, its clocks, its disk, at named points.
+"""Fault injection inside a node: faults of links, clocks and the disk, and crashes at named points.
 
-Only for tests: nothing here exists in a node that was not started with ``--fault-port``. Each seam takes its part of
-``Faults`` as an argument, and None there means the plain thing at no cost.
+This is only for tests, and is active only with ``--fault-port``. Each component takes its part of ``Faults`` as an
+argument, and None there means normal behaviour at no cost.
 """

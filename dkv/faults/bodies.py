@@ -1,4 +1,4 @@
-"""What is asked of the fault port, checked: documents (plain JSON) → values, or a sentence that says what is wrong."""
+"""Validates the JSON bodies of requests to the fault port."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 def understood(document: Any, kind: type[T]) -> T:
-    """``document`` as a ``kind``. Raises ``BadRequest``; nothing was changed then."""
+    """Convert ``document`` to the type ``kind``. Raises ``BadRequest`` with the reason."""
     try:
         return msgspec.convert(document, kind)
     except msgspec.ValidationError as error:

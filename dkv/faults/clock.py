@@ -1,9 +1,10 @@
-"""The clocks of a node that lie: jumps and wrong rates, of the monotonic clock and of the wall's.
+"""Injected clock faults: jumps and wrong rates of the monotonic clock and the wall clock.
 
-Strategy: a lying clock is a straight line over a true one, and each change begins a new line where the old one stands.
-Invariant: the monotonic clock never goes backwards. A jump back stops it until the line has come up to it again; the
-wall clock just jumps, as wall clocks do. What was gained stays on the monotonic clock when the fault is healed (to take
-it back would be one more jump); the wall clock is right again at once.
+A faulty clock is a linear function of the true one, and each change starts a new function from the current value.
+
+Invariant: the monotonic clock never goes backwards. After a backward jump it stands still until the function has caught
+up, whereas the wall clock simply jumps. Healing resets the wall clock at once. The monotonic clock keeps its offset,
+because removing that would be another jump.
 """
 
 from __future__ import annotations
@@ -18,16 +19,16 @@ from dkv.faults.bodies import understood
 from dkv.runtime.clock import Clock, MonotonicClock
 
 JUMP_S_MAX = 86_400.0
-"""A day: far beyond every time-out; a monotonic clock that is set back stands still for as long."""
+"""The largest jump: a day, far beyond every timeout. A monotonic clock that is set back stands still that long."""
 
 WALL_JUMP_S_MAX = 1e9
-"""Some thirty years, so that the wall's milliseconds stay positive."""
+"""About thirty years, so that the wall clock's time stays positive."""
 
 Rate = Annotated[float, msgspec.Meta(ge=0.01, le=100.0)]
 
 
 class _Drift(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """``jump_s``: once, now, from where the clock stands. ``rate``: its seconds per real second from now on."""
+    """A change of a clock: one jump by ``jump_s``, and from then on ``rate`` seconds per real second."""
 
     jump_s: Annotated[float, msgspec.Meta(ge=-JUMP_S_MAX, le=JUMP_S_MAX)] = 0.0
     rate: Rate = 1.0
@@ -44,7 +45,7 @@ class _Body(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _Line(NamedTuple):
-    """From ``start`` (of the true clock) on: ``value`` there, then ``rate`` a second."""
+    """A linear function of the true time: ``value`` at ``start``, growing by ``rate`` per second."""
 
     start: float
     value: float
@@ -55,20 +56,20 @@ class _Line(NamedTuple):
 
 
 class FaultyClock:
-    """A monotonic ``Clock`` over a true one."""
+    """A monotonic ``Clock`` that can jump and run at a wrong rate."""
 
     def __init__(self, true: Clock) -> None:
         self._true = true
-        # One value, replaced as a whole: threads may ask while the loop's one changes it.
+        # The function and its lower bound are replaced together, because other threads may read them meanwhile.
         self._course = _Line(start := true.now(), start, 1.0), float("-inf")
 
     def now(self) -> float:
-        """Seconds; stands still while a jump back is being made up for."""
+        """Return the time. It stands still after a backward jump, until that is made up."""
         line, floor = self._course
         return max(floor, line.at(self._true.now()))
 
     def until(self, due: float) -> float:
-        """Real seconds; right until the next ``drift``."""
+        """Return the real seconds until ``due``. The result holds until the next ``drift``."""
         line, _ = self._course
         true = self._true.now()
         return 0.0 if due <= self.now() else max(0.0, (due - line.at(true)) / line.rate)
@@ -92,13 +93,13 @@ class FaultyClock:
 
 
 class FaultyWall:
-    """The wall's clock, over the machine's."""
+    """A wall clock that can jump and run at a wrong rate."""
 
     def __init__(self, true: Callable[[], float]) -> None:
         """``true``: seconds since the epoch (``time.time``)."""
         self._true = true
         self._line = _Line(true(), 0.0, 0.0)
-        """Of what is added to the true time: a clock that does not lie stays right when the machine's is set."""
+        """The offset from the true time. Keeping an offset lets a healthy clock follow when the machine's is set."""
 
     def now(self) -> float:
         """Seconds since the epoch, as this node sees them."""
@@ -111,7 +112,7 @@ class FaultyWall:
         self._line = _Line(true, self._line.at(true) + jump_s, rate - 1.0)
 
     def heal(self) -> None:
-        """Right again, at once."""
+        """Return to the true time at once."""
         self._line = _Line(self._true(), 0.0, 0.0)
 
     @property
@@ -125,7 +126,7 @@ class FaultyWall:
 
 
 class ClockFaults:
-    """Both clocks of one node. ``on_change``: called after each change; timers that were set are wrong then."""
+    """A node's two faulty clocks. The callbacks in ``on_change`` run after each change, so timers can be set again."""
 
     def __init__(self, true: Clock | None = None, wall: Callable[[], float] = time.time) -> None:
         self.monotonic = FaultyClock(true if true is not None else MonotonicClock())
@@ -133,7 +134,7 @@ class ClockFaults:
         self.on_change: list[Callable[[], None]] = []
 
     def set(self, document: dict[str, Any]) -> None:
-        """``PUT /faults/clock``. A clock that is left out runs at its true rate again. Raises ``BadRequest``."""
+        """Handle ``PUT /faults/clock``. An omitted clock returns to its true rate. Raises ``BadRequest``."""
         body = understood(document, _Body)
         self.monotonic.drift(body.monotonic.jump_s, body.monotonic.rate)
         self.wall.drift(body.wall.jump_s, body.wall.rate)
@@ -145,7 +146,7 @@ class ClockFaults:
         self._changed()
 
     def status(self) -> dict[str, Any]:
-        """``offset_s``: how far each is ahead of the machine's own clock by now."""
+        """Return each clock's rate, and as ``offset_s`` how far it is ahead of the machine's."""
         return {
             name: {"rate": clock.rate, "offset_s": round(clock.offset_s, 6)}
             for name, clock in (("monotonic", self.monotonic), ("wall", self.wall))

@@ -1,18 +1,18 @@
-"""The node's disk as a fault: full, failing, slow, or one that loses what was not flushed when the power goes.
+"""Injected disk faults: a disk that is full, failing or slow, or that loses unflushed data in a power cut.
 
-Everything that the node writes passes here: SQLite's files by ``disk_sqlite``, all others by ``FaultyFiles``.
-``volatile`` keeps what is written in this process's memory until it is flushed, so that SIGKILL *is* the power loss: no
-byte that was not fsynced, and no rename whose directory was not, is on the disk that the next start finds. Only an
-orderly end (``flush``) writes the rest out, as an operating system would.
+All of a node's writes pass through here: SQLite's through ``disk_sqlite``, and the others through ``FaultyFiles``.
 
-``torn``: a real disk keeps any part of what was not flushed, in any order. So each unflushed write lets a prefix of
-itself through at once, of a length that is no multiple of a sector; by a draw, the rest follows when the next write
-comes. What a power loss leaves is then: some earlier writes whole, some in part, and the newest one in part. Bytes
-outside of what was written never change (SQLite's "powersafe overwrite"), and what is flushed stays.
-
-``full`` refuses every write, also over bytes that exist (as file systems that copy on write do); ``io_error`` refuses
-new files, writes, renames and flushes, neither reads nor deletions. A flush that fails has flushed nothing. With
-``free_bytes`` the disk takes everything, and says that there is no more room left than that.
+- ``volatile`` keeps writes in this process's memory until they are flushed, so that SIGKILL acts as a power cut. The
+  next start finds no byte that was not fsynced, and no rename whose directory was not. An orderly stop (``flush``)
+  writes the rest out, as an operating system would.
+- ``torn`` imitates a real disk, which may keep any part of unflushed data. A prefix of each unflushed write reaches the
+  disk at once, with a length that is no multiple of a sector. By a random draw, the rest follows at the next write. A
+  power cut then leaves earlier writes whole or partial, and the newest partial. Flushed data stays, and bytes outside a
+  write never change (SQLite's "powersafe overwrite").
+- ``full`` refuses every write, even over existing bytes, as copy-on-write file systems do.
+- ``io_error`` refuses new files, writes, renames and flushes, but not reads or deletions. A failed flush has flushed
+  nothing.
+- ``free_bytes`` caps the reported free space, but refuses nothing.
 """
 
 from __future__ import annotations
@@ -32,24 +32,23 @@ from dkv.faults.points import Points
 from dkv.runtime.files import OS_FILES, Overwritable, Readable, Writable, is_named, write_all_at
 from dkv.runtime.linux import sync_data
 
-# Renames that no fsync of their directory has made durable: a program sees them, a power loss undoes them.
-#
-# Pure. Names that are created or deleted count as durable at once: a file that is there too early or gone too early
-# is the harder case for whoever must recover.
-
 
 class Renames:
-    """Pending ones, oldest first."""
+    """Renames whose directory has not been fsynced, oldest first. The program sees them, but a power cut undoes them.
+
+    Creations and deletions count as durable at once, because a file that appears or vanishes too early is the harder
+    case for recovery. This class does no I/O.
+    """
 
     def __init__(self) -> None:
         self._pending: list[tuple[Path, Path]] = []
 
     def add(self, old: Path, new: Path) -> None:
-        """``old`` is called ``new`` from now on, in the place of any other file of that name."""
+        """Record a rename, which replaces any file named ``new``."""
         self._pending.append((old, new))
 
     def on_disk(self, path: Path) -> Path | None:
-        """The name on disk of what a program calls ``path``; None: it was renamed to something else."""
+        """Return the name on disk of the file that the program calls ``path``, or None if it was renamed away."""
         for old, new in reversed(self._pending):
             if path == new:
                 path = old
@@ -58,7 +57,7 @@ class Renames:
         return path
 
     def seen(self, directory: Path, names: Iterable[str]) -> list[str]:
-        """The ``names`` on disk in ``directory`` → those that a program sees."""
+        """Translate the ``names`` on disk in ``directory`` to those that the program sees."""
         visible = set(names)
         for old, new in self._pending:
             if old.parent == directory:
@@ -68,11 +67,11 @@ class Renames:
         return sorted(visible)
 
     def take_into(self, directory: Path) -> list[tuple[Path, Path]]:
-        """Those into ``directory``, to be done now."""
+        """Remove and return the renames into ``directory``, for the caller to carry out."""
         return self._take({new for _, new in self._pending if new.parent == directory})
 
     def take_of(self, path: Path) -> list[tuple[Path, Path]]:
-        """Those that gave or took the name ``path``, and what hangs together with them, to be done now."""
+        """Remove and return the renames from or to ``path``, with all that are chained to them."""
         names = {path}
         for _ in self._pending:
             names.update(name for pair in self._pending if names.intersection(pair) for name in pair)
@@ -84,24 +83,22 @@ class Renames:
         return taken
 
     def directories(self) -> list[Path]:
-        """Where something is pending."""
+        """Return the directories that have pending renames."""
         return sorted({new.parent for _, new in self._pending})
 
 
-# What was written to one file and not flushed: the part of it that a power loss takes.
-#
-# Pure. An ordered list of writes and truncations over the bytes on disk; reads see all of them, as a program sees the
-# page cache. How few there are at a time (a commit's frames, a checkpoint's blocks) is why a list suffices.
-
-
 ReadAt = Callable[[int, int], bytes]
-"""``(offset, size_bytes)`` → bytes, fewer at the end."""
+"""Takes ``(offset, size_bytes)`` and returns the bytes, fewer at the end of the file."""
 
 _TRUNCATED = None
 
 
 class Unflushed:
-    """Changes to a file of ``size_bytes``, which becomes its size as a program sees it."""
+    """One file's unflushed writes and truncations, in order. Reads see them, as they would see the page cache.
+
+    A list suffices, because there are few at a time: a commit's frames, or a checkpoint's blocks. ``size_bytes`` begins
+    as the size on disk, and follows the size that the program sees.
+    """
 
     def __init__(self, size_bytes: int) -> None:
         self.size_bytes = size_bytes
@@ -109,17 +106,17 @@ class Unflushed:
         self._changes: list[tuple[int, bytes | None]] = []
 
     def write(self, offset: int, data: bytes) -> None:
-        """``data`` at ``offset``; a gap before it reads as zeros."""
+        """Record a write. A gap before it reads as zeros."""
         self._changes.append((offset, data))
         self.size_bytes = max(self.size_bytes, offset + len(data))
 
     def truncate(self, size_bytes: int) -> None:
-        """The file gets this size, shorter or longer."""
+        """Record a change of the file's size, down or up."""
         self._changes.append((size_bytes, _TRUNCATED))
         self.size_bytes = size_bytes
 
     def read(self, offset: int, size_bytes: int, read_base: ReadAt) -> bytes:
-        """As a program sees it. Bytes on disk beyond the former size (torn writes) do not count."""
+        """Read with all changes applied. Bytes on disk beyond the old size, from torn writes, are ignored."""
         end = min(offset + size_bytes, self.size_bytes)
         if end <= offset:
             return b""
@@ -137,7 +134,7 @@ class Unflushed:
         return bytes(seen[: end - offset])
 
     def replay(self, write_at: Callable[[int, bytes], None], truncate: Callable[[int], None]) -> None:
-        """All of it, in order: the disk gets what the program saw."""
+        """Apply all changes to the disk, in order."""
         for at, data in self._changes:
             if data is _TRUNCATED:
                 truncate(at)
@@ -145,11 +142,8 @@ class Unflushed:
                 write_at(at, data)
 
 
-# One file on a faulty disk: what is written stays in memory while the disk is volatile, and is flushed by ``sync``.
-
-
 class RawFile(Protocol):
-    """The file beneath: the operating system's, or SQLite's. Offsets and sizes in bytes."""
+    """The real file under a ``FaultyFile``: the operating system's or SQLite's."""
 
     def read_at(self, offset: int, size_bytes: int) -> bytes: ...
     def write_at(self, offset: int, data: bytes) -> None: ...
@@ -159,7 +153,10 @@ class RawFile(Protocol):
 
 
 class FaultyFile:
-    """Every method but ``read_at``, ``size_bytes`` and ``flush`` meets the disk's faults as ``OSError``."""
+    """One file on a faulty disk. While the disk is volatile, writes stay in memory until ``sync``.
+
+    ``write_at``, ``truncate`` and ``sync`` raise the injected faults as ``OSError``.
+    """
 
     def __init__(self, raw: RawFile, disk: DiskFaults) -> None:
         self._raw, self._disk = raw, disk
@@ -168,11 +165,11 @@ class FaultyFile:
 
     @property
     def is_flushed(self) -> bool:
-        """Nothing of it is only in memory."""
+        """Whether the file has no changes that are only in memory."""
         return self._unflushed is None
 
     def read_at(self, offset: int, size_bytes: int) -> bytes:
-        """What was written, flushed or not."""
+        """Read the file, including its unflushed changes."""
         with self._disk.lock:
             if self._unflushed is None:
                 return self._raw.read_at(offset, size_bytes)
@@ -201,25 +198,27 @@ class FaultyFile:
                 self._raw.truncate(size_bytes)
 
     def sync(self) -> None:
-        """All of it is on disk on return. The true fsync too: a fault must not make the disk safer than it is."""
+        """Make all changes durable. This calls the real fsync too, so that injection keeps the real disk's
+        behaviour.
+        """
         self._disk.before_sync()
         self.flush()
         self._raw.sync()
 
     def flush(self) -> None:
-        """Hand to the file beneath what is only in memory."""
+        """Write the changes in memory to the real file, without fsync."""
         with self._disk.lock:
             if self._unflushed is not None:
                 self._unflushed.replay(self._raw.write_at, self._raw.truncate)
             self._drop()
 
     def close(self) -> None:
-        """An orderly end: nothing is lost."""
+        """Flush and release the file, so that nothing is lost."""
         self.flush()
         self.discard()
 
     def discard(self) -> None:
-        """It was deleted, or nobody has it open and all of it is flushed."""
+        """Drop the unflushed changes and stop tracking the file, once it is deleted, or closed and flushed."""
         with self._disk.lock:
             self._drop()
             self._disk.open_files.discard(self)
@@ -256,26 +255,23 @@ class OsRawFile:
         sync_data(self.fd)
 
 
-# ``dkv.runtime.files.Files`` on a faulty disk: for the log's own files, checkpoints, snapshots and hints.
-#
-# A file whose last handle was closed before it was flushed stays unflushed, as in a page cache: it is kept here,
-# open, until somebody flushes or deletes it, or the process dies.
-
-
 Inode = tuple[int, int]
 
 
 class FaultyFiles:
-    """Every method raises ``OSError``, the disk's faults among them."""
+    """Implements ``dkv.runtime.files.Files`` on a faulty disk, for log files, checkpoints, snapshots and hints.
+
+    A file that is closed before it is flushed stays unflushed, as in a page cache. It is kept open here until it is
+    flushed or deleted, or the process dies. Injected faults are raised as ``OSError``.
+    """
 
     def __init__(self, disk: DiskFaults) -> None:
         self._disk = disk
         self._renames = Renames()
         self._written: dict[Inode, _WrittenFile] = {}
-        """Open for writing, or not flushed."""
+        """The files that are open for writing or have unflushed changes."""
 
     def create(self, path: Path) -> Writable:
-        """As in ``Files``."""
         with self._disk.lock:
             self._disk.check_io()
             self._apply_renames(path)
@@ -283,7 +279,6 @@ class FaultyFiles:
             return self._track(path, os.open(path, os.O_CREAT | os.O_TRUNC | os.O_RDWR, 0o600))
 
     def overwrite(self, path: Path) -> Overwritable:
-        """As in ``Files``."""
         with self._disk.lock:
             return self._track(path, os.open(self._on_disk(path), os.O_RDWR))
 
@@ -293,17 +288,14 @@ class FaultyFiles:
         return file
 
     def open(self, path: Path) -> Readable:
-        """As in ``Files``."""
         with self._disk.lock:
             return _OpenFile(self, self._on_disk(path))
 
     def names(self, directory: Path) -> list[str]:
-        """As in ``Files``."""
         with self._disk.lock:
             return self._renames.seen(directory, os.listdir(directory))
 
     def rename(self, old: Path, new: Path) -> None:
-        """As in ``Files``."""
         with self._disk.lock:
             self._disk.check_io()
             self._on_disk(old)
@@ -312,7 +304,6 @@ class FaultyFiles:
                 self.flush()
 
     def unlink(self, path: Path) -> None:
-        """As in ``Files``."""
         with self._disk.lock:
             self._on_disk(path)
             self._apply_renames(path)
@@ -320,34 +311,32 @@ class FaultyFiles:
             os.unlink(path)
 
     def fsync_directory(self, directory: Path) -> None:
-        """As in ``Files``."""
         self._disk.before_sync()
         with self._disk.lock:
             _rename_all(self._renames.take_into(directory))
         OS_FILES.fsync_directory(directory)
 
     def free_bytes(self, directory: Path) -> int:
-        """As in ``Files``."""
         state, free_bytes = self._disk.state, OS_FILES.free_bytes(directory)
         return 0 if state.full else free_bytes if state.free_bytes is None else min(state.free_bytes, free_bytes)
 
     def flush(self) -> None:
-        """Do what is only pending; close what nobody else has open. The bytes were flushed before."""
+        """Carry out pending renames, and release closed files. The caller has flushed their bytes."""
         for directory in self._renames.directories():
             _rename_all(self._renames.take_into(directory))
         for file in list(self._written.values()):
             file.release()
 
-    # ---- what the open files ask
+    # ---- called by open files
 
     def size_bytes(self, inode: Inode, fd: int) -> int:
-        """As a program sees it."""
+        """Return the file's size, including unflushed changes."""
         with self._disk.lock:
             written = self._written.get(inode)
             return os.fstat(fd).st_size if written is None else written.file.size_bytes()
 
     def read_at(self, inode: Inode, fd: int, offset: int, size_bytes: int) -> bytes:
-        """As a program sees it. ``fd``: open for reading."""
+        """Read the file that is open as ``fd``, including unflushed changes."""
         with self._disk.lock:
             written = self._written.get(inode)
             return os.pread(fd, size_bytes, offset) if written is None else written.file.read_at(offset, size_bytes)
@@ -359,7 +348,7 @@ class FaultyFiles:
             return found is not None and is_named(str(found), os.fstat(fd))
 
     def released(self, inode: Inode) -> None:
-        """Flushed, and closed by whoever wrote it."""
+        """Stop tracking a file that is flushed and closed."""
         self._written.pop(inode, None)
 
     def _on_disk(self, path: Path) -> Path:
@@ -370,7 +359,7 @@ class FaultyFiles:
         return found
 
     def _apply_renames(self, path: Path) -> None:
-        # Whoever uses the name again must not meet the file that still bears it on disk.
+        # Before a name is reused, the file that still has it on disk must get its new name.
         _rename_all(self._renames.take_of(path))
 
     def _forget(self, path: Path) -> None:
@@ -406,14 +395,14 @@ class _WrittenFile:
             self.release()
 
     def release(self) -> None:
-        """Let the file go if nobody needs it."""
+        """Close the descriptor if the file is both closed and flushed."""
         if self._closed and self.file.is_flushed:
             self.file.discard()
             self._files.released(self._inode)
             os.close(self._fd)
 
     def deleted(self) -> None:
-        """Its name is about to go, and what is not flushed of it with the name."""
+        """Drop the unflushed changes, because the file is about to be deleted or replaced."""
         self.file.discard()
         self.release()
 
@@ -444,13 +433,13 @@ def _inode(stat: os.stat_result) -> Inode:
 
 
 FSYNC_DELAY_S_MAX = 60.0
-"""A disk that needs longer is a paused process; and the fault port itself waits behind the turn's fsync."""
+"""The longest delay. A slower disk amounts to a paused process, and the fault port itself waits behind the fsync."""
 
 SECTOR_BYTES = 512
 
 
 class DiskState(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """``PUT /faults/disk``; what is left out is healthy."""
+    """The body of ``PUT /faults/disk``. Omitted fields mean no fault."""
 
     full: bool = False
     io_error: bool = False
@@ -461,7 +450,7 @@ class DiskState(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class DiskFaults:
-    """One node's disk. From any thread. ``files``: for all that is not SQLite's."""
+    """The injected faults of one node's disk. Thread-safe. ``files`` serves all files except SQLite's."""
 
     def __init__(
         self,
@@ -480,7 +469,7 @@ class DiskFaults:
         self._torn: tuple[RawFile, int, bytes] | None = None
 
     def set(self, document: dict[str, Any]) -> None:
-        """Replaces all that was set before. ``ValueError``, and nothing changed, for what cannot be understood."""
+        """Replace all disk faults. An invalid document raises ``ValueError`` and changes nothing."""
         try:
             state = msgspec.convert(document, DiskState)
         except msgspec.ValidationError as error:
@@ -494,11 +483,11 @@ class DiskFaults:
                 self.flush()
 
     def heal(self) -> None:
-        """A good disk again; nothing that was written is lost."""
+        """Remove all disk faults, without losing any writes."""
         self.set({})
 
     def status(self) -> dict[str, Any]:
-        """As set last, all fields."""
+        """Return the current faults, with all fields."""
         state: dict[str, Any] = msgspec.to_builtins(self.state)
         return state
 
@@ -509,21 +498,21 @@ class DiskFaults:
                 file.flush()
             self.files.flush()
 
-    # ---- what the files ask
+    # ---- called by files
 
     def check_write(self) -> None:
-        """Before bytes or names change. ``OSError``."""
+        """Raise ``OSError`` if the disk is failing or full."""
         self.check_io()
         if self.state.full:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def check_io(self) -> None:
-        """``OSError`` if the disk fails."""
+        """Raise ``OSError`` if the disk is failing."""
         if self.state.io_error:
             raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     def before_sync(self) -> None:
-        """Before a file or a directory is flushed: may take its time, die, or fail."""
+        """Apply the faults of an fsync: its delay, its crash point, and its I/O error."""
         delay_s = self.state.fsync_delay_s
         if delay_s:
             self._sleep(delay_s)
@@ -540,7 +529,7 @@ class DiskFaults:
         self._torn = raw, offset + length, data[length:]
 
     def forget(self, raw: RawFile) -> None:
-        """Nothing of this file is torn any more: it was flushed, or is gone."""
+        """Drop the rest of the file's torn write, because the file was flushed or deleted."""
         if self._torn is not None and self._torn[0] is raw:
             self._torn = None
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class FaultyVfs(apsw.VFS):
-    """Registered under ``name`` from construction to ``unregister``."""
+    """An SQLite VFS with injected faults. It is registered under ``name`` until ``unregister`` is called."""
 
     def __init__(self, disk: DiskFaults) -> None:
         self.name = f"dkv-faults-{id(self):x}"
@@ -55,7 +55,7 @@ class _Base:
 
 
 class _DatabaseFile(apsw.VFSFile):
-    """The names are SQLite's."""
+    """One of SQLite's files on the faulty disk. The method names are those of SQLite's VFS."""
 
     def __init__(self, name: str | apsw.URIFilename | None, flags: list[int], disk: DiskFaults) -> None:
         super().__init__("", name, flags)

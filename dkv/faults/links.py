@@ -1,12 +1,14 @@
-"""The links of this node to its peers as they should be instead: rules by peer and direction, and who must obey them.
+"""Injected link faults: rules by peer and direction, and the lanes that apply them to traffic.
 
-A rule is for a peer's *name* (``n2``, whatever its incarnation) and a direction, ``send`` or ``receive``, and counts
-for every byte that goes that way: messages, signs of life, handshakes. ``messages`` in it is for some of them, by name:
-``{"n2": {"send": {"delay_s": 0.1, "messages": {"Vote": {"duplicate": 1}}}}}`` (``sorter``). A *cut* is silence, as
-packets that vanish make it: nothing arrives, nobody is told, new connections do not come about, and what is closed
-meanwhile is closed without a word (``close_when_healed``). Invariant: rules are of this node alone. One that is at both ends of a
-link (``send`` here, ``receive`` there) holds even when a process dies meanwhile; one at one end cannot keep the kernel
-from reporting that.
+A rule names a peer (``n2``, in any incarnation) and a direction, ``send`` or ``receive``. It applies to all traffic
+that goes that way: messages, keep-alives and handshakes. ``messages`` adds rules for single message types, as in
+``{"n2": {"send": {"delay_s": 0.1, "messages": {"Vote": {"duplicate": 1}}}}}``.
+
+A *cut* acts like dropped packets: nothing arrives, no error is raised, new connections are not established, and a close
+does not reach the other side (``close_when_healed``).
+
+Invariant: rules act on this node only. A cut that is set at both ends (``send`` here, ``receive`` there) holds even if
+a process dies. With a cut at one end only, the operating system still reports that death to the other side.
 """
 
 from __future__ import annotations
@@ -30,28 +32,26 @@ if TYPE_CHECKING:
     import random
 
 
-# A pipe that tells messages apart: those of some names have a bad link of their own, before the one that all share.
-#
-# So an answer can be late, lost or doubled while the heartbeats around it pass. Pure, as ``pipe`` is, and with its
-# laws for what has no rule of its own. Names are whatever those who put something in call it by.
-
-
 T = TypeVar("T")
 
 
 class Course(Shape, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """What one direction of a link does to everything, and in ``messages``, by name, what it does to some before."""
+    """The faults of one direction of a link. Those in ``messages`` apply first, to the named message types."""
 
     messages: dict[str, Shape] = msgspec.field(default_factory=dict)
 
     @property
     def common(self) -> Shape:
-        """For everything."""
+        """The faults that apply to all traffic."""
         return Shape(*(getattr(self, field) for field in Shape.__struct_fields__))
 
 
 class Sorter(Generic[T]):
-    """A ``Pipe`` for all, and one in front of it for each name that ever had a rule."""
+    """A ``Pipe`` for all traffic, with another in front of it for each message type that ever had a rule.
+
+    So an answer can be delayed, lost or duplicated while the heartbeats around it pass. Traffic without a rule of its
+    own keeps ``Pipe``'s invariants. This class does no I/O.
+    """
 
     def __init__(self, rng: random.Random, course: Course) -> None:
         self._rng, self.course = rng, course
@@ -62,7 +62,7 @@ class Sorter(Generic[T]):
 
     @property
     def is_straight(self) -> bool:
-        """Nothing would happen to what is put in now, whatever it is called."""
+        """Whether traffic of every type would now pass unchanged."""
         return self._common.is_straight and all(pipe.is_straight for pipe in self._own.values())
 
     @property
@@ -71,12 +71,12 @@ class Sorter(Generic[T]):
 
     @property
     def effects(self) -> dict[str, int]:
-        """What was done → to how many things; ``Vote lost`` and the like for those with a rule of their own."""
+        """The count of each effect. Types with their own rule have keys such as ``Vote lost``."""
         own = {f"{name} {effect}": n for name, pipe in self._own.items() for effect, n in pipe.effects.items()}
         return {**self._common.effects, **own}
 
     def put(self, thing: T, size_bytes: int, now: float, kind: Kind = Kind.MESSAGE, name: str = "") -> None:
-        """``thing`` sets out."""
+        """Put an item of the message type ``name`` on the link."""
         own = self._own.get(name)
         if own is None or own.is_straight:
             self._common.put(thing, size_bytes, now, kind)
@@ -95,7 +95,7 @@ class Sorter(Generic[T]):
         return min(self._common.next_due(), *(pipe.next_due() for pipe in self._own.values()), float("inf"))
 
     def reshape(self, course: Course, now: float) -> None:
-        """See ``Pipe.reshape``; what waited under a rule that is gone goes on at once."""
+        """Like ``Pipe.reshape``. Items held by a rule that was removed move on at once."""
         self.course = course
         self._common.reshape(course.common, now)
         for name in {**self._own, **course.messages}:
@@ -103,24 +103,25 @@ class Sorter(Generic[T]):
             own.reshape(course.messages.get(name, STRAIGHT), now)
 
     def clear(self) -> None:
-        """The link is gone, and what was on it."""
+        """Drop everything in transit."""
         self._common.clear()
         for pipe in self._own.values():
             pipe.clear()
 
 
 HELD_OPEN_MAX = 256
-"""Connections that were closed in silence and whose other side must not know. A cut peer costs one every few seconds,
-at most; beyond this many the oldest is closed aloud, because descriptors are few."""
+"""The most connections held open behind a cut. A cut peer adds at most one every few seconds. Beyond this limit the
+oldest is really closed, to save file descriptors.
+"""
 
 SLACK_S = 0.001
-"""uvloop's timers count in milliseconds and may ring one early."""
+"""uvloop's timers count in milliseconds, and may fire one early."""
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
 
 class Direction(StrEnum):
-    """As this node sees it."""
+    """The direction of traffic, as seen from this node."""
 
     SEND = "send"
     RECEIVE = "receive"
@@ -135,23 +136,23 @@ _NONE = _Rules()
 
 
 class Transport(Protocol):
-    """What is held_open."""
+    """The part of a transport that ``close_when_healed`` needs."""
 
     def abort(self) -> None: ...
 
 
 class Lane:
-    """One direction of one link: a pipe and the timer that empties it. What it carries are calls."""
+    """One direction of one link: a pipe of callbacks, and the timer that calls each when it is due."""
 
     def __init__(self, rng: random.Random, clock: Clock, course: Course) -> None:
-        """``clock``: a true one, since it is the event loop that waits."""
+        """``clock`` must be a real clock, because the event loop does the waiting."""
         self._clock = clock
         self._pipe: Sorter[Callable[[], object]] = Sorter(rng, course)
         self._timer: asyncio.TimerHandle | None = None
 
     @property
     def is_straight(self) -> bool:
-        """Whoever would put something in may as well do it directly."""
+        """Whether the lane has no effect now, so that callers may bypass it."""
         return self._pipe.is_straight
 
     @property
@@ -167,7 +168,7 @@ class Lane:
         return self._pipe.effects
 
     def put(self, call: Callable[[], object], size_bytes: int, kind: Kind, name: str = "") -> None:
-        """``call`` is called when its time has come: at once, later, twice or never."""
+        """Call ``call`` at once, later, twice or never, as the faults dictate."""
         self._pipe.put(call, size_bytes, self._clock.now(), kind, name)
         self._deliver_due()
 
@@ -176,7 +177,7 @@ class Lane:
         self._deliver_due()
 
     def clear(self) -> None:
-        """The link is gone."""
+        """Drop everything in transit."""
         self._pipe.clear()
         self._deliver_due()
 
@@ -192,7 +193,7 @@ class Lane:
 
 
 class LinkFaults:
-    """The rules of one node, and its links' lanes."""
+    """One node's link faults, and the lanes that apply them."""
 
     def __init__(
         self,
@@ -202,7 +203,7 @@ class LinkFaults:
         names: Collection[str] = (),
         name_of: Callable[[bytes], str] = lambda body: "",
     ) -> None:
-        """``name_of``: what the body of a frame is called, one of ``names``; "" for what has no name."""
+        """``name_of`` returns the message type of a frame's body: one of ``names``, or "" if it has none."""
         self.name_of, self._names = name_of, names
         self._rng, self._clock = rng, clock if clock is not None else MonotonicClock()
         self._rules: dict[str, _Rules] = {}
@@ -213,10 +214,10 @@ class LinkFaults:
         self._changed = asyncio.Event()
         self._closing = False
 
-    # ---- for people and their tools
+    # ---- called by the fault port
 
     def set(self, document: dict[str, Any]) -> None:
-        """``PUT /faults/links``: replaces all rules. Raises ``BadRequest``."""
+        """Handle ``PUT /faults/links``, which replaces all rules. Raises ``BadRequest``."""
         rules = understood(document, dict[str, _Rules])
         for name, rule in rules.items():
             if not _NAME.fullmatch(name):
@@ -229,52 +230,52 @@ class LinkFaults:
         for lane, (name, direction) in list(self._lanes.items()):
             lane.reshape(self.shape(name, direction))
         for watcher in list(self._watchers):
-            if watcher in self._watchers:  # still: the one before may have ended it
+            if watcher in self._watchers:  # An earlier watcher may have removed it.
                 watcher()
         self._close_healed()
         self._changed.set()
         self._changed = asyncio.Event()
 
     def heal(self) -> None:
-        """What was held is delivered now."""
+        """Remove all rules, and deliver what was held."""
         self.set({})
 
     def status(self) -> dict[str, Any]:
-        """The rules that are in force, as they would be given."""
+        """Return the current rules, in the form that ``set`` takes."""
         rules: dict[str, Any] = msgspec.to_builtins(self._rules)
         return rules
 
     def effects(self) -> dict[str, dict[str, int]]:
-        """Peer → ``send lost`` and the like → how many messages and signs of life, since the node started."""
+        """Return, by peer, how often each effect (such as ``send lost``) has occurred since the node started."""
         total = {name: dict(counts) for name, counts in self._effects.items()}
         for lane, (name, direction) in self._lanes.items():
             _add(total.setdefault(name, {}), direction, lane)
         return {name: counts for name, counts in total.items() if counts}
 
-    # ---- for the links
+    # ---- called by the links
 
     def shape(self, name: str, direction: Direction) -> Course:
-        """What is in force."""
+        """Return the current faults for a peer and direction."""
         rules = self._rules.get(name, _NONE)
         return rules.send if direction is Direction.SEND else rules.receive
 
     def is_cut(self, name: str) -> bool:
-        """In either direction: no connection comes about, since each needs both."""
+        """Return whether either direction is cut. No connection can be established then."""
         return any(self.shape(name, direction).cut for direction in Direction)
 
     async def passage(self, name: str) -> None:
-        """Returns once a connection to ``name`` could come about."""
+        """Wait until the link to ``name`` is not cut."""
         while self.is_cut(name):
             await self._changed.wait()
 
     def lane(self, name: str, direction: Direction) -> Lane:
-        """A new one; give it back with ``close_lane``."""
+        """Create a lane. Release it with ``close_lane``."""
         lane = Lane(self._rng, self._clock, self.shape(name, direction))
         self._lanes[lane] = (name, direction)
         return lane
 
     def close_lane(self, lane: Lane) -> None:
-        """What is on it is lost."""
+        """Release a lane, and drop what is in transit on it."""
         name, direction = self._lanes.pop(lane)
         _add(self._effects.setdefault(name, {}), direction, lane)
         lane.clear()
@@ -287,13 +288,13 @@ class LinkFaults:
         self._watchers.pop(watcher, None)
 
     def close_when_healed(self, name: str, transport: Transport) -> None:
-        """Close ``transport`` once the way to ``name`` is open again: until then nothing can tell the other side."""
+        """Close ``transport`` once sending to ``name`` is no longer cut. Until then the peer must not notice."""
         self._held_open.append((name, transport))
         if self._closing or len(self._held_open) > HELD_OPEN_MAX:
             self._held_open.popleft()[1].abort()
 
     def close(self) -> None:
-        """The node stops, and with it every pretence: what is still open is closed."""
+        """Close all connections that are held open, because the node stops."""
         self._closing = True
         while self._held_open:
             self._held_open.popleft()[1].abort()
@@ -313,5 +314,5 @@ def _add(counts: dict[str, int], direction: Direction, lane: Lane) -> None:
 
 
 def name_in(identity: str) -> str:
-    """``n1.3f9a2c1b`` → ``n1``."""
+    """Return the name in an identity: ``n1`` for ``n1.3f9a2c1b``."""
     return identity.rpartition(".")[0] or identity

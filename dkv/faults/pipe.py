@@ -1,10 +1,11 @@
-"""What a bad link makes of what is put on it: when each thing comes out at the other end, and how often.
+"""Models one direction of a faulty link: when each item arrives, and how many times. It does no I/O.
 
-Pure: things of a size, ``now`` and a ``random.Random`` in, things out. A pipe is one direction of one link. What is
-put in takes its turn on the line (``rate_bytes_s``), is under way for ``delay_s`` and up to ``jitter_s`` more, and
-comes out in order, but for messages that were drawn to be overtaken. A cut pipe holds everything, as TCP does while
-packets do not get through, and lets it out when it is healed. Invariant: with ``loss`` 0 nothing is ever lost; without
-``reorder`` the order is kept; a change of shape counts for what is under way as if it were put in at that moment.
+An item waits for bandwidth (``rate_bytes_s``), and then travels for ``delay_s`` plus up to ``jitter_s``. Items arrive
+in order, except for messages that were drawn for reordering. A cut pipe holds everything until it is healed, as TCP
+does.
+
+Invariants: with ``loss`` 0 nothing is lost, and without ``reorder`` the order is kept. After a change of shape, items
+in transit are treated as if they had been put in at that moment.
 """
 
 from __future__ import annotations
@@ -22,15 +23,16 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 OVERTAKEN_S = 0.1
-"""How much longer than the others a message that is overtaken takes at most. Raft's heartbeat interval: else an idle
-link would have nothing that could overtake it."""
+"""The largest extra delay of a reordered message. It equals Raft's heartbeat interval, so that even on an idle link a
+message can overtake it.
+"""
 
 Seconds = Annotated[float, msgspec.Meta(ge=0.0, le=60.0)]
 Probability = Annotated[float, msgspec.Meta(ge=0.0, le=1.0)]
 
 
 class Shape(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """What one direction of a link does. ``loss``, ``duplicate``, ``reorder``: of each message."""
+    """The faults of one direction of a link. ``loss``, ``duplicate`` and ``reorder`` are probabilities per message."""
 
     cut: bool = False
     delay_s: Seconds = 0.0
@@ -42,29 +44,29 @@ class Shape(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
 
 
 STRAIGHT = Shape()
-"""What comes in goes out."""
+"""The shape of a link without faults."""
 
 
 class Kind(Enum):
-    """What may happen to a thing on its way."""
+    """The kind of an item, which decides the faults that can affect it."""
 
     MESSAGE = "message"
-    """Anything: it may be lost, come twice, be overtaken."""
+    """A message, which may be lost, duplicated or reordered."""
     SIGN = "sign"
-    """Of life; said again and again: it may be lost, but what TCP keeps in order stays in order."""
+    """A keep-alive. It is repeated, so it may be lost, but it is never duplicated or reordered."""
     STREAM = "stream"
-    """A part of a stream that TCP repairs: it comes once and in its place."""
+    """A part of a TCP stream, which arrives exactly once and in order."""
 
 
 class Pipe(Generic[T]):
-    """Things of type ``T`` on their way."""
+    """The items in transit on one direction of a link."""
 
     def __init__(self, rng: random.Random, shape: Shape = STRAIGHT) -> None:
         self.shape = shape
         self._bends = shape != STRAIGHT
         self.waiting_bytes = 0
         self.effects: dict[str, int] = {}
-        """What was done → to how many things."""
+        """The number of items that each effect was applied to."""
         self._rng = rng
         self._under_way: list[tuple[float, int, int, T]] = []
         self._sequence = 0
@@ -76,11 +78,11 @@ class Pipe(Generic[T]):
 
     @property
     def is_straight(self) -> bool:
-        """Nothing would happen to what is put in now: it need not be put in at all."""
+        """Whether the pipe is empty and has no faults, so that callers may bypass it."""
         return not self._bends and not self._under_way
 
     def put(self, thing: T, size_bytes: int, now: float, kind: Kind = Kind.MESSAGE) -> None:
-        """``thing`` sets out."""
+        """Put an item on the link."""
         for _ in range(self._copies(kind)):
             overtaken = kind is Kind.MESSAGE and self._draw("overtaken", self.shape.reorder)
             due = self._plan(thing, size_bytes, now, overtaken=overtaken)
@@ -90,18 +92,18 @@ class Pipe(Generic[T]):
                 self._count("delayed")
 
     def take_due(self, now: float) -> Iterator[T]:
-        """What has arrived by ``now``, in order; nothing while the pipe is cut. May be left off in the middle."""
+        """Yield the items that have arrived by ``now``, in order; none during a cut. The caller may stop early."""
         while self._under_way and self.next_due() <= now:
             _, _, size_bytes, thing = heapq.heappop(self._under_way)
             self.waiting_bytes -= size_bytes
             yield thing
 
     def next_due(self) -> float:
-        """When to look again; ``inf``: not before something changes."""
+        """Return when the next item arrives, or infinity if the pipe is empty or cut."""
         return self._under_way[0][0] if self._under_way and not self.shape.cut else float("inf")
 
     def reshape(self, shape: Shape, now: float) -> None:
-        """From now on ``shape``, for what is under way as well; what was drawn for it is not drawn again."""
+        """Change the faults, also for items in transit. Their loss and duplication are not drawn again."""
         if shape == self.shape:
             return
         under_way, self._under_way = sorted(self._under_way, key=lambda item: item[:2]), []
@@ -111,7 +113,7 @@ class Pipe(Generic[T]):
             self._plan(thing, size_bytes, now, overtaken=False)
 
     def clear(self) -> None:
-        """The link is gone, and what was on it."""
+        """Drop everything in transit."""
         self._under_way, self.waiting_bytes = [], 0
 
     def _copies(self, kind: Kind) -> int:

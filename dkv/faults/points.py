@@ -1,7 +1,7 @@
-"""Named places at which a node may be told to die at once, as a process dies to which nobody said good-bye.
+"""Crash points: named places in the code at which a test can make the node kill itself.
 
-Only shells pass a point (storage, files, host); a kernel knows of none. A point says *between what* the process ends:
-everything before its name has happened, nothing behind it has.
+Only code that does I/O has points (storage, files, the Raft host). A point's name says what has happened there, and
+what has not yet.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Protocol, TypeVar, cast
 
 Hit = Callable[[str], None]
-"""What a shell calls when it passes a point."""
+"""The function that code calls when it reaches a crash point."""
 
 POINTS = {
     "fsync": "About to flush a file or a directory: what was written to it since the last time is not durable.",
@@ -37,7 +37,7 @@ POINTS = {
     "apply.before": "An entry is committed; this node is about to apply it.",
     "apply.after": "An entry is applied in memory; nobody was told.",
 }
-"""Name → what is true there."""
+"""What is true at each point. A turn is one round of the Raft host: it persists, sends, and then answers."""
 
 
 class Machine(Protocol):
@@ -48,16 +48,16 @@ M = TypeVar("M", bound=Machine)
 
 
 def kill_self() -> None:
-    """SIGKILL: no handler, no flush, no farewell."""
+    """Kill this process with SIGKILL, so that no handler runs and nothing is flushed."""
     os.kill(os.getpid(), signal.SIGKILL)
 
 
 def pass_by(name: str) -> None:
-    """The ``Hit`` of a node without faults."""
+    """Do nothing. This is the ``Hit`` of a node without faults."""
 
 
 class Points:
-    """Counts passages, and kills at those that were armed. From any thread."""
+    """Counts the hits of each crash point, and kills the process at armed ones. Thread-safe."""
 
     def __init__(self, kill: Callable[[], None] = kill_self) -> None:
         self._kill = kill
@@ -66,16 +66,16 @@ class Points:
         self._armed: dict[str, tuple[int, int]] = {}
 
     def arm(self, wanted: Mapping[str, Mapping[str, int]]) -> None:
-        """``{point: {"kill_at": k}}``: die at the k-th passage from now.
+        """Arm points, given as ``{point: {"kill_at": k}}``, to kill the process at the k-th hit from now.
 
-        Replaces all that was armed. ``ValueError``: nothing was changed.
+        This replaces all armed points. An invalid document raises ``ValueError`` and changes nothing.
         """
         checked = {name: _kill_at(name, order) for name, order in wanted.items()}
         with self._lock:
             self._armed = {name: (k, self._hits[name] + k) for name, k in checked.items()}
 
     def hit(self, name: str) -> None:
-        """The process is at ``name``."""
+        """Count a hit, and kill the process if this is the armed one."""
         assert name in POINTS, f"{name} is no point"
         with self._lock:
             self._hits[name] += 1
@@ -84,12 +84,12 @@ class Points:
             self._kill()
 
     def status(self) -> dict[str, dict[str, int]]:
-        """As armed last."""
+        """Return the armed points, as they were given."""
         with self._lock:
             return {name: {"kill_at": k} for name, (k, _) in self._armed.items()}
 
     def hits(self) -> dict[str, int]:
-        """How often each point was passed since the start; all names."""
+        """Return how often each point was hit since the start, including those with none."""
         with self._lock:
             return {name: self._hits[name] for name in POINTS}
 
@@ -104,7 +104,7 @@ def _kill_at(name: str, order: object) -> int:
 
 
 def with_apply_points(machine: type[M], points: Points) -> type[M]:
-    """``machine`` with a point before and after each applied entry."""
+    """Return a subclass of ``machine`` that hits a point before and after each applied entry."""
 
     def apply(self: M, index: int, payload: bytes) -> Any:
         points.hit("apply.before")

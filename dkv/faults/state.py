@@ -1,4 +1,4 @@
-"""All faults of one node, as the fault port sees them: four parts, each replaced as a whole, all healed at once."""
+"""The state behind the fault port. Each of its four parts is replaced as a whole, and all are healed together."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from dkv.runtime.files import OS_FILES, Files
 
 
 class Faults:
-    """Made once, before every organ that it is handed to."""
+    """The node's injected faults of links, clock and disk, and its crash points. Created before their users."""
 
     def __init__(self, rng: random.Random, links: LinkFaults | None = None) -> None:
-        """``links``: ones that can tell messages apart."""
+        """Pass ``links`` to supply link faults that know the message types."""
         self.links = links if links is not None else LinkFaults(rng)
         self.clock = ClockFaults()
         self.points = Points()
@@ -32,11 +32,11 @@ class Faults:
 
     @property
     def parts(self) -> list[str]:
-        """What ``set`` knows."""
+        """The names of the parts that ``set`` accepts."""
         return list(self._parts)
 
     def set(self, part: str, document: Any) -> None:
-        """Replace one part's faults. Raises ``BadRequest``, and nothing was changed."""
+        """Replace one part's faults. An invalid document raises ``BadRequest`` and changes nothing."""
         if not isinstance(document, dict):
             raise BadRequest(f"/faults/{part} takes a JSON object. No fault was changed.")
         try:
@@ -45,14 +45,14 @@ class Faults:
             raise BadRequest(f"{error}. No fault was changed.") from None
 
     def heal(self) -> None:
-        """All of them. What links held is delivered; a clock keeps what it gained (see ``clock``)."""
+        """Remove all faults. Held messages are delivered, and the monotonic clock keeps its offset."""
         self.links.heal()
         self.clock.heal()
         self.disk.heal()
         self.points.arm({})
 
     def status(self) -> dict[str, Any]:
-        """What is in force; ``hits``: how often each point was passed; ``effects``: see ``LinkFaults``."""
+        """Return the current faults, the ``hits`` of each crash point, and the ``effects`` of link faults."""
         return {
             "links": self.links.status(),
             "clock": self.clock.status(),
@@ -64,5 +64,5 @@ class Faults:
 
 
 def files_of(faults: Faults | None) -> Files:
-    """The disk that an organ writes to: the operating system's, or a node under test's own."""
+    """Return the ``Files`` to write through: the faulty disk's if there are faults, else the operating system's."""
     return OS_FILES if faults is None else faults.disk.files

@@ -1,1 +1,1 @@
-"""What a process needs of its machine: clock, files, logs, metrics, memory, TLS."""
+"""A process's access to its machine: clock, files, logs, metrics, memory and TLS."""

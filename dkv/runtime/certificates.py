@@ -1,12 +1,13 @@
-"""A node's certificate and the authorities that it believes, as TLS contexts; and TLS's errors in plain words.
+"""Builds TLS contexts from a node's certificate and its trusted authorities, and explains TLS errors in plain words.
 
-One certificate serves for HTTP and for the links between nodes. Clients of HTTP need none; nodes show theirs to each
-other. Between nodes the authority and the node's name are checked, and not the address, which may change.
+One certificate serves both HTTP and the links between nodes. HTTP clients need none, but nodes present theirs to each
+other. Between nodes, the authority and the node's name are verified, but not the address, which may change.
 
-Files are taken up only after a handshake of the node with itself has succeeded, and always into new contexts. So half a
-renewal, or a wrong one, leaves the node with what it had.
+Files are accepted only after the node has completed a handshake with itself, and are always loaded into new contexts.
+So a half-finished or wrong renewal leaves the old certificate in use.
 
-Every context that verifies a certificate is made here, the clients' and the testbed's too, so all apply the same rules.
+Every context that verifies a certificate is made here, including the clients' and the testbed's, so all apply the same
+rules.
 """
 
 from __future__ import annotations
@@ -45,11 +46,11 @@ _REASONS: Final = {
     "WRONG_VERSION_NUMBER": _NO_TLS,
     "RECORD_LAYER_FAILURE": _NO_TLS,
 }
-"""By the end of OpenSSL's name for the reason, whose beginning differs between its versions."""
+"""Explanations by the suffix of OpenSSL's reason code, whose prefix differs between versions."""
 
 
 def explain(error: BaseException) -> str:
-    """Why a connection failed, as a clause."""
+    """Return why a connection failed, as a clause for an error message."""
     if isinstance(error, ssl.SSLCertVerificationError):
         clock = f"by this machine's clock, which says {datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
         if error.verify_code == _EXPIRED:
@@ -68,8 +69,10 @@ def explain(error: BaseException) -> str:
 
 
 def misnamed(certificate: Mapping[str, Any], node: str) -> str:
-    """Why this is not the certificate of the node of that name; empty if it is. Its common name or one of its DNS names
-    must be the node's, or begin with it, as ``n1.dkv.example`` does."""
+    """Return why the certificate does not belong to ``node``, or "" if it does.
+
+    Its common name or one of its DNS names must have the node's name as the first label, as ``n1.dkv.example`` does.
+    """
     names = [text for part in certificate.get("subject", ()) for kind, text in part if kind == "commonName"]
     names += [text for kind, text in certificate.get("subjectAltName", ()) if kind == "DNS"]
     if any(name.partition(".")[0].lower() == node.lower() for name in names):
@@ -78,14 +81,19 @@ def misnamed(certificate: Mapping[str, Any], node: str) -> str:
 
 
 def trusting(file: str | os.PathLike[str] | None = None, *, pem: str | None = None) -> ssl.SSLContext:
-    """A client's context that believes the authorities in ``file`` or ``pem``; without both, those of the system.
-    Raises ``OSError``."""
+    """Return a client context that trusts the authorities in ``file`` or ``pem``, or else the system's.
+
+    Raises ``OSError``.
+    """
     return _with_our_rules(ssl.create_default_context(cafile=file, cadata=pem))
 
 
 def _with_our_rules(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Python 3.13 changed both flags, so neither is left to Python. As for curl and Go, an intermediate is believed
-    without its root, and an authority needs no keyUsage or key identifier: ``openssl req -x509`` writes no keyUsage."""
+    """Set the two verification flags whose defaults Python 3.13 changed.
+
+    As in curl and Go, an intermediate is trusted without its root, and an authority needs no keyUsage or key
+    identifier, because ``openssl req -x509`` writes no keyUsage.
+    """
     context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
     return context
 
@@ -108,8 +116,9 @@ class Link(NamedTuple):
 
 
 class Contexts(NamedTuple):
-    """``serving`` is for clients of HTTP, ``accepting`` for links that others dial, and ``dialling`` for all that this
-    node begins."""
+    """A node's TLS contexts: ``serving`` for HTTP clients, ``accepting`` for incoming links from other nodes, and
+    ``dialling`` for outgoing connections.
+    """
 
     serving: ssl.SSLContext
     accepting: ssl.SSLContext
@@ -117,16 +126,18 @@ class Contexts(NamedTuple):
 
 
 class Certificates:
-    """The TLS of the node named ``node``. ``plain_peers``: other nodes may be without TLS, as they are while it is
-    switched on node by node. Raises ``StartupError`` for files that the others would refuse."""
+    """The TLS files and contexts of the node named ``node``. Raises ``StartupError`` if peers would refuse the files.
+
+    ``plain_peers`` allows other nodes without TLS, as is needed while TLS is switched on node by node.
+    """
 
     def __init__(self, cert: Path, key: Path, ca: Path, node: str, *, plain_peers: bool = False) -> None:
         self.files = (cert, key, ca)
         self.plain_peers = plain_peers
         self.problem = ""
-        """Why the files as they are now cannot be used; empty if they are in use."""
+        """Why the files on disk cannot be used, or "" if they are in use."""
         self.refusals = 0
-        """Handshakes that failed."""
+        """The number of failed handshakes."""
         self._node = node
         self.load()
 
@@ -164,16 +175,16 @@ class Certificates:
 
 
 def _no_password() -> NoReturn:
-    """Without this, OpenSSL would ask at the terminal."""
+    """Refuse an encrypted key. Without this callback, OpenSSL would prompt at the terminal."""
     raise OSError("the key is encrypted")
 
 
 def _first_to_end(contexts: Contexts, verified: Sequence[Link]) -> Link:
-    """The link of the node's chain that expires first.
+    """Return the certificate of the node's chain that expires first.
 
-    ``verified`` stops at the first authority that is believed. Clients may believe the root alone, so the chain up to
-    the root counts where --tls-ca has it. An authority that is there twice, renewed with its name and key, lasts as
-    long as its later certificate, to which OpenSSL turns when the earlier one has expired.
+    ``verified`` stops at the first trusted authority. Clients may trust only the root, so the chain up to the root
+    counts if --tls-ca has it. An authority that is listed twice, renewed with the same name and key, lasts as long as
+    its later certificate, which OpenSSL uses once the earlier one has expired.
     """
     authorities = contexts.dialling.get_ca_certs(binary_form=True)
     to_root = _chain_under(authorities, contexts.serving, needs_root=True)
@@ -188,7 +199,7 @@ def _first_to_end(contexts: Contexts, verified: Sequence[Link]) -> Link:
 
 
 def _chain_under(authorities: Sequence[bytes], serving: ssl.SSLContext, *, needs_root: bool) -> list[Link]:
-    """The chain that a client verifies which believes only these authorities; empty if that client refuses."""
+    """Return the chain that a client verifies if it trusts only these authorities, or [] if it refuses."""
     if not authorities:
         return []
     client = _with_our_rules(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
@@ -203,7 +214,10 @@ def _chain_under(authorities: Sequence[bytes], serving: ssl.SSLContext, *, needs
 
 
 def _verified_chain(dialler: ssl.SSLObject) -> list[Link]:
-    """The method is public only from Python 3.13 on, and there gives no dates. The inner one is there since 3.10."""
+    """Return a connection's verified chain, with dates.
+
+    This uses a private method, present since Python 3.10. The public one needs 3.13 and gives no dates.
+    """
     links = []
     for certificate in cast(Any, dialler)._sslobj.get_verified_chain():
         fields = certificate.get_info()
@@ -214,7 +228,7 @@ def _verified_chain(dialler: ssl.SSLObject) -> list[Link]:
 
 
 def _shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> ssl.SSLObject:
-    """A handshake in memory; returns the client's end. Raises ``ssl.SSLError``."""
+    """Perform a handshake in memory, and return the client's end. Raises ``ssl.SSLError``."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     dialler, acceptor = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
     for side in (dialler, acceptor) * 3:  # TLS 1.3 takes two rounds, and three if it has to agree on a curve first.

@@ -8,14 +8,14 @@ NEVER: Final = float("inf")
 
 
 class Clock(Protocol):
-    """Seconds that never go backwards, from an origin of its own."""
+    """A monotonic clock in seconds, with an arbitrary origin."""
 
     def now(self) -> float:
         """Seconds since this clock's origin."""
         ...
 
     def until(self, due: float) -> float:
-        """For the loop's timers: how many real seconds from now this clock will show ``due``; never negative."""
+        """Return the real seconds until this clock shows ``due``, for the event loop's timers. Never negative."""
         ...
 
 
@@ -23,7 +23,7 @@ class MonotonicClock:
     """The machine's monotonic clock, the one that asyncio's loops use as well."""
 
     now = staticmethod(time.monotonic)
-    """Seconds since boot. Not wrapped: each log entry asks for the time some forty times."""
+    """Seconds since boot. It has no wrapper, because the time is read about forty times per log entry."""
 
     def until(self, due: float) -> float:
         return max(0.0, due - time.monotonic())

@@ -8,15 +8,15 @@ from typing import Final
 
 _LEAST_S: Final = 0.0005
 BUCKETS_S: Final = tuple(_LEAST_S * 2**i for i in range(14))
-"""0.5 ms … 4.1 s: the library's own begin at 5 ms, where a local write has long ended."""
+"""The buckets, from 0.5 ms to 4.1 s. prometheus_client's begin at 5 ms, far above the time of a local write."""
 
 METHODS: Final = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"})
 OTHER_METHOD: Final = "OTHER"
-"""For methods that strangers invent: a label's values must be few."""
+"""The label for all unknown methods, which keeps the number of label values small."""
 
 
 class Distribution:
-    """One histogram: durations in seconds."""
+    """A histogram of durations in seconds."""
 
     __slots__ = ("_counts", "_sum_s")
 
@@ -25,23 +25,23 @@ class Distribution:
         self._sum_s = 0.0
 
     def observe(self, duration_s: float) -> None:
-        """One more."""
+        """Count one duration."""
         self._counts[0 if duration_s <= _LEAST_S else bisect_left(BUCKETS_S, duration_s)] += 1
         self._sum_s += duration_s
 
     def buckets(self) -> list[tuple[str, float]]:
-        """Upper bound → how many were at or below it, as Prometheus wants them."""
+        """Return each bucket's upper bound and cumulative count, as Prometheus expects them."""
         bounds = [*map(repr, BUCKETS_S), "+Inf"]
         return list(zip(bounds, accumulate(self._counts), strict=True))
 
     @property
     def sum_s(self) -> float:
-        """Of all that was observed."""
+        """The sum of all observed durations."""
         return self._sum_s
 
 
 class RouteMeter:
-    """One route's requests. ``template`` is the route's pattern (``/v1/kv/{key}``): keys must not become labels."""
+    """Counts one route's requests. ``template`` is its pattern (``/v1/kv/{key}``), since keys must not be labels."""
 
     __slots__ = ("counts", "durations", "template")
 
@@ -51,7 +51,7 @@ class RouteMeter:
         self.durations = Distribution()
 
     def observe(self, method: str, status: int, duration_s: float) -> None:
-        """One request answered."""
+        """Count one answered request."""
         key = (method if method in METHODS else OTHER_METHOD, status)
         self.counts[key] = self.counts.get(key, 0) + 1
         self.durations.observe(duration_s)

@@ -17,7 +17,7 @@ from typing import Protocol
 from dkv.runtime.linux import release_pages, sync, sync_data
 
 WRITEBACK_BYTES = 1024 * 1024
-"""How much is written before the disk is told to begin with it."""
+"""Writeback to the disk is started after each this many bytes."""
 
 
 class Writable(Protocol):
@@ -26,7 +26,7 @@ class Writable(Protocol):
     def write(self, data: bytes) -> None: ...
 
     def sync(self) -> None:
-        """Everything written is on disk on return; the name is not yet."""
+        """Make the written bytes durable. The file's name needs ``fsync_directory`` as well."""
         ...
 
     def close(self) -> None: ...
@@ -49,26 +49,26 @@ class Overwritable(Protocol):
 
 
 class Readable(Protocol):
-    """A file to read; stays readable when its name goes."""
+    """A file open for reading. It stays readable after it is deleted or renamed."""
 
     size_bytes: int
 
     def read_at(self, offset: int, size_bytes: int) -> bytes:
-        """Fewer bytes only at the end of the file. From any thread."""
+        """Read from ``offset``. The result is short only at the end of the file. Thread-safe."""
         ...
 
     def close(self) -> None: ...
 
 
 class Files(Protocol):
-    """Raises ``OSError`` everywhere; what was written can be read at once, durable or not."""
+    """File system operations, all of which may raise ``OSError``. Written data is readable before it is durable."""
 
     def create(self, path: Path) -> Writable:
-        """An empty file at ``path``, in the place of any other."""
+        """Create an empty file, replacing any file of that name."""
         ...
 
     def overwrite(self, path: Path) -> Overwritable:
-        """A file that exists."""
+        """Open an existing file for writing in place."""
         ...
 
     def open(self, path: Path) -> Readable: ...
@@ -84,12 +84,12 @@ class Files(Protocol):
         ...
 
     def free_bytes(self, directory: Path) -> int:
-        """What an ordinary user may still write."""
+        """Return the free space that is available to an unprivileged user."""
         ...
 
 
 def replace_file(files: Files, path: Path, data: bytes) -> None:
-    """A small file's whole content, in one step, durable on return. Raises ``OSError``."""
+    """Replace a small file atomically and durably. Raises ``OSError``."""
     part = path.with_suffix(".part")
     file = files.create(part)
     try:
@@ -102,34 +102,34 @@ def replace_file(files: Files, path: Path, data: bytes) -> None:
 
 
 def make_directory(files: Files, directory: Path) -> None:
-    """``directory``, and whatever is missing above it, durable on return. Raises ``OSError``.
+    """Create ``directory`` and its missing parents, durably. Raises ``OSError``.
 
-    The name of what is there already is made durable as well: whoever made it may have been killed before that.
+    The deepest directory that already exists is synced too, because its creator may have been killed before that.
     """
     path = [directory, *directory.parents]
     there = next((number for number, each in enumerate(path) if each.exists()), len(path) - 1)
-    with suppress(OSError):  # of a parent that is not ours, such as the one above a mounted volume
+    with suppress(OSError):  # The parent may not be ours, as above a mounted volume.
         files.fsync_directory(path[there].parent)
     for each in reversed(path[:there]):
         try:
             each.mkdir(0o700 if each == directory else 0o777)
         except FileExistsError:
-            os.stat(each)  # made by somebody else, or a link that leads nowhere: that is told here
-        with suppress(PermissionError):  # who may write there and not read cannot sync it
+            os.stat(each)  # Another process made it. This raises if it is a dangling link.
+        with suppress(PermissionError):  # A parent that is writable but not readable cannot be synced.
             files.fsync_directory(each.parent)
     if not directory.is_dir():
         raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(directory))
 
 
 def write_all(fd: int, data: bytes) -> None:
-    """All of ``data`` at the file's position: a nearly full disk takes a part first, then fails."""
+    """Write all of ``data``, repeating after short writes: a nearly full disk takes a part, and then fails."""
     rest = memoryview(data)
     while rest:
         rest = rest[os.write(fd, rest) :]
 
 
 def write_all_at(fd: int, offset: int, data: bytes) -> None:
-    """The same at ``offset``."""
+    """Like ``write_all``, but at ``offset``."""
     done = os.pwrite(fd, data, offset)
     while done < len(data):
         done += os.pwrite(fd, data[done:], offset + done)
@@ -187,8 +187,10 @@ OS_FILES: Files = OsFiles()
 
 
 class _NewFile:
-    """Its pages are handed to the disk while they come. Otherwise all of them would wait for the one fsync at the end,
-    and whoever else calls fsync on that disk (the log, every turn) would wait behind them."""
+    """A ``Writable`` that starts writeback while it grows.
+
+    Otherwise all pages would wait for the final fsync, and the log's fsyncs on the same disk would queue behind them.
+    """
 
     def __init__(self, path: Path) -> None:
         self._fd = os.open(path, os.O_CREAT | os.O_TRUNC | os.O_WRONLY, 0o600)

@@ -1,8 +1,8 @@
-"""The node's log: one JSON object a line, written by a thread of its own.
+"""The node's log: one JSON object per line, written by a dedicated thread.
 
-Strategy: the loop only puts a record into a bounded queue; a thread formats and writes it. A full queue (a pipe that
-nobody reads) drops lines and counts them: a blocked log must never block the loop (etcd-io/etcd#22214: reads hung while
-health stayed green). The next line that gets through carries ``dropped``.
+The event loop only puts records into a bounded queue. If the queue is full, as with a pipe that is not read, lines are
+dropped and counted, and the next line has the field ``dropped``. A blocked log must never block the loop: in
+etcd-io/etcd#22214, reads hung while the health check passed.
 """
 
 from __future__ import annotations
@@ -28,25 +28,25 @@ STOP_S: Final = 2.0
 
 REMIND_S: Final = 60.0
 REMIND_S_MAX: Final = 3600.0
-"""What goes on is told at once, a minute later, and then ever more seldom, up to once an hour."""
+"""A lasting condition is logged at once, again after a minute, and then at doubling intervals of up to an hour."""
 
 REMINDERS_MAX: Final = 256
-"""Strangers can give cause for any number of different lines; the oldest is forgotten, and may be told anew."""
+"""The most conditions remembered, since outside traffic can cause any number. The oldest is forgotten."""
 
 _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "dropped", "taskName"}
-"""What every record has; whatever else is on one came in by ``extra`` and becomes a field."""
+"""The attributes of every log record. Any other came from ``extra``, and becomes a field."""
 
 _FORMATTER: Final = logging.Formatter()
 
 
 class Reminders:
-    """What was told lately, so that a condition which goes on does not fill the log."""
+    """Limits how often each lasting condition is logged."""
 
     def __init__(self) -> None:
         self._told: dict[Hashable, tuple[float, float]] = {}
 
     def is_due(self, what: Hashable, now: float) -> bool:
-        """Whether to tell ``what`` now; the caller does so if it is."""
+        """Return whether ``what`` should be logged now, and if so, record that it was."""
         due, pause_s = self._told.get(what, (now, REMIND_S))
         if now < due:
             return False
@@ -57,14 +57,14 @@ class Reminders:
 
 
 class LineFormatter:
-    """Record → one line of JSON (bytes, with its newline). Never raises."""
+    """Formats a record as one line of JSON, in bytes with a newline. It never raises."""
 
     def __init__(self, node: str) -> None:
         self._node = node
         self._encode = msgspec.json.Encoder(enc_hook=repr).encode
 
     def line(self, record: logging.LogRecord) -> bytes:
-        """``ts level event node logger``, then the fields of ``extra``, then ``traceback``."""
+        """Return the line: ``ts level event node logger``, then the fields of ``extra``, then ``traceback``."""
         fields: dict[str, Any] = {
             "ts": datetime.fromtimestamp(record.created, UTC).strftime("%Y-%m-%dT%H:%M:%S.")
             + f"{int(record.msecs):03d}Z",
@@ -85,7 +85,7 @@ class LineFormatter:
 
 
 class _DroppingQueueHandler(QueueHandler):
-    """The loop's side: never waits."""
+    """A logging handler that queues records, and drops them instead of waiting when the queue is full."""
 
     def __init__(self, lines: queue.Queue[logging.LogRecord | None]) -> None:
         super().__init__(lines)
@@ -93,7 +93,7 @@ class _DroppingQueueHandler(QueueHandler):
         self._unreported = 0
 
     def prepare(self, record: logging.LogRecord) -> logging.LogRecord:
-        """Make it independent of what the caller may change, or what a traceback would keep alive."""
+        """Copy the record without its arguments, which may change, and its traceback, which keeps objects alive."""
         record = copy.copy(record)
         record.msg, record.args = record.getMessage(), None
         if record.exc_info:
@@ -114,7 +114,7 @@ class _DroppingQueueHandler(QueueHandler):
 
 
 class Log:
-    """A log that runs. ``stop`` it at the end."""
+    """The running log: its queue and its writer thread. Call ``stop`` at the end."""
 
     def __init__(self, fd: int, node: str, lines_max: int) -> None:
         self._fd = fd
@@ -128,7 +128,7 @@ class Log:
 
     @property
     def dropped(self) -> int:
-        """Lines that were lost: the queue was full, or the file did not take them."""
+        """The number of lines lost to a full queue or a failed write."""
         return self.entrance.dropped + self._unwritten
 
     def stop(self) -> None:
@@ -149,12 +149,12 @@ class Log:
             try:
                 while line:
                     line = line[os.write(self._fd, line) :]
-            except OSError:  # the reader of the pipe is gone, or the disk is full: nobody to tell
+            except OSError:  # The pipe's reader is gone or the disk is full, so this cannot be reported.
                 self._unwritten += 1
 
 
 def is_blocked() -> bool:
-    """Whether lines are being lost, because the writer does not come round to them."""
+    """Return whether the log's queue is full, so that lines are being lost."""
     return any(
         isinstance(handler, _DroppingQueueHandler) and isinstance(handler.queue, queue.Queue) and handler.queue.full()
         for handler in logging.getLogger().handlers
@@ -163,7 +163,7 @@ def is_blocked() -> bool:
 
 def setup(node: str, *, level: str = "info", path: Path | None = None, lines_max: int = QUEUE_LINES_MAX) -> Log:
     """Send all logging of this process to stderr, or append it to ``path``. Raises ``OSError`` for a bad path."""
-    # A descriptor of our own: no lock of sys.stderr can be held by our thread when the interpreter ends.
+    # Use a separate descriptor, so that the writer thread holds no lock of sys.stderr when the interpreter exits.
     fd = os.dup(2) if path is None else os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
     log = Log(fd, node, lines_max)
     root = logging.getLogger()

@@ -23,7 +23,7 @@ def memory_bytes(root: Path = Path("/")) -> int:
 
 
 def share_of_memory(share: float) -> int:
-    """``share`` of it, in whole bytes."""
+    """Return ``share`` of ``memory_bytes()``, in whole bytes."""
     return int(memory_bytes() * share)
 
 
@@ -40,6 +40,6 @@ def parse_size(text: str) -> int | None:
 
 
 def format_size(size_bytes: int) -> str:
-    """As ``1.5 GiB``."""
+    """Format a size as ``1.5 GiB``."""
     power = min(max(size_bytes.bit_length() - 1, 0) // 10, len(_PREFIXES))
     return f"{size_bytes / 1024**power:.1f} {_PREFIXES[power - 1]}iB" if power else f"{size_bytes} B"

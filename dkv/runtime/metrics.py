@@ -1,9 +1,11 @@
-"""Every metric of a node: name, help, labels, buckets. The only file that names prometheus_client.
+"""Defines every metric of a node, with its name, help and labels. Only this module imports prometheus_client.
 
-Strategy: what happens is counted in plain numbers (0.5 µs an observation; the library's own histogram and counter with
-their locks cost 3 µs a request), what *is* (term, indices, pending proposals) is asked for as one ``Figures``; both are
-turned into the library's families only when somebody scrapes.
-Invariant: one thread observes a ``Distribution``. About 20 of them in all: each is 17 lines of every scrape.
+Events are counted in plain numbers, at 0.5 µs per observation; the library's histogram and counter take locks, and cost
+3 µs per request. Current values, such as the term, are fetched as one ``Figures``. Both are converted to the library's
+metric families only during a scrape.
+
+Invariant: only one thread observes each ``Distribution``. There are only about 20, since each adds 17 lines to a
+scrape.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ class GossipFigures(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class GroupFigures:
-    """One Raft group. From ``has_leader`` on they are None unless this node has a replica that serves."""
+    """One Raft group's metrics. The fields from ``has_leader`` on are None unless this node has a serving replica."""
 
     id: int
     slots: int
@@ -78,7 +80,7 @@ class Figures:
     log_entries: int = 0
     keys: int = 0
     peer_match_index: Mapping[str, int] = field(default_factory=dict)
-    """Peer's name → index; a leader's only."""
+    """The match index by peer name. Only a leader has any."""
     gossip: GossipFigures | None = None
     """None: the node does not gossip yet."""
     voters: int | None = None
@@ -92,7 +94,7 @@ class Figures:
     certificate_expires_at_s: float | None = None
     failed_handshakes: int | None = None
     troubles: Mapping[str, bool] = field(default_factory=dict)
-    """Code → whether the node has it."""
+    """Whether each trouble is present, by its code."""
     groups: Sequence[GroupFigures] = ()
     is_settled: bool | None = None
     moving_slots: int | None = None
@@ -214,7 +216,7 @@ class Metrics:
         self.fsync_duration = Distribution()
         self.eventloop_lag = Distribution()
         self.refused_connections = 0
-        """Of clients; whoever refuses one adds it."""
+        """The number of refused client connections. The code that refuses one increments it."""
         self.anonymous_requests = 0
         self.plain_requests = 0
         self._build = {"version": version, "python": platform.python_version()}
@@ -228,31 +230,31 @@ class Metrics:
         self._registry.register(_Scrape(self._families))
 
     def peer_round_trip(self, peer: str) -> Distribution:
-        """One peer's; keep it."""
+        """Return a peer's histogram of round trips. The caller may keep it."""
         return self._round_trips.setdefault(peer, Distribution())
 
     def forget_peer(self, peer: str) -> None:
-        """A peer that was removed from the cluster."""
+        """Drop the metrics of a peer that was removed from the cluster."""
         self._round_trips.pop(peer, None)
 
     def route(self, template: str) -> RouteMeter:
-        """One route's; keep it."""
+        """Return a route's meter. The caller may keep it."""
         return self._routes.setdefault(template, RouteMeter(template))
 
     def watch_in_flight(self, source: Callable[[], int]) -> None:
-        """``source``: HTTP requests that are being served; asked at each scrape."""
+        """Set the function that gives the number of HTTP requests in progress, at each scrape."""
         self._in_flight = source
 
     def watch_watchers(self, source: Callable[[], int]) -> None:
-        """``source``: clients that watch keys; asked at each scrape."""
+        """Set the function that gives the number of watching clients, at each scrape."""
         self._watchers = source
 
     def watch(self, source: Callable[[], Figures]) -> None:
-        """``source`` is asked at each scrape."""
+        """Set the function that gives the node's figures, at each scrape."""
         self._figures = source
 
     def expose(self, accept: str) -> tuple[bytes, str]:
-        """(body, content type), in the format that the ``Accept`` header asks for."""
+        """Return the body and content type of a scrape, in the format that the ``Accept`` header asks for."""
         encode, content_type = choose_encoder(accept)
         return encode(self._registry), content_type
 
@@ -324,7 +326,7 @@ class Metrics:
 
 
 class _Scrape(Collector):
-    """The door through which the library asks."""
+    """Adapts a function to prometheus_client's ``Collector``."""
 
     def __init__(self, families: Callable[[], Iterable[Metric]]) -> None:
         self._families = families

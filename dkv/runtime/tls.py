@@ -32,13 +32,13 @@ RECORD_BYTES: Final = 16 * 1024
 """The most that one record holds, so one read of this size leaves nothing of a record behind."""
 
 SHORT_BYTES: Final = 448
-"""A read of this size takes its room from Python's pools, where a whole record's would come from ``malloc``."""
+"""Reads of this size allocate from Python's small-object pools; reading a whole record would call ``malloc``."""
 
 SLICE_BYTES: Final = 4 * RECORD_BYTES
-"""Encrypted at once. A memory buffer never shrinks, so this is what a large write leaves behind."""
+"""The most bytes encrypted at a time. A memory buffer never shrinks, so a large write leaves this much allocated."""
 
 STEPS_PER_PASS: Final = 4
-"""A step of a handshake takes up to a millisecond. Hundreds in one pass would hold the loop until elections begin."""
+"""The most handshake steps per pass of the loop. Each takes up to 1 ms, and hundreds would cause elections."""
 
 
 @mypyc_attr(native_class=False)
@@ -48,12 +48,15 @@ class TlsRefused(OSError):
 
 @mypyc_attr(native_class=False)
 class NoTls(TlsRefused):
-    """The other side did not say a word of TLS."""
+    """The other side did not speak TLS."""
 
 
 class Buffers:
-    """OpenSSL's way in and out. Invariant: a connection leaves both empty before it calls anything but OpenSSL, so that
-    any number of connections in one thread may share them."""
+    """OpenSSL's input and output buffers.
+
+    Invariant: a connection empties both before it calls anything but OpenSSL. So all connections of a thread can share
+    them.
+    """
 
     def __init__(self) -> None:
         self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -61,8 +64,10 @@ class Buffers:
 
 
 class Pacer:
-    """Gives the connections of one port their turns: a few handshakes with each pass of the loop, and all short reads
-    together. Each connection waits here once at most, so their limit bounds it."""
+    """Schedules the TLS work of one port: a few handshake steps per pass of the loop, and all short reads together.
+
+    A connection is queued here at most once, so the limit on connections bounds the queues.
+    """
 
     def __init__(self) -> None:
         self.buffers = Buffers()
@@ -129,7 +134,7 @@ class TlsLayer(asyncio.Protocol):
         self._has_heard = self._is_secure = self._is_plain = self._is_given_up = self._has_ended = False
         self._early = b""
         self._received = self._decrypted = b""
-        """What OpenSSL has not seen yet, and what the protocol has not."""
+        """Bytes that are not yet decrypted, and bytes that are not yet delivered."""
         self._error: Exception | None = None
 
     # What the socket's transport calls
@@ -180,7 +185,7 @@ class TlsLayer(asyncio.Protocol):
                 )
             elif not self._tls.server_side:
                 self._error = NoTls("the other side hung up without a word of TLS: it may have no certificate")
-        # The two hold each other, and a node collects such cycles seldom.
+        # Break the reference cycle with the protocol, since a node seldom runs the garbage collector.
         protocol, self._protocol = self._protocol, asyncio.Protocol()
         protocol.connection_lost(self._error or error)
 
@@ -219,7 +224,7 @@ class TlsLayer(asyncio.Protocol):
         self.deliver()
 
     def decrypt(self) -> None:
-        """All that was received. OpenSSL keeps the beginning of a record whose rest is still on its way."""
+        """Decrypt all received bytes. OpenSSL keeps an incomplete record until the rest arrives."""
         received, self._received = self._received, b""
         if not received or self._raw.is_closing():
             return
@@ -241,7 +246,7 @@ class TlsLayer(asyncio.Protocol):
         self._flush()  # A record may call for an answer of TLS's own.
 
     def deliver(self) -> None:
-        """All that was decrypted, unless the connection was closed meanwhile."""
+        """Pass the decrypted bytes to the protocol, unless the connection was closed meanwhile."""
         data, self._decrypted = self._decrypted, b""
         if self._raw.is_closing():
             return
@@ -255,7 +260,7 @@ class TlsLayer(asyncio.Protocol):
         if self._buffers.outgoing.pending:
             data = self._buffers.drain()
             if not self._raw.is_closing():
-                with suppress(RuntimeError):  # After ``write_eof`` TLS cannot have a last word.
+                with suppress(RuntimeError):  # Nothing can be written after ``write_eof``.
                     self._raw.write(data)
 
     def _refuse(self, error: TlsRefused) -> None:
@@ -337,7 +342,7 @@ class TlsLayer(asyncio.Protocol):
 
 
 def between_nodes(protocol: asyncio.Protocol, certificates: Certificates | None, *, dials: bool) -> asyncio.Protocol:
-    """``protocol`` over mutual TLS, or as it is without certificates. It learns of a refusal as its connection ends."""
+    """Wrap ``protocol`` in mutual TLS, if there are certificates. A refusal is reported to its ``connection_lost``."""
     if certificates is None:
         return protocol
 
