@@ -3,10 +3,10 @@
 from importlib.machinery import PathFinder
 
 __version__ = "0.8.0.dev0"
-"""Stands here only: package metadata, gossip, ``/status``, metrics and the manifests of runs take it from here."""
+"""The only definition of the version. Package metadata, gossip, ``/status``, metrics and run manifests use it."""
 
 FORM = "plain" if PathFinder.find_spec("hot__mypyc", __path__) is None else "compiled"
-"""Whether the library that ``dkv/build.py`` makes of the hot modules is there."""
+"""Whether the library that ``dkv/build.py`` compiles from the hot modules is installed."""
 
 BUILD = __version__ if FORM == "plain" else f"{__version__} ({FORM})"
-"""For people, and for the manifests of runs."""
+"""The version and form, for display and for run manifests."""

@@ -44,7 +44,7 @@ setup(script_args=["--quiet", "build_ext", "--inplace", "--parallel={cores}"], p
 other extensions are a stub for each module, which loads the library."""
 
 FLAGS: Final = ["-fvisibility=hidden", "-fno-plt"] if sys.platform == "linux" else []
-"""Without them each call goes through the linker's table, and none is inlined."""
+"""Without these flags, each call goes through the linker's table and none is inlined."""
 
 QUICK_PARSE_FLAG: Final = "-Wno-misleading-indentation"
 """For this warning GCC looks lines up in the source, which takes two minutes in a file of half a million lines. Without
@@ -56,11 +56,13 @@ for the whole library, and then generates the code in parts, on all cores if ``m
 
 
 class Compile(BuildHookInterface):
-    """``DKV_COMPILE=0`` builds the plain form, and ``DKV_COMPILE=1`` fails where it would fall back to that."""
+    """The build hook. ``DKV_COMPILE=0`` builds the plain form, and ``DKV_COMPILE=1`` forbids falling back to it."""
 
     def dependencies(self) -> list[str]:
-        """mypyc goes by the types of the libraries too. Hatchling does not say for which kind of build it asks, and an
-        editable one should not install all this for nothing."""
+        """Return the build's dependencies: mypyc, and the libraries whose types it reads.
+
+        An editable build needs none. Hatchling does not pass the kind of build, so the call stack is searched for it.
+        """
         if any(frame.name == "get_requires_for_build_editable" for frame in traceback.extract_stack()):
             return []
         return [*self.config["compiler"], *self.metadata.core.dependencies] if _is_wanted() else []

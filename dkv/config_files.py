@@ -16,11 +16,12 @@ SECRET_BYTES_MIN = 16
 
 
 def data_directory(where: str, text: str, config_file: Path | None = None) -> Path:
-    """The directory that ``text`` names, with ``~`` for the home directory. ``where``: the setting, for messages.
+    """Return the data directory that ``text`` names, with ``~`` expanded. ``where`` names the setting in messages.
 
-    Versions before 0.8 made a folder called ``~`` in the working directory. Invariant: data in such a folder never
-    give way to an empty store. In this working directory they are opened, as before. In another likely one (that of
-    ``config_file``, the home directory, or ``/`` as under systemd) they are named in a refusal.
+    Versions before 0.8 created a folder called ``~`` in the working directory. Invariant: an empty store is never
+    started in place of data in such a folder. If the folder is in this working directory, it is used as before. If it
+    is in another likely one (that of ``config_file``, the home directory, or ``/`` as under systemd), the start is
+    refused with its path.
     """
     if not text.startswith("~"):
         return expand_home(text)
@@ -47,7 +48,7 @@ def data_directory(where: str, text: str, config_file: Path | None = None) -> Pa
 
 
 def _holds_files(directory: Path) -> bool:
-    """A directory that cannot be listed may hold some. A start that was refused leaves only ``lock``."""
+    """Return whether a directory may hold data. An unlistable one may; a refused start leaves only ``lock``."""
     try:
         return not {"lock", "lost+found"}.issuperset(os.listdir(directory))
     except OSError:
@@ -62,7 +63,7 @@ def read_secret(path: Path) -> bytes:
 
 
 def read_keyring(path: Path) -> Keyring:
-    """One key a line, the first is the primary; or Serf's own keyring file."""
+    """Read a file with one gossip key per line, the primary first, or Serf's own keyring file."""
     text = decode_text(read_bytes("--gossip-key", path), errors="replace").strip()
     try:
         if text.startswith("["):
@@ -90,13 +91,13 @@ def read_bytes(flag: str, path: Path) -> bytes:
 
 
 def decode_text(data: bytes, errors: str = "strict") -> str:
-    """UTF-8 or UTF-16 (what a file is in, its first bytes tell, as those of JSON do), with ``\\n`` at the line ends."""
+    """Decode UTF-8 or UTF-16, detected from the first bytes as for JSON, and normalize line ends."""
     text = data.decode(json.detect_encoding(data), errors).removeprefix("\ufeff")
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def typography_hint(text: str) -> str:
-    """What word processors and web pages make of quotes and spaces, told, for nobody sees the difference."""
+    """Return a sentence that points to a typographic quote or space, which is hard to see, or "" if there is none."""
     for number, line in enumerate(text.splitlines(), 1):
         if found := re.search("[\u00a0\u2018\u2019\u201c\u201d\u201e]", line.partition("#")[0]):
             return f" Line {number} has U+{ord(found[0]):04X}: only plain spaces and straight quotes will do."

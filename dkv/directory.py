@@ -1,9 +1,11 @@
-r"""Who is who: identity ↔ name, REST and Raft address.
+"""The member directory, which maps each member's identity to its name and its REST and Raft addresses.
 
-Who belongs is replicated state: rows ``\x00member/<identity>`` in the key-value store. Until this node has caught up
-with them it goes by gossip, and by *hints*, what it knew when it last ran (``members.json``), because without addresses
-no voter could be asked for the rows. Invariant: where a member is, gossip that has it alive knows best, then its row,
-then a hint; who is a member, the rows alone say once they are known to be complete.
+Membership is replicated as system rows ``member/<identity>`` in the key-value store. Until this node has caught up, it
+also uses gossip and *hints*: the members that it knew when it last ran (``members.json``). Without addresses it could
+not ask any voter for the rows.
+
+Invariant: a member's address is taken from gossip if the member is alive there, else from its row, else from a hint.
+Once the rows are known to be complete, they alone decide which members exist.
 """
 
 from __future__ import annotations
@@ -21,13 +23,9 @@ from dkv.protocol.addresses import parse_address
 from dkv.raft.configuration import NODE_ID
 from dkv.runtime.files import OS_FILES, Files, replace_file
 
-# What a node that joins says, and what it is told: the bodies of ``POST /join``; and that it was told to join at all.
-#
-# ``rest`` and ``raft`` are ``host:port``; ``identity`` is ``name.incarnation`` (``n1.3f9a2c1b``).
-
 
 class MemberInfo(msgspec.Struct, frozen=True):
-    """One member as the directory has it."""
+    """One member. ``identity`` is ``name.incarnation`` (``n1.3f9a2c1b``); ``rest`` and ``raft`` are ``host:port``."""
 
     identity: str
     name: str
@@ -36,7 +34,7 @@ class MemberInfo(msgspec.Struct, frozen=True):
 
 
 class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """May I come in? ``version`` is the joiner's version of dkv."""
+    """The body of ``POST /join``: the joining node's ``MemberInfo`` fields, and its version of dkv."""
 
     identity: str
     name: str
@@ -46,7 +44,7 @@ class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class JoinAnswer(msgspec.Struct, frozen=True):
-    """The cluster's id, its founder's identity, the leader's where it is known, and the feature level."""
+    """The answer to a join: the cluster's id, the identities of its founder and leader, and its feature level."""
 
     cluster: str
     founder: str
@@ -55,10 +53,10 @@ class JoinAnswer(msgspec.Struct, frozen=True):
 
 
 def recall_targets(path: Path, targets: Sequence[str], files: Files) -> tuple[str, ...]:
-    """Whom a newcomer may ask: ``targets`` of its ``--join``, else those of an earlier start with the same directory.
+    """Return the addresses to join: ``targets`` from ``--join``, which are saved, or else those saved earlier.
 
-    Invariant: a directory that was begun by joining never founds a cluster, also if its node is started again without
-    the flag before it was let in. Raises ``StartupError`` if that cannot be kept, or cannot be read.
+    Invariant: a data directory that began by joining never founds a cluster, even if its node is restarted without the
+    flag before it was admitted. Raises ``StartupError`` if the file cannot be written or read.
     """
     try:
         if targets:
@@ -90,7 +88,7 @@ def encode(member: MemberInfo) -> str:
 
 
 def members_in(rows: Mapping[str, Row]) -> list[MemberInfo]:
-    """System rows → the members among them."""
+    """Return the members among the system rows."""
     return [
         msgspec.json.decode(row.value, type=MemberInfo)
         for key, row in sorted(rows.items())
@@ -110,28 +108,28 @@ class Directory:
         self._complete = False
 
     def follow(self, members: Iterable[MemberInfo], *, complete: bool) -> None:
-        """The directory rows as applied here. ``complete``: this node has caught up since it started."""
+        """Take the rows that this node has applied. ``complete`` says that it has caught up since it started."""
         self._rows = {member.identity: member for member in members}
         self._complete = self._complete or complete
         self._leaders.clear()
 
     def hear(self, alive: Iterable[MemberInfo]) -> bool:
-        """Whom gossip has alive, of this cluster. Whether that is news."""
+        """Take the cluster's members that are alive in gossip, and return whether they have changed."""
         heard = {member.identity: member for member in alive if member.identity != self.me.identity}
         if heard == self._heard:
             return False
         self._heard = heard
-        self._hints |= heard  # where they are when gossip has lost them again
+        self._hints |= heard  # Keep their addresses in case gossip loses them again.
         self._leaders.clear()
         return True
 
     def members(self) -> list[MemberInfo]:
-        """All that are known, by identity."""
+        """Return all known members, sorted by identity."""
         known = self._rows if self._complete else {**self._hints, **self._heard, **self._rows}
         return [self._heard.get(identity, known[identity]) for identity in sorted(known)]
 
     def row(self, identity: str) -> MemberInfo | None:
-        """What is replicated about ``identity``."""
+        """Return the replicated row of ``identity``, if there is one."""
         return self._rows.get(identity)
 
     def find(self, identity: str) -> MemberInfo | None:
@@ -143,11 +141,11 @@ class Directory:
         return self._heard.get(identity) or row or self._hints.get(identity)
 
     def named(self, name: str) -> list[MemberInfo]:
-        """Whoever has that name: more than one while a wiped node's former identity is still there."""
+        """Return the members with this name. There are several while a wiped node's former identity remains."""
         return [member for member in self.members() if member.name == name]
 
     def hint(self, identity: str | None) -> LeaderHint | None:
-        """Where to send a client that needs ``identity``. Asked for each reply, hence remembered."""
+        """Return where to redirect a client that needs ``identity``. It is cached, because each reply asks."""
         if identity is None:
             return None
         hint = self._leaders.get(identity)
@@ -157,12 +155,12 @@ class Directory:
 
 
 def name_in(identity: str) -> str:
-    """``n1.3f9a2c1b`` → ``n1``."""
+    """Return the name in an identity: ``n1`` for ``n1.3f9a2c1b``."""
     return identity.rpartition(".")[0] or identity
 
 
 def checked(member: MemberInfo) -> MemberInfo:
-    """``member``, if it can stand in the directory as it is. Raises ``BadRequest``."""
+    """Return ``member`` if its identity and addresses are valid. Raises ``BadRequest``."""
     if not NODE_ID.fullmatch(member.identity) or name_in(member.identity) != member.name:
         raise BadRequest(
             f"{member.identity!r} is no identity of {member.name!r}: expected NAME.INCARNATION, the name of 1 to 64 "
@@ -188,7 +186,7 @@ def _crc(member: MemberInfo) -> int:
 
 
 def load_hints(path: Path) -> list[MemberInfo]:
-    """What ``save_hints`` wrote; nothing of what is missing or damaged, lest a stranger's address is dialled."""
+    """Read what ``save_hints`` wrote. Damaged entries are skipped, so that no wrong address is contacted."""
     try:
         hints = msgspec.json.decode(path.read_bytes(), type=list[_Hint])
     except (OSError, msgspec.DecodeError, UnicodeDecodeError):
@@ -198,7 +196,7 @@ def load_hints(path: Path) -> list[MemberInfo]:
 
 
 class HintsFile:
-    """``members.json``, written in the background; of members that follow each other fast only the last are written."""
+    """Writes ``members.json`` in the background. Of several changes during one write, only the last is written."""
 
     def __init__(
         self,
@@ -207,14 +205,14 @@ class HintsFile:
         *,
         files: Files = OS_FILES,
     ) -> None:
-        """``background``: see ``dkv.raft.host.Host``."""
+        """``background`` runs a function off the event loop; see ``dkv.raft.host.Host``."""
         self._path, self._background, self._files = path, background, files
         self._next: list[MemberInfo] | None = None
         self._writing = False
 
     def remember(self, members: list[MemberInfo]) -> None:
         if not members:
-            return  # a founder that has not written its own row yet: what the file says of it must survive a stop now
+            return  # A founder has not written its own row yet. The file's entry for it must survive a stop.
         self._next = members
         if not self._writing:
             self._write()

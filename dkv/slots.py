@@ -1,4 +1,4 @@
-"""Which of the 256 slots a key belongs to. Nodes and clients agree on this for ever."""
+"""Maps each key to one of 256 slots. Nodes and clients share this mapping, and it must never change."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ HEADER: Final = "X-DKV-Shards"
 
 
 def tag_of(key: str) -> str:
-    """What stands between the first ``{`` and the next ``}``; empty if there is no such pair."""
+    """Return the key's tag: the text between the first ``{`` and the next ``}``, or "" if there is no such pair."""
     tag, brace, _ = key.partition("{")[2].partition("}")
     return tag if brace else ""
 
 
 def slot_of(key: str) -> int:
-    """A key's tag is hashed alone, so keys with one tag stay together."""
+    """Return the key's slot. If the key has a tag, only the tag is hashed, so keys with the same tag stay together."""
     return crc32(((tag_of(key) or key) if "{" in key else key).encode()) % SLOTS

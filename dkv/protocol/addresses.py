@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 
 class Address(NamedTuple):
-    """Port 0 lets the kernel choose."""
+    """A host and a port. When listening, port 0 lets the operating system choose."""
 
     host: str
     port: int
@@ -42,10 +42,10 @@ def is_loopback(host: str) -> bool:
 
 
 def loopback_source(host: str) -> tuple[str, int] | None:
-    """The address to dial from for whoever listens on ``host``; None: whichever the kernel takes.
+    """Return the source address for connections of a node that listens on ``host``, or None to let the system choose.
 
-    A node that was given a loopback address of its own (127.0.0.2) is known by it in both directions, so that a
-    firewall's rules can tell nodes of one machine apart. Where there are networks, routing knows better than we do.
+    A node with its own loopback address, such as 127.0.0.2, also connects from it, so that firewall rules can tell the
+    nodes of one machine apart. On real networks, routing chooses better.
     """
     try:
         own = ipaddress.IPv4Address(host)
@@ -55,7 +55,7 @@ def loopback_source(host: str) -> tuple[str, int] | None:
 
 
 def parse_address(text: str) -> Address:
-    """``127.0.0.1:30001``, ``localhost:80`` or ``[::1]:80``. Raises ``ValueError``."""
+    """Parse ``127.0.0.1:30001``, ``localhost:80`` or ``[::1]:80``. Raises ``ValueError``."""
     host, _, port = text.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
@@ -67,7 +67,7 @@ def parse_address(text: str) -> Address:
 
 
 def host_in(authority: str) -> str:
-    """The host of a ``Host`` header, as names are compared: in lower case, without port, brackets and final dot."""
+    """Return the host of a ``Host`` header for comparison: in lower case, without port, brackets or final dot."""
     host = authority[1:].partition("]")[0] if authority.startswith("[") else authority.partition(":")[0]
     return host.lower().removesuffix(".")
 
@@ -76,7 +76,7 @@ _HOST_NAME: Final = re.compile(r"[a-z0-9_][a-z0-9._-]{0,252}", re.ASCII)
 
 
 def parse_host(text: str) -> str:
-    """A name or an IP address, as ``host_in`` gives it. Raises ``ValueError``."""
+    """Validate a name or an IP address, and normalize it as ``host_in`` does. Raises ``ValueError``."""
     host = text.strip("[]").lower().removesuffix(".")
     if is_name(host) and not _HOST_NAME.fullmatch(host):
         raise ValueError(f"{text!r} is no name of a host: write dkv.example, without a scheme, a port or a wildcard")
@@ -88,7 +88,7 @@ _USUAL_PORTS: Final = {"http": ":80", "https": ":443"}
 
 
 def parse_origin(text: str) -> str:
-    """As browsers write it: ``https://app.example``, without a path or the usual port. Raises ``ValueError``."""
+    """Normalize an origin as browsers send it, without a final slash or default port. Raises ``ValueError``."""
     if text == "*":
         return text
     match = _ORIGIN.fullmatch(text.lower())

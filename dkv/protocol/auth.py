@@ -17,7 +17,7 @@ import msgspec
 from dkv.errors import BadRequest, Forbidden
 
 ROW_PREFIX: Final = "\0token/"
-"""Of the system rows that hold the tokens."""
+"""The key prefix of the system rows that hold tokens."""
 KEEPS_TOKEN: Final = "X-DKV-Keeps-Token"
 """With this header a client says that it sends its token along on a redirect, which most do not."""
 
@@ -26,15 +26,17 @@ ROOT_CHARS_MAX: Final = 1024
 """A shorter root token could be guessed, and a longer one is some other file."""
 
 PREFIXES_MAX: Final = 256
-"""Of one token: each key of a request is held against all of them."""
+"""The most prefixes of one token, because each key of a request is compared with all of them."""
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,127}")
 _ROOT: Final = re.compile(rf"[!-~]{{{ROOT_CHARS_MIN},{ROOT_CHARS_MAX}}}")
 
 
 class Rights(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Prefixes of keys and of locks' names; the empty one means all. Whoever may write a key may read it. ``admin`` may
-    do everything: all keys, members, backups and tokens."""
+    """A token's rights, as prefixes of keys and lock names. The empty prefix matches everything.
+
+    Write access includes read access. ``admin`` allows everything: all keys, members, backups and tokens.
+    """
 
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
@@ -42,7 +44,7 @@ class Rights(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TokenRow(msgspec.Struct, frozen=True):
-    """The value of a token's system row, in JSON: nodes of every version keep text."""
+    """The value of a token's system row. It is stored as JSON, because nodes of every version can keep text."""
 
     sha256: str
     rights: Rights
@@ -59,13 +61,13 @@ class Grant:
         self.readable = (*self.writable, *rights.read)
 
     def check_read(self, keys: Iterable[str]) -> None:
-        """A prefix may stand for a key: whoever may read it may read all that begins with it. Raises ``Forbidden``."""
+        """Raise ``Forbidden`` unless all keys are readable. A prefix may be passed as a key, to check all under it."""
         for key in keys:
             if not key.startswith(self.readable):
                 raise self._forbidden("read", key, self.readable)
 
     def check_write(self, key: str) -> None:
-        """As ``check_read``."""
+        """Raise ``Forbidden`` unless the key, or prefix, is writable."""
         if not key.startswith(self.writable):
             raise self._forbidden("write", key, self.writable)
 
@@ -80,13 +82,13 @@ class Grant:
 
 ROOT: Final = Grant("root", Rights(admin=True))
 ANYBODY: Final = Grant("anonymous", Rights(admin=True))
-"""Of a request that needed no token."""
+"""The grant of a request that needs no token."""
 NOBODY: Final = Grant("nobody", Rights())
-"""Of a request until its token was looked at."""
+"""The grant of a request whose token has not been checked yet."""
 
 
 def new_token() -> str:
-    """256 random bits, behind a mark by which scanners for leaked secrets can know them."""
+    """Return a token of 256 random bits, with a prefix by which secret scanners can recognize it."""
     return f"dkv_{secrets.token_urlsafe(32)}"
 
 
@@ -101,18 +103,18 @@ def bearer(header: str) -> str:
 
 
 def tokens_in(content: bytes) -> list[str]:
-    """Those of a file, one a line, as any editor or shell saves it."""
+    """Return the tokens in a file, one per line, in UTF-8, UTF-16 or UTF-32."""
     text = content.decode(json.detect_encoding(content), "replace")
     return [token for line in text.splitlines() if (token := line.strip())]
 
 
 def first_token_in(content: bytes) -> str:
-    """The one that a client shows, also while a root token is being replaced; empty if the file has none."""
+    """Return the token that a client sends: the file's first, or "". A file has several during a rotation."""
     return next(iter(tokens_in(content)), "")
 
 
 def root_tokens_in(content: bytes) -> tuple[str, ...]:
-    """Raises ``ValueError``."""
+    """Return the root tokens in a file. Raises ``ValueError`` if there is none, or one is invalid."""
     tokens = tuple(tokens_in(content))
     if not tokens or not all(map(_ROOT.fullmatch, tokens)):
         raise ValueError(
@@ -123,7 +125,7 @@ def root_tokens_in(content: bytes) -> tuple[str, ...]:
 
 
 def validate_name(name: str) -> None:
-    """Raises ``BadRequest``."""
+    """Raise ``BadRequest`` if the name is invalid or reserved."""
     if not _NAME.fullmatch(name) or name in (ROOT.name, ANYBODY.name):
         raise BadRequest(
             f"{name[:100]!r} cannot name a token. A name has up to 128 letters, digits and _.@- and begins with a "

@@ -27,10 +27,10 @@ MANIFEST_BYTES_MAX: Final = 64 * 1024
 """A manifest has some 300 bytes, and 100 more for each group. A longer one is refused before it takes memory."""
 
 CHUNK_BYTES: Final = 512 * 1024
-"""How much of a backup is in memory at a time. To encrypt it for TLS holds a node's loop for under a millisecond."""
+"""How much of a backup is in memory at a time. Encrypting this for TLS blocks a node's loop for under 1 ms."""
 
 PREPARE_S_MAX: Final = 600.0
-"""How long a node may take to write its state down first, where it has to. A million keys take seconds."""
+"""How long a node may take to write a checkpoint before it sends. A million keys take seconds."""
 
 _PROLOGUE: Final = struct.Struct("<8sII")
 _CRC: Final = struct.Struct("<I")
@@ -39,11 +39,11 @@ Count = Annotated[int, msgspec.Meta(ge=0, le=2**47)]
 
 
 class BadBackup(Exception):
-    """The bytes are not one whole backup that this version reads. The text is a clause about "it"."""
+    """The bytes are not a complete backup that this version can read. The message is a clause that begins with "it"."""
 
 
 class Part(msgspec.Struct, frozen=True):
-    """The state of one Raft group at ``index``: so many blocks of a checkpoint, then so many entries of the log."""
+    """One Raft group's state at ``index``: a checkpoint of ``blocks`` blocks, followed by ``entries`` log entries."""
 
     group: Count
     index: Count
@@ -53,7 +53,7 @@ class Part(msgspec.Struct, frozen=True):
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
-    """What a backup holds: the state of ``cluster`` at ``revision``, as ``node`` had it, which ran dkv ``version``."""
+    """Describes a backup: the state of ``cluster`` at ``revision``, written by ``node`` with dkv ``version``."""
 
     cluster: str
     node: str
@@ -71,19 +71,19 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def created(self) -> str:
-        """In ISO 8601, by the clock of the node."""
+        """The time of creation in ISO 8601, by the node's clock."""
         return datetime.fromtimestamp(self.created_ms / 1000, UTC).isoformat(timespec="seconds")
 
 
 class Checked(NamedTuple):
-    """A backup of which every byte was read and found right."""
+    """A backup that was read completely and passed all checks."""
 
     manifest: Manifest
     format: int
     size_bytes: int
 
     def document(self) -> dict[str, Any]:
-        """For ``-o json``."""
+        """Return the description for ``-o json``."""
         told = msgspec.to_builtins(self.manifest)
         return {**told, "created": self.manifest.created, "format": self.format, "size_bytes": self.size_bytes}
 
@@ -94,7 +94,7 @@ def size_of(manifest: Manifest) -> int:
 
 
 async def encode(manifest: Manifest, body: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
-    """The backup, piece by piece, around the pieces of its parts."""
+    """Yield a backup in chunks: its header, the chunks of ``body``, and its checksum."""
     head = _head(manifest)
     digest = xxh3_128(head)
     yield head
@@ -127,7 +127,7 @@ class Reader:
         self.size_bytes = self._digest_at + self._digest.digest_size
 
     def body(self, progress: Callable[[int, int], None]) -> Iterator[bytes]:
-        """No chunk may be believed before the iterator has ended."""
+        """Yield the body in chunks. They are verified only once the iterator has ended without an error."""
         read, digest, done, total = self._read, self._digest, self.body_at, self.size_bytes
         while done < self._digest_at and (chunk := read(min(CHUNK_BYTES, self._digest_at - done))):
             digest.update(chunk)
@@ -143,7 +143,7 @@ class Reader:
             raise BadBackup(f"it is damaged: it goes on behind its {total:,} bytes")
 
     def check(self, progress: Callable[[int, int], None] = lambda done, total: None) -> Checked:
-        """Read the rest and keep none of it."""
+        """Read and verify the rest, without keeping it."""
         for _ in self.body(progress):
             pass
         return Checked(self.manifest, self.format, self.size_bytes)

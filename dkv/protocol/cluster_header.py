@@ -24,7 +24,7 @@ def label(cluster: str, origin: str) -> str:
 
 
 def check(held: str, met: str) -> None:
-    """Raises ``WrongCluster`` if a client that has used the cluster labelled ``held`` must keep away from ``met``."""
+    """Raise ``WrongCluster`` if a client that has used the cluster labelled ``held`` must not use ``met``."""
     if held and met and held != met and (_ORIGIN in held or _ORIGIN in met):
         raise WrongCluster(
             f"This client has used cluster {held[:100]!r}, and this node is of {met[:100]!r}. One of them was restored "

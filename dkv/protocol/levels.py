@@ -6,10 +6,12 @@ from enum import StrEnum
 
 
 class Level(StrEnum):
-    """From the cheapest promise to the dearest; ``LINEARIZABLE`` is what a reader gets who asks for nothing.
+    """The consistency level of a read, from the cheapest to the most expensive. ``LINEARIZABLE`` is the default.
 
-    ``NONE``: this node's state, however old. ``WEAK``: the leader's own state, unconfirmed. ``LINEARIZABLE``: at
-    least what was acknowledged before the read began (Raft thesis §6.4, ReadIndex). ``STRONG``: through the log.
+    - ``NONE``: this node's state, however old.
+    - ``WEAK``: the leader's state, without confirming its leadership.
+    - ``LINEARIZABLE``: includes all writes acknowledged before the read began (ReadIndex, Raft thesis §6.4).
+    - ``STRONG``: the read goes through the log.
     """
 
     NONE = "none"
@@ -22,5 +24,5 @@ BY_STRENGTH: tuple[Level, ...] = (Level.NONE, Level.WEAK, Level.LINEARIZABLE, Le
 
 
 def strongest(levels: list[Level]) -> Level:
-    """The one level that keeps the promise of each of ``levels`` (not empty)."""
+    """Return the strongest of ``levels``, which must not be empty."""
     return max(levels, key=BY_STRENGTH.index)

@@ -19,7 +19,7 @@ HEADER: Final = "Keep-Alive"
 QUESTION: Final = "pipeline"
 
 REQUESTS_MAX: Final = 1024
-"""That a node serves together on one connection; further ones wait unread. An entry of so many sets is a full one."""
+"""The most requests of one connection that a node serves together; more wait unread. So many sets fill a log entry."""
 
 ANNOUNCEMENT: Final = f"{QUESTION}={REQUESTS_MAX}"
 
@@ -28,18 +28,20 @@ _ANNOUNCED: Final = re.compile(rf"{QUESTION}=([0-9]{{1,6}})")
 
 
 def shared_by(group: int) -> str:
-    """The header of a request on a connection that calls to this group share."""
+    """Return the header for a request on a connection that is shared by calls to ``group``."""
     return f"{QUESTION}, group={group}"
 
 
 def asked_group(header: str) -> int | None:
-    """0 for the bare question, and None for a header that means something else."""
+    """Return the group in a request's header: 0 for a bare ``pipeline``, and None if the header means something
+    else.
+    """
     asked = _ASKED.fullmatch(header)
     return None if asked is None else int(asked[1] or 0)
 
 
 def announced(headers: Mapping[str, str]) -> int:
-    """How many requests may be in flight, by a reply's headers in lower case; 0 if the reply announces nothing."""
+    """Return how many requests may be in flight, or 0 if the reply does not say. Header names are in lower case."""
     if headers.get("connection") != "keep-alive":
         return 0
     header = headers.get("keep-alive", "")
