@@ -21,7 +21,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 AUTHORITY_DAYS: Final = 3650
 
 BACKDATED: Final = timedelta(hours=1)
-"""A certificate is valid from so long before it was made, for machines whose clocks are a little behind."""
+"""Certificates are backdated by this much, for machines whose clocks are a little behind."""
 
 LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
@@ -35,7 +35,7 @@ class Pair(NamedTuple):
 
 
 def new_authority(now: datetime) -> Pair:
-    """Each has a name of its own, so that an old and a new one can stand in one file."""
+    """Create an authority. Its name is random, so that an old and a new one can share a file."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = _name(f"dkv authority {secrets.token_hex(4)}")
     builder = _builder(name, key, now, now + timedelta(days=AUTHORITY_DAYS), is_authority=True)
@@ -43,7 +43,10 @@ def new_authority(now: datetime) -> Pair:
 
 
 class Authority:
-    """``certificates`` may hold several, of which the one that belongs to ``key`` signs. Raises ``ValueError``."""
+    """Signs nodes' certificates with ``key``, whose certificate must be among ``certificates``.
+
+    Raises ``ValueError``.
+    """
 
     def __init__(self, certificates: bytes, key: bytes) -> None:
         try:
@@ -62,8 +65,10 @@ class Authority:
         self._chain, self._key = _chain_from(own, known), signer
 
     def issue(self, node: str, hosts: Iterable[str], now: datetime, days: float) -> Pair:
-        """For the node of this name, reached as any of ``hosts`` or on loopback. It ends with the first of the
-        authorities above it at the latest. Raises ``ValueError``."""
+        """Issue a certificate for ``node``, valid for ``hosts`` and loopback. Raises ``ValueError``.
+
+        It expires no later than any authority above it.
+        """
         ends = min(now + timedelta(days=days), *(each.not_valid_after_utc for each in self._chain))
         if ends < now:
             raise ValueError(f"the authority expired on {ends:%Y-%m-%d}")
@@ -82,7 +87,9 @@ class Authority:
         return _pair(certificate, key, [each for each in self._chain if each.issuer != each.subject])
 
     def _key_identifier(self) -> x509.AuthorityKeyIdentifier:
-        """Verifiers look an authority up by the identifier that it states, and tools derive that in different ways."""
+        """Return the key identifier that the authority states. Verifiers look it up, and tools derive it
+        differently.
+        """
         try:
             stated = self._chain[0].extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
         except x509.ExtensionNotFound:
@@ -100,7 +107,7 @@ def _has_key(certificate: x509.Certificate, public_key: object) -> bool:
 
 
 def _chain_from(first: x509.Certificate, known: Sequence[x509.Certificate]) -> list[x509.Certificate]:
-    """``first`` and the authorities above it, as far as they are ``known``."""
+    """Return ``first`` and the authorities above it, as far as they are in ``known``."""
     chain = [first]
     while chain[-1].issuer != chain[-1].subject:
         above = next((each for each in known if each not in chain and _has_signed(each, chain[-1])), None)

@@ -21,11 +21,11 @@ from dkv.protocol import backup_format
 from dkv.protocol.backup_format import BadBackup, Checked
 
 PROGRESS_S: Final = 0.1
-"""Between two counts on a terminal."""
+"""The shortest interval between updates of the progress line."""
 
 
 def backup_commands() -> list[click.Command]:
-    """For ``dkv`` to attach."""
+    """Return the commands that ``dkv`` adds from this module."""
     return [_backup]
 
 
@@ -34,13 +34,13 @@ def keys_text(count: int) -> str:
 
 
 def path_or_pipe(argument: str) -> Path | None:
-    """None for ``-``. This is decided on the text, because ``Path`` makes ``-`` of the file ``./-`` as well."""
+    """Return the path, or None for ``-``. The text is compared, because ``Path`` also turns ``./-`` into ``-``."""
     return None if argument == "-" else Path(argument)
 
 
 @contextmanager
 def reading(file: Path | None) -> Iterator[BinaryIO]:
-    """A backup's bytes; for None, standard input. Raises ``OSError`` or ``click.UsageError``."""
+    """Open a backup file, or standard input for None. Raises ``OSError`` or ``click.UsageError``."""
     if file is not None:
         with file.open("rb") as source:
             yield source
@@ -69,7 +69,7 @@ class StatusLine:
 
 @contextmanager
 def working() -> Iterator[StatusLine]:
-    """Long work on files. SIGTERM ends it as Ctrl-C does, so that what is half written is removed."""
+    """Provide a status line for long work. SIGTERM then acts like Ctrl-C, so that half-written files are removed."""
     line, before = StatusLine(), signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         yield line

@@ -36,17 +36,17 @@ PROGRESS_S: Final = 0.2
 
 
 def bulk_commands() -> list[click.Command]:
-    """All of them, for a ``click.Group`` to attach."""
+    """Return the commands that ``dkv`` adds from this module."""
     return [_scan, _export, _import]
 
 
 class Progress:
-    """A count on the terminal of whoever waits, on a line of its own; nothing where there is none."""
+    """Shows a running count of keys on standard error, if that is a terminal."""
 
     def __init__(self, verb: str) -> None:
         self._verb = verb
         self._shown_at = float("-inf")
-        # Where the data go to the same terminal, the count would stand in them.
+        # If the data goes to the terminal too, the count would be mixed into it.
         self._is_shown = sys.stderr is not None and sys.stderr.isatty() and not sys.stdout.isatty()
 
     def show(self, count: int, *, last: bool = False) -> None:
@@ -96,7 +96,7 @@ def _text(value: str | bytes) -> str:
 
 
 def _document(item: Item) -> dict[str, Any]:
-    """As a node tells it: a value that is bytes in base64, and marked."""
+    """Return an item in the form of the HTTP API, in which a binary value is marked and in base64."""
     document: dict[str, Any] = {"key": item.key, "val": item.value, "revision": item.revision}
     if item.ttl is not None:
         document["ttl"] = item.ttl
@@ -134,7 +134,7 @@ def _exported(item: Item) -> bytes:
 
 
 def _write_lines(lines: Iterable[bytes], progress: Progress) -> None:
-    """Whole lines, whatever happens; after an interruption exit code 130."""
+    """Write the lines to standard output, each one whole. Ctrl-C ends the command with exit code 130."""
     waiting, waiting_bytes, count = [], 0, 0
     with _interrupted_between_writes() as interrupted:
         for line in lines:
@@ -153,8 +153,10 @@ def _write_lines(lines: Iterable[bytes], progress: Progress) -> None:
 
 @contextmanager
 def _interrupted_between_writes() -> Iterator[list[int]]:
-    """The first Ctrl-C is only noted, lest it cut a line in two; the second one ends the program at once. SIGTERM and
-    SIGHUP end it at once too, but by way of the client's ``close``, which frees the state that a node keeps."""
+    """Defer the first Ctrl-C, so that it cannot cut a line in two; a second one exits at once.
+
+    SIGTERM and SIGHUP exit at once too, but through the client's ``close``, which frees the snapshot on the node.
+    """
     noted: list[int] = []
 
     def note(number: int, frame: object) -> None:

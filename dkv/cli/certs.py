@@ -28,7 +28,7 @@ DAYS_MAX: Final = 3650
 
 
 def certs_commands() -> list[click.Command]:
-    """For ``dkv`` to attach."""
+    """Return the commands that ``dkv`` adds from this module."""
     return [_certs]
 
 
@@ -111,8 +111,7 @@ def _issue(directory: Path, nodes: Mapping[str, list[str]], days: float) -> dict
 
 
 def _try_out(pairs: Mapping[str, Pair], ca: Path) -> None:
-    """Loads each pair as its node would, since another tool's authority may forbid what was signed. Raises
-    ``StartupError``."""
+    """Load each pair as its node would, since another tool's authority may forbid it. Raises ``StartupError``."""
     with tempfile.TemporaryDirectory(dir=ca.parent, prefix=".trial.") as folder:
         cert, key = Path(folder, "certificate.pem"), Path(folder, "key.pem")
         for name, pair in pairs.items():
@@ -122,7 +121,7 @@ def _try_out(pairs: Mapping[str, Pair], ca: Path) -> None:
 
 
 def write_pair(directory: Path, name: str, pair: Pair) -> None:
-    """Each file appears whole, and a key is never readable for others."""
+    """Write a certificate and its key, each atomically. The key is never readable by other users."""
     for file_name, content, mode in ((f"{name}-key.pem", pair.key, 0o600), (f"{name}.pem", pair.certificate, 0o644)):
         descriptor, partial = tempfile.mkstemp(dir=directory, prefix=f".{file_name}.")
         try:

@@ -35,23 +35,23 @@ STATUS_COLUMNS = frozenset(
         "error",
     }
 )
-"""What fits on a line of ``/status``; ``-o json`` has all of it."""
+"""The fields of ``/status`` that the table shows. ``-o json`` shows all."""
 
 
 def cluster_commands() -> list[click.Command]:
-    """For ``dkv`` to attach."""
+    """Return the commands that ``dkv`` adds from this module."""
     return [_status, _nodes, _leader, _leave, _remove, _transfer, *shard_commands()]
 
 
 def member_rows(nodes: Any) -> list[dict[str, Any]]:
-    """``/nodes``: each member with gossip's word for it, then whom gossip alone knows."""
+    """Return the table rows for ``/nodes``: each member with its gossip status, then nodes known only to gossip."""
     members = [_with_gossip(row, lambda gossip: gossip.get("status")) | _gossiped_fields(row) for row in rows_of(nodes)]
     others = nodes.get("others", []) if isinstance(nodes, dict) else []
     return members + [{"id": other.get("name"), "gossip": other.get("status")} for other in others]
 
 
 def status_rows(answers: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """``/status`` of several nodes: gossip as "4 alive, 1 failed"."""
+    """Return the table rows for several nodes' ``/status``, with gossip summarized as "4 alive, 1 failed"."""
     return [
         _with_gossip(row, lambda gossip: _counted(gossip.get("members", {}))) | _memory(row) | _leads(row)
         for row in answers
@@ -59,7 +59,7 @@ def status_rows(answers: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
 
 
 def remarks(answers: Iterable[Mapping[str, Any]]) -> list[str]:
-    """What stands below the table of ``/status``: each trouble, and the members' versions if they differ."""
+    """Return the lines below the status table: each trouble, and the members' versions if they differ."""
     lines: list[str] = []
     heard: dict[str, str] = {}
     own: dict[str, str] = {}
@@ -77,7 +77,7 @@ def remarks(answers: Iterable[Mapping[str, Any]]) -> list[str]:
 
 
 def _gossiped_fields(member: Mapping[str, Any]) -> dict[str, str]:
-    """What a member says of itself in gossip. Older versions say less."""
+    """Return the version and memory limit that a member announces in gossip. Older versions announce less."""
     gossip = member.get("gossip") or {}
     told = {"version": gossip["version"]} if gossip.get("version") else {}
     if limit_bytes := gossip.get("state_bytes_max"):
@@ -86,7 +86,7 @@ def _gossiped_fields(member: Mapping[str, Any]) -> dict[str, str]:
 
 
 def _leads(answer: Mapping[str, Any]) -> dict[str, str]:
-    """In a sharded cluster ``role`` is only that in the home group."""
+    """Return how many groups a node leads in a sharded cluster, where ``role`` describes only the home group."""
     if len(groups := answer.get("groups", ())) <= 1:
         return {}
     return {"leads": f"{sum(group['role'] == 'leader' for group in groups)} of {len(groups)}"}

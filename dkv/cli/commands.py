@@ -1,5 +1,7 @@
-"""The commands for single keys, and what all client commands of ``dkv`` share: options, output, errors and exit
-codes."""
+"""The commands for single keys, and what all client commands of ``dkv`` share: output, options and exit codes.
+
+Invariants of output: text from users or nodes never controls the terminal, and a failed write is always reported.
+"""
 
 from __future__ import annotations
 
@@ -37,12 +39,6 @@ from dkv.protocol.auth import first_token_in
 from dkv.runtime.certificates import explain
 from dkv.runtime.user_files import expand_home
 
-# What the commands print: answers of nodes as text for people, in tables that line up whatever fields a node of
-# another version adds; values as they are.
-#
-# Invariant: what users or nodes wrote never steers the terminal, and a failed write of output is always reported.
-
-
 FIRST_COLUMNS = (
     "key",
     "slot",
@@ -59,13 +55,13 @@ FIRST_COLUMNS = (
     "rest",
     "raft",
 )
-"""What a person looks for comes first; the rest follows in the order of the answer."""
+"""The columns that come first. The others follow in the order of the answer."""
 
 SPARE_COLUMNS = ("pid", "uptime_s", "phase", "keys", "commit_index", "identity", "raft")
-"""Left out first, in this order, where the screen is too narrow for all."""
+"""The columns that are dropped first, in this order, if the screen is too narrow."""
 
 KEPT_COLUMNS = frozenset({"node", "name", "id", "role", "rest", "error"})
-"""Never left out."""
+"""The columns that are never dropped."""
 
 SENTENCES = frozenset({"error"})
 """Columns that may be folded; addresses, names and numbers stay whole."""
@@ -73,14 +69,14 @@ SENTENCES = frozenset({"error"})
 SENTENCE_WIDTH = 30
 
 PIPE_WIDTH = 10_000
-"""A pipe has no width of its own: there nothing is cut or folded."""
+"""The width used for a pipe, so that nothing is dropped or wrapped."""
 
 _HIDDEN = (
     "\\x00-\\x1f\\x7f-\\x9f\\xad\\u061c\\u180e\\u200b\\u200e\\u200f\\u2028-\\u202e\\u2060-\\u206f\\ud800-\\udfff\\ufeff\\ufff9-\\ufffb"
     "\\U000e0000-\\U000e007f"
 )
-"""Characters that steer a terminal, turn the direction of writing round, or cannot be seen. Those that join letters and
-pictures (U+200C, U+200D) are not among them.
+"""Characters that control a terminal, reverse the direction of text, or are invisible. The joiners U+200C and U+200D
+are not included, because scripts and emoji need them.
 """
 
 _hidden = re.compile(f"[{_HIDDEN}]")
@@ -89,7 +85,7 @@ _beyond_ascii = re.compile(r"[^\x00-\x7f]|\x7f")
 
 
 class Unwritten(Exception):
-    """Standard output took only a part, or nothing. ``reader_left``: as ``| head`` does, which is no trouble."""
+    """Standard output did not take all data. ``reader_left`` is set if the pipe was closed, as by ``| head``."""
 
     def __init__(self, error: OSError | None) -> None:
         super().__init__(error.strerror or str(error) if error else "it is closed")
@@ -97,14 +93,12 @@ class Unwritten(Exception):
 
 
 def visible(text: str) -> str:
-    """``text`` for one line of a terminal or message, whoever wrote it: what is hidden as ``\\x1b`` or ``\\u202e``."""
+    """Escape the control and invisible characters in untrusted text, as ``\\x1b`` or ``\\u202e``."""
     return _hidden.sub(_escaped, text)
 
 
 def print_value(value: str | bytes) -> None:
-    """A key's value. Whoever reads it in a terminal sees all of it, on lines of its own; any other reader gets its
-    bytes, and nothing else.
-    """
+    """Print a key's value: escaped and with a final newline on a terminal, and as its exact bytes elsewhere."""
     if not _is_terminal():
         write_bytes(value if isinstance(value, bytes) else value.encode())
         return
@@ -114,12 +108,12 @@ def print_value(value: str | bytes) -> None:
 
 
 def print_line(sentence: str) -> None:
-    """What a command has to say."""
+    """Print one line, escaped."""
     _write_text(f"{visible(sentence)}\n")
 
 
 def print_json(document: Any) -> None:
-    """One JSON document on standard output; what is hidden, or beyond the output's encoding, in JSON's escapes."""
+    """Print a JSON document. Hidden characters, and non-ASCII ones unless the output is Unicode, are escaped."""
     text = msgspec.json.format(msgspec.json.encode(document), indent=2).decode()
     unicode = codecs.lookup(_encoding()).name.startswith("utf")
     text = (_hidden_but_layout if unicode else _beyond_ascii).sub(_escaped_in_json, text)
@@ -127,19 +121,22 @@ def print_json(document: Any) -> None:
 
 
 def json_value(value: str | bytes | None) -> dict[str, Any]:
-    """``val``, as a document has it: bytes in base64, which it says."""
+    """Return the JSON fields for a value. Bytes are encoded in base64, and marked as such."""
     if isinstance(value, bytes):
         return {"val": b64encode(value).decode(), "encoding": "base64", "type": "bytes"}
     return {"val": value}
 
 
 def json_line(document: Any) -> bytes:
-    """A JSON document on one line, in UTF-8; what is hidden in JSON's escapes, so that it steers no terminal."""
+    """Encode a document as one line of JSON in UTF-8, with hidden characters escaped."""
     return _hidden.sub(_escaped_in_json, msgspec.json.encode(document).decode()).encode() + b"\n"
 
 
 def print_rows(rows: Iterable[Mapping[str, Any]], *, color: bool, only: Collection[str] | None = None) -> None:
-    """One line a row, one column a field, or those in ``only``; nested values stay out (``-o json`` shows them)."""
+    """Print a table with a column for each field, or for those in ``only``. Nested values are left out.
+
+    The columns come from the rows, so fields that another version of dkv adds are shown too.
+    """
     flat = [
         {
             name: value
@@ -178,7 +175,7 @@ def print_rows(rows: Iterable[Mapping[str, Any]], *, color: bool, only: Collecti
 
 
 class _Page(io.StringIO):
-    """What a table is drawn on, with lines that standard output knows."""
+    """A buffer that reports standard output's encoding, so that Rich draws only with characters that it has."""
 
     @property
     def encoding(self) -> str:  # type: ignore[override]
@@ -186,7 +183,7 @@ class _Page(io.StringIO):
 
 
 def fit(widths: Mapping[str, int], room: int) -> tuple[list[str], int]:
-    """The columns that fit side by side, and how many blanks between two of them."""
+    """Return the columns that fit into ``room``, and the number of blanks between them."""
     shown = list(widths)
     while True:
         for gap in (3, 2, 1):
@@ -238,7 +235,10 @@ def _write_text(text: str) -> None:
 
 
 def write_bytes(data: bytes) -> None:
-    """Past Python's buffer: what stayed in it would fail a second time, at the very end. Raises ``Unwritten``."""
+    """Write to standard output. Raises ``Unwritten``.
+
+    Python's buffer is bypassed, because data left in it would fail a second time at exit.
+    """
     if sys.stdout is None:
         raise Unwritten(None)
     left = memoryview(data)
@@ -261,14 +261,16 @@ TIMEOUT_S = 5.0
 DEFAULT_NODES = "127.0.0.1:30001"
 
 STDIN_BYTES_MAX = 4 * 1024 * 1024
-"""Four times what a node takes: enough to let the node say so itself, without reading a disk image first."""
+"""The most bytes read from standard input: four times a node's default limit. So the node itself can refuse a value
+that is somewhat too large, but a disk image is not read.
+"""
 
 LEVELS = ("linearizable", "weak", "none", "strong")
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What all commands have in common. ``timeout`` in seconds, None: what suits the command."""
+    """The options of all client commands. ``timeout`` is in seconds, and None selects the command's default."""
 
     nodes: list[str]
     timeout: float | None
@@ -306,7 +308,7 @@ class Options:
 
     @contextmanager
     def changing(self) -> Iterator[Client]:
-        """The client for one change. Whoever interrupts it learns that it may have happened all the same."""
+        """Provide a client for one change. An interruption is reported as an unknown outcome."""
         with self.client() as client:
             try:
                 yield client
@@ -317,7 +319,7 @@ class Options:
 
 
 def commands() -> list[click.Command]:
-    """Those for single keys, for a ``click.Group`` to attach."""
+    """Return the commands for single keys, which ``dkv`` adds."""
     return [_get, _set, _renew, _delete]
 
 
@@ -344,7 +346,7 @@ def _read_token(path: str | None) -> str | None:
 
 
 class _Seconds(click.FloatRange):
-    """Above 0, at most ``most``, and finite."""
+    """A number of seconds above 0 and at most ``most``."""
 
     def __init__(self, most: float) -> None:
         super().__init__(min=0, min_open=True, max=most)
@@ -354,7 +356,7 @@ class _Seconds(click.FloatRange):
             seconds = float(value)
         except ValueError:
             seconds = 0.0
-        if self.max is None or not 0 < seconds <= self.max:  # as nan is not
+        if self.max is None or not 0 < seconds <= self.max:  # This also rejects NaN.
             self.fail(f"{value!r} is not a number of seconds above 0, at most {self.max:,.0f}.", parameter, context)
         return seconds
 
@@ -403,9 +405,9 @@ _COMMON = (
 def client_command(
     name: str, *, answers_no: bool = False
 ) -> Callable[[Callable[Concatenate[Options, P], None]], click.Command]:
-    """A command with the common options; errors of the client end it with their sentence and exit code.
+    """Make a function a command with the common options. A client error ends it with a message and an exit code.
 
-    ``answers_no``: see ``exit_code``.
+    ``answers_no`` is explained in ``exit_code``.
     """
 
     def decorate(function: Callable[Concatenate[Options, P], None]) -> click.Command:
@@ -440,7 +442,7 @@ def client_command(
 
 @contextmanager
 def explained(*, answers_no: bool = False) -> Iterator[None]:
-    """Errors of the client, and of standard output, end the command with their sentence and exit code."""
+    """Turn errors of the client and of standard output into a message and an exit code."""
     try:
         yield
     except DkvError as error:
@@ -454,15 +456,16 @@ def explained(*, answers_no: bool = False) -> Iterator[None]:
 
 
 def complain(sentence: str) -> None:
-    with suppress(OSError):  # the exit code says it too
+    with suppress(OSError):  # The exit code reports the failure anyway.
         click.echo(f"dkv: {visible(sentence)}", err=True)
 
 
 def exit_code(error: DkvError, *, answers_no: bool = False) -> ClientExit:
-    """The code for an error that ends a command. An outage never gets 1, which a script takes for "not there".
+    """Return the exit code for an error. An outage never gets 1, which scripts read as "not found".
 
-    An outage is what the same request may get past later, or a reply that is not dkv's, as a proxy's 502 is. A full
-    disk or store is a refusal, unless ``answers_no``: the command's 1 is an answer about the data, such as "no value".
+    An outage is an error that a retry may get past, or a reply that is not dkv's, such as a proxy's 502. A full disk or
+    store counts as a refusal, except with ``answers_no``, which marks commands whose 1 is an answer about the data,
+    such as "no value".
     """
     if isinstance(error, UnknownOutcome):
         return ClientExit.UNKNOWN

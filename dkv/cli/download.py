@@ -42,14 +42,14 @@ from dkv.runtime.certificates import explain
 from dkv.runtime.files import OS_FILES
 
 SILENCE_S: Final = 2.0
-"""After so long without a byte a node is asked whether it still lives. One that writes its state down does answer."""
+"""After this long without data, the node is asked for its status. A node that is writing a checkpoint still answers."""
 
 ROUNDS: Final = 3
 PAUSE_S: Final = 1.0
-"""Each node is tried so often, with such a pause between the rounds: together they outlast an election."""
+"""Each node is tried ``ROUNDS`` times, with this pause between rounds, which together outlast an election."""
 
 REFUSAL_BYTES_MAX: Final = 64 * 1024
-"""A refusal is a few sentences."""
+"""The most bytes read of an error reply, which has only a few sentences."""
 
 Write = Callable[[bytes], object]
 
@@ -59,10 +59,10 @@ class Unsaved(Exception):
 
 
 def candidates(given: list[str], nodes: Any) -> list[str]:
-    """Whom to ask, by the answer of ``/nodes``. Followers come first, because sending slows a leader's writes.
+    """Return the nodes to ask, in order, given the answer of ``/nodes``.
 
-    Given addresses that do not even have a member's port are a proxy's. They come first then, because the members' own
-    may be out of reach.
+    Followers come first, because sending slows a leader's writes. But if none of the given addresses has a member's
+    port, they are a proxy's and come first, because the members' own may be unreachable.
     """
     members = [row for row in rows_of(nodes) if isinstance(row.get("rest"), str)]
     followers = [row["rest"] for row in members if row.get("reachable") and not row.get("leader")]
@@ -73,7 +73,7 @@ def candidates(given: list[str], nodes: Any) -> list[str]:
 
 
 class Download:
-    """One backup. ``waiting`` is told which node prepares it, ``progress`` how many of its bytes have come."""
+    """Downloads one backup. ``waiting`` receives the node that prepares it, and ``progress`` the bytes so far."""
 
     def __init__(
         self,
@@ -83,15 +83,17 @@ class Download:
         progress: Callable[[int, int], None],
         failed: Callable[[DkvError], None],
     ) -> None:
-        """``failed`` hears of each attempt that another one follows."""
+        """``failed`` receives the error of each attempt that is followed by another."""
         self._options, self._waiting, self._progress, self._failed = options, waiting, progress, failed
         self._deadline = time.monotonic() + (options.timeout or float("inf"))
         self._cluster = ""
         self._has_piped = False
 
     def save(self, path: Path | None, *, direct: bool) -> Checked:
-        """``path`` None: to standard output. ``direct``: ask the given nodes in their order, and no others. Raises
-        ``DkvError`` or ``Unsaved``."""
+        """Save the backup to ``path``, or to standard output for None. Raises ``DkvError`` or ``Unsaved``.
+
+        With ``direct``, only the given nodes are asked, in their order.
+        """
         nodes = list(self._options.nodes) if direct else self._discover()
         errors: list[DkvError] = []
         for turn in range(ROUNDS):
@@ -119,7 +121,7 @@ class Download:
 
     @contextmanager
     def _pipe(self) -> Iterator[Write]:
-        """Holds the last ``CHUNK_BYTES`` back until the block has ended well."""
+        """Write to standard output, but hold the last ``CHUNK_BYTES`` back until the block ends without an error."""
         held = bytearray()
 
         def pass_on(size_bytes: int) -> None:
@@ -202,7 +204,7 @@ class Download:
 
 
 class _Reader(io.RawIOBase):
-    """What ``HTTPResponse`` needs of a socket. A socket's own file cannot be read again after a timeout."""
+    """A stand-in socket for ``HTTPResponse``. A real socket's file cannot be read again after a timeout."""
 
     def __init__(self, receive: Callable[[memoryview], int]) -> None:
         self._receive = receive
@@ -219,7 +221,7 @@ class _Reader(io.RawIOBase):
 
 @contextmanager
 def _part_of(path: Path) -> Iterator[Write]:
-    """A file that takes the place of ``path`` if the block ends well, and is removed if it does not."""
+    """Write to a temporary file that replaces ``path`` if the block succeeds, and is removed otherwise."""
     part = path.with_name(f".dkv-{secrets.token_hex(8)}.part")
     try:
         with _saving(), closing(OS_FILES.create(part)) as file:

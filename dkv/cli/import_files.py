@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, BinaryIO, Final
 
 LINE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""The largest value is 12 MiB of JSON where each of its characters is an escape; whatever is longer is no export."""
+"""The longest line. The largest value takes 12 MiB of JSON if every character is escaped."""
 
 SAMPLE_BYTES: Final = 64 * 1024
 """How much of a file is searched for the marks of another format. They stand before its first value."""
@@ -40,18 +40,18 @@ _FOREIGN: Final = (
     (rb"\A(\xef\xbb\xbf)?\s*\[\s*\{", "a JSON array. Make a line of each element: jq -c '.[]' FILE | dkv import"),
     (rb"\}\r\{", r"text whose lines end with CR alone. Convert it: tr '\r' '\n' < FILE | dkv import"),
 )
-"""What marks a format, and what the file then is. A value that holds such text cannot match: its quotes are escaped."""
+"""A pattern for each other format, and the advice to give. A value cannot match, since its quotes are escaped."""
 
 
 def foreign_format(sample: bytes) -> str:
-    """What a file that begins with ``sample`` is, and how to import it; empty if the format is not known."""
+    """Return the format of a file that begins with ``sample`` and how to import it, or "" if it is unknown."""
     return next((what for mark, what in _FOREIGN if re.search(mark, sample[:SAMPLE_BYTES])), "")
 
 
 def lines_of(file: BinaryIO) -> Iterator[bytes]:
-    """The lines in UTF-8, each cut off beyond ``LINE_BYTES_MAX``. The first bytes tell the encoding, as in JSON.
+    """Yield the lines in UTF-8, cut off beyond ``LINE_BYTES_MAX``. The encoding is detected as for JSON.
 
-    What cannot be decoded comes out as invalid UTF-8, so that its line is refused, and is never stored altered.
+    Undecodable input becomes invalid UTF-8, so that its line is refused instead of being stored altered.
     """
     head = file.read(4)
     encoding, whole = json.detect_encoding(head), io.BufferedReader(_Rejoined(head, file), SAMPLE_BYTES)

@@ -31,10 +31,10 @@ from dkv.kv.commands import KEY_BYTES_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX
 
 BATCH_LINES_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 1024 * 1024
-"""Of lines sent at once: what a node takes, with room for what JSON adds."""
+"""The most bytes of lines in a batch: a node's limit, less room for the request's JSON."""
 
 IN_FLIGHT_MAX: Final = 4
-"""One that is being sent, one on its way to the followers, one that is applied, and one to spare."""
+"""The most batches in flight: one being sent, one being replicated, one being applied, and a spare."""
 
 
 class Line(msgspec.Struct, forbid_unknown_fields=True):
@@ -65,7 +65,10 @@ Answers = list[Answer | DkvError]
 
 @dataclass(slots=True)
 class _Batch:
-    """``is_risky``: a node might refuse a line of it. Such a batch flies alone, so that nothing behind it is stored."""
+    """Lines that are sent in one request.
+
+    ``is_risky`` means that a node might refuse one of them. Such a batch is sent alone, so no later line is stored.
+    """
 
     numbers: list[int] = field(default_factory=list)
     commands: list[Command] = field(default_factory=list)
@@ -75,7 +78,7 @@ class _Batch:
 
 
 class Importer:
-    """``next_line``: all before it are dealt with."""
+    """Imports one file. All lines before ``next_line`` are done."""
 
     def __init__(self, client: Client, *, keep: bool, first: int) -> None:
         self._client = client
@@ -83,19 +86,19 @@ class Importer:
         self._in_flight: deque[_Batch] = deque()
         self._is_new_enough = True
         self._is_ahead = False
-        """Lines behind ``next_line`` may have been stored."""
+        """Whether lines after ``next_line`` may have been stored."""
         self.next_line = first
         self.stored = self.kept = 0
 
     def run(self, file: BinaryIO) -> Iterator[None]:
-        """Yields after each batch. Raises ``DkvError`` with the line from which to go on."""
+        """Import the file, yielding after each batch. Raises ``DkvError``, which names the line to continue from."""
         for number, raws in _portions(file, self.next_line):
             self._send(self._plain_batch(number, raws) or self._batch(number, raws))
             yield
         self._finish()
 
     def _plain_batch(self, first: int, raws: list[bytes]) -> _Batch | None:
-        """Of the usual lines, which the decoder checks by itself. None if there is any other."""
+        """Build a batch the fast way, if all lines are ``PlainLine``s. Otherwise return None."""
         try:
             lines = list(map(_decode_plain, raws))
         except ValueError:
@@ -109,7 +112,7 @@ class Importer:
         return _Batch(list(range(first, first + len(raws))), commands, keys)
 
     def _batch(self, first: int, raws: list[bytes]) -> _Batch:
-        """Raises ``BadRequest`` for a line that is none, when those before it are stored."""
+        """Build a batch from any lines. At an invalid one, store those before it and raise ``BadRequest``."""
         batch = _Batch()
         for number, marked in enumerate(raws, first):
             raw = marked.removeprefix(BOM_UTF8)  # on any line, since files may have been joined
@@ -131,13 +134,13 @@ class Importer:
         return batch
 
     def _unreadable(self, number: int, error: ValueError, rest: bytes) -> BadRequest:
-        """The refusal of line ``number``. ``rest``: that line, and those behind it that were read."""
+        """Return the error for line ``number``. ``rest`` holds that line and the following ones that were read."""
         if not (self.stored or self.kept) and (what := foreign_format(rest)):
             return BadRequest(f"Nothing was stored. The file is no export of dkv, but {what}")
         return BadRequest(f"Line {number} is no key of an export: {error}. {self.where_it_stands()}")
 
     def _command(self, raw: bytes) -> Command:
-        """Raises ``ValueError``."""
+        """Convert a line to a set command. Raises ``ValueError``."""
         if len(raw) > LINE_BYTES_MAX:
             raise ValueError(f"it is too long; {value_limit(self._client)}")
         try:
@@ -161,7 +164,8 @@ class Importer:
         if not batch.numbers:
             return
         flying = self._in_flight
-        batch.is_risky |= not (flying or self.stored or self.kept)  # The first one finds the leader, or what is wrong.
+        # The first batch goes alone, to find the leader or an error.
+        batch.is_risky |= not (flying or self.stored or self.kept)
         while flying and (
             batch.is_risky
             or flying[0].is_risky
@@ -187,8 +191,11 @@ class Importer:
         return self._client._run(calls.sets(commands, _new_id(), atomic=True))
 
     def _ask_cheaply(self, batch: _Batch) -> Answers:
-        """Over groups without two-phase commit. In one group as a transaction, which has one idempotency id where a
-        batch has one for each set, at the cost of a set. A node before 0.7 refuses both."""
+        """Send a batch in the cheapest way, and fall back to a plain batch for nodes before 0.7.
+
+        A sharded cluster gets it without two-phase commit. A single group gets a transaction, which has one idempotency
+        id. A plain batch has one per set, and each costs as much as a set.
+        """
         call = None
         if self._client._session.nodes.routes.is_sharded:
             call = calls.sets(batch.commands, _new_id(), atomic=False)
@@ -215,7 +222,7 @@ class Importer:
             raise
 
     def _find_refused(self, batch: _Batch, refusal: DkvError) -> None:
-        """One of its lines is at fault, and the node does not say which."""
+        """Find the line for which a batch was refused, by sending its lines one by one."""
         for number, command in zip(batch.numbers, batch.commands, strict=True):
             try:
                 if len(batch.numbers) == 1:
@@ -236,7 +243,7 @@ class Importer:
         self.next_line = numbers[-1] + 1
 
     def where_it_stands(self, outcome: Outcome = Outcome.NOT_APPLIED) -> str:
-        """For whoever wants to go on."""
+        """Return a sentence that says what is stored, and how to continue."""
         doubt = ", and perhaps some behind them" if outcome is Outcome.UNKNOWN or self._is_ahead else ""
         return f"The lines before {self.next_line} are stored{doubt}; go on with --from-line {self.next_line}."
 
@@ -250,7 +257,7 @@ def _new_id() -> str:
 
 
 def _portions(file: BinaryIO, first: int) -> Iterator[tuple[int, list[bytes]]]:
-    """The lines from ``first`` on, as many at a time as make a batch, with the number of the first of them."""
+    """Yield the lines from ``first`` on in batches, each with the number of its first line."""
     raws: list[bytes] = []
     size_bytes = 0
     for raw in islice(lines_of(file), min(first - 1, sys.maxsize), None):
@@ -264,7 +271,7 @@ def _portions(file: BinaryIO, first: int) -> Iterator[tuple[int, list[bytes]]]:
 
 
 def _add_encoding(command: Command, line: Line) -> None:
-    """Raises ``ValueError``."""
+    """Apply a line's ``encoding`` to its command. Raises ``ValueError``."""
     if line.encoding != "base64":
         raise ValueError('the only encoding is "base64"')
     data = b64decode(line.val, validate=True)

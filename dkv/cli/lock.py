@@ -39,17 +39,17 @@ PASSED_ON: Final = (
 )
 
 BY_TERMINAL: Final = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH})
-"""Sent to everybody in the foreground: a command in a terminal has them already."""
+"""Signals that a terminal sends to its whole foreground group, so the command has received them already."""
 
 UPDATE_INTERVAL_S: Final = 0.25
 UPDATE_INTERVAL_SHARE: Final = 0.05
-"""The watchdog hears of a renewal after that time at most, or after this share of the time to live if it is less."""
+"""The watchdog learns of a renewal within this time, or within this share of the TTL if that is shorter."""
 
 NOT_EXECUTABLE, NOT_FOUND, BY_SIGNAL = 126, 127, 128
-"""Exit codes as a shell has them; to the last one the signal's number is added."""
+"""A shell's exit codes. The signal's number is added to ``BY_SIGNAL``."""
 
 TOKEN, NAME = "DKV_LOCK_TOKEN", "DKV_LOCK_NAME"
-"""In the environment of the command."""
+"""The variables that are set in the command's environment."""
 
 
 @client_command("lock", answers_no=True)
@@ -132,7 +132,7 @@ def unlock_command(options: Options, name: str, token: int | None, at_once: bool
 
 
 class Stage(Enum):
-    """What a signal means depends on it."""
+    """The stage of a run, which decides how a signal is handled."""
 
     WAITING = "for the lock"
     RUNNING = "the command, or about to"
@@ -140,7 +140,10 @@ class Stage(Enum):
 
 
 class Run:
-    """One command, from the wait for the lock to its end. Signals come in the main thread, a loss in another."""
+    """One run of ``dkv lock``, from waiting for the lock to the command's end.
+
+    Signals arrive in the main thread, and the loss of the lock is reported in another.
+    """
 
     def __init__(self, command: Sequence[str], ttl_s: float) -> None:
         self._command, self._ttl_s = command, ttl_s
@@ -153,7 +156,7 @@ class Run:
 
     @contextmanager
     def watched(self) -> Iterator[None]:
-        """The watchdog starts before the lock is asked for, so that its start takes nothing of the lock's time."""
+        """Start the watchdog. This happens before the lock is acquired, so that it uses none of the lock's time."""
         if not self._command:
             yield
             return
@@ -167,7 +170,7 @@ class Run:
             yield
 
     def carry_out(self, lock: Lock) -> int:
-        """Its exit code. Raises ``LockLost`` if it had to be ended."""
+        """Run the command, and return its exit code. Raises ``LockLost`` if it had to be terminated."""
         channel, watchdog = self._channel, self._watchdog
         assert channel is not None, "a command runs unwatched"
         assert watchdog is not None, "a channel to no watchdog"
@@ -188,7 +191,7 @@ class Run:
                         return BY_SIGNAL - code if code < 0 else code
                     case []:
                         channel.send("until", lock.held_until)
-        finally:  # The lock is given back behind this.
+        finally:  # The lock is released after this.
             self.end()
             watchdog.wait()
         lock_watchdog.kill_descendants()
@@ -196,14 +199,14 @@ class Run:
         raise LockLost(f"The command was ended, because {why}. Its work may be half done.")
 
     def hold(self, lock: Lock, options: Options) -> int:
-        """Until a signal comes, or the lock is lost."""
+        """Print the token, and hold the lock until a signal arrives or the lock is lost."""
         self._stage = Stage.HOLDING
         options.say(str(lock.token), {"name": lock.name, "token": lock.token})
         self._is_over.wait()
         return 0
 
     def take_signal(self, number: int) -> None:
-        """Whoever only waits for the lock leaves its queue, and ends."""
+        """Handle a signal: pass it to the command, or stop waiting for the lock, or stop holding it."""
         if self._stage is Stage.RUNNING:
             self._pass_on(number) if self._is_started else self._noted.append(number)
         elif number == signal.SIGWINCH:
@@ -214,14 +217,14 @@ class Run:
             self._is_over.set()
 
     def end(self) -> None:
-        """The lock was lost, or is about to be given back: the watchdog ends whatever still runs."""
+        """Make the watchdog terminate whatever still runs, because the lock is lost or about to be released."""
         self._is_over.set()
         if self._channel is not None:
             with suppress(OSError):
                 self._channel.socket.shutdown(socket.SHUT_WR)
 
     def _pass_on(self, number: int) -> None:
-        """A command that reads from a terminal gets it alone, as from ``kill``; any other with its children."""
+        """Pass a signal to the command: to it alone if standard input is a terminal, else to its children too."""
         if self._channel is not None and not (number in BY_TERMINAL and _foreground() == os.getpgrp()):
             self._channel.send("signal", number, sys.stdin is None or not sys.stdin.isatty())
 
@@ -237,7 +240,7 @@ def _foreground() -> int | None:
 
 @contextmanager
 def _signals_to(take: Callable[[int], None]) -> Iterator[None]:
-    """A hangup that is ignored, as under ``nohup``, stays so, also for the command."""
+    """Route the signals to ``take``. An ignored SIGHUP, as under ``nohup``, stays ignored, also for the command."""
     heard = [each for each in PASSED_ON if each != signal.SIGHUP or signal.getsignal(each) is not signal.SIG_IGN]
     before = {number: signal.signal(number, lambda number, frame: take(number)) for number in heard}
     try:

@@ -28,18 +28,18 @@ import psutil
 
 KILL_AFTER_S: Final = 5.0
 KILL_AFTER_SHARE: Final = 0.25
-"""From SIGTERM to SIGKILL: that time, or this share of the time to live if it is less."""
+"""The time from SIGTERM to SIGKILL: ``KILL_AFTER_S``, or this share of the TTL if that is shorter."""
 
 MARGIN_S: Final = 0.5
 MARGIN_SHARE: Final = 0.1
-"""Likewise from SIGKILL to the end of the lock, for a machine that is slow to wake the watchdog."""
+"""Likewise the time from SIGKILL to the lock's expiry, in case the machine is slow to wake the watchdog."""
 
 POLL_INTERVAL_S: Final = 0.25
-"""The longest wait. Timers stand still while the machine sleeps, and the lock's time does not."""
+"""The longest wait. Timers stop while the machine is suspended, but the lock's time keeps running."""
 
 EXIT_POLL_INTERVAL_S: Final = 0.01
 KILL_ROUNDS_MAX: Final = 200
-"""A process may fork while its siblings are killed. One that outlasts so many rounds hangs in the kernel."""
+"""Killing is repeated, since a process may fork meanwhile. One that survives so many rounds hangs in the kernel."""
 
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _OUTLASTED: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
@@ -51,7 +51,7 @@ def now() -> float:
 
 
 def schedule(held_until: float, ttl_s: float) -> tuple[float, float]:
-    """When a job gets SIGTERM and SIGKILL if its lock is renewed no more."""
+    """Return when the job gets SIGTERM and SIGKILL, unless its lock is renewed."""
     kill_at = held_until - min(MARGIN_S, ttl_s * MARGIN_SHARE)
     return kill_at - min(KILL_AFTER_S, ttl_s * KILL_AFTER_SHARE), kill_at
 
@@ -63,7 +63,7 @@ def adopt_orphans() -> None:
 
 
 def signal_descendants(number: int) -> int:
-    """Returns how many living ones got it. Number 0 only counts them."""
+    """Signal all living descendants, and return their number. Signal 0 only counts them."""
     count = 0
     for process in psutil.Process().children(recursive=True):
         with suppress(psutil.Error, OSError):  # It has ended, or runs as another user.
@@ -81,19 +81,19 @@ def kill_descendants() -> None:
 
 
 class Channel:
-    """One end of the socket."""
+    """One end of the socket between ``dkv lock`` and its watchdog, which carries lines of JSON."""
 
     def __init__(self, end: socket.socket) -> None:
         self.socket, self._pending = end, b""
         self.is_over = False
 
     def send(self, *message: object) -> None:
-        """To a process that has ended it is lost."""
+        """Send a message. It is dropped if the other process has ended."""
         with suppress(OSError):
             self.socket.sendall(json.dumps(message).encode() + b"\n")
 
     def receive(self, timeout_s: float, bell: socket.socket | None = None) -> list[list[Any]]:
-        """The messages that come within that time. It returns early for any, or for a byte at ``bell``."""
+        """Wait up to ``timeout_s`` for messages, and return them. A byte on ``bell`` ends the wait early."""
         ready = select.select([self.socket] if bell is None else [self.socket, bell], [], [], max(0.0, timeout_s))[0]
         if bell is not None and bell in ready:
             bell.recv(4096)
@@ -108,7 +108,7 @@ class Channel:
 
 
 class Watchdog:
-    """One job, from the order to start it to its end."""
+    """Starts one job, and supervises it until it ends."""
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
@@ -118,7 +118,7 @@ class Watchdog:
         self._must_terminate = False
 
     def run(self, bell: socket.socket) -> None:
-        """``bell`` gets a byte whenever a child ends."""
+        """Supervise the job until it ends or must be terminated. ``bell`` gets a byte whenever a child ends."""
         while self._status is None and not self._must_terminate:
             left_s = POLL_INTERVAL_S if self._job is None else schedule(self._held_until, self._ttl_s)[0] - now()
             for kind, *arguments in self._channel.receive(min(POLL_INTERVAL_S, left_s), bell):

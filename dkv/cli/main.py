@@ -19,10 +19,12 @@ from dkv.errors import ClientExit, NodeExit, StartupError, exit_codes
 
 
 class _Program(click.Group):
-    """``serve``, and the client's commands when they are needed."""
+    """The group of all commands. It imports the client's commands only when they are needed."""
 
     def invoke(self, context: click.Context) -> Any:
-        """A change that is interrupted says itself that it may have happened; whatever else is has changed nothing."""
+        """Run a command. A Ctrl-C that arrives here has changed nothing, since interrupted changes report
+        themselves.
+        """
         try:
             return super().invoke(context)
         except KeyboardInterrupt:
@@ -37,7 +39,7 @@ class _Program(click.Group):
 
 
 class _Serve(click.Command):
-    """A command line that makes no sense is refused as every other setting is: in one line."""
+    """``dkv serve``, which reports a usage error in one line, as it does any other bad setting."""
 
     def make_context(self, *arguments: Any, **extra: Any) -> click.Context:
         try:
@@ -152,7 +154,7 @@ def serve(**flags: Any) -> None:
     """
     if sys.flags.optimize:
         sys.exit(_refuse("python -O removes the assertions that keep the data safe: start dkv without it."))
-    gc.disable()  # what is imported stays: to look for garbage in it is a tenth of a start; lifecycle enables it
+    gc.disable()  # Collecting during the imports finds nothing and takes a tenth of a start. The node enables it again.
     from dkv.cluster.set_aside import with_room_advice
     from dkv.config import load
     from dkv.node.process import serve_node
@@ -168,13 +170,13 @@ def serve(**flags: Any) -> None:
 
 
 def main() -> None:
-    """The whole program. Help that cannot be written is told as an answer that cannot is, and not by a traceback."""
+    """Run ``dkv``. If the help cannot be written, report that like any other failed output, without a traceback."""
     try:
         program(prog_name="dkv")
     except OSError as error:
         if traceback.extract_tb(error.__traceback__)[-1].name != click.echo.__name__:
             raise
-        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # what is left in Python's buffer would fail again at its end
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # Otherwise Python's buffer would fail again at exit.
         click.echo(f"dkv: this could not be written to standard output: {error.strerror}", err=True)
         sys.exit(ClientExit.UNWRITTEN)
 

@@ -29,12 +29,12 @@ if TYPE_CHECKING:
 
 
 def offline_commands() -> list[click.Command]:
-    """For ``dkv`` to attach."""
+    """Return the commands that ``dkv`` adds from this module."""
     return [_restore, _recover]
 
 
 class _DataDirectory(click.Path):
-    """``~`` means what it means to ``dkv serve``. A shell leaves it as it is in ``--data-dir=~/n1``."""
+    """A path in which ``~`` is expanded as by ``dkv serve``. A shell does not expand it in ``--data-dir=~/n1``."""
 
     def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> Any:
         from dkv.config_files import data_directory

@@ -39,7 +39,7 @@ class _Shards(click.Group):
 
 
 def shard_commands() -> list[click.Command]:
-    """For ``dkv`` to attach."""
+    """Return the commands that ``dkv`` adds from this module."""
     commands = [_show, _locate, _set, _move_slots, _move_replica, _transfer]
     return [_Shards("shards", commands, help=_HELP, epilog=exit_codes("dkv"))]
 

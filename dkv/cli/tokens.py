@@ -25,7 +25,7 @@ Example:
 
 
 def token_commands() -> list[click.Command]:
-    """For ``dkv`` to attach."""
+    """Return the commands that ``dkv`` adds from this module."""
     return [click.Group("token", [_generate, _create, _list, _update, _revoke], help=_HELP, epilog=exit_codes("dkv"))]
 
 

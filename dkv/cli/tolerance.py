@@ -12,7 +12,10 @@ from dkv.slots import HOME
 
 
 def tolerance(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> str:
-    """By ``/nodes`` and ``/v1/shards``. The weakest group decides, and nodes out of reach count as lost already."""
+    """Say how many nodes can be lost, given the answers of ``/nodes`` and ``/v1/shards``.
+
+    The weakest group decides, and unreachable nodes count as lost already.
+    """
     reached = {member["id"] for member in nodes["members"] if member["reachable"]}
     groups = {group["id"]: group["replicas"] for group in table.get("groups", ())} | {HOME: nodes["voters"]}
     spare = {group: len(reached.intersection(voters)) - len(voters) // 2 - 1 for group, voters in groups.items()}
@@ -26,7 +29,7 @@ def tolerance(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> str:
 
 
 def ask_tolerance(client: Client) -> str:
-    """It stands below a table that is worth having without it, so an error is told and not raised."""
+    """Ask the cluster, and return the sentence. An error is returned as text, since the table above it is useful."""
     try:
         nodes = client.nodes()
         try:

@@ -26,12 +26,13 @@ _WORD: Final = re.compile(
         ) (?= [ \t\r\n] | \Z )""",
     re.VERBOSE | re.DOTALL,
 )
-"""The words whose quotes and backslashes can only be meant as quoting. A shell drops all others too, but those may as
-well belong to the value."""
+"""Matches a word whose quotes and backslashes can only be meant as quoting. A shell would drop others too, but they
+might belong to the value.
+"""
 
 
 def parse_condition(text: str) -> dict[str, Any]:
-    """``"a = b"`` → what ``Txn.compare`` takes. Raises ``click.UsageError``."""
+    """Parse a condition such as ``a = b`` into the arguments of ``Txn.compare``. Raises ``click.UsageError``."""
     match _words(text):
         case [key, "exists" | "absent" as state]:
             return {"key": key, "exists": state == "exists"}
@@ -43,7 +44,7 @@ def parse_condition(text: str) -> dict[str, Any]:
 
 
 def parse_action(text: str) -> dict[str, Any]:
-    """``"set a b"`` → a command. Raises ``click.UsageError``."""
+    """Parse a command such as ``set a b``. Raises ``click.UsageError``."""
     match _words(text):
         case ["set", key, value]:
             return Set(key, value)
@@ -57,7 +58,7 @@ def parse_action(text: str) -> dict[str, Any]:
 
 
 def _words(text: str) -> list[str]:
-    """Raises ``click.UsageError`` where a quote or a backslash could be either quoting or a part of its word."""
+    """Split the text into words. Raises ``click.UsageError`` if a quote or backslash is ambiguous."""
     words, rest = [], text.lstrip(_BLANKS)
     while rest:
         if typed := _json_at_start(rest):

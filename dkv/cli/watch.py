@@ -26,7 +26,7 @@ from dkv.client.watching import WatchEvent
 from dkv.errors import ClientExit, Compacted
 
 POLL_INTERVAL_S = 0.5
-"""Between two looks at whether the watch is in trouble."""
+"""The interval at which the watch is checked for trouble."""
 
 
 @client_command("watch")
@@ -83,7 +83,7 @@ def _show_json(event: WatchEvent) -> None:
 
 @contextmanager
 def _reporting_trouble(events: Watch) -> Iterator[None]:
-    """Says when trouble begins and when it ends, since a watch that nobody serves prints as little as a quiet one."""
+    """Report when the watch's trouble begins and ends. Otherwise a stalled watch would look like a quiet one."""
     ended = threading.Event()
 
     def look() -> None:
@@ -106,7 +106,7 @@ def _reporting_trouble(events: Watch) -> Iterator[None]:
 
 
 def _when_reader_leaves(tell: Callable[[], None]) -> None:
-    """``| head`` closes the pipe, and the next event, which would meet that, may come tomorrow."""
+    """Call ``tell`` when the pipe's reader closes it, as ``| head`` does. The next write might be a day away."""
     try:
         descriptor = sys.stdout.fileno()
     except (AttributeError, OSError, ValueError):  # closed, or no file at all
