@@ -17,7 +17,6 @@ from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.push_pull import NodeState, PushPull, State
 from dkv.gossip.wire.streams import StreamMessage
 
-
 Finish = Callable[[StreamMessage | None, str, float], object]
 """Called with ``(answer, reason, now)``. If ``answer`` is None, ``reason`` says why in words."""
 
