@@ -255,16 +255,23 @@ def _limit_files(root: Path) -> Iterator[Path]:
                 yield top / "memory" / group / "memory.limit_in_bytes"
 
 
-def free_memory_bytes() -> int:
-    """Memory that can be had without swapping: the machine's, or what a container may still take of it."""
-    if available := _read(Path("/proc/meminfo")).partition("MemAvailable:")[2].split():
+def free_memory_bytes(root: Path = Path("/")) -> int:
+    """Memory that can be had without swapping: the machine's, or what a container may still take of it.
+
+    A container's page cache counts towards its use, but the kernel gives it back on demand, so it counts as free.
+    """
+    if available := _read(root / "proc/meminfo").partition("MemAvailable:")[2].split():
         free = int(available[0]) << 10
     else:
         import psutil
 
         free = int(psutil.virtual_memory().available)
-    limit, used = (_read(Path(f"/sys/fs/cgroup/memory.{name}")) for name in ("max", "current"))
-    return min(free, max(0, int(limit) - int(used))) if limit.isdecimal() and used.isdecimal() else free
+    limit, used, stat = (_read(root / f"sys/fs/cgroup/memory.{name}") for name in ("max", "current", "stat"))
+    if not (limit.isdecimal() and used.isdecimal()):
+        return free
+    lines = (line.partition(" ") for line in stat.splitlines())
+    cache = sum(int(size) for name, _, size in lines if name in ("active_file", "inactive_file"))
+    return min(free, max(0, int(limit) - int(used) + cache))
 
 
 def move_heap() -> None:
