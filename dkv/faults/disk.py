@@ -475,6 +475,8 @@ class DiskFaults:
         self.state = DiskState()
         self.files = FaultyFiles(self)
         self.open_files: set[FaultyFile] = set()
+        self.effects = 0
+        """How many operations were refused or delayed since the faults were set."""
         self._points, self._sleep = points, sleep
         self._rng = rng if rng is not None else random.Random()
         self._torn: tuple[RawFile, int, bytes] | None = None
@@ -488,7 +490,7 @@ class DiskFaults:
         if state.torn and not state.volatile:
             raise ValueError("torn says what a power loss leaves of unflushed writes: set volatile as well")
         with self.lock:
-            self.state = state
+            self.state, self.effects = state, 0
             self._torn = self._torn if state.torn else None
             if not state.volatile:
                 self.flush()
@@ -515,17 +517,20 @@ class DiskFaults:
         """Before bytes or names change. ``OSError``."""
         self.check_io()
         if self.state.full:
+            self.effects += 1
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def check_io(self) -> None:
         """``OSError`` if the disk fails."""
         if self.state.io_error:
+            self.effects += 1
             raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     def before_sync(self) -> None:
         """Before a file or a directory is flushed: may take its time, die, or fail."""
         delay_s = self.state.fsync_delay_s
         if delay_s:
+            self.effects += 1
             self._sleep(delay_s)
         self._points.hit("fsync")
         self.check_io()

@@ -60,6 +60,7 @@ class Faults:
             "points": self.points.status(),
             "hits": self.points.hits(),
             "effects": self.links.effects(),
+            "disk_effects": self.disk.effects,
         }
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import socket
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
@@ -20,25 +21,25 @@ from dkv_harness.disk import mounts
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.catalog import KINDS
-from dkv_harness.faults.fault import ClusterShape, Family, Fault
+from dkv_harness.faults.fault import ClusterShape, Family, Fault, Injection
 from dkv_harness.faults.shaping import Shaping
 from dkv_harness.faults.world import View, World
 from dkv_harness.system import CLIENTS, Link, Shape
 from dkv_harness.systems import faketime
-from dkv_harness.systems.network_kernel import KernelNetwork
+from dkv_harness.systems.network_kernel import KernelNetwork, inside
+from dkv_harness.workloads.clients import press
 
 NODES = 3
 LOOK_S = 0.1
 READY_S = 20.0
 """For all nodes to serve again."""
-DEADLY_S = 4.0
-"""For a node to come to the point at which it is to end: an election or a write away."""
-DEADLY_POLL_S = 0.1
+EFFECT_S, EFFECT_POLL_S = 15.0, 0.1
+"""For a fault to be met by a message, a write or a point. That may take an election on a busy machine."""
 LASTS_S = 0.1
 """Of a fault that blinks."""
-MESSAGES_S = 0.25
-"""For messages to be shaped: two heartbeats."""
 RELAY_DELAY_S = 0.001
+BELOW_TABLE = (Family.CLIENTS, Family.RESETS)
+"""These families are tried on a link of their own, and a machine may lack them."""
 
 CUTS = tuple(name for name, kind in KINDS.items() if kind.family is Family.PARTITION)
 GENTLE = tuple(
@@ -48,9 +49,12 @@ GENTLE = tuple(
     or name in ("some-messages", "disk-full", "slow-fsync", "transfer")
 )
 """After which every process is the same as before; one after the other."""
-DEADLY = (("kill", "io-error", "power-loss"), ("torn-write", "kill-at-fsync", "kill-at-point"))
-"""Rounds, in which each kind has a node of its own."""
-QUICK = {"volatile_s": 0.1, "voting_s": 0.1, "frozen_s": 0.05, "running_s": 0.05, "point": "send.before", "kill_at": 1}
+DEADLY = (("io-error",), ("kill", "power-loss"), ("torn-write", "kill-at-fsync", "kill-at-point"))
+"""Rounds, in which each kind has a node of its own. A failing disk is met only while the others take writes."""
+QUICK = {
+    "volatile_s": 0.1, "voting_s": 0.1, "frozen_s": 0.05, "running_s": 0.05, "fsync_delay_s": 0.01,
+    "point": "send.before", "kill_at": 1,
+}
 """In place of what a draw gives: as little time as shows the effect; a point that every node passes at once."""
 PARTS = {
     "partition-ring": ("partition-bridge",),
@@ -72,6 +76,9 @@ PARTS = {
     "split-vote": ("kill", "some-messages"),
     "thin-majority": ("loss", "some-messages", "kill"),
     "lone-witness": ("loss", "kill"),
+    "slow-disk": ("slow-fsync",),
+    "slow-link": ("delay",),
+    "slow-cpu": ("pause",),
     "slow-remove": ("delay", "remove"),
     **dict.fromkeys(("move-slots", "move-leader", "add-group"), ("transfer",)),
     "move-replica": ("add", "remove"),
@@ -128,7 +135,7 @@ class Doctor:
         self._world: World | None = None
 
     async def examine(self) -> list[Finding]:
-        """Every kind but the family clients, in the catalog's order. Raises HarnessError if no cluster starts."""
+        """Every kind but those BELOW_TABLE, in the catalog's order. Raises HarnessError if no cluster starts."""
         self._say("starting a small cluster")
         await self._target.system.start()
         try:
@@ -140,7 +147,7 @@ class Doctor:
                 for finding in await self._findings(world):
                     found[finding.kind] = finding
                 looking.cancel()
-            return [found[name] for name, kind in KINDS.items() if kind.family is not Family.CLIENTS]
+            return [found[name] for name, kind in KINDS.items() if kind.family not in BELOW_TABLE]
         finally:
             await self._target.system.stop()
 
@@ -153,7 +160,7 @@ class Doctor:
             found.append(await self._try(world, kind, (n3 if n3 != world.view.leader else n2,)))
         for kinds in DEADLY:
             self._say(f"trying {', '.join(kinds)}")
-            pairs = zip(kinds, (n1, n2, n3), strict=True)
+            pairs = zip(kinds, (n1, n2, n3), strict=False)
             found += await asyncio.gather(*(self._try(world, kind, (node,)) for kind, node in pairs))
             await self._wait_ports(world)
         await self._wait_ready(world)
@@ -186,11 +193,10 @@ class Doctor:
         fault = Fault(number=next(self._numbers), kind=name, start_s=0.0, duration_s=LASTS_S, parameters=parameters)
         try:
             injection = await kind.inject(world, fault, tuple(nodes), self._rng)
-            if kind.family is Family.POINTS:
-                await self._wait_dead(world, nodes)
-            elif isinstance(kind, Shaping):
-                await asyncio.sleep(MESSAGES_S)
-            fired = await kind.probe(world, fault, injection)
+            if kind.family is Family.PARTITION:
+                fired = await world.silent(injection.links)
+            else:
+                fired = await self._wait_effect(world, fault, injection)
             if heal:
                 await kind.heal(world, fault, injection)
         except (HarnessError, NotImplementedError) as error:
@@ -203,10 +209,14 @@ class Doctor:
             return replace(finding, why="as the node reports")
         return replace(finding, why="" if fired else "done; its effect cannot be seen from outside")
 
-    async def _wait_dead(self, world: World, nodes: Sequence[str]) -> None:
-        give_up = world.clock() + DEADLY_S
-        while not await world.dead(nodes) and world.clock() < give_up:
-            await world.sleep(DEADLY_POLL_S)
+    async def _wait_effect(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        """The probe's answer, as soon as it is True. A disk is met only by writes, so some are sent."""
+        kind, give_up = KINDS[fault.kind], world.clock() + EFFECT_S
+        while not (fired := await kind.probe(world, fault, injection)) and world.clock() < give_up:
+            if kind.family is Family.DISK:
+                await press(self._target.system.client, 1, 1)
+            await world.sleep(EFFECT_POLL_S)
+        return fired
 
     def _by(self, family: Family) -> str:
         if family is Family.PARTITION:
@@ -260,6 +270,21 @@ async def examine_relay(kernel: KernelNetwork | None, kernel_reason: str, kind: 
         except HarnessError as error:
             reason = str(error)
     return Finding(kind, KINDS[kind].family, State.NOT_AVAILABLE if reason else State.WORKS, "a tun device", reason)
+
+
+async def examine_reset(kernel: KernelNetwork | None, kernel_reason: str) -> Finding:
+    """Whether a connection can be reset here. The exit code ignores that too."""
+    reason = kernel_reason
+    if kernel is not None:
+        await kernel.heal()
+        server = inside(kernel.network("n1"), lambda: socket.create_server((kernel.addresses["n1"], 0)))
+        try:
+            with server, socket.create_connection(server.getsockname(), READY_S), server.accept()[0]:
+                is_reset = await kernel.reset("n1", of_clients=True)
+            reason = "" if is_reset else "`ss --kill` closes nothing: the kernel lacks CONFIG_INET_DIAG_DESTROY"
+        except (HarnessError, OSError) as error:
+            reason = str(error)
+    return Finding("reset-clients", Family.RESETS, State.NOT_AVAILABLE if reason else State.WORKS, "ss", reason)
 
 
 async def _passes(kernel: KernelNetwork, link: Link) -> bool:

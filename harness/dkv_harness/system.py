@@ -34,7 +34,7 @@ class Ability(StrEnum):
     """What can be done to a system on this machine."""
 
     PROCESS = "process"
-    """kill, stop, start, pause, resume."""
+    """kill, stop, start, pause, resume, throttle."""
     CUT = "cut"
     """Silence directed links between nodes, by the kernel or by the fault port."""
     SHAPE = "shape"
@@ -43,6 +43,8 @@ class Ability(StrEnum):
     """The same for some kinds of messages only (``Shape.messages``)."""
     CLIENTS = "clients"
     """The same as SHAPE on the links between clients and nodes."""
+    RESET = "reset"
+    """Reset a node's TCP connections."""
     CLOCK = "clock"
     """Jumps and rates of the monotonic clock."""
     WALL_CLOCK = "wall-clock"
@@ -202,6 +204,10 @@ class System(Protocol):
     async def pause(self, names: Sequence[str]) -> None: ...
 
     async def resume(self, names: Sequence[str]) -> None: ...
+
+    async def throttle(self, names: Sequence[str], share: float) -> None:
+        """Let these nodes run for only this share of the time. A share of 1 ends that, and so does any signal."""
+        ...
 
     def crashes(self) -> Sequence[str]:
         """A sentence for every node that ended by itself or wrote an assertion, panic or traceback into its log."""

@@ -79,6 +79,7 @@ class FakeSystem:
             FakeFaultHooks,
             FakeFiles,
             FakeGossip,
+            FakeKernel,
             FakeMembers,
         )
 
@@ -86,7 +87,14 @@ class FakeSystem:
             return FakeClient(self, timeout_s, node)
 
         return Target(
-            self, client_at, self, FakeFaultHooks(self), FakeMembers(self), FakeGossip(self), files=FakeFiles(self)
+            self,
+            client_at,
+            self,
+            FakeFaultHooks(self),
+            FakeMembers(self),
+            FakeGossip(self),
+            files=FakeFiles(self),
+            kernel=FakeKernel(self),
         )
 
     # ---- System
@@ -141,6 +149,9 @@ class FakeSystem:
                 self.members[name].process = "running"
                 if "crash" in self.bugs:
                     self.wrong.append(f"{name} logged: AssertionError")
+
+    async def throttle(self, names: Sequence[str], share: float) -> None:
+        self.told.append(f"throttle {','.join(names)} {share:g}")
 
     def crashes(self) -> Sequence[str]:
         return self.wrong

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from dkv_harness.cluster.damage import Aim
 from dkv_harness.errors import Refused
+from dkv_harness.system import Link
 
 from tests.harness.fake_system import FakeNode, FakeSystem
 
@@ -50,10 +52,28 @@ class FakeFaultHooks:
                 links[target] = {"send": {"delay_s": shape.delay_s}}
         self._looks += 1
         effects = {peer: {"send late": self._looks} for peer in links}
-        return {"links": links, "effects": effects, **self._node(name).fault}
+        return {"links": links, "effects": effects, "disk_effects": self._looks, **self._node(name).fault}
 
     async def heal(self, name: str) -> None:
         self._node(name).fault.clear()
+
+
+class FakeKernel:
+    """Every node that has a process sends all the time, and has one connection of each sort."""
+
+    def __init__(self, system: FakeSystem) -> None:
+        self.system = system
+        self._dropped = Counter[Link]()
+
+    async def dropped(self, links: Iterable[Link]) -> Mapping[Link, int]:
+        self._dropped.update(link for link in self.system.cuts if self._lives(link[0]))
+        return {link: self._dropped[link] for link in links}
+
+    async def reset(self, name: str, *, of_clients: bool) -> int:
+        return int(self._lives(name))
+
+    def _lives(self, name: str) -> bool:
+        return name in self.system.members and self.system.members[name].process != "dead"
 
 
 class FakeMembers:

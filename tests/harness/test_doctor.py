@@ -29,5 +29,5 @@ def test_what_is_put_together_is_made_of_what_is_tried() -> None:
 
 
 def test_no_kind_is_passed_over() -> None:
-    by_the_relay = set(chosen(["clients"]))  # It is tried on a link of its own, below the table.
+    by_the_relay = set(chosen(["clients", "resets"]))  # It is tried on a link of its own, below the table.
     assert TRIED | set(PARTS) | by_the_relay == set(KINDS)

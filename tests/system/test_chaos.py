@@ -87,3 +87,12 @@ def test_whoever_ends_it_gets_no_verdict_and_no_processes(tmp_path: Path, number
     assert "Traceback" not in told
     words = (process.info["cmdline"] or [] for process in psutil.process_iter(["cmdline"]))
     assert not [line for line in words if any(str(tmp_path) in word for word in line)]
+
+
+def test_the_default_clients_meet_slow_nodes(tmp_path: Path) -> None:
+    options = ("--nodes", "3", "--time", "5", "--seed", "1", "--rate", "60", "--backups", "0", "--network", "hook")
+    code, told = chaos(tmp_path / "run", *options, "--faults", "slow-cpu", "--every", "2s", "--workload", "client")
+    assert (code, told["validity"]) == (0, "valid"), told
+    assert told["statistics"]["faults"]["slow-cpu"] > 0
+    events = [json.loads(line) for line in (tmp_path / "run" / "history.jsonl").read_text().splitlines()]
+    assert {event["node"] for event in events if event.get("type") == "ok"} <= {"n1", "n2", "n3"}

@@ -24,7 +24,7 @@ EVERY_S, USUAL_MAX = 20.0, 10
 """To restore one and read it takes about two seconds, so they make a run a tenth longer at most."""
 AGAIN_S = 0.2
 """After a refusal, before the next node is asked."""
-PLAIN_WORKLOADS = ("register", "watch", "pipeline")
+PLAIN_WORKLOADS = ("register", "watch", "pipeline", "client")
 """Their histories say what each key of the store holds. Beside any other, marks are written to judge backups by."""
 MARKS, MARK_EVERY_S = 8, 0.02
 

@@ -46,10 +46,11 @@ from dkv_harness.experiment.target import (
     Target,
     adapter_for,
     build,
+    is_plain,
     lacking,
     promise_for,
 )
-from dkv_harness.faults.catalog import KINDS, needs_disks
+from dkv_harness.faults.catalog import EVERYTHING, KINDS, needs_disks
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
 from dkv_harness.plan.operations import clients_for
@@ -319,6 +320,7 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
     if adapter is not None:
         registry.check_count(system, adapter, nodes)
     seed = options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(SEEDS)
+    is_everything = EVERYTHING in map(str.strip, options["faults"].split(","))
     return draw(
         seed=seed,
         duration_s=options["duration_s"],
@@ -331,6 +333,7 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
         settings={**(adapter.fault_settings if adapter else {}), **_settings(options["settings"], system)},
         every_s=options["every_s"],
         lasting_s=options.get("lasting_s"),
+        default_clients=adapter is None and is_everything and is_plain(options["workload"]),
         without=lacking(adapter, options["workload"]) if adapter else (),
     )
 

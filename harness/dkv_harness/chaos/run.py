@@ -32,7 +32,8 @@ from dkv_harness.history.operations import pair
 from dkv_harness.history.records import Assumption, Validity, Verdict
 from dkv_harness.plan.operations import keys_of
 from dkv_harness.plan.plan import Operation, Plan
-from dkv_harness.system import NotApplied, Unknown
+from dkv_harness.system import Client, NotApplied, Unknown
+from dkv_harness.systems.dkv_default_clients import DefaultClients
 from dkv_harness.workloads.clients import Clients, LastWrite, press
 from dkv_harness.workloads.pipelines import Pipelines
 from dkv_harness.workloads.watchers import Watchers
@@ -111,6 +112,8 @@ class Run:
         recorder.listeners = (*recorder.listeners, self._last_write)
         self._nemesis = Nemesis(world, plan.seed, clock, experiment.record_fault)
         self._clients = Clients(recorder, plan.model, target.client, plan.timeout_s, plan.duration_s, experiment.known)
+        self._clients.own_client = self._default_client
+        self._default_clients: DefaultClients | None = None
         self._assumptions: list[Assumption] = []
         self._readers: set[asyncio.Task[list[str]]] = set()
         self._group = asyncio.TaskGroup()
@@ -198,6 +201,12 @@ class Run:
         self._experiment.announce("last faults")
         await asyncio.wait((nemesis,), timeout=STRAGGLERS_S)
         nemesis.cancel()
+
+    def _default_client(self, number: int) -> Client | None:
+        if self._target.default_clients is None or not self._plan.has_defaults(number):
+            return None
+        self._default_clients = self._default_clients or self._target.default_clients()
+        return self._default_clients.client()
 
     async def _inject_faults(self) -> None:
         if self._plan.is_steady:

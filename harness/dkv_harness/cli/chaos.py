@@ -35,7 +35,7 @@ PLANNED = (
 """What a plan holds: a run that is done again has it from there."""
 WORKLOADS = (
     *("register", "write", "txn", "store", "bank", "list-append"),
-    *("watch", "pipeline", "lock", "append", "set", "counter"),
+    *("watch", "pipeline", "client", "lock", "append", "set", "counter"),
 )
 LONGEST_S, RATE_MAX = 86_400.0, 100_000.0
 EVERY_S_MIN = 0.1
@@ -129,8 +129,8 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "--faults",
     default="all",
     show_default=True,
-    help="Families and kinds, with commas; see `doctor`. `everything` adds the family `clients` to `all`, and for "
-    "another system its disks, links and clocks.",
+    help="Families and kinds, with commas; see `doctor`. `everything` adds the families `clients`, `resets` and "
+    "`slow` to `all`, and for another system its disks, links and clocks.",
 )
 @click.option(
     "--workload",
@@ -142,7 +142,8 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "prefix deletions; bank: transfers between accounts, whose sum must hold; "
     "list-append: transactions that read and append to lists, which show every isolation anomaly; "
     "watch: with watchers beside the clients; "
-    "pipeline: with clients that send many requests on one connection.",
+    "pipeline: with clients that send many requests on one connection; "
+    "client: by dkv's Python clients, shared and with their default settings.",
 )
 @click.option(
     "--promise",

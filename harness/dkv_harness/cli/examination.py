@@ -15,7 +15,17 @@ from dkv.errors import DoctorExit
 from dkv_harness import signals
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.view import WIDE, View, print_fitting, table_of
-from dkv_harness.doctor import NODES, Doctor, Finding, State, counted, examine_faketime, examine_fuse, examine_relay
+from dkv_harness.doctor import (
+    NODES,
+    Doctor,
+    Finding,
+    State,
+    counted,
+    examine_faketime,
+    examine_fuse,
+    examine_relay,
+    examine_reset,
+)
 from dkv_harness.experiment.target import build
 from dkv_harness.system import CLIENTS
 from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_namespace, is_inside
@@ -42,7 +52,7 @@ def examine(*, as_json: bool, port_offset: int) -> int:
             target = build("dkv", Path(directory), NODES, kernel=kernel, port_offset=port_offset)
             findings = signals.run(Doctor(target, reason, say).examine(), uvloop.new_event_loop)
             relayed = [signals.run(examine_relay(kernel, reason, kind, link)) for kind, link in RELAYED.items()]
-            outside = [examine_fuse(), *relayed, examine_faketime()]
+            outside = [examine_fuse(), *relayed, examine_faketime(), signals.run(examine_reset(kernel, reason))]
     finally:
         if kernel is not None:
             kernel.close()

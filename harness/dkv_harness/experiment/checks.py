@@ -339,16 +339,19 @@ Due = list[tuple[Fault, str]]
 """Faults, and why each of them did nothing; "" if it did."""
 
 
-def due(faults: Sequence[Fault], records: Iterable[FaultRecord], until_s: float) -> Due:
-    """Those that were begun, or were to be over by ``until_s``. They are judged by the bands that a report shows, and
-    one whose effect cannot be seen has done what it was told."""
-    words = {band.fault: _idleness(band) for band in bands(records)}
+def due(faults: Sequence[Fault], records: Sequence[FaultRecord], until_s: float) -> Due:
+    """Those that were begun, or were to be over by ``until_s``. They are judged by the bands that a report shows.
+
+    A fault that was still on when the run stopped had no probe, and is not held against the run.
+    """
+    probed = {record.fault for record in records if record.phase is Phase.PROBE}
+    words = {band.fault: _idleness(band, band.fault in probed) for band in bands(records)}
     counted_faults = [fault for fault in faults if fault.number in words or fault.end_s <= until_s]
     return [(fault, words.get(fault.number, NOT_BEGUN)) for fault in counted_faults]
 
 
-def _idleness(band: Band) -> str:
-    if band.fired is not False:
+def _idleness(band: Band, was_probed: bool) -> str:
+    if band.fired or (band.fired is None and not was_probed):
         return ""
     return band.refusal or "it was done and had no effect that could be seen"
 

@@ -24,14 +24,16 @@ from typing import Any
 
 from dkv_harness.cluster.awake_clock import AwakeClock
 from dkv_harness.errors import HarnessError
-from dkv_harness.experiment import checks, gossip_checks
+from dkv_harness.experiment import advice, checks, gossip_checks
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.experiment.final_phase import FinalPhase
 from dkv_harness.experiment.invariants import DURABLE, Invariants
 from dkv_harness.experiment.log_sizes import LogFollower
 from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.online_checker import OnlineChecker
-from dkv_harness.experiment.target import Target
+from dkv_harness.experiment.target import BY_TRANSACTIONS, Target
+from dkv_harness.faults.catalog import chosen
+from dkv_harness.faults.fault import Family
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Assumption, Check, FaultRecord, Validity, Verdict
 from dkv_harness.plan.plan import Plan
@@ -223,6 +225,9 @@ class Experiment:
             *own_checks,
             *(checks.not_applicable(name, why) for name, why in self._left_out.items() if name != checks.AWAKE),
         ]
+        if self.target.own_system is not None and any(check.validity is Validity.INVALID for check in found):
+            seen = self._circumstances(self.target.own_system.has_files())
+            found = [advice.advised(check, seen) for check in found]
         assumptions = [*self._health.values(), *own_assumptions, checks.sequential(self.events)]
         if self.target.disks is not None:
             assumptions.append(checks.disk_model(self.target.disks.writeback_s))
@@ -237,6 +242,16 @@ class Experiment:
         self._logs.look()
         self.files.verdict(verdict)
         return verdict
+
+    def _circumstances(self, has_files: bool) -> advice.Circumstances:
+        disks, kinds = self.target.disks, {record.kind for record in self.faults}
+        has_lost_power = not kinds.isdisjoint(chosen([Family.POWER]))
+        return advice.Circumstances(
+            restarted_without_files=bool(self.world.lives) and not has_files and not has_lost_power,
+            lost_old_writes=has_lost_power and disks is not None and disks.writeback_s == math.inf,
+            cas_never_created=self.target.cas_creates and advice.cas_never_created(self.events),
+            has_transactions=self.plan.workload in BY_TRANSACTIONS,
+        )
 
     def figures(self) -> dict[str, Any]:
         """Counts and latencies of the operations, the faults, and the leaders that were seen."""

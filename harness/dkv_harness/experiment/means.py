@@ -62,10 +62,11 @@ def means_of(system: str | type[Adapter], no_kernel: str | None) -> Means:
     no_relay = f"faults of links need the kernel's network, but {no_kernel}" if no_kernel else relay.available()
     if system == "dkv":
         lacks = {Ability.CLIENTS: no_relay} if no_relay else {}
+        lacks |= {Ability.RESET: no_relay} if no_kernel and no_relay else {}
         return Means(None, frozenset(Ability).difference(lacks), frozenset(), lacks, {})
     adapter = registry.find(system)
     able = adapter.abilities | on_request_of(adapter)
-    why = dict.fromkeys(RELAYED, no_relay) | {Ability.CUT: no_kernel and no_relay}
+    why = dict.fromkeys(RELAYED, no_relay) | dict.fromkeys((Ability.CUT, Ability.RESET), no_kernel and no_relay)
     reasons = {ability: reason for ability, reason in why.items() if reason and ability in able}
     limits = {
         ability: f"libfaketime cannot set the {which} clock of {registry.name_of(system)}"
@@ -90,6 +91,7 @@ def _without_unasked_restarts(kinds: Sequence[str], named: set[str]) -> tuple[st
     A family names its kinds only if all of them end one: some partitions come with a kill.
     """
     words = named - {Family.PARTITION, Family.MESSAGES}
-    ending = {name for name in kinds if Ability.PROCESS in KINDS[name].needs and KINDS[name].family is not Family.PAUSE}
+    lasting = (Family.PAUSE, Family.SLOW)
+    ending = {name for name in kinds if Ability.PROCESS in KINDS[name].needs and KINDS[name].family not in lasting}
     ending |= {name for name in kinds if KINDS[name].family is Family.DISK}  # Healing restarts who met an error.
     return tuple(name for name in kinds if name not in ending or not words.isdisjoint((name, KINDS[name].family)))

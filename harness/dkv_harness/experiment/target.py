@@ -21,7 +21,7 @@ from dkv_harness.experiment.means import clocks_of
 from dkv_harness.faults.catalog import needs_disks
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.links import Links
-from dkv_harness.faults.world import Clocks, DataFiles, Disks, FaultHooks, World
+from dkv_harness.faults.world import Clocks, DataFiles, Disks, FaultHooks, Kernel, World
 from dkv_harness.system import CLIENTS, Backups, Certificates, Client, Gossip, Link, Members, Network, System
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem
@@ -32,6 +32,7 @@ from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.systems.dkv_backups import DkvBackups
 from dkv_harness.systems.dkv_client import DkvClient, MakeClient
+from dkv_harness.systems.dkv_default_clients import DefaultClients
 from dkv_harness.systems.dkv_lock import FencedRegisters, LockClient
 from dkv_harness.systems.dkv_txn import TxnClient
 from dkv_harness.systems.maelstrom import Maelstrom
@@ -46,7 +47,7 @@ BY_TRANSACTIONS = ("txn", "bank", "list-append")
 NEEDS = dict.fromkeys(BY_CAS, "cas") | dict.fromkeys(BY_TRANSACTIONS, "transaction")
 NEEDS |= {"watch": "watch", "lock": "lock"}
 """What a workload needs among an adapter's operations, beside read and write."""
-DKV_ONLY = ("store", "pipeline")
+DKV_ONLY = ("store", "pipeline", "client")
 CONFIGURATION = "dkv.toml"
 ADVICE_CHARS_MAX = 400
 
@@ -74,6 +75,10 @@ class Target:
     disks: Disks | None = None
     clocks: Clocks | None = None
     packet_effects: Callable[[Link], int] | None = None
+    kernel: Kernel | None = None
+    default_clients: Callable[[], DefaultClients] | None = None
+    own_system: AdaptedSystem | None = None
+    """The system again, if its adapter is the user's own. The verdict then names settings of that adapter."""
     for_workload: Callable[[Client], Client] = lambda client: client
     """Makes the workload's client of one of the system's. ``client_at`` has done that already."""
     hear_start: Callable[[Callable[[str], None]], None] = lambda _: None
@@ -105,6 +110,7 @@ class Target:
             disks=self.disks,
             clocks=self.clocks,
             packet_effects=self.packet_effects,
+            kernel=self.kernel,
         )
 
 
@@ -224,6 +230,11 @@ def _refuse_misspelt(system: str, typed: set[str], names: set[str]) -> None:
         raise UsageError(f"{system} has no setting {strange}: {advice:.{ADVICE_CHARS_MAX}}")
 
 
+def is_plain(workload: str) -> bool:
+    """Whether dkv's clients do this workload by get, set and delete alone."""
+    return _maker(workload) is DkvClient
+
+
 def _maker(workload: str) -> MakeClient:
     if workload == "lock":
         return partial(LockClient, FencedRegisters())
@@ -262,6 +273,8 @@ def dkv_target(system: DkvSystem) -> Target:
         files=system,
         disks=system if system.fuse else None,
         packet_effects=system.kernel.effects if system.kernel else None,
+        kernel=system.kernel,
+        default_clients=system.default_clients,
     )
 
 
@@ -292,6 +305,8 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
         disks=system if system.fuse else None,
         clocks=system.clocks,
         packet_effects=effects,
+        kernel=network,
+        own_system=None if system.name in registry.BUILT_IN else system,
         log_indexes=adapter.log_indexes,
         ordered_tokens=adapter.ordered_tokens and workload not in ("lock", *BY_TRANSACTIONS),
         digests=None if type(adapter).digest is Adapter.digest else system.digests,

@@ -15,8 +15,10 @@ from dkv_harness.faults import (
     partitions,
     power,
     process,
+    resets,
     shaping,
     shards,
+    slow,
 )
 from dkv_harness.faults.fault import Family, Kind
 from dkv_harness.faults.schedules import (
@@ -70,6 +72,11 @@ _KINDS: tuple[type[Kind], ...] = (
     clients.CutClients,
     clients.DropReplies,
     clients.DelayClients,
+    resets.ResetPeers,
+    resets.ResetClients,
+    slow.SlowDisk,
+    slow.SlowLink,
+    slow.SlowCpu,
     clocks.ClockJump,
     clocks.ClockRate,
     clocks.HastyLeader,
@@ -110,7 +117,9 @@ _KINDS: tuple[type[Kind], ...] = (
 KINDS: dict[str, Kind] = {kind.name: kind() for kind in _KINDS}
 ALL, EVERYTHING, NONE = "all", "everything", "none"
 """``all`` has what a system is usually given. ``everything`` also has what it gets only on request."""
-ON_REQUEST = frozenset({Family.LINKS, Family.CLIENTS, Family.CLOCK, Family.DISK, Family.POWER})
+BEYOND_ALL = frozenset({Family.CLIENTS, Family.RESETS, Family.SLOW})
+"""The families that ``all`` has for no system."""
+ON_REQUEST = BEYOND_ALL | {Family.LINKS, Family.CLOCK, Family.DISK, Family.POWER}
 """Only these families use the abilities that a system has on request, so the others mean the same with and without."""
 BY_NAME_ONLY = frozenset({process.KillFollower.name, process.KillLeader.name, shards.AddGroup.name})
 """Special cases of another kind, which a family has already, and one that can never be taken back."""
@@ -176,7 +185,7 @@ def chosen(words: Iterable[str]) -> tuple[str, ...]:
                 f"or {ALL} or {EVERYTHING}"
             )
         if word == ALL:
-            found = {name for name in found if KINDS[name].family is not Family.CLIENTS}
+            found = {name for name in found if KINDS[name].family not in BEYOND_ALL}
         kinds |= found - (BY_NAME_ONLY - {word})
     return tuple(name for name in KINDS if name in kinds)
 

@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from dkv_harness.disk.operations import Faults
-from dkv_harness.errors import HarnessError
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability
@@ -40,11 +39,15 @@ class DiskKind(Kind):
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
         if world.disks is not None:
             return any([await world.disks.disk_effects(name) for name in injection.nodes])
+        counts: list[int | None] = []
+
+        async def ask(name: str) -> None:
+            counts.append((await world.ports.state(name)).get("disk_effects"))
+
         for name in injection.nodes:
-            told = (await world.ports.state(name)).get("disk", {})
-            if any(told.get(key) != value for key, value in self.state(fault).items()):
-                return False
-        return bool(injection.nodes)
+            if not await world.tell(name, ask):
+                return True  # It has ended over its disk.
+        return None if None in counts else any(counts)  # The hook of an older version does not count.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         if world.disks is None:
@@ -94,14 +97,3 @@ class IoError(DiskKind):
 
     def needs_restart(self, world: World) -> bool:
         return True
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        if world.disks is not None:
-            return await super().probe(world, fault, injection)
-        view = await world.seen_since(injection.at_s)
-        if all(view.samples[name].process == "dead" for name in injection.nodes if name in view.samples):
-            return True
-        try:
-            return await super().probe(world, fault, injection)
-        except HarnessError:
-            return True  # it ended just now

@@ -34,6 +34,8 @@ class Family(StrEnum):
     """Links that treat some of them badly and let the others pass."""
     CLIENTS = "clients"
     """Links between clients and nodes."""
+    RESETS = "resets"
+    SLOW = "slow"
     CLOCK = "clock"
     DISK = "disk"
     POWER = "power"
@@ -127,7 +129,10 @@ class Kind(ABC):
 
     @abstractmethod
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """At the end of its time, before it is healed: was it seen to work? None: it cannot be seen from outside."""
+        """At the end of its time, before it is healed: has it had an effect? None if that cannot be told.
+
+        Only True counts as fired. That a fault is set, such as a rule that no packet has met, is no effect.
+        """
 
     @abstractmethod
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:

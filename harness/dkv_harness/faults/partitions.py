@@ -33,13 +33,13 @@ class Partition(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         links = tuple(sorted(self.cuts(fault, nodes, world.view.nodes)))
+        facts = await world.effects(links, of_cuts=True)
         await world.links.cut(fault.number, links)
-        return Injection(nodes, links, at_s=world.clock())
+        return Injection(nodes, links, facts=facts, at_s=world.clock())
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        silent = await world.silent(injection.links)
-        if silent is not None:
-            return silent
+        if (has_hit := await world.has_hit(injection.links, injection.facts, of_cuts=True)) is not None:
+            return has_hit
         return shows_a_cut(await world.seen_since(injection.at_s), injection) or None
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:

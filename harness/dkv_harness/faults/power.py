@@ -55,7 +55,7 @@ async def cut_power(world: World, nodes: Sequence[str], tearing: random.Random |
         await world.disks.set_disk(name, STALLED)
     await world.sleep(STALL_S)
     losses = await world.disks.cut_power(nodes, tearing)
-    facts = {name: {"is_used": loss.is_used, "torn": loss.torn + loss.kept_names} for name, loss in losses.items()}
+    facts = {name: {"is_used": loss.is_used} for name, loss in losses.items()}
     detail = "; ".join(f"{name} {_in_words(loss)}" for name, loss in losses.items())
     return Injection(tuple(nodes), detail=detail, facts=facts, at_s=world.clock())
 
@@ -111,11 +111,8 @@ class PowerLoss(Kind):
         await watch_closely(world, fault.parameters["voting_s"])
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """None where nothing unflushed has stayed: it was a power loss all the same."""
-        if not (await all_dead(world, injection) and _were_used(injection)):
-            return False
-        is_whole = bool(injection.facts) and not any(facts["torn"] for facts in injection.facts.values())
-        return None if self.torn and is_whole else True
+        """A torn write that found nothing to tear was a power loss all the same. Its detail tells what was torn."""
+        return await all_dead(world, injection) and _were_used(injection)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)
@@ -212,11 +209,8 @@ class CrashPoint(Kind):
         return Injection(nodes, detail=detail, at_s=at_s)
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """None where the point was not met in time: that is the program's way, not the fault's failure."""
-        if await world.dead(injection.nodes):
-            return True
-        told = [await world.ports.state(name) for name in injection.nodes]
-        return None if all(fault.parameters["point"] in state.get("points", {}) for state in told) else False
+        """The node has ended if it met the point in time."""
+        return bool(await world.dead(injection.nodes))
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         async def disarm(name: str) -> None:

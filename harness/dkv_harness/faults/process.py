@@ -250,7 +250,7 @@ class PauseBlink(Pause):
         return Injection(nodes, detail=f"{blinks} times", at_s=world.clock())
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return None
+        return len(await world.dead(injection.nodes)) < len(injection.nodes)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.system.resume(injection.nodes)

@@ -53,11 +53,7 @@ class Shaping(Kind):
         return Injection(nodes, tuple(sorted(links)), at_s=world.clock(), facts=facts)
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """By the senders' counts of what they did to messages; None if chance, or silence, left them all alone."""
-        now = await world.effects(injection.links)
-        if any(now[name]["count"] > before["count"] for name, before in injection.facts.items() if name in now):
-            return True
-        return None if await world.shaped(injection.links) is not False else False
+        return await world.has_hit(injection.links, injection.facts)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)

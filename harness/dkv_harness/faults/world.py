@@ -168,6 +168,23 @@ class DataFiles(Protocol):
         ...
 
 
+class Kernel(Protocol):
+    """What the kernel's network can do beyond ``system.Network``."""
+
+    async def dropped(self, links: Iterable[Link]) -> Mapping[Link, int]:
+        """How many packets the cuts of each link have dropped so far."""
+        ...
+
+    async def reset(self, name: str, *, of_clients: bool) -> int:
+        """Reset the node's TCP connections with clients, or else with the other nodes. Returns how many there were."""
+        ...
+
+
+Effects = Mapping[str, Mapping[str, float]]
+"""``n1>n2`` → the ``count`` of packets or messages that faults have hit, and the ``life`` of the sender."""
+HELD = "send held"
+"""A hook's name for what a cut does to a message."""
+
 ReadAt = Callable[[Sequence[str]], Awaitable[None]]
 """Sends these nodes reads that the history records, and returns when they are under way."""
 
@@ -221,6 +238,7 @@ class World:
     """Of nodes without hooks."""
     packet_effects: Callable[[Link], int] | None = None
     """Where links are shaped from outside: how many packets of a link were late, lost or doubled so far."""
+    kernel: Kernel | None = None
 
     async def seen_since(self, time_s: float) -> View:
         """A view that was begun after ``time_s``, or the newest there is after SEEN_S."""
@@ -245,25 +263,32 @@ class World:
         known = {passed for passed in (await self.links.network.passes(links)).values() if passed is not None}
         return not known.pop() if len(known) == 1 else None
 
-    async def shaped(self, links: Iterable[Link]) -> bool | None:
-        """Whether the senders say that they are to do something to what they send; None: none of them answers."""
-        pairs = list(links)
-        if self._are_relayed(pairs):
-            return False  # There is only the count of effects to go by.
-        states = await self._states({source for source, _ in pairs})
-        words = [
-            bool(states[source].get("links", {}).get(target, {}).get("send"))
-            for source, target in pairs
-            if source in states
-        ]
-        return all(words) if words else None
-
-    async def effects(self, links: Collection[Link]) -> dict[str, dict[str, float]]:
-        """Sender → ``count`` of messages that its links did something to, since it started."""
-        if self.packet_effects is not None and self._are_relayed(links):
-            return {f"{a}>{b}": {"count": self.packet_effects((a, b))} for a, b in links}
+    async def effects(self, links: Collection[Link], *, of_cuts: bool = False) -> Effects:
+        """What the shapes of these links, or else their cuts, have done so far. A sender that is silent is left out."""
+        if of_cuts and self.kernel is not None:
+            return {f"{a}>{b}": {"count": n, "life": 0} for (a, b), n in (await self.kernel.dropped(links)).items()}
+        if not of_cuts and self.packet_effects is not None and self._are_relayed(links):
+            return {f"{a}>{b}": {"count": self.packet_effects((a, b)), "life": 0} for a, b in links}
         states = await self._states({source for source, _ in links})
-        return {name: {"count": _total(state.get("effects", {}))} for name, state in states.items()}
+        return {
+            f"{a}>{b}": {"count": _sent(states[a].get("effects", {}).get(b, {}), of_cuts), "life": self.lives[a]}
+            for a, b in links
+            if a in states
+        }
+
+    async def has_hit(self, links: Collection[Link], before: Effects, *, of_cuts: bool = False) -> bool | None:
+        """Whether anything on these links was hit since ``before``. None if a sender's count is missing or was lost."""
+        now = await self.effects(links, of_cuts=of_cuts)
+        compared = 0
+        for link, counted in now.items():
+            former = before.get(link)
+            if former is not None and former["life"] == counted["life"]:
+                compared += 1
+                if counted["count"] > former["count"]:
+                    return True
+            elif former is not None and counted["count"] > 0:  # A new process has counted from 0.
+                return True
+        return False if compared == len(links) else None
 
     def _are_relayed(self, links: Iterable[Link]) -> bool:
         """A node's hook shapes only what the node sends to other nodes."""
@@ -387,5 +412,6 @@ class World:
         self.claims.clear()
 
 
-def _total(effects: Mapping[str, Mapping[str, int]]) -> int:
-    return sum(count for peer in effects.values() for count in peer.values())
+def _sent(effects: Mapping[str, int], of_cuts: bool) -> int:
+    """``effects`` are a hook's counts for one peer, such as ``send lost``."""
+    return sum(n for effect, n in effects.items() if effect.startswith("send ") and (effect == HELD) == of_cuts)

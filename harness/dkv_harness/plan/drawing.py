@@ -16,7 +16,7 @@ from dkv_harness.faults.process import Pause
 from dkv_harness.faults.schedules.damaged_election import DamagedElection
 from dkv_harness.faults.shards import AddGroup, Moves, MoveSlots
 from dkv_harness.plan import operations as workloads
-from dkv_harness.plan.plan import Operation, Plan, described
+from dkv_harness.plan.plan import DEFAULTS_EVERY, Operation, Plan, described
 
 if TYPE_CHECKING:
     import random
@@ -276,11 +276,13 @@ def draw(
     every_s: float | None = None,
     without: Collection[str] = (),
     lasting_s: float | None = None,
+    default_clients: bool = False,
 ) -> tuple[Plan, list[Operation]]:
     """``kinds``: what may happen (see ``dkv_harness.faults.catalog.possible``). Same arguments, same bytes.
 
     ``settings``: of the nodes, in place of drawn ones. ``every_s``: the faults come at this pace and not at a
-    drawn one. ``without``: operations that the system lacks. ``lasting_s``: of every fault.
+    drawn one. ``without``: operations that the system lacks. ``lasting_s``: of every fault. ``default_clients``:
+    every third client has the default settings of dkv's Python clients.
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
     duration_s, rate = milli(float(duration_s)), milli(float(rate))  # 60 and 60.0 are one plan
@@ -302,6 +304,7 @@ def draw(
     work_mix = workloads.draw_mix(for_operations, workload, without)
     drawn = workloads.operations(for_operations, work_mix, clients, rate, duration_s)
     pace: dict[str, Any] = {} if every_s is None else {"every_s": every_s}
+    pace |= {DEFAULTS_EVERY: 3} if default_clients else {}
     plan = Plan(
         seed=seed,
         system=system,

@@ -77,6 +77,8 @@ WORKLOADS["watch"] = WORKLOADS["register"]
 """With watchers beside the clients."""
 WORKLOADS["pipeline"] = WORKLOADS["register"]
 """With clients beside them that send requests ahead of their replies."""
+WORKLOADS["client"] = WORKLOADS["register"]
+"""By dkv's Python clients with their default settings."""
 
 
 @dataclass(frozen=True, slots=True)

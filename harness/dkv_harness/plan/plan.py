@@ -19,6 +19,8 @@ from dkv_harness.history.text import NoText, clean
 
 FORMAT = "dkv-plan"
 VERSION = 1
+DEFAULTS_EVERY = "default_clients_every"
+"""In a plan's mix: see ``Plan.has_defaults``."""
 
 
 class Operation(msgspec.Struct, frozen=True, array_like=True):
@@ -76,7 +78,13 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         """Which of the checker's models judges the workload."""
         if self.workload == "list-append":
             return "transactions"
-        return "register" if self.workload in ("write", "txn", "lock", "watch", "pipeline") else self.workload
+        on_registers = ("write", "txn", "lock", "watch", "pipeline", "client")
+        return "register" if self.workload in on_registers else self.workload
+
+    def has_defaults(self, client: int) -> bool:
+        """Whether the client of this number uses dkv's Python clients with their default settings."""
+        every = 1 if self.workload == "client" else self.mix.get(DEFAULTS_EVERY)
+        return every is not None and client % int(every) == 0
 
 
 def to_json(plan: Plan) -> bytes:

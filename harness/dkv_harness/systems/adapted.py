@@ -38,8 +38,12 @@ SAY_EVERY_S = 5.0
 LOG_LINES = 20
 PROBE_KEY = "dkv-harness-up"
 """It has no slash, so that it can stand in a URL or be a file's name."""
-UNDER_FAKETIME = "the nodes ran under libfaketime, which some programs do not bear: try without the family clock"
+UNDER_FAKETIME = (
+    "the nodes ran under libfaketime, which some programs do not bear: try without the family clock, and name the "
+    "clocks that work in the adapter's `clocks`"
+)
 USUAL_EXIT = "if that is usual for it, give the adapter `usual_exit_codes = (0,)`"
+USUAL_STOP = "if that is usual for it, add the code to the adapter's `stop_exit_codes`"
 CLOCKS = {WALL: Ability.WALL_CLOCK, MONOTONIC: Ability.CLOCK}
 
 
@@ -76,7 +80,7 @@ def abilities_of(adapter: type[Adapter], *, has_kernel: bool) -> frozenset[Abili
 def on_request_of(adapter: type[Adapter]) -> frozenset[Ability]:
     """What a machine with all means can do to it from outside. Disk faults end nodes, so it must bear a kill."""
     disks = {Ability.DISK} if Ability.PROCESS in adapter.abilities else set()
-    links = {Ability.SHAPE, Ability.CLIENTS} if Ability.CUT in adapter.abilities else set()
+    links = {Ability.SHAPE, Ability.CLIENTS, Ability.RESET} if Ability.CUT in adapter.abilities else set()
     clocks = {ability for which, ability in CLOCKS.items() if adapter.clocks is None or which in adapter.clocks}
     return frozenset(disks | links | clocks)
 
@@ -100,7 +104,8 @@ class AdaptedSystem(Supervised):
     ) -> None:
         adapter.require()
         stopped, usual = crashes.STOPPED.union(adapter.stop_exit_codes), frozenset(adapter.usual_exit_codes)
-        super().__init__(run_dir, adapter.crash, crashes.Exits(stopped, usual, advice=USUAL_EXIT), fuse=fuse)
+        exits = crashes.Exits(stopped, usual, advice=USUAL_EXIT, stop_advice=USUAL_STOP)
+        super().__init__(run_dir, adapter.crash, exits, fuse=fuse)
         self.name, self.adapter = name, adapter
         self.abilities = abilities_of(type(adapter), has_kernel=kernel is not None)
         means = {Ability.DISK: fuse, Ability.SHAPE: kernel is not None}
@@ -183,6 +188,14 @@ class AdaptedSystem(Supervised):
         nodes = [node for node in self.layout if node.name in self.nodes]
         answers = await asyncio.gather(*(answer_of(self.adapter.digest(node), DIGEST_S) for node in nodes))
         return {node.name: plain(answer) for node, answer in zip(nodes, answers, strict=True)}
+
+    def has_files(self) -> bool:
+        """Whether any node's data directory holds more than what the adapter wrote there."""
+        for node in self.layout:
+            given = {node.file(name) for name in self.adapter.files(node, self.layout)}
+            if any(path.is_file() and path not in given for path in Path(node.data_dir).rglob("*")):
+                return True
+        return False
 
     # ---- faults.world.DataFiles
 

@@ -42,6 +42,8 @@ class Exits:
     """What a node logs before it ends with code 0 because it was signalled, has left or was removed."""
     advice: str = ""
     """Follows the report of an exit with code 0."""
+    stop_advice: str = ""
+    """Follows the report of a wrong exit code after SIGTERM."""
 
 
 DKV_EXITS = Exits(farewell=b"stopping: ")
@@ -118,7 +120,7 @@ def _ending(life: Life, by: set[str], exits: Exits) -> str | None:
     if life.exit_code is None or life.exit_code in exits.usual or life.asked == "kill":
         return None
     if life.asked == "stop":
-        asked = "when it was asked to stop"
+        asked = "when it was asked to stop" + (f" ({exits.stop_advice})" if exits.stop_advice else "")
         return None if life.exit_code in exits.stopped else f"ended {describe_exit(life.exit_code)} {asked}"
     if (life.exit_code == -signal.SIGKILL and "points" in by) or (life.exit_code == NodeExit.BROKEN and "disk" in by):
         return None

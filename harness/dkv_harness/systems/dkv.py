@@ -40,6 +40,7 @@ from dkv_harness.history.records import NodeSample, ReplicaSample
 from dkv_harness.system import Ability, Change, Link, Network, NotApplied, Shape, Unknown
 from dkv_harness.systems import crashes, network_kernel
 from dkv_harness.systems.dkv_client import DkvClient, MakeClient
+from dkv_harness.systems.dkv_default_clients import DefaultClients
 from dkv_harness.systems.dkv_pipeline import DkvPipeliner
 from dkv_harness.systems.fault_port import Call, FaultPorts
 from dkv_harness.systems.network_kernel import KernelNetwork
@@ -198,10 +199,21 @@ class DkvSystem(Supervised):
 
     def client(self, timeout_s: float, make: MakeClient | None = None) -> DkvClient:
         """One that talks to all nodes, in an order of its own. ``make`` is for one that is not of the workload."""
+        return (make or self.make_client)(self._rest_addresses(), timeout_s, self._name_at, self.user)
+
+    def default_clients(self) -> DefaultClients:
+        return DefaultClients(self._rest_addresses(), self._name_at, self.user)
+
+    def _rest_addresses(self) -> list[str]:
         names = {node.rest: node.name for node in self.roster.nodes}
         self._addresses.update(names)
-        make = make or self.make_client
-        return make([*names], timeout_s, lambda address: self._addresses.get(address, address), self.user)
+        return [*names]
+
+    def _name_at(self, address: str) -> str:
+        """A client may have learnt of a member that joined after it was made."""
+        if address not in self._addresses:
+            self._addresses.update({facts["rest"]: name for name, facts in self._facts.items()})
+        return self._addresses.get(address, address)
 
     def session(self, names: Sequence[str], timeout_s: float = 5.0, *, as_admin: bool = False) -> AsyncClient:
         """A user's own client of these nodes, or an operator's."""

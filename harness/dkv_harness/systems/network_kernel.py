@@ -12,7 +12,7 @@ unless it binds another source, which etcd cannot and nobody should have to.
 A cut drops packets: established connections fall silent, new ones are not made, nobody is told. **One way** means
 packets, as in a real network: when a → b is cut, b's data still reaches a, but a's acknowledgements are lost, so b
 sends again and again and stalls when its congestion window is full (about 14 KB); no new connection is made either
-way. Clients and the harness speak from the hub, which is never cut.
+way. Clients and the harness speak from the hub, which no partition cuts off.
 
 The packets of a link that is shaped are routed through ``relay``. Of a link with CLIENTS these are only the packets of
 the node's port for clients, so the testbed still reaches its fault port.
@@ -23,6 +23,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -49,9 +50,10 @@ TABLE = "ip dkv_harness"
 SETUP = f"""\
 table {TABLE} {{
   set cut {{ type ipv4_addr . ipv4_addr; }}
+  set dropped {{ type ipv4_addr . ipv4_addr; flags dynamic; size 65535; }}
   chain between {{
     type filter hook forward priority 0; policy accept;
-    ip saddr . ip daddr @cut drop
+    ip saddr . ip daddr @cut update @dropped {{ ip saddr . ip daddr counter }} drop
   }}
 }}
 """
@@ -63,6 +65,12 @@ def cut_script(pairs: Iterable[Pair]) -> str:
     if elements := ", ".join(f"{source} . {target}" for source, target in sorted(set(pairs))):
         lines.append(f"add element {TABLE} cut {{ {elements} }}")
     return "\n".join(lines) + "\n"
+
+
+def dropped_in(listing: str) -> dict[Pair, int]:
+    """How many packets of each pair were dropped, by what ``nft list set`` prints of the set ``dropped``."""
+    found = re.findall(r"([\d.]+) \. ([\d.]+) counter packets (\d+)", listing)
+    return {(source, target): int(packets) for source, target, packets in found}
 
 
 # Network namespaces of this process's making.
@@ -110,7 +118,7 @@ TOOL_S = 10.0
 """For one ``ip`` or ``nft``, which takes 10 ms."""
 _OUTSIDE = "DKV_HARNESS_OUTSIDE"
 """In the environment inside: the number of the namespace that we came from."""
-_TOOLS = {"unshare": "util-linux", "nsenter": "util-linux", "ip": "iproute2", "nft": "nftables"}
+_TOOLS = {"unshare": "util-linux", "nsenter": "util-linux", "ip": "iproute2", "ss": "iproute2", "nft": "nftables"}
 """Program → the Debian package that has it."""
 _SYSTEM_PATH = os.defpath + ":/usr/sbin:/sbin"
 """Where they are for users whose PATH has no administrator's commands."""
@@ -177,13 +185,14 @@ def tool(name: str) -> str:
     return path
 
 
-def run(*command: str, script: str) -> None:
-    """Run a program on ``script``, its input. Raises Refused with what it said."""
+def run(*command: str, script: str) -> str:
+    """Run a program on ``script``, its input, and return its output. Raises Refused with what it said."""
     done = subprocess.run(
         [tool(command[0]), *command[1:]], input=script, capture_output=True, text=True, timeout=TOOL_S, check=False
     )
     if done.returncode != 0:
         raise Refused(f"{' '.join(command)} failed: {done.stderr.strip()}")
+    return done.stdout
 
 
 def _path() -> str:
@@ -324,6 +333,22 @@ class KernelNetwork:
     def effects(self, link: Link) -> int:
         """How many packets of this link were late, lost or doubled so far."""
         return self._relay.effects[self._pair(link)] if self._relay else 0
+
+    async def dropped(self, links: Iterable[Link]) -> dict[Link, int]:
+        """How many packets the cuts of each link have dropped so far."""
+        counts = dropped_in(await asyncio.to_thread(run, "nft", "list", "set", *TABLE.split(), "dropped", script=""))
+        return {link: counts.get(self._pair(link), 0) for link in links}
+
+    async def reset(self, name: str, *, of_clients: bool) -> int:
+        """Reset the node's TCP connections with clients, or else with the other nodes. Returns how many there were.
+
+        ``ss`` lists only what it has closed, so a kernel without CONFIG_INET_DIAG_DESTROY gives 0.
+        """
+        others = [HUB] if of_clients else [address for node, address in self.addresses.items() if node != name]
+        wanted = " or ".join(f"dst {address}" for address in others)
+        command = (*self._entry(name), tool("ss"), "--kill", "--tcp", "--numeric", "--no-header")
+        closed = await asyncio.to_thread(run, *command, "state", "established", f"( {wanted} )", script="")
+        return len(closed.splitlines())
 
     async def heal(self) -> None:
         """See ``system.Network``."""

@@ -18,7 +18,7 @@ from typing import Any
 from dkv_harness.cluster import startup
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.control import ANSWER_S, ask
-from dkv_harness.cluster.observe import is_paused
+from dkv_harness.cluster.observe import cpu_share, is_paused
 from dkv_harness.cluster.ports import Held
 from dkv_harness.cluster.roster import Place, Roster
 from dkv_harness.cluster.rundir import RunDir
@@ -97,6 +97,10 @@ class Supervised:
     async def resume(self, names: Sequence[str]) -> None:
         """SIGCONT."""
         await self._signal(names, signal.SIGCONT)
+
+    async def throttle(self, names: Sequence[str], share: float) -> None:
+        """See ``system.System``."""
+        await self._ask("throttle", names=list(names), share=share)
 
     async def write_off(self, names: Sequence[str]) -> None:
         """These nodes are lost for good: they count as members no longer, even if they are started again."""
@@ -255,4 +259,4 @@ class Supervised:
 def _process(node: dict[str, Any]) -> str:
     if not node["running"]:
         return "dead"
-    return "paused" if is_paused(node["pid"]) else "running"
+    return "paused" if cpu_share(node) == 1 and is_paused(node["pid"]) else "running"

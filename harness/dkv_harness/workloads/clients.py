@@ -50,6 +50,8 @@ class Clients:
     end_s: float
     known: Known = field(default_factory=Known)
     punctuality: Punctuality = field(default_factory=Punctuality)
+    own_client: Callable[[int], Client | None] = lambda _: None
+    """Makes the client of this number, if it is not to be one of ``client``."""
 
     async def run(self, operations: Sequence[Operation]) -> None:
         """All clients, until every one has done its list or the time is over."""
@@ -61,8 +63,10 @@ class Clients:
                 group.create_task(self._work(mine))
 
     async def _work(self, operations: Sequence[Operation]) -> None:
-        impatient = operations[0].client % IMPATIENT_EVERY == IMPATIENT_EVERY - 1
-        client = self.client(min(IMPATIENT_S, self.timeout_s) if impatient else self.timeout_s)
+        number = operations[0].client
+        impatient = number % IMPATIENT_EVERY == IMPATIENT_EVERY - 1
+        timeout_s = min(IMPATIENT_S, self.timeout_s) if impatient else self.timeout_s
+        client = self.own_client(number) or self.client(timeout_s)
         actor = self.recorder.actor()
         try:
             for place, operation in enumerate(operations):

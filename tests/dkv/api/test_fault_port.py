@@ -41,7 +41,7 @@ async def port():
 async def test_set_look_and_heal(port) -> None:
     status, healthy = await port.ask("GET", "/faults")
     assert status == 200
-    assert set(healthy) == {"links", "clock", "disk", "points", "hits", "effects"}
+    assert set(healthy) == {"links", "clock", "disk", "points", "hits", "effects", "disk_effects"}
     assert healthy["links"] == healthy["points"] == healthy["effects"] == {}
     links = {"n2": {"send": {"cut": True}}}
     assert (await port.ask("PUT", "/faults/links", links))[1]["links"] == links

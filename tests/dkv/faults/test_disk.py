@@ -45,6 +45,17 @@ def test_each_document_replaces_the_one_before(faults):
     assert DiskState() == faults.disk.state
 
 
+def test_what_a_fault_refuses_is_counted_until_the_next_one(faults):
+    faults.disk.set({"full": True})
+    faults.disk.before_sync()
+    assert faults.disk.effects == 0
+    with pytest.raises(OSError, match="No space"):
+        faults.disk.check_write()
+    assert faults.disk.effects == 1
+    faults.disk.heal()
+    assert faults.disk.effects == 0
+
+
 # ---- which operation meets which fault
 
 

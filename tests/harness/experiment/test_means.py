@@ -20,12 +20,12 @@ def families(system: str, faults: str, no_kernel: str | None = None) -> set[str]
     return {KINDS[kind].family for kind in means_of(system, no_kernel).kinds(faults, 3, ONE_GROUP, seed=1)}
 
 
-OUTSIDE = {"links", "clients", "disk", "power", "corruption"}
+OUTSIDE = {"links", "clients", "disk", "power", "corruption", "resets", "slow"}
 
 
 @pytest.mark.parametrize(
     ("system", "more"),
-    [("dkv", {"clients"}), ("etcd", OUTSIDE), ("nats", OUTSIDE), ("zookeeper", OUTSIDE | {"clock"})],
+    [("dkv", {"clients", "resets", "slow"}), ("etcd", OUTSIDE), ("nats", OUTSIDE), ("zookeeper", OUTSIDE | {"clock"})],
 )
 def test_what_everything_adds_to_all(system: str, more: set[str]) -> None:
     assert families(system, "everything") - families(system, "all") == more

@@ -23,8 +23,8 @@ from hypothesis import strategies as st
 from tests.harness.fake_system import FakeSystem
 from tests.harness.virtual_time import run
 
-INVISIBLE = {"pause-blink", "kill-at-point", "lost-answers", "kill-at-install"}
-"""Over before it is looked for; or the fake has no such point."""
+UNMET = {"kill-at-point", "lost-answers", "kill-at-install"}
+"""The fake has no such point."""
 
 
 def as_fault(kind: str, draft: Draft) -> Fault:
@@ -94,7 +94,7 @@ def test_a_fault_from_draw_to_heal(kind: str, seed: int) -> None:
     fault, injection, fired, _ = run(life(kind, seed, system))
     assert not any(node.damaged for node in system.members.values())
     assert len(injection.nodes) == (5 if "all" in fault.targets else max(1, len(fault.targets)))
-    assert fired is (None if kind in INVISIBLE else True), "a fault that is done is seen"
+    assert fired is (kind not in UNMET), "a fault has fired if it had an effect"
     assert len(system.nodes) == 5
     assert {node.process for node in system.members.values()} == {"running"}
     assert not system.cuts
@@ -283,8 +283,30 @@ def test_some_need_all_nodes(name: str) -> None:
     run(body())
 
 
+@pytest.mark.parametrize("name", ["isolate-follower", "delay", "reset-peers", "slow-cpu"])
+def test_a_fault_that_hits_nothing_has_not_fired(name: str) -> None:
+    """The links carry nothing and the nodes have no process, although the fault is set."""
+
+    async def body() -> bool | None:
+        system, rng = FakeSystem(3), random.Random(1)
+        world = system.target().world(asyncio.get_running_loop().time)
+        world.hooks, world.packet_effects = None, lambda _: 0
+        await system.kill(system.nodes)
+        await look(world)
+        fault = as_fault(name, KINDS[name].draw(rng, ClusterShape(3)))
+        return await KINDS[name].probe(world, fault, await KINDS[name].inject(world, fault, ("n1",), rng))
+
+    assert run(body()) is False
+
+
+def test_a_slow_processor_is_given_back() -> None:
+    system = FakeSystem(3, 1)
+    _, injection, _, _ = run(life("slow-cpu", 1, system))
+    assert system.told == [f"throttle {injection.nodes[0]} {share}" for share in ("0.1", "1")]
+
+
 def test_words_become_kinds() -> None:
-    assert chosen(["all", "kill-leader", "kill-follower", "add-group", "clients"]) == tuple(KINDS)
+    assert chosen(["all", "kill-leader", "kill-follower", "add-group", "clients", "resets", "slow"]) == tuple(KINDS)
     assert not {"kill-leader", "kill-follower"} & set(chosen(["all", "kill"]))
     assert chosen(["kill"]) == ("kill", "stop", "restart-all", "kill-all", "slow-election", "leader-hunt")
     assert chosen(["pause", "delay"]) == ("pause", "pause-followers", "pause-blink", "delay")
@@ -316,7 +338,7 @@ def test_a_refusal_names_what_the_machine_lacks(word: str) -> None:
         ("all,kill", ""),
         ("all,io-error", "io-error"),
         ("all,links", "links"),
-        ("everything", "links,disk,power,corruption"),
+        ("everything", "links,disk,power,corruption,slow"),
     ],
 )
 def test_what_is_on_request_is_no_part_of_all(words: str, more: str) -> None:

@@ -173,7 +173,7 @@ def test_each_seed_is_another_kind_of_day() -> None:
 def test_a_minute_may_have_every_family(seed: int) -> None:
     epochs = drawn(seed, duration_s=60.0)[0].mix["faults"]["epochs"]
     families = {KINDS[kind].family for epoch in epochs for kind in epoch}
-    assert families == set(Family) - {Family.SHARDS, Family.CLIENTS}
+    assert families == set(Family) - {Family.SHARDS, Family.CLIENTS, Family.RESETS, Family.SLOW}
     assert all(len({KINDS[kind].family for kind in epoch}) == 6 for epoch in epochs)
 
 

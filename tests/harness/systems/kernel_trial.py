@@ -81,8 +81,10 @@ async def trial() -> dict[str, Any]:
     seen["before"] = silent(await network.passes(links))
     await network.cut([("n1", "n2")])
     seen["one way"] = silent(await network.passes(links))
+    before = await network.dropped(links)
     n1.send(b"lost")
     seen["n2 hears"] = await hears(n2, SILENCE_S)
+    seen["dropped"] = [f"{a}>{b}" for (a, b), count in (await network.dropped(links)).items() if count > before[a, b]]
     n2.send(b"heard")
     seen["n1 hears"] = await hears(n1, HEALED_S)
     await network.cut([("n1", "n3"), ("n3", "n1")])
@@ -101,6 +103,13 @@ async def trial() -> dict[str, Any]:
         await network.shape({("n2", "n3"): Shape(loss=1.0)})
     await network.heal()
     seen["healed"] = silent(await network.passes(links))
+    counts = [await network.reset("n1", of_clients=of_clients) for of_clients in (True, False)]
+    try:
+        await hears(n2, HEALED_S if counts[1] else 0.0)
+        is_reset = False
+    except ConnectionResetError:
+        is_reset = True
+    seen["a reset is counted if it happens"] = counts == [0, is_reset]  # Not every kernel can do it.
     n1.close()
     n2.close()
     network.close()

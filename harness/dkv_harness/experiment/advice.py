@@ -1,0 +1,63 @@
+"""Names the setting of an adapter that would answer a violation.
+
+A new adapter's first violations often come from a default that does not fit its system. So a violated check says which
+setting to look at, where what the run saw fits that explanation. The verdict stays invalid. Pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from dkv_harness.checker.promises.ladder import ISOLATIONS
+from dkv_harness.experiment import checks, invariants
+from dkv_harness.history.events import Event, EventType
+from dkv_harness.history.records import Check, Validity
+from dkv_harness.workloads.recorder import ORDER
+
+LINEARIZABILITY = "linearizability"
+
+
+@dataclass(frozen=True, slots=True)
+class Circumstances:
+    """What a run saw that one of the settings explains."""
+
+    restarted_without_files: bool = False
+    """A node was started again, and no node has written to its data directory."""
+    lost_old_writes: bool = False
+    """The power failed on disks where time makes nothing durable."""
+    cas_never_created: bool = False
+    has_transactions: bool = False
+
+
+def cas_never_created(events: Iterable[Event]) -> bool:
+    """Whether some cas expected an absent key, and every one of them failed."""
+    ends = {e.type for e in events if e.f == "cas" and isinstance(e.value, list | tuple) and e.value[0] is None}
+    return EventType.FAIL in ends and EventType.OK not in ends
+
+
+def advised(check: Check, seen: Circumstances) -> Check:
+    """The same check, with the settings behind its sentence if it is violated."""
+    if check.validity is not Validity.INVALID or not (advice := "; ".join(_advice(check.name, seen))):
+        return check
+    return replace(check, sentence=f"{check.sentence} ({advice})")
+
+
+def _advice(name: str, seen: Circumstances) -> Iterator[str]:
+    is_of_history = name == LINEARIZABILITY or name in ISOLATIONS
+    if seen.restarted_without_files and name != checks.CRASHES:
+        yield "no node wrote to its data directory: if none is meant to, give the adapter `survives_restarts = False`"
+    if seen.lost_old_writes and name in (checks.CRASHES, checks.PROGRESS):
+        yield "if it leaves a file to the kernel's writeback, give the adapter `writeback_s = 30`"
+    if name in (checks.PROGRESS, checks.DIGESTS):
+        yield "if it needs longer to recover, raise the adapter's `recovery_s`"
+    if name == ORDER:
+        yield "if its tokens have no order across keys, give the adapter `ordered_tokens = False`"
+    if name in (invariants.COMMIT, invariants.PRESERVED):
+        yield "if its status tells no indexes of one log, give the adapter `log_indexes = False`"
+    if is_of_history and seen.cas_never_created:
+        yield "no cas has created a key: if none can, give the adapter `cas_creates = False`"
+    if is_of_history and seen.has_transactions:
+        yield "if its transactions promise less, say so in the adapter's `isolation()`"

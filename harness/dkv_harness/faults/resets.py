@@ -1,0 +1,60 @@
+"""Resets of TCP connections, as a firewall or a balancer makes them when it loses its state.
+
+A partition is silent, and keeps connections. After a reset both ends know at once, what was under way is lost, and a
+new connection works. So these faults reach the code that reconnects and sends again.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar
+
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
+from dkv_harness.faults.world import World
+from dkv_harness.system import Ability
+from dkv_harness.terminal import counted
+
+if TYPE_CHECKING:
+    import random
+
+RESETTING_S = (1.0, 3.0)
+EVERY_S = (0.2, 1.0)
+"""One reset seldom meets a request that is under way, so it is repeated."""
+
+
+class ResetPeers(Kind):
+    """A node's connections with the other nodes are reset, again and again."""
+
+    name, family, needs, claims = "reset-peers", Family.RESETS, frozenset({Ability.RESET}), False
+    nodes_min = 2
+    of_clients: ClassVar[bool] = False
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        target = rng.choice(("leader", "leader", "follower", "all"))
+        return Draft(milli(rng.uniform(*RESETTING_S)), (target,), {"every_s": milli(rng.uniform(*EVERY_S))})
+
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
+        return 0
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        assert world.kernel is not None, "a reset was planned for a system outside the kernel's network"
+        at_s, counts = world.clock(), dict.fromkeys(nodes, 0)
+        while (left_s := at_s + fault.duration_s - world.clock()) > 0:
+            for name in nodes:
+                counts[name] += await world.kernel.reset(name, of_clients=self.of_clients)
+            if left_s <= fault.parameters["every_s"]:
+                break
+            await world.sleep(fault.parameters["every_s"])
+        detail = "; ".join(f"{name} lost {counted(count, 'connection')}" for name, count in counts.items())
+        return Injection(nodes, detail=detail, facts={name: {"count": n} for name, n in counts.items()}, at_s=at_s)
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        return any(facts["count"] for facts in injection.facts.values())
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        return None
+
+
+class ResetClients(ResetPeers):
+    """A node's connections with clients are reset, again and again. A write may be done and its answer lost."""
+
+    name, nodes_min, of_clients = "reset-clients", 1, True
