@@ -146,9 +146,13 @@ def _throughput(recording: Recording, ok: int) -> Figure:
 
 
 def _fired(recording: Recording) -> str:
-    idle = sum(band.fired is False for band in recording.faults)
-    fired = len(recording.faults) - idle
-    return f"{fired} fired, {idle} did not" if idle else "all fired" if fired else ""
+    """A fault is undecided if the run stopped before its probe, or if the probe could not tell."""
+    words = {True: "fired", False: "did not", None: "undecided"}
+    counts = {word: sum(band.fired is fired for band in recording.faults) for fired, word in words.items()}
+    if counts["fired"] == len(recording.faults) > 0:
+        return "all fired"
+    told = (f"{count} {word}" for word, count in counts.items() if count or (word == "fired" and counts["did not"]))
+    return ", ".join(told)
 
 
 def particulars(recording: Recording) -> dict[str, Any]:
