@@ -254,7 +254,7 @@ class FakeSystem:
             asyncio.get_running_loop().call_later(0.05, lambda: self.log.append(Entry(key, value, now)))
         for node in self.members.values():
             node.hits += 1
-            if node.process == "running" and node.fault.get("points", {}).get("fsync", 1 << 30) <= node.hits:
+            if node.process == "running" and any(k <= node.hits for k in node.fault.get("points", {}).values()):
                 self.die(node)
         return Version(value, len(self.log))
 

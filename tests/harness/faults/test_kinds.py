@@ -23,9 +23,6 @@ from hypothesis import strategies as st
 from tests.harness.fake_system import FakeSystem
 from tests.harness.virtual_time import run
 
-UNMET = {"kill-at-point", "lost-answers", "kill-at-install"}
-"""The fake has no such point."""
-
 
 def as_fault(kind: str, draft: Draft) -> Fault:
     return Fault(
@@ -91,10 +88,10 @@ async def life(
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_a_fault_from_draw_to_heal(kind: str, seed: int) -> None:
     system = FakeSystem(5, seed)
-    fault, injection, fired, _ = run(life(kind, seed, system))
+    fault, injection, fired, during = run(life(kind, seed, system))
     assert not any(node.damaged for node in system.members.values())
     assert len(injection.nodes) == (5 if "all" in fault.targets else max(1, len(fault.targets)))
-    assert fired is (kind not in UNMET), "a fault has fired if it had an effect"
+    assert fired is ("dead" in during or KINDS[kind].family != "points"), "a point may not be met in time"
     assert len(system.nodes) == 5
     assert {node.process for node in system.members.values()} == {"running"}
     assert not system.cuts
