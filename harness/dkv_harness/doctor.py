@@ -52,8 +52,13 @@ GENTLE = tuple(
 DEADLY = (("io-error",), ("kill", "power-loss"), ("torn-write", "kill-at-fsync", "kill-at-point"))
 """Rounds, in which each kind has a node of its own. A failing disk is met only while the others take writes."""
 QUICK = {
-    "volatile_s": 0.1, "voting_s": 0.1, "frozen_s": 0.05, "running_s": 0.05, "fsync_delay_s": 0.01,
-    "point": "send.before", "kill_at": 1,
+    "volatile_s": 0.1,
+    "voting_s": 0.1,
+    "frozen_s": 0.05,
+    "running_s": 0.05,
+    "fsync_delay_s": 0.01,
+    "point": "send.before",
+    "kill_at": 1,
 }
 """In place of what a draw gives: as little time as shows the effect; a point that every node passes at once."""
 PARTS = {
@@ -281,7 +286,7 @@ async def examine_reset(kernel: KernelNetwork | None, kernel_reason: str) -> Fin
         try:
             with server, socket.create_connection(server.getsockname(), READY_S), server.accept()[0]:
                 is_reset = await kernel.reset("n1", of_clients=True)
-            reason = "" if is_reset else "`ss --kill` closes nothing: the kernel lacks CONFIG_INET_DIAG_DESTROY"
+            reason = "" if is_reset else "ss closes no connection: the kernel lacks CONFIG_INET_DIAG_DESTROY"
         except (HarnessError, OSError) as error:
             reason = str(error)
     return Finding("reset-clients", Family.RESETS, State.NOT_AVAILABLE if reason else State.WORKS, "ss", reason)
