@@ -464,6 +464,8 @@ class DiskFaults:
         self.state = DiskState()
         self.files = FaultyFiles(self)
         self.open_files: set[FaultyFile] = set()
+        self.effects = 0
+        """How many operations were refused or delayed since the faults were set."""
         self._points, self._sleep = points, sleep
         self._rng = rng if rng is not None else random.Random()
         self._torn: tuple[RawFile, int, bytes] | None = None
@@ -477,7 +479,7 @@ class DiskFaults:
         if state.torn and not state.volatile:
             raise ValueError("torn says what a power loss leaves of unflushed writes: set volatile as well")
         with self.lock:
-            self.state = state
+            self.state, self.effects = state, 0
             self._torn = self._torn if state.torn else None
             if not state.volatile:
                 self.flush()
@@ -504,17 +506,20 @@ class DiskFaults:
         """Raise ``OSError`` if the disk is failing or full."""
         self.check_io()
         if self.state.full:
+            self.effects += 1
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def check_io(self) -> None:
         """Raise ``OSError`` if the disk is failing."""
         if self.state.io_error:
+            self.effects += 1
             raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     def before_sync(self) -> None:
         """Apply the faults of an fsync: its delay, its crash point, and its I/O error."""
         delay_s = self.state.fsync_delay_s
         if delay_s:
+            self.effects += 1
             self._sleep(delay_s)
         self._points.hit("fsync")
         self.check_io()

@@ -79,6 +79,7 @@ class FakeSystem:
             FakeFaultHooks,
             FakeFiles,
             FakeGossip,
+            FakeKernel,
             FakeMembers,
         )
 
@@ -86,7 +87,14 @@ class FakeSystem:
             return FakeClient(self, timeout_s, node)
 
         return Target(
-            self, client_at, self, FakeFaultHooks(self), FakeMembers(self), FakeGossip(self), files=FakeFiles(self)
+            self,
+            client_at,
+            self,
+            FakeFaultHooks(self),
+            FakeMembers(self),
+            FakeGossip(self),
+            files=FakeFiles(self),
+            kernel=FakeKernel(self),
         )
 
     # ---- System
@@ -141,6 +149,9 @@ class FakeSystem:
                 self.members[name].process = "running"
                 if "crash" in self.bugs:
                     self.wrong.append(f"{name} logged: AssertionError")
+
+    async def throttle(self, names: Sequence[str], share: float) -> None:
+        self.told.append(f"throttle {','.join(names)} {share:g}")
 
     def crashes(self) -> Sequence[str]:
         return self.wrong
@@ -243,7 +254,7 @@ class FakeSystem:
             asyncio.get_running_loop().call_later(0.05, lambda: self.log.append(Entry(key, value, now)))
         for node in self.members.values():
             node.hits += 1
-            if node.process == "running" and node.fault.get("points", {}).get("fsync", 1 << 30) <= node.hits:
+            if node.process == "running" and any(k <= node.hits for k in node.fault.get("points", {}).values()):
                 self.die(node)
         return Version(value, len(self.log))
 
