@@ -60,7 +60,7 @@ class Progress:
 @click.argument("prefix", default="")
 @click.option("--keys", is_flag=True, help="Without the values.")
 @click.option("--limit", type=click.IntRange(min=1), metavar="COUNT", help="No more than so many.")
-@click.option("--after", default="", metavar="KEY", help="Only keys behind this one.")
+@click.option("--after", default="", metavar="KEY", help="Only keys after this one.")
 @click.option("--snapshot", is_flag=True, help="All of one state, also beyond a thousand keys.")
 @level_option
 def _scan(options: Options, prefix: str, keys: bool, limit: int | None, after: str, snapshot: bool, level: str) -> None:
@@ -179,7 +179,7 @@ def _interrupted_between_writes() -> Iterator[list[int]]:
 @click.argument("file", type=click.File("rb"), default="-")
 @click.option("--keep", is_flag=True, help="Leave keys as they are that have a value already.")
 @click.option(
-    "--from-line", "first", type=click.IntRange(min=1), default=1, metavar="NUMBER", help="Pass over the lines before."
+    "--from-line", "first", type=click.IntRange(min=1), default=1, metavar="NUMBER", help="Skip the lines before it."
 )
 def _import(options: Options, file: BinaryIO, keep: bool, first: int) -> None:
     """Set the keys of FILE, which "dkv export" wrote; "-" or nothing: of standard input.

@@ -153,7 +153,7 @@ def _nodes(options: Options) -> None:
 
 @client_command("leader")
 def _leader(options: Options) -> None:
-    """Say who leads.
+    """Show the current leader.
 
     \b
     Example:
@@ -166,7 +166,7 @@ def _leader(options: Options) -> None:
 @client_command("leave")
 @click.argument("name")
 def _leave(options: Options, name: str) -> None:
-    """Let the node NAME leave the cluster in order. It must be alive; for a dead one see "dkv remove".
+    """Let the node NAME leave the cluster gracefully. It must be alive; for a dead one see "dkv remove".
 
     \b
     Example:
@@ -192,7 +192,7 @@ def _remove(options: Options, name: str) -> None:
 @client_command("transfer")
 @click.argument("name", required=False)
 def _transfer(options: Options, name: str | None) -> None:
-    """Hand the leadership to the node NAME, or to the one that is furthest.
+    """Hand the leadership to the node NAME, or to the most up-to-date one.
 
     \b
     Example:

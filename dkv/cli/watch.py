@@ -31,7 +31,7 @@ POLL_INTERVAL_S = 0.5
 
 @client_command("watch")
 @click.argument("prefix", default="")
-@click.option("--from", "token", metavar="TOKEN", help="Begin behind this token instead of now.")
+@click.option("--from", "token", metavar="TOKEN", help="Begin after this token instead of now.")
 def watch_command(options: Options, prefix: str, token: str | None) -> None:
     """Print every change of the keys that begin with PREFIX, or of all keys, a line each, from now on.
 

@@ -188,7 +188,7 @@ _GOSSIP_GAUGES: Final = (
         "health_score",
     ),
     ("dkv_gossip_suspected", "Members under suspicion.", "suspected"),
-    ("dkv_gossip_broadcasts_queued", "News that is still to be told.", "broadcasts_queued"),
+    ("dkv_gossip_broadcasts_queued", "Broadcasts that are still to be sent.", "broadcasts_queued"),
 )
 
 _GOSSIP_COUNTERS: Final = (
@@ -358,7 +358,7 @@ def _gossip_families(figures: GossipFigures) -> Iterator[Metric]:
     members = GaugeMetricFamily("dkv_gossip_members", "Members by status, this one included.", labels=["status"])
     for status, count in figures.members.items():
         members.add_metric([status], count)
-    refused = CounterMetricFamily("dkv_gossip_refused", "What came in vain, by reason.", labels=["reason"])
+    refused = CounterMetricFamily("dkv_gossip_refused", "Rejected traffic, by reason.", labels=["reason"])
     for reason, count in figures.refused.items():
         refused.add_metric([reason], count)
     yield from (members, refused)
