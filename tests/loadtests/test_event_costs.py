@@ -7,12 +7,12 @@ import math
 from collections.abc import Callable
 
 import pytest
-from dkv_harness.load.event_costs import Cost, EventWindow, Request, RequestLog, costs, lines
-from dkv_harness.load.event_list import Event
+from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.flags import Plan
 from dkv_harness.load.requirement import parse_requirement
 from dkv_harness.load.verdict import Verdict
 from dkv_harness.load.window import Window
+from dkv_harness.measures.event_costs import Cost, EventWindow, Request, RequestLog, costs, lines
 
 USUAL = (0.002, "")
 Write = Callable[[float], tuple[float, str]]
@@ -23,9 +23,9 @@ def rows(write: Write, *more: EventWindow) -> list[Cost]:
     """100 writes and 100 reads a second, as a worker reports them. The event comes at 5 s."""
     worker, master = RequestLog(), RequestLog()
     for step in range(1_000):
-        worker.note("kv:set", step / 100, *write(step / 100))
-        worker.note("kv:get", step / 100, *USUAL)
-    worker.note("kv:event", 6, 99, "")
+        took_s, code = write(step / 100)
+        worker.note(step / 100, took_s, True, code)
+        worker.note(step / 100, USUAL[0], False, "")
     master.add(json.loads(json.dumps(worker.take())))
     return costs(master.requests(), [EventWindow("quiet", 0, 0, 4), EventWindow("kill leader", 4, 5, 9), *more])
 
@@ -54,7 +54,7 @@ def test_a_stall_of_known_length_is_the_same_whether_writes_wait_or_fail(write: 
 def test_what_lasts(after: tuple[float, str], stall_ms: float, recovery_ms: float) -> None:
     event = rows(lambda at_s: after if at_s >= 5 else USUAL)[1]
     assert (event.stall_ms, event.recovery_ms) == (stall_ms, recovery_ms)
-    assert ("never" in list(lines([event]))[1]) is math.isinf(recovery_ms)
+    assert ("never" in list(lines([event]))[2]) is math.isinf(recovery_ms)
 
 
 def verdict(required: str, table: list[Cost]) -> Verdict:

@@ -5,12 +5,13 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.cli.main import verbs
+from dkv_harness.experiment.event_list import FORMS, Event, check_names, left_out, parse_events
+from dkv_harness.experiment.event_operators import VERBS
 from dkv_harness.load import flags
-from dkv_harness.load.event_list import COMMANDS, Event, check_names, parse_events
 
 
 def test_events_are_commands_of_the_testbed() -> None:
-    assert set(COMMANDS) <= set(verbs.commands)
+    assert set(FORMS) == set(VERBS) <= set(verbs.commands)
     assert parse_events("all") == parse_events("churn; slow")
 
 
@@ -42,7 +43,13 @@ def test_a_file_with_comments_and_times_is_read_as_workers_get_it(tmp_path: Path
 )
 def test_a_list_that_cannot_be_read(text: str, told: str) -> None:
     with pytest.raises(ValueError, match=f"^--dkv-events: .*{told}"):
-        parse_events(text)
+        flags.plan_of(flags.completed(Namespace(dkv_events=text)))
+
+
+def test_a_fault_that_a_system_lacks_is_left_out_with_the_command_that_ends_it() -> None:
+    events = parse_events("isolate n1; heal; isolate n1; throttle n2 5%; heal; heal; add")
+    reasons = left_out(events, lambda event: "no links" if event.verb == "isolate" else "")
+    assert reasons == ["no links", "so is what it ends", "no links", "", "", "", ""]
 
 
 def test_a_node_must_be_there_or_have_been_added() -> None:

@@ -8,8 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from dkv_harness.experiment.event_list import Event, parse_events
 from dkv_harness.load import limit
-from dkv_harness.load.event_list import Event, parse_events
 from dkv_harness.load.requirement import RATE, Term, parse_requirement
 from dkv_harness.load.schedule import RATE_PER_S_MAX, RATE_PER_S_MIN
 from dkv_harness.load.stages import Stage, mean_level, parse_stages
@@ -120,7 +120,10 @@ def plan_of(options: Any) -> Plan:
 
 
 def _events(options: Any, rate_per_s: float, terms: tuple[Term, ...]) -> tuple[Event, ...]:
-    events = parse_events(options.dkv_events) if options.dkv_events else ()
+    try:
+        events = parse_events(options.dkv_events) if options.dkv_events.strip() else ()
+    except ValueError as error:
+        raise ValueError(f"--dkv-events: {error}") from error
     if beyond := [term.text for term in terms if term.event is not None and max(term.event, 1) > len(events)]:
         raise ValueError(f"--dkv-require: {beyond[0]!r} is about an event that --dkv-events does not have")
     if not events:

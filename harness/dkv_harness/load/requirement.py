@@ -8,9 +8,9 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from dkv_harness.load.event_costs import Cost
 from dkv_harness.load.latency import Latencies
 from dkv_harness.measures import wording
+from dkv_harness.measures.event_costs import Cost
 
 EXAMPLE = "p99<20ms,failures<0.1%,rate>2000"
 REQUESTS = ("get", "set", "delete", "scan", "txn", "rmw", "watch", "event")

@@ -21,13 +21,13 @@ import msgspec
 
 from dkv_harness.errors import how_to_install
 from dkv_harness.load import chart, limit
-from dkv_harness.load.event_costs import Cost
 from dkv_harness.load.flags import Plan
 from dkv_harness.load.limit import Step
 from dkv_harness.load.requirement import Term
 from dkv_harness.load.timeline import Timeline
 from dkv_harness.load.window import Window
 from dkv_harness.measures import plots, statistics, wording
+from dkv_harness.measures.event_costs import Cost
 from dkv_harness.measures.measurements import EVENT_STALL, HIGHEST_RATE, Cell, Figure, Loop, Sample
 from dkv_harness.measures.plots import Curves, Line, Point
 from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically

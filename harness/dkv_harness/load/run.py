@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import random
 import sys
 import time
 import uuid
@@ -18,24 +19,28 @@ from locust.runners import STATE_INIT, MasterRunner, WorkerRunner
 
 from dkv.client.nodes import Nodes
 from dkv_harness.cluster import builds
+from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.errors import HarnessError
-from dkv_harness.load import choices, event_costs, event_list, flags, limit, results
+from dkv_harness.experiment import event_list
+from dkv_harness.experiment.event_driver import EventDriver
+from dkv_harness.experiment.event_operators import ClusterOperator
+from dkv_harness.load import choices, flags, limit, results
 from dkv_harness.load.chart import with_timeline
 from dkv_harness.load.edits import Edits
-from dkv_harness.load.event_driver import EventDriver
 from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.latency import Latencies
 from dkv_harness.load.limit import Step
 from dkv_harness.load.pacer import Pacer
 from dkv_harness.load.rates import Rates
 from dkv_harness.load.records import Records
+from dkv_harness.load.restorer import Restorer
 from dkv_harness.load.targets import Access, NoCluster
 from dkv_harness.load.timeline import Look, Timeline
 from dkv_harness.load.under_load import UnderLoad
 from dkv_harness.load.verdict import Verdict
 from dkv_harness.load.window import Window
 from dkv_harness.load.workers import Master, Workers
-from dkv_harness.measures import wording
+from dkv_harness.measures import event_costs, wording
 from dkv_harness.workloads import ycsb
 from dkv_harness.workloads.zipf import Zipf
 
@@ -46,6 +51,8 @@ LOOK_S = 0.25
 PROCESSES_S = 0.1
 """Between two looks at the nodes' processes, which cost a millisecond."""
 SEED = 1
+WRITES = frozenset(f"kv:{name}" for name in ("set", "delete", "txn", "rmw"))
+READS = frozenset(("kv:get", "kv:scan"))
 
 
 class Run:
@@ -168,7 +175,9 @@ class Run:
             self._tasks.spawn(self._look_on)
             self._tasks.spawn(self._watch_usage)
         if plan.events:
-            self._events = EventDriver(plan.events, self.cluster.owned(), self._say)
+            operator = ClusterOperator(Cluster(self.cluster.owned(), random.Random(), lambda _: None))
+            self._events = EventDriver(plan.events, operator, self._say)
+            self._restorer = Restorer(self.cluster.owned().path)
         if plan.rate_per_s:
             self._tasks.spawn(self._drive, plan.rate_per_s)
 
@@ -201,9 +210,11 @@ class Run:
             return
         else:
             self.window.latencies.succeeded(name, response_time / 1e3)
-        if self.plan.events:
+        if self.plan.events and (name in WRITES or name in READS):
             took_s = (response_time or 0) / 1e3
-            self._requests.note(name, time.time() - took_s, took_s, "" if exception is None else str(exception))
+            self._requests.note(
+                time.time() - took_s, took_s, name in WRITES, "" if exception is None else str(exception)
+            )
         if self._is_observed:
             self.timeline.request(time.time(), response_time or 0, failed=exception is not None)
 
@@ -347,7 +358,7 @@ class Run:
         if self.pacer:
             self.pacer.join()
         if self._events:
-            self._events.finish()
+            self._restorer.restore()
         if self._master:
             self._master.report()
         elif self.environment.web_ui is not None:

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from dkv_harness.load import event_costs, limit
+from dkv_harness.load import limit
 from dkv_harness.load.flags import Plan
 from dkv_harness.load.limit import Step
 from dkv_harness.load.requirement import FAILURES, Finding, judge, verdict_lines
 from dkv_harness.load.window import Window
+from dkv_harness.measures import event_costs
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,86 @@
+"""``EventDriver`` carries out the events of a list while a load runs, and gives each a window of its own."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Sequence
+
+from dkv_harness.errors import HarnessError
+from dkv_harness.experiment.event_list import Event, left_out
+from dkv_harness.experiment.event_operators import Operator
+from dkv_harness.measures.event_costs import EventWindow
+
+WARM_S = 1.0
+"""Before the quiet window, while clients connect."""
+LEAD_S = 0.25
+"""A window opens so long before its command, so that it has the requests that the event catches on their way."""
+WINDOW_S = 4.0
+"""The quiet window, and how long a window lasts after its command is over: an election, and time to see whether
+latency has recovered."""
+TAIL_S = 1.25
+"""Load after the last window, so that a request of that window which is still open has waited for over a second."""
+
+
+class EventDriver:
+    """``windows`` has the quiet window and one for each event from the start, so that a test that ends early tells
+    which events it has missed. The caller calls the operator's ``restore`` in the end."""
+
+    def __init__(
+        self, events: Sequence[Event], operator: Operator, say: Callable[[str], None], window_s: float = WINDOW_S
+    ) -> None:
+        self._events, self._operator, self._say, self._window_s = events, operator, say, window_s
+        reasons = left_out(events, operator.lacks)
+        self.windows = [EventWindow("quiet")]
+        self.windows += [EventWindow(event.command, left_out=why) for event, why in zip(events, reasons, strict=True)]
+
+    def run(self) -> None:
+        """Block from the start of the load until it may stop."""
+        began_s, before = time.time(), self.windows[0]
+        before.from_s = before.at_s = began_s + min(WARM_S, (self._events[0].at_s or WINDOW_S) / 4)
+        until_s = before.from_s + self._window_s
+        for number, (event, window) in enumerate(zip(self._events, self.windows[1:], strict=True), 1):
+            if window.left_out:
+                continue
+            if event.at_s is None:
+                self._settle(until_s)
+            else:
+                _sleep_until(began_s + event.at_s - (0 if event.ends_a_fault else LEAD_S))
+            told = self._carry_out(event, window, before)
+            self._say(f"event {number} of {len(self._events)} at {window.at_s - began_s:.1f} s: {told}")
+            before, until_s = window, time.time() + self._window_s
+        self._settle(until_s)
+        before.to_s = time.time()
+        time.sleep(TAIL_S)
+
+    def _carry_out(self, event: Event, window: EventWindow, before: EventWindow) -> str:
+        """Close the window ``before``, and open the event's. A fault lasts until the command that ends it is over, so
+        the requests until then stay in the fault's window."""
+        if not event.ends_a_fault:
+            before.to_s = window.from_s = time.time()
+            time.sleep(LEAD_S)
+            window.at_s = time.time()
+        try:
+            sentences = self._operator.carry_out(event)
+            window.nodes = _nodes_in(sentences)
+        except HarnessError as error:
+            window.error = f"{event.command}: {error}"
+            sentences = [window.error]
+        window.done_s = time.time()
+        if event.ends_a_fault:
+            before.to_s = window.from_s = window.at_s = window.done_s
+        return "; ".join(sentences)
+
+    def _settle(self, until_s: float) -> None:
+        _sleep_until(until_s)
+        self._operator.wait_for_election()
+
+
+def _sleep_until(time_s: float) -> None:
+    time.sleep(max(0, time_s - time.time()))
+
+
+def _nodes_in(sentences: Sequence[str]) -> tuple[str, ...]:
+    """A verb's sentence names the nodes that it acted upon before any detail in brackets or behind a colon."""
+    subjects = " ".join(re.split(r"[(:]", sentence)[0] for sentence in sentences)
+    return tuple(dict.fromkeys(re.findall(r"\bn\d+\b", subjects)))
