@@ -83,7 +83,7 @@ def test_a_run_is_never_overwritten(tmp_path: Path) -> None:
 
 def test_workloads_skews_and_ramps_are_definitions_of_their_own() -> None:
     def definition(*rates: str, **options: object) -> str:
-        return str(results.definition_of(flags.completed(Namespace(**options)), rates))
+        return str(results.definition_of(flags.completed(Namespace(**options)), flags.Plan(), rates))
 
     assert definition() == definition(dkv_zipf=0.5) == "{}", "as in runs that note none"
     others = definition(dkv_workload="ycsb-a"), definition(dkv_workload="ycsb-a", dkv_zipf=0.5), definition("5s:9")

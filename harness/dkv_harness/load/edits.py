@@ -10,7 +10,10 @@ from dkv_harness.load.stages import level_at
 
 RAMP_STEP_S = 0.25
 """A ramp's rate is constant for so long, because each change is a message to every worker."""
-FIXED = ("workload", "keys", "zipf", "value_size", "timeout", "require", "find_limit", "step_time")
+FIXED = (
+    *("workload", "keys", "zipf", "value_size", "timeout", "require", "find_limit", "step_time"),
+    *("events", "event_time", "client", "out"),
+)
 """Fields of the page that are read when a test starts. Users read the level and the think time for each request."""
 
 
@@ -55,6 +58,8 @@ class Edits:
     def _change_rate(self, text: str) -> None:
         if not text or not self.rates[-1] or self._fixed["find_limit"]:
             raise ValueError("--dkv-rate needs a new test to be added, to be removed, or to begin a search elsewhere")
+        if self._fixed["events"]:
+            raise ValueError("--dkv-rate cannot change, because events compare windows at one rate")
         self._rate_per_s, self._stages = flags.parse_rate(text)
         self._ramp_began_s = None
         self.rates.append(text)

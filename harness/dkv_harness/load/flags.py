@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from dkv_harness.experiment.event_driver import WINDOW_S
 from dkv_harness.experiment.event_list import Event, parse_events
 from dkv_harness.load import limit
 from dkv_harness.load.requirement import RATE, Term, parse_requirement
@@ -18,10 +19,11 @@ from dkv_harness.workloads import ycsb
 NODES = 3
 """Of a cluster that is started here, unless ``--dkv-nodes`` says otherwise."""
 NO_WORKLOAD = "none"
+CLIENTS = AUTO, RAW, SYNC, ASYNC = "auto", "raw", "Client", "AsyncClient"
 EVENTS_RATE_PER_S = 500
 """Of a test with events and without a rate: a tenth of what two cores serve, and a request every 2 ms."""
-EVENT_S, EVENT_REQUESTS_MAX = 5, 5_000_000
-"""About how long a window lasts; and how many requests the table may be made of, which takes a gigabyte."""
+COMMAND_S, EVENT_REQUESTS_MAX = 1, 5_000_000
+"""About how long an event's command takes; and how many requests the table may be made of, which takes a gigabyte."""
 VALUE_BYTES, RECORD_BYTES, VALUE_BYTES_MAX = 100, 1_000, 64 * 1024 * 1024
 """Unless a size is given: of a value, and of a workload's record, which in YCSB has ten fields of 100 bytes."""
 LIMITS: dict[str, tuple[float, float]] = {
@@ -31,6 +33,7 @@ LIMITS: dict[str, tuple[float, float]] = {
     "dkv_think_time": (0, 86_400),
     "dkv_timeout": (0.001, 86_400),
     "dkv_step_time": (0.1, 86_400),
+    "dkv_event_time": (0.5, 3_600),
 }
 """Above, a process would have no memory left for its keys, or a user would wait for longer than a day."""
 
@@ -46,11 +49,14 @@ def add_flags(parser: Any) -> None:
     add("--dkv-run-dir", "of dkv-harness (default: $DKV_RUN_DIR, else .dkv)", on_page=False, default="")
     add("--dkv-system", "another store: etcd, redis, …, or package.module:Class", on_page=False, default="dkv")
     add("--dkv-nodes", "start so many temporary nodes if there is no cluster", on_page=False, type=int)
-    add("--dkv-out", "keep the run and its plots in this directory", on_page=False, default="", metavar="DIR")
+    add("--dkv-out", "keep the run and its plots in this directory", default="", metavar="DIR")
     ramp = "in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none"
     add("--dkv-ramp", ramp, on_page=False, default="", metavar="TIME:USERS,…")
     events = "churn, slow, all, @FILE, or the testbed's commands, such as 'kill leader; start all'"
-    add("--dkv-events", events, on_page=False, default="", metavar="LIST")
+    add("--dkv-events", events, default="", metavar="LIST")
+    add("--dkv-event-time", "seconds of a window after its command", type=float, default=WINDOW_S)
+    client = "Client or AsyncClient of dkv, or raw answers (auto: Client with events, else raw)"
+    add("--dkv-client", client, default=AUTO, choices=CLIENTS)
     workloads = (NO_WORKLOAD, *ycsb.WORKLOADS)
     add("--dkv-workload", "in place of the users' own mix", type=_workload, default=NO_WORKLOAD, choices=workloads)
     add("--dkv-keys", "how many there are", type=int, default=10_000)
@@ -93,6 +99,7 @@ class Plan:
     workload: ycsb.Workload | None = None
     value_bytes: int = VALUE_BYTES
     events: tuple[Event, ...] = ()
+    client: str = RAW
 
 
 def plan_of(options: Any) -> Plan:
@@ -116,7 +123,17 @@ def plan_of(options: Any) -> Plan:
         )
     workload = _chosen_workload(options)
     value_bytes = _value_bytes(str(options.dkv_value_size).strip() or str(RECORD_BYTES if workload else VALUE_BYTES))
-    return Plan(rate_per_s, terms, options.dkv_find_limit, workload, value_bytes, events)
+    return Plan(rate_per_s, terms, options.dkv_find_limit, workload, value_bytes, events, _client(options, events))
+
+
+def _client(options: Any, events: tuple[Event, ...]) -> str:
+    if options.dkv_client not in CLIENTS:
+        raise ValueError(f"--dkv-client {options.dkv_client}: expected one of {', '.join(CLIENTS)}")
+    if options.dkv_client == AUTO:
+        return SYNC if events and options.dkv_system == "dkv" else RAW
+    if options.dkv_system != "dkv":
+        raise ValueError("--dkv-client is for dkv: another system is reached through its adapter")
+    return str(options.dkv_client)
 
 
 def _events(options: Any, rate_per_s: float, terms: tuple[Term, ...]) -> tuple[Event, ...]:
@@ -132,7 +149,8 @@ def _events(options: Any, rate_per_s: float, terms: tuple[Term, ...]) -> tuple[E
         raise ValueError("--dkv-events compares windows at one rate: leave out the ramp or --dkv-find-limit")
     if options.dkv_system != "dkv":
         raise ValueError("--dkv-events is for clusters of dkv: leave out --dkv-system")
-    if rate_per_s * (max(event.at_s or 0 for event in events) + EVENT_S * len(events)) > EVENT_REQUESTS_MAX:
+    test_s = max(event.at_s or 0 for event in events) + (options.dkv_event_time + COMMAND_S) * len(events)
+    if rate_per_s * test_s > EVENT_REQUESTS_MAX:
         raise ValueError(f"--dkv-events keeps {EVENT_REQUESTS_MAX:,} requests at most: lower the rate")
     return events
 

@@ -1,25 +1,21 @@
-"""A foreign system under Locust, reached through its adapter.
-
-Adapters use asyncio and Locust uses gevent. One asyncio loop runs in a greenlet, on the selector that Locust has
-patched, and the users' greenlets wait for its results.
-"""
+"""Another system than dkv under Locust, reached through its adapter."""
 
 from __future__ import annotations
 
-import asyncio
 import random
 import re
 import shutil
 import tempfile
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
-from gevent import sleep, spawn
+from gevent import sleep
 
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
+from dkv_harness.load.asyncio_loop import wait
 from dkv_harness.load.health import CHECK_S
 from dkv_harness.load.targets import NoCluster
 from dkv_harness.load.timeline import Condition, Look
@@ -28,8 +24,6 @@ from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem
 from dkv_harness.systems.adapted_client import AdaptedClient, status_of
 from dkv_harness.systems.adapter import Node, Role, Status
-
-T = TypeVar("T")
 
 
 def nodes_of(host: str) -> tuple[Node, ...]:
@@ -58,8 +52,6 @@ class Foreign:
         self._targets = WeakKeyDictionary[AdaptedClient, tuple[list[Node], list[Node]]]()
         """For each client all nodes in its own order, and the list of those that it asks, which changes in place."""
         self._own: AdaptedSystem | None = None
-        self._loop = asyncio.SelectorEventLoop()
-        spawn(self._loop.run_forever)
 
     def aim(self, host: str | None, count: int) -> str:
         """Take the nodes of ``host``, or start ``count``. Returns what names them to workers. Raises NoCluster."""
@@ -76,7 +68,7 @@ class Foreign:
     def stop(self, **_: Any) -> None:
         """End the nodes that were started here, and delete their data."""
         if self._own is not None:
-            self.wait(self._own.stop())
+            wait(self._own.stop())
             shutil.rmtree(self._own.run_dir.path, ignore_errors=True)
             self._own = None
 
@@ -108,12 +100,12 @@ class Foreign:
         """A get, set or delete. Returns its failure's code, or None. A get without a value calls ``on_empty``."""
         try:
             if command["cmd"] == "get":
-                if self.wait(client.read(command["key"])).value is None:
+                if wait(client.read(command["key"])).value is None:
                     on_empty()
             elif command["cmd"] == "set":
-                self.wait(client.write(command["key"], command["val"]))
+                wait(client.write(command["key"], command["val"]))
             else:
-                self.wait(client.delete(command["key"]))
+                wait(client.delete(command["key"]))
         except NotApplied as error:
             return error.code
         except Unknown:
@@ -127,23 +119,15 @@ class Foreign:
         silent = [Condition(f"{address} does not answer") for address, status in told.items() if status is None]
         return Look([*(Condition(f"{address} leads", is_fault=False) for address in leaders), *silent])
 
-    def wait(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run it in the loop. It is cancelled if Locust ends the greenlet that waits."""
-        future = asyncio.run_coroutine_threadsafe(work, self._loop)
-        try:
-            return future.result()
-        finally:
-            future.cancel()
-
     def _statuses(self) -> dict[str, Status | None]:
-        return {node.address: self.wait(status_of(self.adapter, node, self.nodes)) for node in self.nodes}
+        return {node.address: wait(status_of(self.adapter, node, self.nodes)) for node in self.nodes}
 
     def _started(self, count: int) -> tuple[Node, ...]:
         if self._own is None:
             try:
                 self.adapter.require()
                 own = AdaptedSystem(self._name, self.adapter, RunDir(Path(tempfile.mkdtemp(prefix="dkv-"))), count)
-                self.wait(own.start())
+                wait(own.start())
             except HarnessError as error:
                 raise NoCluster(str(error)) from error
             self._own = own

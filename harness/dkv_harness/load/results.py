@@ -21,19 +21,19 @@ import msgspec
 
 from dkv_harness.errors import how_to_install
 from dkv_harness.load import chart, limit
-from dkv_harness.load.flags import Plan
+from dkv_harness.load.flags import RAW, Plan
 from dkv_harness.load.limit import Step
 from dkv_harness.load.requirement import Term
 from dkv_harness.load.timeline import Timeline
 from dkv_harness.load.window import Window
 from dkv_harness.measures import plots, statistics, wording
-from dkv_harness.measures.event_costs import Cost
+from dkv_harness.measures.event_costs import Cost, document
 from dkv_harness.measures.measurements import EVENT_STALL, HIGHEST_RATE, Cell, Figure, Loop, Sample
 from dkv_harness.measures.plots import Curves, Line, Point
 from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
 from dkv_harness.workloads import ycsb
 
-PAGE, SUMMARY, SECONDS, PLOTS = "report.html", "summary.md", "seconds.jsonl", "plots"
+PAGE, SUMMARY, SECONDS, EVENTS, PLOTS = "report.html", "summary.md", "seconds.jsonl", "events.jsonl", "plots"
 ROUNDS_MAX = 10
 """Enough for an interval, and few enough for each to have a p99."""
 STYLE = (
@@ -72,14 +72,15 @@ def load_of(options: Any) -> dict[str, Any]:
     """The flags that shape the load and have no place in a cell. ``compare`` says if they differ."""
     load = {name: getattr(options, f"dkv_{name}") for name in ("zipf", "think_time", "timeout", "ramp")}
     load |= {"require": options.dkv_require} if options.dkv_find_limit else {}
-    load |= {"events": options.dkv_events} if options.dkv_events else {}
+    load |= {"events": options.dkv_events, "event_time": options.dkv_event_time} if options.dkv_events else {}
     return load | {name: sorted(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags")}
 
 
-def definition_of(options: Any, rates: Sequence[str]) -> dict[str, str]:
+def definition_of(options: Any, plan: Plan, rates: Sequence[str]) -> dict[str, str]:
     """What a cell's name stands for, where that has had several meanings; ``compare`` does not judge across two. Change
     the words with the workloads. ``rates``: those of a test that has had more than one."""
     definition = {"rate": " then ".join(rates)} if rates else {}
+    definition |= {"client": "dkv's Python client, with its retries"} if plan.client != RAW else {}
     if options.dkv_workload in ycsb.WORKLOADS:
         skew = "YCSB's skew" if options.dkv_zipf == ycsb.THETA else f"Zipf {options.dkv_zipf:g} over the records"
         definition["workload"] = f"{skew}, scattered inserts, a read-modify-write is one operation"
@@ -117,7 +118,10 @@ def write(path: Path, outcome: Outcome) -> None:
         files.figure(_highest_rate(outcome))
     for figure in _stalls(outcome):
         files.figure(figure)
-    write_atomically(path / SECONDS, b"".join(msgspec.json.encode(row) + b"\n" for row in _seconds(outcome.timeline)))
+    _write_rows(path / SECONDS, _seconds(outcome.timeline))
+    if outcome.costs:
+        zero_s = min(outcome.timeline.users, default=0)
+        _write_rows(path / EVENTS, (document(number, cost, zero_s) for number, cost in enumerate(outcome.costs)))
     images = {"timeline": chart.svg(outcome.timeline)} if outcome.timeline.users else {}
     lacking = ""
     try:
@@ -132,12 +136,18 @@ def write(path: Path, outcome: Outcome) -> None:
     write_atomically(path / SUMMARY, _summary(outcome, list(images)).encode())
 
 
+def _write_rows(path: Path, rows: Iterator[dict[str, Any]]) -> None:
+    write_atomically(path, b"".join(msgspec.json.encode(row) + b"\n" for row in rows))
+
+
 def _stalls(outcome: Outcome) -> Iterator[Figure]:
     """The longest stall of each event, by its command and how often that came before. JSON has no infinity, so a stall
     that never ended counts as long as the test."""
     seen = Counter[str]()
     for cost in outcome.costs[1:]:
         seen[cost.command] += 1
+        if cost.window.left_out:
+            continue
         yield Figure(
             system=outcome.system, name=f"{EVENT_STALL}{cost.command} ({seen[cost.command]})", round=1, unit="ms",
             value=min(cost.stall_ms or 0, outcome.window.seconds * 1e3), nodes=outcome.cell.nodes,

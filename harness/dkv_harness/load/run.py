@@ -31,6 +31,7 @@ from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.latency import Latencies
 from dkv_harness.load.limit import Step
 from dkv_harness.load.pacer import Pacer
+from dkv_harness.load.python_client import PythonClient
 from dkv_harness.load.rates import Rates
 from dkv_harness.load.records import Records
 from dkv_harness.load.restorer import Restorer
@@ -66,6 +67,7 @@ class Run:
         self.plan = flags.plan_of(self.options)
         self.pacer: Pacer | None = None
         self.records: Records | None = None
+        self.python_client: PythonClient | None = None
         self._events: EventDriver | None = None
         self._is_worker = isinstance(environment.runner, WorkerRunner)
         self._master = Master(environment.runner, self.send, self._offer_here) if self._is_worker else None
@@ -139,7 +141,7 @@ class Run:
 
     def begin(self, **_: Any) -> None:
         """A test starts; the web interface may have changed host and flags since the last one."""
-        self.pacer = self.records = None
+        self.pacer = self.records = self.python_client = None
         try:
             self._prepare()
         except (NoCluster, ValueError) as error:
@@ -157,8 +159,16 @@ class Run:
         if plan.rate_per_s and not self._workers:
             self.pacer = Pacer(self.environment, lambda: self.window)
         self._tasks.spawn(self.cluster.follow_members)
-        if not self._workers:
+        if not self._workers and plan.client == flags.RAW:
             self._tasks.spawn(self.cluster.follow_health)
+        elif not self._workers:
+            self.python_client = PythonClient(
+                self.nodes.known,
+                self.access,
+                options.dkv_timeout,
+                lambda node: self.timeline.shares.answered(node, time.time()),
+                is_async=plan.client == flags.ASYNC,
+            )
         has_report = getattr(options, "html_file", None) or getattr(self.environment, "web_ui", None)
         self._is_observed = self._is_worker or is_kept or bool(has_report)
         if self._master:
@@ -176,7 +186,7 @@ class Run:
             self._tasks.spawn(self._watch_usage)
         if plan.events:
             operator = ClusterOperator(Cluster(self.cluster.owned(), random.Random(), lambda _: None))
-            self._events = EventDriver(plan.events, operator, self._say)
+            self._events = EventDriver(plan.events, operator, self._say, options.dkv_event_time)
             self._restorer = Restorer(self.cluster.owned().path)
         if plan.rate_per_s:
             self._tasks.spawn(self._drive, plan.rate_per_s)
@@ -357,6 +367,8 @@ class Run:
         self.stopping()
         if self.pacer:
             self.pacer.join()
+        if self.python_client:
+            self.python_client.close()
         if self._events:
             self._restorer.restore()
         if self._master:
@@ -404,7 +416,9 @@ class Run:
         users = self._users_max or environment.runner.target_user_count
         cell = results.cell_of(options, self.plan, names, users, self._nodes_at_start)
         manifest = {**self._manifest, "load": results.load_of(options), "held": verdict.held}
-        manifest["definition"] = results.definition_of(options, self._edits.rates if verdict.rate_varies else ())
+        manifest["definition"] = results.definition_of(
+            options, self.plan, self._edits.rates if verdict.rate_varies else ()
+        )
         outcome = results.Outcome(
             options.dkv_system,
             cell,

@@ -19,7 +19,7 @@ from locust.runners import WorkerRunner
 from dkv.client import Client, DkvError, routes
 from dkv.client.nodes import Nodes
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.load import choices, conditions, flags, records, targets
+from dkv_harness.load import asyncio_loop, choices, conditions, flags, records, targets
 from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.health import Health
 from dkv_harness.load.targets import ASK_S, OPEN, NoCluster, NoneNamed, Target
@@ -207,7 +207,7 @@ def _fill_foreign(foreign: Foreign, commands: Iterator[dict[str, Any]]) -> str |
     try:
         return next(filter(None, (foreign.do(client, command) for command in commands)), None)
     finally:
-        foreign.wait(client.close())
+        asyncio_loop.wait(client.close())
 
 
 def _is_at_terminal() -> bool:

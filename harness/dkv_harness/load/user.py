@@ -19,7 +19,7 @@ from dkv.client.arguments import credentials
 from dkv.client.core import HOPS_MAX
 from dkv.client.nodes import Nodes
 from dkv.errors import LeaderHint
-from dkv_harness.load import records
+from dkv_harness.load import asyncio_loop, records
 from dkv_harness.load.connection import Connection
 from dkv_harness.load.pacer import PacedEvent
 from dkv_harness.load.replies import UNANSWERED, Response, document, failure, found_nothing
@@ -57,7 +57,7 @@ class KvUser(FastHttpUser):
         self._intended_s: float | None = None
         self._whole_began_s: float | None = None
         """When the read-modify-write began that the user is in."""
-        self._needs_handshakes = access.tls is not None and not self.proxy_host
+        self._needs_handshakes = access.tls is not None and not self.proxy_host and run.python_client is None
         if access.tls is not None:
             self.insecure = False  # Locust would believe any certificate.
             self.ssl_context_factory = lambda **_: access.tls
@@ -90,7 +90,7 @@ class KvUser(FastHttpUser):
     def on_stop(self) -> None:
         """Close the connections to a foreign system."""
         if self.run_of.foreign:
-            self.run_of.foreign.wait(self._store.close())
+            asyncio_loop.wait(self._store.close())
 
     def wait_time(self) -> float:
         """Seconds between two requests. At a given rate the schedule decides."""
@@ -146,7 +146,10 @@ class KvUser(FastHttpUser):
         both = [first] if first == second else [first, second]
         sets = [{"cmd": "set", "key": key, "val": self.run_of.value} for key in both]
         document = {"compare": [{"key": first, "exists": True}], "then": sets, "else": sets[:1]}
-        self._ask("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True, key=first)
+        if self.run_of.python_client:
+            self._do_by_client({"cmd": "txn", **document})
+        else:
+            self._ask("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True, key=first)
 
     def ycsb(self) -> None:
         """One operation of ``--dkv-workload``."""
@@ -186,6 +189,8 @@ class KvUser(FastHttpUser):
 
     def _scan(self, after: str, keys: int) -> bool:
         level = self.run_of.options.dkv_level
+        if self.run_of.python_client:
+            return self._do_by_client({"cmd": "scan", "after": after, "limit": keys, "level": level})
         path = f"/v1/kv?prefix={records.PREFIX}&after={after}&limit={keys}&level={level}"
         return self._ask("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False)
 
@@ -197,16 +202,24 @@ class KvUser(FastHttpUser):
         return self._turn() if intended_s is None else intended_s
 
     def _do(self, command: dict[str, Any], *, at_leader: bool) -> bool:
-        if self.run_of.foreign:
-            return self._do_by_adapter(command)
+        if self.run_of.foreign or self.run_of.python_client:
+            return self._do_by_client(command)
         name = command["cmd"]
         return self._ask(name, "POST", "/", command, at_leader=at_leader, mutates=name != "get", key=command["key"])
 
-    def _do_by_adapter(self, command: dict[str, Any]) -> bool:
-        assert self.run_of.foreign is not None, "it is a foreign system that has an adapter"
-        began_s = self._begin()
+    def _do_by_client(self, command: dict[str, Any]) -> bool:
+        """Do an operation through a client that chooses nodes and retries by itself: an adapter's, or dkv's."""
+        run, began_s = self.run_of, self._begin()
+
+        def on_empty() -> None:
+            run.window.empty[command["cmd"]] += 1
+
         try:
-            code = self.run_of.foreign.do(self._store, command, lambda: self.run_of.window.empty.update(["get"]))
+            if run.foreign:
+                code = run.foreign.do(self._store, command, on_empty)
+            else:
+                assert run.python_client is not None, "the caller has seen one of the two"
+                code = run.python_client.do(command, on_empty)
         except GreenletExit:
             self._abandoned("KV", command["cmd"], began_s)
             raise
