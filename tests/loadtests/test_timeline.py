@@ -4,11 +4,16 @@ from collections import Counter
 from xml.etree import ElementTree
 
 import pytest
-from dkv_harness.load.chart import LEFT, RIGHT, with_timeline
+from dkv_harness.load.chart import LEFT, RIGHT
+from dkv_harness.load.page import appended, section
 from dkv_harness.load.timeline import Condition, Second, Span, Timeline, Usage
 
 KILLED = Condition("<n1> killed")
 REPORT = "<body><script>'</body>'</script></body>"
+
+
+def with_timeline(report: str, timeline: Timeline) -> str:
+    return appended(report, section(timeline, (), ()))
 
 
 def with_faults_at(*seconds: int) -> Timeline:

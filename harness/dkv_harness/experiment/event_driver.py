@@ -60,6 +60,7 @@ class EventDriver:
             before.to_s = window.from_s = time.time()
             time.sleep(LEAD_S)
             window.at_s = time.time()
+        window.given_s = time.time()
         try:
             sentences = self._operator.carry_out(event)
             window.nodes = _nodes_in(sentences)

@@ -1,4 +1,4 @@
-"""A timeline as one SVG, in which load, nodes and faults share the time axis; and that in Locust's report. Pure."""
+"""A timeline as one SVG, in which load, nodes and faults share the time axis. Pure."""
 
 from __future__ import annotations
 
@@ -9,14 +9,16 @@ from datetime import UTC, datetime
 from html import escape
 from itertools import cycle
 
-from dkv_harness.load.timeline import Span, Timeline
+from dkv_harness.load.timeline import Condition, Span, Timeline
 from dkv_harness.measures import wording
+from dkv_harness.measures.event_costs import Cost
 
-MARK = 'id="dkv-timeline"'
 WIDTH, LEFT, RIGHT = 1150, 250, 1130
 PANEL, GAP, LANE = 100, 44, 22
 """Heights in pixels: of a plot, of the room for its title, and of a condition's row."""
 LABEL_CHARACTERS_MAX = 36
+UPPER_PANELS = 2
+"""Rate and latency."""
 STEPS_MAX = 600
 """Of a line. A longer run has several seconds in each."""
 LEGEND_MAX = 6
@@ -51,45 +53,34 @@ class Axis:
         return round(LEFT + (RIGHT - LEFT) * (time_s - self.seconds.start) / len(self.seconds), 1)
 
 
-def with_timeline(report: str, timeline: Timeline) -> str:
-    """The report with the section at its end; unchanged if it has one, or if nothing was recorded."""
-    head, end, tail = report.rpartition("</body>")
-    if MARK in report or not timeline.users:
-        return report
-    return head + _section(timeline) + end + tail
-
-
-def _section(timeline: Timeline) -> str:
-    return (
-        f'<section {MARK} style="max-width:{WIDTH}px;margin:0 auto 40px;background:#fff;color:#18181b">'
-        '<h2 style="font-weight:400;font-size:2.125rem;margin:0">Load and Cluster Faults</h2>'
-        f"<p>{caption(timeline)}</p>{svg(timeline)}</section>"
-    )
-
-
 def caption(timeline: Timeline) -> str:
     """For above the chart."""
     began = datetime.fromtimestamp(min(timeline.users), UTC)
-    return f"Seconds since {began:%Y-%m-%d %H:%M:%S} UTC. Faults are shaded; point at a bar or a line for details."
+    legend = "Events are brown, faults red and shaded; point at a bar or a line for details."
+    return f"Seconds since {began:%Y-%m-%d %H:%M:%S} UTC. {legend}"
 
 
-def svg(timeline: Timeline) -> str:
-    """The chart, of a timeline that has at least one look at the cluster."""
+def svg(timeline: Timeline, rows: Sequence[Cost] = ()) -> str:
+    """The chart, of a timeline with at least one poll of the cluster. ``rows``: the events' table. Its events and the
+    cluster's conditions lie directly under rate and latency, above the other plots."""
     axis = Axis(range(min(timeline.users), max(timeline.users) + 1))
     panels = _panels(timeline, axis)
-    lanes = sorted(dict.fromkeys(span.condition for span in timeline.spans), key=lambda each: each.is_fault)
-    lanes_top = len(panels) * (PANEL + GAP) + LANE
-    bottom = lanes_top + len(lanes) * LANE
+    spans = [_cost_span(number, row) for number, row in enumerate(rows) if number and row.window.at_s]
+    events = [span.condition for span in spans]
+    lanes = events + sorted(dict.fromkeys(span.condition for span in timeline.spans), key=lambda each: each.is_fault)
+    spans += timeline.spans
+    lanes_top, lanes_height = UPPER_PANELS * (PANEL + GAP) + LANE, (len(lanes) + 1) * LANE
+    bottom = len(panels) * (PANEL + GAP) + lanes_height
     # The group has the opacity, so that faults which overlap are no darker than one.
     shades = "".join(_bar(axis, span, GAP, bottom - GAP) for span in timeline.spans if span.condition.is_fault)
     parts = [f'<g opacity=".08">{shades}</g>', *_ticks(axis, bottom)]
     for number, (title, lines) in enumerate(panels.items()):
-        parts += _panel(axis, GAP + number * (PANEL + GAP), title, lines)
+        parts += _panel(axis, GAP + number * (PANEL + GAP) + (number >= UPPER_PANELS) * lanes_height, title, lines)
     for number, lane in enumerate(lanes):
-        top = lanes_top + number * LANE
+        top, colour = lanes_top + number * LANE, AMBER if number < len(events) else ""
         label = lane.label if len(lane.label) <= LABEL_CHARACTERS_MAX else lane.label[: LABEL_CHARACTERS_MAX - 1] + "…"
         parts.append(_text(LEFT - 8, top + 12, label))
-        parts += [_bar(axis, span, top, LANE - 7) for span in timeline.spans if span.condition == lane]
+        parts += [_bar(axis, span, top, LANE - 7, colour) for span in spans if span.condition == lane]
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {bottom + 28}" font-size="13" role="img" '
         'font-family="system-ui, sans-serif" style="background:#fff" aria-label="Load and faults over time">'
@@ -97,18 +88,27 @@ def svg(timeline: Timeline) -> str:
     )
 
 
+def _cost_span(number: int, row: Cost) -> Span:
+    """From the first request that the event delayed, or else from its command, until latency was as before."""
+    window = row.window
+    is_its_cost = row.disturbed_from_s is not None and row.disturbed_from_s <= window.done_s + 1
+    from_s = row.disturbed_from_s if row.disturbed_from_s and is_its_cost else window.at_s
+    recovered_s = min(window.at_s + (row.recovery_ms or 0) / 1e3, window.to_s or math.inf)
+    return Span(Condition(f"{number}. {window.title}"), from_s, max(from_s, window.done_s, recovered_s))
+
+
 def _panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
     rates: tuple[dict[int, float], ...] = ({}, {})
     latencies: dict[float, dict[int, float | None]] = {50: {}, 99: {}, 100: {}}
     for step in axis.steps:
-        requests = timeline.during(step)
-        rates[0][step.start], rates[1][step.start] = requests.succeeded / len(step), requests.failed / len(step)
+        succeeded, failed, percentiles_ms = timeline.figures(step)
+        rates[0][step.start], rates[1][step.start] = succeeded / len(step), failed / len(step)
         for per_cent, values in latencies.items():
-            values[step.start] = requests.percentile_ms(per_cent)
+            values[step.start] = percentiles_ms[per_cent]
     panels: dict[str, list[Line]] = {
-        "Users": [("running", BLUE, _means(axis, timeline.users))],
         "Requests per second": [("succeeded", GREEN, rates[0]), ("failed", RED, rates[1])],
         LATENCY: [("p50", BLUE, latencies[50]), ("p99", AMBER, latencies[99]), ("longest", "#71717a", latencies[100])],
+        "Users": [("running", BLUE, _means(axis, timeline.users))],
     }
     if timeline.cores:
         panels["Processor time, % of a core"] = _by_node(axis, timeline.cores, 100)
@@ -166,12 +166,12 @@ def _ticks(axis: Axis, bottom: int) -> Iterator[str]:
         yield _text(axis.x(at), bottom + 20, f"{at - axis.seconds.start} s", "middle")
 
 
-def _bar(axis: Axis, span: Span, top: int, height: int) -> str:
+def _bar(axis: Axis, span: Span, top: int, height: int, colour: str = "") -> str:
     left, zero_s = axis.x(span.from_s), axis.seconds.start
     title = f"{escape(span.condition.label)}: {span.when(zero_s)}"
     return (
         f'<rect x="{left}" y="{top}" width="{max(axis.x(span.to_s) - left, 4):.1f}" height="{height}" '
-        f'fill="{RED if span.condition.is_fault else GREEN}"><title>{title}</title></rect>'
+        f'fill="{colour or (RED if span.condition.is_fault else GREEN)}"><title>{title}</title></rect>'
     )
 
 

@@ -27,27 +27,37 @@ _USED = re.compile(rb"^process_(cpu_seconds_total|resident_memory_bytes) ([\d.]+
 
 
 def of_processes(run_dir: RunDir) -> list[Condition]:
-    """The nodes that are paused, killed or dead. No node is asked, so a silent one does not delay this."""
+    """The nodes that are paused, stopping, killed or dead. No node is asked, so a silent one does not delay this."""
     try:
-        states = {node["name"]: observe.state_of(node) for node in ask(run_dir, "state")["nodes"]}
+        nodes = ask(run_dir, "state")["nodes"]
     except HarnessError:
         return []
-    return [Condition(f"{name} {state}") for name, state in states.items() if state not in _UNHARMED]
+    states = {node["name"]: observe.state_of(node) for node in nodes}
+    states_told = [f"{name} {state}" for name, state in states.items() if state not in _UNHARMED]
+    stopping = [f"{node['name']} stopping" for node in nodes if node["running"] and node["asked"] == "stop"]
+    return [*map(Condition, states_told + stopping)]
 
 
-def of_testbed(run_dir: RunDir) -> Look:
-    """What the testbed knows beyond ``of_processes``: cut and slow links, stopped voters, what the nodes say."""
+def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Look:
+    """What the testbed knows beyond ``of_processes``: cut and slow links, stopped voters, what the nodes say.
+
+    ``known_pids`` gathers the processes that were there at first or have answered since. Any other is starting."""
     try:
         broken, survey = partitions.look(run_dir), observe.survey(run_dir)
+        serving = {node["pid"] for node in ask(run_dir, "state")["nodes"] if node["asked"] == "start"}
     except HarnessError:
         return Look([Condition("the testbed does not answer")])
     faults = broken.sentences()
+    known_pids |= {member.pid for member in survey.members if member.pid and (member.status or not known_pids)}
     for member in survey.members:
+        if member.pid and member.pid not in known_pids:
+            faults.append(f"{member.name} starting")
+            continue
         if member.name not in survey.voters or member.state not in _UNHARMED:
             continue  # It is joining or has left, or ``of_processes`` tells.
         if member.state is State.STOPPED:
             faults.append(f"{member.name} {member.state}")
-        elif member.status is None:
+        elif member.status is None and member.pid in serving:
             faults.append(f"{member.name} does not answer")
     troubles = [(name, trouble.code) for name, trouble in survey.troubles if name in survey.voters]
     faults += [f"{name}: {code}" for name, code in troubles if code != NO_LEADER]

@@ -147,8 +147,6 @@ def _events(options: Any, rate_per_s: float, terms: tuple[Term, ...]) -> tuple[E
         return ()
     if options.dkv_find_limit or options.dkv_ramp or ":" in str(options.dkv_rate):
         raise ValueError("--dkv-events compares windows at one rate: leave out the ramp or --dkv-find-limit")
-    if options.dkv_system != "dkv":
-        raise ValueError("--dkv-events is for clusters of dkv: leave out --dkv-system")
     test_s = max(event.at_s or 0 for event in events) + (options.dkv_event_time + COMMAND_S) * len(events)
     if rate_per_s * test_s > EVENT_REQUESTS_MAX:
         raise ValueError(f"--dkv-events keeps {EVENT_REQUESTS_MAX:,} requests at most: lower the rate")

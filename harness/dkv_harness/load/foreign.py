@@ -14,7 +14,10 @@ from weakref import WeakKeyDictionary
 from gevent import sleep
 
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.disk import mounts
 from dkv_harness.errors import HarnessError
+from dkv_harness.experiment.event_operators import SystemOperator
+from dkv_harness.experiment.target import adapted_target
 from dkv_harness.load.asyncio_loop import wait
 from dkv_harness.load.health import CHECK_S
 from dkv_harness.load.targets import NoCluster
@@ -53,9 +56,11 @@ class Foreign:
         """For each client all nodes in its own order, and the list of those that it asks, which changes in place."""
         self._own: AdaptedSystem | None = None
 
-    def aim(self, host: str | None, count: int) -> str:
-        """Take the nodes of ``host``, or start ``count``. Returns what names them to workers. Raises NoCluster."""
-        self.nodes = nodes_of(host) if host else self._started(count)
+    def aim(self, host: str | None, count: int, *, fuse: bool = False) -> str:
+        """Take the nodes of ``host``, or start ``count``. Returns what names them to workers. Raises NoCluster.
+
+        ``fuse``: nodes that are started get the testbed's disks, if this machine allows that."""
+        self.nodes = nodes_of(host) if host else self._started(count, fuse and mounts.available() is None)
         if not any(self._statuses().values()):
             raise NoCluster(f"no node of {self._name} answers at {', '.join(node.address for node in self.nodes)}")
         return ",".join(f"{node.address}:{node.peer_port}:{node.spare_port}" for node in self.nodes)
@@ -64,6 +69,11 @@ class Foreign:
     def run_dir(self) -> RunDir | None:
         """Of the nodes, if they were started here."""
         return self._own.run_dir if self._own is not None and self.nodes == self._own.layout else None
+
+    def operator(self) -> SystemOperator:
+        """What carries out events on the nodes that were started here."""
+        assert self._own is not None, "events are refused for other nodes"
+        return SystemOperator(adapted_target(self._own, None), wait)
 
     def stop(self, **_: Any) -> None:
         """End the nodes that were started here, and delete their data."""
@@ -115,6 +125,8 @@ class Foreign:
     def conditions(self) -> Look:
         """Who leads and who is silent, for the chart."""
         told = self._statuses()
+        if self.run_dir:  # The testbed knows why a node is silent, and has a name for each.
+            told = {node.name: told[node.address] for node in self.nodes if told[node.address]}
         leaders = [address for address, status in told.items() if status and status.role == Role.LEADER]
         silent = [Condition(f"{address} does not answer") for address, status in told.items() if status is None]
         return Look([*(Condition(f"{address} leads", is_fault=False) for address in leaders), *silent])
@@ -122,11 +134,13 @@ class Foreign:
     def _statuses(self) -> dict[str, Status | None]:
         return {node.address: wait(status_of(self.adapter, node, self.nodes)) for node in self.nodes}
 
-    def _started(self, count: int) -> tuple[Node, ...]:
+    def _started(self, count: int, fuse: bool) -> tuple[Node, ...]:
         if self._own is None:
             try:
                 self.adapter.require()
-                own = AdaptedSystem(self._name, self.adapter, RunDir(Path(tempfile.mkdtemp(prefix="dkv-"))), count)
+                own = AdaptedSystem(
+                    self._name, self.adapter, RunDir(Path(tempfile.mkdtemp(prefix="dkv-"))), count, fuse=fuse
+                )
                 wait(own.start())
             except HarnessError as error:
                 raise NoCluster(str(error)) from error

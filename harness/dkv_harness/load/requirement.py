@@ -116,13 +116,27 @@ def judge(terms: Iterable[Term], latencies: Latencies, seconds: float, costs: Se
     ]
 
 
+def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]:
+    """The terms that an event has missed while the test still runs. A row without figures misses none yet."""
+    found = (
+        Finding(term, _of_event(term, cost), f" in event {number}")
+        for term in terms
+        for number, cost in enumerate(costs)
+        if number and term.event in (EACH_EVENT, number)
+    )
+    return [finding for finding in found if finding.value is not None and not finding.held]
+
+
 def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
     """The worst of the events that the term is about."""
     if term.event != EACH_EVENT:
         return Finding(term, _of_event(term, costs[term.event or 0]))
-    each = [Finding(term, _of_event(term, cost), f" in event {number}") for number, cost in enumerate(costs) if number]
+    each = [Finding(term, _of_event(term, cost), f" in event {number}") for number, cost in enumerate(costs)]
+    each = [found for found, cost in zip(each[1:], costs[1:], strict=True) if not cost.window.left_out]
     sign = -1 if term.measure == RATE else 1
-    return max(each, key=lambda found: math.inf if found.value is None else sign * found.value)
+    return max(
+        each, key=lambda found: math.inf if found.value is None else sign * found.value, default=Finding(term, None)
+    )
 
 
 def _of_event(term: Term, cost: Cost) -> float | None:

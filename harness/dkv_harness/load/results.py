@@ -122,7 +122,7 @@ def write(path: Path, outcome: Outcome) -> None:
     if outcome.costs:
         zero_s = min(outcome.timeline.users, default=0)
         _write_rows(path / EVENTS, (document(number, cost, zero_s) for number, cost in enumerate(outcome.costs)))
-    images = {"timeline": chart.svg(outcome.timeline)} if outcome.timeline.users else {}
+    images = {"timeline": chart.svg(outcome.timeline, outcome.costs)} if outcome.timeline.users else {}
     lacking = ""
     try:
         images = {each.stem: plots.svg(each) for each in _over_rate(outcome)} | images
@@ -257,12 +257,13 @@ def _percentiles(outcome: Outcome, kept: Sequence[Sample]) -> Iterator[Curves]:
     answered = [sample for sample in kept if sample.completed]
     if outcome.steps or not answered:
         return
-    told = zip(*map(statistics.told, answered), strict=True)
-    points = tuple(Point(places[0][0], statistics.spread(ms for _, ms in places)) for places in told)
+    window = outcome.window
+    whole = _sample(outcome, outcome.cell, window, 1, range(math.ceil(window.began_s), math.floor(window.ended_s)))
+    points = tuple(Point(place, statistics.spread([ms])) for place, ms in statistics.told(whole))
     yield Curves(
         "percentiles",
         "How long a request takes",
-        f"Line: the whole test. Marks: the median of its {len(answered)} stretches, from the least to the greatest",
+        "All requests of the test that succeeded",
         "percentile",
         "ms",
         tuple((statistics.nines(per_cent), name) for per_cent, name in statistics.TOLD),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import random
 import sys
 import time
 import uuid
@@ -19,14 +18,11 @@ from locust.runners import STATE_INIT, MasterRunner, WorkerRunner
 
 from dkv.client.nodes import Nodes
 from dkv_harness.cluster import builds
-from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import event_list
-from dkv_harness.experiment.event_driver import EventDriver
-from dkv_harness.experiment.event_operators import ClusterOperator
-from dkv_harness.load import choices, flags, limit, results
-from dkv_harness.load.chart import with_timeline
+from dkv_harness.load import choices, flags, limit, page, results
 from dkv_harness.load.edits import Edits
+from dkv_harness.load.event_run import EventRun
 from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.latency import Latencies
 from dkv_harness.load.limit import Step
@@ -34,14 +30,14 @@ from dkv_harness.load.pacer import Pacer
 from dkv_harness.load.python_client import PythonClient
 from dkv_harness.load.rates import Rates
 from dkv_harness.load.records import Records
-from dkv_harness.load.restorer import Restorer
+from dkv_harness.load.requirement import missed_so_far, verdict_lines
 from dkv_harness.load.targets import Access, NoCluster
 from dkv_harness.load.timeline import Look, Timeline
 from dkv_harness.load.under_load import UnderLoad
 from dkv_harness.load.verdict import Verdict
 from dkv_harness.load.window import Window
 from dkv_harness.load.workers import Master, Workers
-from dkv_harness.measures import event_costs, wording
+from dkv_harness.measures import wording
 from dkv_harness.workloads import ycsb
 from dkv_harness.workloads.zipf import Zipf
 
@@ -52,8 +48,6 @@ LOOK_S = 0.25
 PROCESSES_S = 0.1
 """Between two looks at the nodes' processes, which cost a millisecond."""
 SEED = 1
-WRITES = frozenset(f"kv:{name}" for name in ("set", "delete", "txn", "rmw"))
-READS = frozenset(("kv:get", "kv:scan"))
 
 
 class Run:
@@ -62,19 +56,19 @@ class Run:
     def __init__(self, environment: Any, *, waits: bool = False) -> None:
         """``waits``: it need not find a cluster now, since a master or the page will name one when a test starts."""
         self.environment, self.options = environment, flags.completed(environment.parsed_options)
+        vars(self.options).setdefault("dkv_keeps_requests", False)
         self.cluster = UnderLoad(environment, self.options)
         self.renew_routes = self.cluster.renew_routes
         self.plan = flags.plan_of(self.options)
         self.pacer: Pacer | None = None
         self.records: Records | None = None
         self.python_client: PythonClient | None = None
-        self._events: EventDriver | None = None
         self._is_worker = isinstance(environment.runner, WorkerRunner)
         self._master = Master(environment.runner, self.send, self._offer_here) if self._is_worker else None
         self._workers = (
             Workers(environment.runner, self.receive) if isinstance(environment.runner, MasterRunner) else None
         )
-        self._out = Path(self.options.dkv_out).absolute() if self.options.dkv_out and not self._is_worker else None
+        self._out: Path | None = None
         self._tasks = Group()
         self._filled: object = None
         self._manifest: dict[str, Any] = {}
@@ -83,8 +77,6 @@ class Run:
         # Locust would reset its figures again whenever a worker comes or goes, so ``spawned`` does it in its place.
         self._leaves_out_warm_up, environment.reset_stats = getattr(environment, "reset_stats", False), False
         self._clear()
-        if self._out:
-            results.reserve(self._out)
         try:
             if not self._is_worker:
                 self._prepare(may_start=not waits)
@@ -124,6 +116,10 @@ class Run:
             options.dkv_rate = str(flags.EVENTS_RATE_PER_S)
             self._say(f"dkv: events are measured at {options.dkv_rate} requests a second; --dkv-rate chooses another")
         self.plan = plan = flags.plan_of(options)
+        out = Path(options.dkv_out).absolute() if options.dkv_out and not self._is_worker else None
+        if out and out != self._out:  # Further tests of one page go beside the first.
+            results.reserve(out)
+        self._out = out
         if options.dkv_system != "dkv" and plan.workload and ycsb.Operation.SCAN in plan.workload.per_cent:
             raise ValueError(f"--dkv-workload {options.dkv_workload} needs scans, which an adapter does not have")
         self.zipf, self.value = Zipf(options.dkv_keys, options.dkv_zipf), "v" * plan.value_bytes
@@ -170,11 +166,12 @@ class Run:
                 is_async=plan.client == flags.ASYNC,
             )
         has_report = getattr(options, "html_file", None) or getattr(self.environment, "web_ui", None)
-        self._is_observed = self._is_worker or is_kept or bool(has_report)
+        self._is_observed = self._is_worker or is_kept or bool(has_report or plan.events)
         if self._master:
             self._tasks.spawn(self._master.keep_reporting, self.pacer.is_ready if self.pacer else lambda: False)
             return
         options.dkv_warm_users = None
+        options.dkv_keeps_requests = self._is_observed and not plan.finds_limit  # Locust tells the workers.
         self._nodes_at_start = len(self.cluster.addresses)
         self._tasks.spawn(self._follow_edits)
         if self._workers:
@@ -185,9 +182,7 @@ class Run:
             self._tasks.spawn(self._look_on)
             self._tasks.spawn(self._watch_usage)
         if plan.events:
-            operator = ClusterOperator(Cluster(self.cluster.owned(), random.Random(), lambda _: None))
-            self._events = EventDriver(plan.events, operator, self._say, options.dkv_event_time)
-            self._restorer = Restorer(self.cluster.owned().path)
+            self._events.start(plan.events, self.cluster, options.dkv_system, self._say)
         if plan.rate_per_s:
             self._tasks.spawn(self._drive, plan.rate_per_s)
 
@@ -207,8 +202,7 @@ class Run:
         self._cpu_s = time.process_time()
         self._users_max = self._added_before = 0
         self._edits, self._lost_workers = Edits(self.options), False
-        self._requests = event_costs.RequestLog()
-        self._events = None
+        self._events = EventRun(self.timeline, self.options.dkv_event_time, flags.EVENT_REQUESTS_MAX)
 
     # While it runs.
 
@@ -220,11 +214,8 @@ class Run:
             return
         else:
             self.window.latencies.succeeded(name, response_time / 1e3)
-        if self.plan.events and (name in WRITES or name in READS):
-            took_s = (response_time or 0) / 1e3
-            self._requests.note(
-                time.time() - took_s, took_s, name in WRITES, "" if exception is None else str(exception)
-            )
+        if self.options.dkv_keeps_requests:
+            self._events.note(name, (response_time or 0) / 1e3, "" if exception is None else str(exception))
         if self._is_observed:
             self.timeline.request(time.time(), response_time or 0, failed=exception is not None)
 
@@ -233,14 +224,15 @@ class Run:
         self._count_cpu()
         window, self.window = self.window, Window(time.time())
         data["dkv"] = {**window.encode(), "seconds": self.timeline.take(), "nodes": self.timeline.shares.take()}
-        data["dkv"]["requests"] = self._requests.take()
+        data["dkv"]["requests"] = self._events.log.take()
 
     def receive(self, data: dict[str, Any], **_: Any) -> None:
         """At the master. A worker reports as soon as it is connected, which may be before it has this class."""
         if measured := data.get("dkv"):
             self.window.add(measured)
             self.timeline.shares.add(measured["nodes"])
-            self._requests.add(measured.get("requests", ((), ())))
+            if self._events.has_room():
+                self._events.log.add(measured.get("requests", ((), ())))
             if self._is_observed:
                 self.timeline.add(measured["seconds"])
 
@@ -337,11 +329,11 @@ class Run:
             self._count_cpu()
             self.window.cpu_s.clear()
             self.window.began_s = time.time()  # No user had anything to send before.
-            if self._events is None:
+            if self._events.driver is None:
                 rates.follow(self._edits.rate_at)
             else:
                 self._tasks.spawn(rates.follow, self._edits.rate_at)
-                self._tasks.spawn(self._events.run).join()  # Also if it raises: the events left count as missed.
+                self._tasks.spawn(self._events.driver.run).join()  # Also if it raises: the events left count as missed.
         runner = self.environment.runner
         spawn(runner.quit if self.environment.web_ui is None else runner.stop)
 
@@ -358,6 +350,7 @@ class Run:
             self._lost_workers = self._workers.are_gone
             self._workers.share(0, {})
         self._close_window()
+        self._events.stop_clock()
         self.window.ended_s -= blocked_s
         if self._workers and not self.plan.rate_per_s:
             self.window.ended_s = time.time()  # Their users have gone on while they were asked.
@@ -369,8 +362,7 @@ class Run:
             self.pacer.join()
         if self.python_client:
             self.python_client.close()
-        if self._events:
-            self._restorer.restore()
+        self._events.finish()
         if self._master:
             self._master.report()
         elif self.environment.web_ui is not None:
@@ -387,8 +379,8 @@ class Run:
         self.decide()
 
     def _verdict(self) -> Verdict:
-        costs = event_costs.costs(self._requests.requests(), self._events.windows) if self._events else ()
-        return Verdict(self.plan, self.window, self.steps, self._lost_workers, self._edits.rate_varies, costs)
+        rows, history = self._events.rows(), self._events.history
+        return Verdict(self.plan, self.window, self.steps, self._lost_workers, self._edits.rate_varies, rows, history)
 
     def decide(self) -> None:
         """Set the exit code by the requirement. A failure that a locustfile has set stays."""
@@ -405,7 +397,9 @@ class Run:
         self._is_untold = False
         verdict = self._verdict()
         cluster = f"{self.options.dkv_system}: {wording.count(self._nodes_at_start, 'node')}"
-        lines = verdict.lines(cluster, self.timeline.shares.lines(() if self.foreign else self.nodes.known))
+        lines = verdict.lines(
+            cluster, self.timeline.shares.lines(() if self.foreign else self.nodes.known, self.cluster.names())
+        )
         self._say("", *lines)
         if self._out or self.plan.finds_limit:
             self._keep(verdict, lines)
@@ -443,15 +437,16 @@ class Run:
         """Add the timeline to the report that Locust has just written. After SIGTERM it has written none."""
         path = Path(self.options.html_file)
         if path.is_file() and path.stat().st_mtime >= min(self.timeline.users, default=0):
-            path.write_text(with_timeline(path.read_text("utf-8"), self.timeline), "utf-8")
+            path.write_text(page.appended(path.read_text("utf-8"), self.section()), "utf-8")
 
-    def draw_on_page(self, response: Any) -> Any:
-        """Flask's ``after_request``: add the timeline to the report that Locust's page shows or lets download."""
-        import flask  # Locust's own; it must not be imported before Locust has patched the standard library.
-
-        if flask.request.path.endswith("/stats/report") and response.status_code == 200:
-            response.set_data(with_timeline(response.get_data(as_text=True), self.timeline))
-        return response
+    def section(self) -> str:
+        """dkv's part of Locust's page and reports, as HTML. While a test runs it shows what an event has missed."""
+        if not self.timeline.users:
+            return ""
+        if not self._is_running:
+            return page.section(self.timeline, self._events.rows(), self._verdict().conclusion())
+        rows = self._events.rows_so_far()
+        return page.section(self.timeline, rows, verdict_lines(missed_so_far(self.plan.terms, rows)))
 
     def _say(self, *lines: str) -> None:
         """With ``--json`` standard output belongs to a program."""
@@ -474,8 +469,8 @@ def attach(environment: Any, *, waits: bool = False) -> Run:
     hooks.quitting.add_listener(run.quitting)
     if getattr(run.options, "html_file", None) and not isinstance(environment.runner, WorkerRunner):
         hooks.quit.add_listener(run.draw)
-    if page := getattr(environment, "web_ui", None):
-        page.app.after_request(run.draw_on_page)
+    if web_ui := getattr(environment, "web_ui", None):
+        page.extend(web_ui, run.section)
     hooks.quit.add_listener(run.report)
     hooks.quit.add_listener(run.cluster.stop)
     return run

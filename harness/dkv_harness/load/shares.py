@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 WINDOW_S = 5
 """The run's beginning and end are compared over this long. A cluster looks for hot slots half as often."""
@@ -28,8 +28,9 @@ class Shares:
         for at_s, node, count in rows:
             self.seconds[at_s][node] += count
 
-    def lines(self, nodes: Iterable[str]) -> list[str]:
-        """The table. Each of ``nodes`` has a row, even if it answered nothing."""
+    def lines(self, nodes: Iterable[str], called: Mapping[str, str] | None = None) -> list[str]:
+        """The table. Each of ``nodes`` has a row, even if it answered nothing. ``called``: the name of the node
+        at an address, which then stands beside it."""
         times = sorted(self.seconds)
         if not times:
             return []
@@ -38,9 +39,10 @@ class Shares:
             spans |= {f"first {WINDOW_S} s": times[:WINDOW_S], f"last {WINDOW_S} s": times[-WINDOW_S:]}
         sums = [sum((self.seconds[at_s] for at_s in span), Counter[str]()) for span in spans.values()]
         names = sorted({*nodes, *sums[0]})
-        width = max(map(len, ("answered by", *names)))
+        labels = {name: f"{(called or {}).get(name, '')} {name}".strip() for name in names}
+        width = max(map(len, ("answered by", *labels.values())))
         lines = [f"{'answered by':<{width}}{'requests':>10}" + "".join(f"{title:>12}" for title in spans)]
         for name in names:
             shares = "".join(f"{counts[name] / counts.total():>12.1%}" for counts in sums)
-            lines.append(f"{name:<{width}}{sums[0][name]:>10}{shares}")
+            lines.append(f"{labels[name]:<{width}}{sums[0][name]:>10}{shares}")
         return lines

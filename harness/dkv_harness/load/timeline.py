@@ -85,6 +85,7 @@ class Timeline:
         self._failed: Counter[int] = Counter()
         self._packed: defaultdict[int, array[int]] = defaultdict(lambda: array("I"))
         """For each second that is over, latencies and their counts in turn."""
+        self._figures: dict[range, tuple[int, tuple[int, int, dict[float, float | None]]]] = {}
         self._at_s = 0
         self._micros: defaultdict[int, int] = defaultdict(int)
         self._open: dict[Condition, Span] = {}
@@ -116,6 +117,17 @@ class Timeline:
             for latency, count in zip(packed[::2], packed[1::2], strict=True):
                 micros[latency] += count
         return Second(failed, micros)
+
+    def figures(self, seconds: range) -> tuple[int, int, dict[float, float | None]]:
+        """Successes, failures, and p50, p99 and the longest in milliseconds. They are kept until more requests of these
+        seconds arrive, because a page asks for the whole chart again and again while this process makes load."""
+        self._pack()
+        version = sum(len(self._packed.get(at_s, ())) + self._failed[at_s] for at_s in seconds)
+        if seconds not in self._figures or self._figures[seconds][0] != version:
+            requests = self.during(seconds)
+            percentiles_ms = {per_cent: requests.percentile_ms(per_cent) for per_cent in (50.0, 99.0, 100.0)}
+            self._figures[seconds] = version, (requests.succeeded, requests.failed, percentiles_ms)
+        return self._figures[seconds][1]
 
     def take(self) -> list[Sequence[Any]]:
         """Remove the requests, and return them as plain values for the master's ``add``."""

@@ -18,7 +18,10 @@ from locust.runners import WorkerRunner
 
 from dkv.client import Client, DkvError, routes
 from dkv.client.nodes import Nodes
+from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.errors import HarnessError
+from dkv_harness.experiment.event_operators import ClusterOperator, Operator
 from dkv_harness.load import asyncio_loop, choices, conditions, flags, records, targets
 from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.health import Health
@@ -44,6 +47,8 @@ class UnderLoad:
         self.nodes: Nodes
         self.health = Health(lambda: self.nodes)
         self._host = ""
+        self._known_pids: set[int] = set()
+        self._names: dict[str, str] = {}
         self._target: Target | None = None
         self._temporary: Temporary | None = None
 
@@ -95,7 +100,9 @@ class UnderLoad:
             foreign = Foreign(self._options.dkv_system)
             choices.fit_users(self._environment, foreign.adapter.operations)
             self.foreign = foreign
-        self._environment.host = self._host = self.foreign.aim(host, self._options.dkv_nodes or flags.NODES)
+        self._environment.host = self._host = self.foreign.aim(
+            host, self._options.dkv_nodes or flags.NODES, fuse="slow-disk" in self._options.dkv_events
+        )
         started = self.foreign.run_dir
         return self._sentence(f"a temporary cluster in {started.path}" if started else "--host")
 
@@ -118,6 +125,20 @@ class UnderLoad:
                 "Name a cluster of `dkv-harness up` by --dkv-run-dir, or none for a temporary one"
             )
         return self._run_dir
+
+    def operator(self) -> Operator:
+        """What carries out events. Raises NoCluster as ``owned`` does."""
+        run_dir = self.owned()
+        if self.foreign is not None:
+            return self.foreign.operator()
+        return ClusterOperator(Cluster(run_dir, random.Random(), lambda _: None))
+
+    def names(self) -> dict[str, str]:
+        """The testbed's name for each address that one of its nodes has had. Other nodes are called by address."""
+        with suppress(HarnessError):
+            if (run_dir := self._run_dir) and (roster := run_dir.load()):
+                self._names |= {node.rest: node.name for node in roster.nodes}
+        return self._names
 
     def renew_routes(self) -> None:
         """Fetch the table of slots if replies have shown that it is old. This is no request of the test."""
@@ -175,8 +196,11 @@ class UnderLoad:
         """Who leads, and what is wrong."""
         if self.foreign is not None:
             return self.foreign.conditions()
+        self.names()
         return (
-            conditions.of_testbed(own) if (own := self._run_dir) else conditions.of_nodes(self.addresses, self.access)
+            conditions.of_testbed(own, self._known_pids)
+            if (own := self._run_dir)
+            else conditions.of_nodes(self.addresses, self.access)
         )
 
     def harmed(self) -> list[Condition]:

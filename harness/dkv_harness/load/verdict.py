@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from dkv_harness.history.records import Check, Validity
 from dkv_harness.load import limit
 from dkv_harness.load.flags import Plan
 from dkv_harness.load.limit import Step
@@ -24,7 +25,9 @@ class Verdict:
     """The test was cut short because its last worker was gone."""
     rate_varies: bool = False
     costs: Sequence[event_costs.Cost] = ()
-    """The table of ``--dkv-events``."""
+    """The events' table."""
+    history: Check | None = None
+    """What the checker has made of the recorded clients, if there were any."""
 
     @property
     def shortfall(self) -> str:
@@ -43,7 +46,8 @@ class Verdict:
     def held(self) -> bool:
         has_limit = not self.plan.finds_limit or limit.best(self.steps) is not None
         is_whole = not self.shortfall and not any(cost.error for cost in self.costs)
-        return has_limit and is_whole and all(finding.held for finding in self.findings)
+        is_valid = self.history is None or self.history.validity is Validity.VALID
+        return has_limit and is_whole and is_valid and all(finding.held for finding in self.findings)
 
     def exit_code(self, *, is_broken: bool) -> int | None:
         """None leaves it to Locust, whose code is 1 after any failure. Events overrule that, and so does a
@@ -70,4 +74,13 @@ class Verdict:
         if self.plan.finds_limit:
             by_rate = sorted(self.steps, key=lambda step: step.rate_per_s)
             lines += ["", limit.HEAD, *map(limit.row, by_rate), *limit.conclusion(self.steps)]
+        return lines + self.conclusion()
+
+    def conclusion(self) -> list[str]:
+        """What became of the recorded clients, the requirement and the load."""
+        lines = []
+        if self.history is not None:
+            validity = self.history.validity
+            missed = "" if validity is Validity.VALID else f" MISSED linearizability ({validity})"
+            lines.append(f"recorded clients{missed}: {self.history.sentence}")
         return lines + verdict_lines(self.findings) + ([f"load MISSED: {self.shortfall}"] if self.shortfall else [])

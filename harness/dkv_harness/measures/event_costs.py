@@ -66,10 +66,18 @@ class RequestLog:
         self._numbers.extend(taken[0])
         self._codes += taken[1]
 
-    def requests(self, first: int = 0) -> list[Request]:
-        """The requests from the index ``first`` on."""
-        numbers = self._numbers[3 * first :]
-        return [*map(Request, numbers[::3], numbers[1::3], map(bool, numbers[2::3]), self._codes[first:])]
+    def ended_between(self, from_s: float, to_s: float) -> list[Request]:
+        """Found by bisection, so the bounds blur by as much as another process's requests come late."""
+        numbers, indexes = self._numbers, range(len(self))
+        first, end = (
+            bisect_left(indexes, s, key=lambda i: numbers[3 * i] + numbers[3 * i + 1]) for s in (from_s, to_s)
+        )
+        return self.requests(first, end)
+
+    def requests(self, first: int = 0, end: int | None = None) -> list[Request]:
+        """All requests, or those from the index ``first`` to before ``end``."""
+        numbers = self._numbers[3 * first : None if end is None else 3 * end]
+        return [*map(Request, numbers[::3], numbers[1::3], map(bool, numbers[2::3]), self._codes[first:end])]
 
 
 @dataclass(slots=True)
@@ -79,7 +87,7 @@ class EventWindow:
     command: str
     from_s: float = 0
     at_s: float = 0
-    """When the command was given; 0 if it has not been."""
+    """When the event began; 0 if it has not. That is when its command was given, or was over if it ends a fault."""
     to_s: float | None = None
     """None while the window is open."""
     error: str = ""
@@ -88,8 +96,9 @@ class EventWindow:
     """Why the system cannot have this event. Unlike an error, that does not fail a test."""
     nodes: tuple[str, ...] = ()
     """The nodes that the command acted upon."""
+    given_s: float = 0
     done_s: float = 0
-    """When the command was over."""
+    """When the command was given, and when it was over."""
 
     @property
     def title(self) -> str:
@@ -256,6 +265,11 @@ HEAD = (
     ("", "", "stall ms", "", "slow %", "", "", "", "", ""),
     ("", "event", "writes", "reads", "writes", "reads", "p99 ms", "per s", "recovery", "failures"),
 )
+TITLES = (
+    *("", "event", "write stall ms", "read stall ms", "slow writes %", "slow reads %"),
+    *HEAD[1][-4:],
+)
+"""The same columns with one line each, for a page."""
 
 
 def lines(rows: Sequence[Cost]) -> Iterator[str]:

@@ -1,0 +1,100 @@
+"""Finds the events that no list has made in a test's timeline, and gives them windows as those of a list have. Pure."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from dkv_harness.load.timeline import Span
+from dkv_harness.measures.event_costs import EventWindow
+
+LEAD_S = 0.5
+"""A window opens so long before its event was seen: the cluster is polled four times a second."""
+SAME_EVENT_S = 1.5
+"""Changes that are seen so soon after one another, or after a list's command, are one event. A poll waits a second for
+a silent node."""
+_COMMANDS = {
+    r"(\S+) paused": ("pause {}", "resume {}"),
+    r"(\S+) killed": ("kill {}", ""),
+    r"(\S+) dead": ("{} dies", ""),
+    r"(\S+) (?:stopping|stopped)": ("stop {}", ""),
+    r"(\S+) starting": ("start {}", ""),
+    r"(\S+) joins": ("add {}", ""),
+    r"(\S+) leaves": ("leave {}", ""),
+    r"(\S+:\d+) does not answer": ("{} falls silent", "{} answers again"),
+    r"((?:cut:|slower by|\S+ disk is slower|\S+ runs \d).*)": ("{}", "heal"),
+}
+"""The label of a condition → what its beginning and its end are called; "" if the end is no event of its own."""
+
+
+class _Change(NamedTuple):
+    at_s: float
+    command: str
+    until_s: float
+    """The end of a fault that lasts; else ``at_s``."""
+
+
+def windows(
+    spans: Sequence[Span], listed: Sequence[EventWindow], began_s: float, now_s: float, window_s: float
+) -> list[EventWindow]:
+    """The windows of a list, then those of the other events, which cut a listed window short. Without a list the time
+    before the first event is the quiet window, and without any event there are no windows."""
+    starts_s = [window.from_s for window in listed[1:] if window.from_s]
+    changes = [
+        change
+        for change in _merged(sorted(_changes(spans, now_s, window_s)))
+        if began_s + 2 * LEAD_S < change.at_s < now_s and not any(_explains(each, change.at_s) for each in listed[1:])
+    ]
+    starts_s += [change.at_s - LEAD_S for change in changes]
+
+    def cut_short(window: EventWindow) -> EventWindow:
+        next_s = min((at_s for at_s in starts_s if at_s > window.from_s), default=math.inf)
+        return replace(window, to_s=min(window.to_s, next_s)) if window.to_s else window
+
+    found = [
+        EventWindow(f"{command}, by hand", at_s - LEAD_S, at_s, min(now_s, max(until_s, at_s + window_s)), done_s=at_s)
+        for at_s, command, until_s in changes
+    ]
+    if found and not listed:
+        from_s = max(began_s, found[0].from_s - window_s)
+        listed = [EventWindow("quiet", from_s, from_s, found[0].from_s)]
+    return [*map(cut_short, (*listed, *found))]
+
+
+def _explains(window: EventWindow, at_s: float) -> bool:
+    """Whether a change at this time is the work of the window's command, which may still be under way."""
+    return 0 < window.given_s <= at_s <= (window.done_s or math.inf) + SAME_EVENT_S
+
+
+def _changes(spans: Sequence[Span], now_s: float, window_s: float) -> Iterator[_Change]:
+    polled_s = max((span.to_s for span in spans), default=now_s)
+    for span in spans:
+        for pattern, (beginning, end) in _COMMANDS.items():
+            if found := re.fullmatch(pattern, span.condition.label):
+                yield _Change(span.from_s, beginning.format(found[1]), span.to_s if end else span.from_s)
+                if end and span.to_s < polled_s:
+                    yield _Change(span.to_s, end.format(found[1]), span.to_s)
+    leads = [span for span in spans if span.condition.label.endswith(" leads")]
+    harms = [span for span in spans if span not in leads and span.condition.label != "no leader"]
+    for span in leads[1:]:  # A new leader after a fault belongs to that fault's row.
+        if not any(harm.from_s - SAME_EVENT_S <= span.from_s <= harm.to_s + window_s for harm in harms):
+            yield _Change(span.from_s, f"transfer {span.condition.label.split()[0]}", span.from_s)
+
+
+def _merged(changes: Sequence[_Change]) -> list[_Change]:
+    merged: list[_Change] = []
+    for change in changes:
+        before = merged[-1] if merged else _Change(-math.inf, "", 0)
+        verb, _, name = change.command.partition(" ")
+        if (before.command, verb) in ((f"start {name}", "add"), (f"leave {name}", "stop"), (f"stop {name}", "stop")):
+            merged[-1] = before._replace(command=change.command if verb == "add" else before.command)
+        elif change.at_s - before.at_s > SAME_EVENT_S:
+            merged.append(change)
+        else:
+            is_restart = (before.command, verb) == (f"stop {name}", "start")
+            command = f"restart {name}" if is_restart else f"{before.command}; {change.command}"
+            merged[-1] = _Change(before.at_s, command, max(before.until_s, change.until_s))
+    return merged

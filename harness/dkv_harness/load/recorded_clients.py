@@ -1,0 +1,136 @@
+"""A few recorded clients that run beside the load, and are judged by the checker of ``chaos``.
+
+They are a process of their own, so that checking never delays the load generator. The process works until its standard
+input closes, then reads every key once more, and prints one ``Check`` as JSON.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import subprocess
+import sys
+import time
+import uuid
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import msgspec
+
+from dkv_harness.checker import checker
+from dkv_harness.cluster import security
+from dkv_harness.cluster.process import module_command
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.history.events import Event, EventType
+from dkv_harness.history.records import Check, Validity
+from dkv_harness.plan.plan import Operation
+from dkv_harness.system import Client
+from dkv_harness.systems import registry
+from dkv_harness.systems.adapted_client import AdaptedClient
+from dkv_harness.systems.adapter import Node
+from dkv_harness.systems.dkv_client import DkvClient
+from dkv_harness.workloads.operations import Known, perform
+from dkv_harness.workloads.random_clients import CLIENTS, WORKLOAD, RandomClients
+from dkv_harness.workloads.recorder import Recorder
+
+PAUSE_S = 0.2
+"""Between two operations of a client: 30 a second in all, which hardly adds to the load."""
+OPERATIONS_PER_KEY = 6
+"""Then the clients go on to a new key, so that no later write can hide a lost one from the final reads."""
+SHARES = {"read": 0.4, "write": 0.6}
+TIMEOUTS_S = (5.0, 5.0, 0.3)
+"""As in ``chaos``, every third client gives up long before an election is over."""
+UNREAD_S, VERDICT_S = 15.0, 120.0
+"""The final reads end when none has succeeded for so long; and the longest wait for the process's verdict."""
+
+
+class RecordedClients:
+    """Starts the process, and returns when its clients work. ``nodes`` are those of another system than dkv."""
+
+    def __init__(self, run_dir: RunDir, system: str, nodes: Sequence[Node]) -> None:
+        arguments = (str(run_dir.path), system, msgspec.json.encode(nodes).decode())
+        command = [*module_command("dkv_harness.load.recorded_clients"), *arguments]
+        pipe = subprocess.PIPE
+        self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, start_new_session=True)
+        assert self._process.stdout is not None, "the pipe was asked for"
+        self._process.stdout.readline()
+
+    def verdict(self) -> Check:
+        """End the clients, and wait for the final reads and the checker."""
+        try:
+            return msgspec.json.decode(self._process.communicate(timeout=VERDICT_S)[0], type=Check)
+        except (subprocess.TimeoutExpired, msgspec.DecodeError):
+            self._process.kill()
+            return _check(Validity.UNKNOWN, f"their process gave no verdict (exit code {self._process.wait()})")
+
+
+def _check(validity: Validity, sentence: str) -> Check:
+    return Check(name=checker.NAME, validity=validity, sentence=sentence)
+
+
+async def record_and_judge(make_client: Callable[[float], Client], wait_for_end: Callable[[], object]) -> Check:
+    """Run the clients until ``wait_for_end`` returns, which blocks. ``make_client`` takes a timeout."""
+    events, began_s, prefix = list[Event](), time.monotonic(), f"load-check-{uuid.uuid4().hex[:8]}-"
+    recorder, known = Recorder(lambda: time.monotonic() - began_s, (events.append,)), Known()
+    clients = RandomClients(
+        recorder, known, make_client, lambda number, _: f"{prefix}{number // OPERATIONS_PER_KEY}", SHARES, PAUSE_S
+    )
+    async with clients.running(TIMEOUTS_S):
+        await asyncio.to_thread(wait_for_end)
+    unread = [*{event.key: None for event in events if event.key}]
+
+    async def read_keys() -> None:
+        client, actor, until_s = make_client(TIMEOUTS_S[0]), recorder.actor(), time.monotonic() + UNREAD_S
+        while unread and time.monotonic() < until_s:
+            key = unread.pop()
+            if await perform(Operation(0.0, 0, "read", key, ""), WORKLOAD, client, actor, known) is EventType.OK:
+                until_s = time.monotonic() + UNREAD_S
+            else:
+                unread.append(key)
+                await asyncio.sleep(PAUSE_S)
+        await client.close()
+
+    await asyncio.gather(*(read_keys() for _ in range(CLIENTS)))
+    return _judge(events, len(unread))
+
+
+def _judge(events: Sequence[Event], unread: int) -> Check:
+    fed = checker.fed(events, WORKLOAD)
+    judgement = fed.verdict()
+    first = checker.checks(judgement, checker.explanations(fed, judgement))[0]
+    writes = sum(event.type is EventType.OK and event.f == "write" for event in events)
+    if first.validity is not Validity.VALID:
+        return _check(first.validity, first.sentence)
+    if unread:
+        return _check(Validity.UNKNOWN, f"{unread:,} keys could not be read in the end; does a majority still run?")
+    if not writes:
+        return _check(Validity.UNKNOWN, "none of their writes was acknowledged")
+    return _check(Validity.VALID, f"linearizable, and none of {writes:,} acknowledged writes was lost")
+
+
+def _client_maker(run_dir: RunDir, system: str, nodes: Sequence[Node]) -> Callable[[float], Client]:
+    if nodes:
+        adapter = registry.find(system)()
+        return lambda timeout_s: AdaptedClient(adapter, nodes, random.sample(nodes, len(nodes)), timeout_s)
+
+    def of_dkv(timeout_s: float) -> Client:
+        roster = run_dir.load()
+        names = {node.rest: node.name for node in roster.nodes} if roster else {}
+        return DkvClient([*names], timeout_s, lambda rest: names.get(rest, rest), security.credentials(run_dir))
+
+    return of_dkv
+
+
+def main() -> None:
+    path, system, nodes = sys.argv[1:]
+    make_client = _client_maker(RunDir(Path(path)), system, msgspec.json.decode(nodes, type=list[Node]))
+
+    def wait_for_end() -> None:
+        print("ready", flush=True)
+        sys.stdin.read()
+
+    print(msgspec.json.encode(asyncio.run(record_and_judge(make_client, wait_for_end))).decode())
+
+
+if __name__ == "__main__":
+    main()
