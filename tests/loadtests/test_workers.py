@@ -54,3 +54,26 @@ def test_users_are_dealt_out_anew_when_a_worker_goes_and_when_it_returns(monkeyp
     with pytest.raises(StopIteration):
         workers.Workers(runner, lambda _: None).follow()
     assert dealt == [1, 2]
+
+
+def test_a_silent_workers_users_are_counted_as_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load import workers
+    from dkv_harness.load.flags import Plan
+    from dkv_harness.load.verdict import Verdict
+    from dkv_harness.load.window import Window
+
+    a, b = (SimpleNamespace(id=name, user_count=5, heartbeat=3) for name in "ab")
+    listeners = dict[str, Any]()
+    runner = SimpleNamespace(
+        clients=SimpleNamespace(running=[a, b]), register_message=listeners.__setitem__, target_user_count=10
+    )
+    master, found = workers.Workers(runner, lambda _: None), []
+    for now_s, names in ((0, "ab"), (0.5, "a"), (2, "a"), (4, "a")):
+        monkeypatch.setattr(workers, "monotonic", lambda now_s=now_s: now_s)
+        for name in names:
+            listeners[workers.REPORT](SimpleNamespace(node_id=name, data={}))
+        master._give_up_silent()
+        held = Verdict(Plan(), Window(0), lost_users_s=master.lost_users_s).held
+        found.append((master.lost_users_s, a.heartbeat, b.heartbeat, held))
+    assert found == [(0, 3, 3, True), (0, 3, 3, True), (1, 3, -1, True), (2, 3, -1, False)]

@@ -380,7 +380,8 @@ class Run:
 
     def _verdict(self) -> Verdict:
         rows, history = self._events.rows(), self._events.history
-        return Verdict(self.plan, self.window, self.steps, self._lost_workers, self._edits.rate_varies, rows, history)
+        lost_users_s, rate_varies = self._workers.lost_users_s if self._workers else 0, self._edits.rate_varies
+        return Verdict(self.plan, self.window, self.steps, self._lost_workers, rate_varies, rows, history, lost_users_s)
 
     def decide(self) -> None:
         """Set the exit code by the requirement. A failure that a locustfile has set stays."""

@@ -13,6 +13,9 @@ from dkv_harness.load.requirement import FAILURES, Finding, judge, verdict_lines
 from dkv_harness.load.window import Window
 from dkv_harness.measures import event_costs
 
+LOST_USERS_S_MAX = 1.5
+"""A closed loop may lack so much of its load, or 1 %. That allows for the hand-over from one of two workers."""
+
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
@@ -28,13 +31,21 @@ class Verdict:
     """The events' table."""
     history: Check | None = None
     """What the checker has made of the recorded clients, if there were any."""
+    lost_users_s: float = 0
+    """See ``Workers``. It matters in a closed loop, where no rate tells what is missing."""
 
     @property
     def shortfall(self) -> str:
         """Why the load that was asked for was not made; "" if it was. A search judges each step's load itself."""
         if self.lost_workers:
             return "the last worker was lost, which ended the test early"
+        if not self.plan.rate_per_s and self.lost_users_s > max(LOST_USERS_S_MAX, self.window.seconds / 100):
+            return self._lost_users
         return self.window.shortfall(self.plan.rate_per_s) if self.plan.rate_per_s and not self.plan.finds_limit else ""
+
+    @property
+    def _lost_users(self) -> str:
+        return f"silent workers took users along, which cost {self.lost_users_s:.1f} s of the whole load"
 
     @property
     def findings(self) -> list[Finding]:
@@ -69,6 +80,8 @@ class Verdict:
             loop = f"open loop, {window.due / window.seconds:,.0f} a second offered on average"
         lines = [f"{cluster}, {window.seconds:.1f} s, {loop}", *window.latencies.lines(window.seconds)]
         lines += [*window.empty_lines(), *shares, *window.generator_lines()]
+        if self.lost_users_s and not rate_per_s and not self.shortfall:
+            lines.append(f"WARNING: {self._lost_users}")
         if self.costs:
             lines += ["", *event_costs.lines(self.costs)]
         if self.plan.finds_limit:

@@ -18,7 +18,7 @@ POLL_S = 0.01
 REPORT_S = 0.25
 """Between two reports of a worker during a test: so much of its figures is lost if it dies."""
 SILENT_S = 1.0
-"""A worker whose last report is so much older than the newest of any loses its share of the rate, until it reports
+"""A worker whose last report is so much older than the newest of any loses its rate and users, until it reports
 again. Locust itself misses a worker only after four seconds."""
 
 
@@ -32,6 +32,11 @@ class Workers:
         self._ready: dict[str, tuple[float, str]] = {}
         """When each worker last said that it can send, and the mark of its test."""
         self._orders: dict[str, object] = {}
+        self._heard_s: dict[str, float] = {}
+        """For each worker, until when its users are accounted for: as running, or as lost."""
+        self._reported_s: dict[str, float] = {}
+        self.lost_users_s = 0.0
+        """The users that silent workers took along, as the time that all users would have to stop for that loss."""
         runner.register_message(REPORT, self._hear)
 
     def _at_work(self) -> list[str]:
@@ -63,11 +68,23 @@ class Workers:
         does that for one that dies only after a minute, and for the others not always."""
         runner, dealt_to = self._runner, self._alive()
         self._ready.clear()
+        self._reported_s.clear()
+        self.lost_users_s = 0.0
         while True:
             gevent.sleep(REPORT_S)
+            self._give_up_silent()
             if runner.state == STATE_RUNNING and (alive := self._alive()) and alive != dealt_to:
                 dealt_to = alive
                 runner.start(runner.target_user_count, runner.spawn_rate)
+
+    def _give_up_silent(self) -> None:
+        """Count what silent workers' users have not sent, and have Locust miss those workers at its next heartbeat."""
+        newest_s = max(self._reported_s.values(), default=0)
+        for worker in self._runner.clients.running:
+            if newest_s - self._reported_s.get(worker.id, newest_s) >= SILENT_S:
+                share = worker.user_count / max(1, self._runner.target_user_count)
+                self.lost_users_s += share * (newest_s - self._heard_s[worker.id])
+                self._heard_s[worker.id], worker.heartbeat = newest_s, -1
 
     def _alive(self) -> set[str]:
         return {*self._at_work(), *(worker.id for worker in self._runner.clients.ready)}
@@ -83,6 +100,7 @@ class Workers:
 
     def _hear(self, msg: Any, **_: Any) -> None:
         self._receive(msg.data)
+        self._reported_s[msg.node_id] = self._heard_s[msg.node_id] = monotonic()
         if test := msg.data.get("ready"):
             self._ready[msg.node_id] = (monotonic(), test)
         if (question := msg.data.get("question")) is not None:
