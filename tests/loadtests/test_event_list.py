@@ -49,7 +49,7 @@ def test_a_list_that_cannot_be_read(text: str, told: str) -> None:
 def test_a_fault_that_a_system_lacks_is_left_out_with_the_command_that_ends_it() -> None:
     events = parse_events("isolate n1; heal; isolate n1; throttle n2 5%; heal; heal; add")
     reasons = left_out(events, lambda event: "no links" if event.verb == "isolate" else "")
-    assert reasons == ["no links", "so is what it ends", "no links", "", "", "", ""]
+    assert reasons == ["no links", "the fault that it ends is left out", "no links", "", "", "", ""]
 
 
 def test_a_node_must_be_there_or_have_been_added() -> None:

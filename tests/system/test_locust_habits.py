@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 import time
@@ -16,7 +17,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from dkv_harness.cli.bench import LOADTESTS
-from dkv_harness.cluster import partitions
+from dkv_harness.cluster import observe, partitions
 from dkv_harness.measures import recording
 
 from dkv.client import Client
@@ -283,6 +284,46 @@ def test_events_with_workers_give_a_table_and_leave_nothing_slowed(tmp_path: Pat
     finally:
         testbed.down()
     assert (code, "requirement MISSED: 1.write-stall<300ms (was " in out) == (1, True), out
+    assert "recorded clients: linearizable, and none of " in out, out
     (stall,) = recording.read(tmp_path / "out").figures
     assert (stall.name, stall.value >= 300) == ("stall of slow-disk leader 300ms (1)", True), out
     assert (refused[0], "the testbed does not run the nodes" in refused[1]) == (1, True), refused
+
+
+def test_a_pause_by_hand_gets_a_row_that_agrees_with_its_length_and_the_nodes_counter(tmp_path: Path) -> None:
+    def served() -> int:
+        with build_opener(ProxyHandler({})).open(f"http://{testbed.addresses[0]}/metrics", timeout=PATIENCE_S) as reply:
+            counts = re.findall(r'^dkv_http_requests_total\{.*route="/"[,}].* (\S+)$', reply.read().decode(), re.M)
+        return round(sum(map(float, counts)))
+
+    def wait_for(count: int) -> None:
+        until_s = time.monotonic() + PATIENCE_S
+        while served() < count:
+            assert time.monotonic() < until_s, "Locust makes no load"
+            time.sleep(0.1)
+
+    testbed = Testbed(tmp_path / "run")
+    flags = "--headless --only-summary --dkv-rate 50 --dkv-timeout 60 --dkv-out out --stop-timeout 60 --dkv-run-dir"
+    command = (*LOCUST, "-f", str(LOADTESTS), *flags.split(), str(testbed.run_dir.path))
+    try:
+        testbed.up(1)
+        before, pid = served(), observe.survey(testbed.run_dir).members[0].pid
+        with subprocess.Popen(command, cwd=tmp_path, env=clean(), stdout=subprocess.PIPE, text=True) as locust:
+            try:
+                wait_for(before + 125)
+                began_s = time.monotonic()
+                os.kill(pid, signal.SIGSTOP)
+                time.sleep(2)
+                os.kill(pid, signal.SIGCONT)
+                wait_for(before + 300)
+                at_most_ms = (time.monotonic() - began_s) * 1e3
+            finally:
+                locust.terminate()
+            out = locust.communicate(timeout=PATIENCE_S)[0]
+        counted = served() - before
+    finally:
+        testbed.down()
+    rows = [json.loads(line) for line in (tmp_path / "out" / "events.jsonl").read_text().splitlines()]
+    assert [row["command"].partition(" n1")[0] for row in rows[:2]] == ["quiet", "pause"], out
+    assert 2_000 - 20 <= max(row["stall_ms"] or 0 for row in rows) <= at_most_ms, "a request is due every 20 ms"
+    assert int(re.search(r"^all +(\d+)", out, re.M)[1]) == counted, out

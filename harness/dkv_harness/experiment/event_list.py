@@ -138,7 +138,7 @@ def left_out(events: Sequence[Event], lacks: Callable[[Event], str]) -> list[str
     for event in events:
         reason, ended = lacks(event), open_faults.pop(event.verb, [])
         if not reason and ended and all(ended):
-            reason = "so is what it ends"
+            reason = "the fault that it ends is left out"
         if event.verb in _ENDED_BY:
             open_faults.setdefault(_ENDED_BY[event.verb], []).append(reason)
         reasons.append(reason)

@@ -5,9 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
+from dkv_harness.checker.checker import NAME
 from dkv_harness.experiment.event_driver import TAIL_S, EventDriver
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.history.records import Check
+from dkv_harness.history.records import Check, Validity
 from dkv_harness.load import by_hand
 from dkv_harness.load.recorded_clients import RecordedClients
 from dkv_harness.load.restorer import Restorer
@@ -34,7 +35,9 @@ class EventRun:
         self._restore: Callable[[], None] = lambda: None
         self._recorded: RecordedClients | None = None
         self._rows_so_far: dict[tuple[float, float], Cost] = {}
-        self._rows: list[Cost] | None = None
+        self._rows: tuple[int, list[Cost]] = (-1, [])
+        """The table, and how many requests the log had when it was computed: a worker's last ones may come late."""
+        self.is_finished = False
 
     def start(self, events: Sequence[Event], cluster: UnderLoad, system: str, say: Callable[[str], None]) -> None:
         """Prepare ``driver``, and start the recorded clients. ``finish`` must be called in the end."""
@@ -43,6 +46,7 @@ class EventRun:
         # Another system's nodes end with Locust, so they need no process that outlives it.
         self._restore = operator.restore if cluster.foreign else Restorer(run_dir.path).restore
         self._recorded = RecordedClients(run_dir, system, cluster.foreign.nodes if cluster.foreign else ())
+        self.history = Check(name=NAME, validity=Validity.UNKNOWN, sentence="Locust ended before they were judged")
 
     def note(self, name: str, took_s: float, code: str) -> None:
         """Keep a request of Locust's ``name`` that has just ended, if it is a read or a write of keys."""
@@ -66,13 +70,14 @@ class EventRun:
         recorded, self._recorded = self._recorded, None
         if recorded is not None:
             self.history = recorded.verdict()
+        self.is_finished = True
 
     def rows(self) -> list[Cost]:
         """The table of a test that is over; empty if it had no event."""
-        if self._rows is None:
+        if self._rows[0] != len(self.log):
             windows = self._windows(self._ended_s or time.time())
-            self._rows = costs(self.log.requests(), windows) if windows else []
-        return self._rows
+            self._rows = len(self.log), costs(self.log.requests(), windows) if windows else []
+        return self._rows[1]
 
     def rows_so_far(self) -> list[Cost]:
         """The table of a running test. Each row is computed once, since the time for that delays the load."""

@@ -16,7 +16,7 @@ ROUTE = "dkv/section"
 STYLE = (
     "#dkv-timeline{max-width:1150px;margin:0 auto 70px;padding:0 16px;background:#fff;color:#18181b;"
     "font-family:system-ui,sans-serif}#dkv-timeline h2{font-weight:400;font-size:2.125rem;margin:0}"
-    "#dkv-timeline table{border-collapse:collapse;width:100%;font-size:14px}"
+    "#dkv-timeline p{margin:10px 0}#dkv-timeline table{border-collapse:collapse;width:100%;font-size:14px}"
     "#dkv-timeline :is(td,th){padding:3px 8px;text-align:right;border-bottom:1px solid #e4e4e7}"
     "#dkv-timeline :is(td,th):is(:nth-child(2),:last-child){text-align:left}"
     "#dkv-timeline .missed{color:#b91c1c;font-weight:bold}"

@@ -444,7 +444,7 @@ class Run:
         """dkv's part of Locust's page and reports, as HTML. While a test runs it shows what an event has missed."""
         if not self.timeline.users:
             return ""
-        if not self._is_running:
+        if self._events.is_finished:
             return page.section(self.timeline, self._events.rows(), self._verdict().conclusion())
         rows = self._events.rows_so_far()
         return page.section(self.timeline, rows, verdict_lines(missed_so_far(self.plan.terms, rows)))
