@@ -1,1 +1,1 @@
-"""The load test for Locust, for whoever has dkv installed: users, flags, nodes, outcomes, measurements."""
+"""dkv's load test for Locust: users, flags, events, measurements and reports."""

@@ -34,13 +34,14 @@ Line = tuple[str, str, Mapping[int, float | None]]
 
 @dataclass(frozen=True, slots=True)
 class Axis:
-    """The whole seconds that the run touched."""
+    """The time axis: the whole seconds that the run touched."""
 
     seconds: range
 
     @property
     def steps(self) -> list[range]:
-        """The run had only a part of its first and last second, which would look like a drop of the rate."""
+        """The seconds of each step of a line. The first and last second are left out: they are partial, and would look
+        like a drop of the rate."""
         whole, size = self.seconds[1:-1], self.step_s
         return [whole[first : first + size] for first in range(0, len(whole), size)]
 
@@ -49,12 +50,12 @@ class Axis:
         return math.ceil(len(self.seconds) / STEPS_MAX)
 
     def x(self, time_s: float) -> float:
-        """Where that time lies."""
+        """The horizontal position of a time."""
         return round(LEFT + (RIGHT - LEFT) * (time_s - self.seconds.start) / len(self.seconds), 1)
 
 
 def caption(timeline: Timeline) -> str:
-    """For above the chart."""
+    """The text above the chart."""
     began = datetime.fromtimestamp(min(timeline.users), UTC)
     legend = "Events are brown, faults red and shaded; point at a bar or a line for details."
     return f"Seconds since {began:%Y-%m-%d %H:%M:%S} UTC. {legend}"
@@ -180,6 +181,6 @@ def _text(x: float, y: float, text: str, anchor: str = "end") -> str:
 
 
 def _round_up(value: float) -> int:
-    """To the next of 1, 2, 5, 10, 20, 50 and so on."""
+    """Round up to the next of 1, 2, 5, 10, 20, 50 and so on."""
     power: int = 10 ** math.floor(math.log10(max(value, 1)))
     return next(factor * power for factor in (1, 2, 5, 10) if factor * power >= value)

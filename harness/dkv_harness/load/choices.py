@@ -13,7 +13,8 @@ from dkv_harness.load.stages import Stage, parse_stages, users_at
 
 
 class Ramp(LoadTestShape):
-    """It is in no file of users, because Locust would then follow it always and ignore ``--users``."""
+    """The load shape of ``--dkv-ramp``. It is in no locustfile, because Locust would then always follow it and ignore
+    ``--users``."""
 
     def __init__(self, stages: Sequence[Stage], limit_s: float | None) -> None:
         super().__init__()  # type: ignore[no-untyped-call]

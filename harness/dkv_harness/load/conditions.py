@@ -1,4 +1,4 @@
-"""One look at the cluster under load: who leads, who votes, what is wrong with it, and what its nodes use."""
+"""Polls the cluster under load for its leader, voters and faults, and for its nodes' use of resources."""
 
 from __future__ import annotations
 
@@ -66,7 +66,8 @@ def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Look:
 
 
 def of_nodes(addresses: Sequence[str], access: Access) -> Look:
-    """Of any other cluster only the effects are known, by what its nodes say."""
+    """Poll ``/status`` of a cluster that the testbed does not run. That shows the effects of faults, not their
+    causes."""
 
     def status(address: str) -> dict[str, Any]:
         try:
@@ -90,7 +91,7 @@ def _leading(name: str | None) -> Condition:
 
 
 def used_by_processes(run_dir: RunDir) -> dict[str, Usage]:
-    """As the system counts it, which costs the nodes nothing and is known of a paused one too."""
+    """Each node's usage by the operating system's counters, which cost the nodes nothing and work for a paused one."""
     used = {}
     with suppress(HarnessError):
         for node in ask(run_dir, "state")["nodes"]:
@@ -104,7 +105,7 @@ def used_by_processes(run_dir: RunDir) -> dict[str, Usage]:
 
 
 def used_by_metrics(addresses: Sequence[str], access: Access) -> dict[str, Usage]:
-    """As each node tells at ``/metrics``, if the token may read that."""
+    """Each node's usage by its ``/metrics``, if the token may read that."""
 
     def usage(address: str) -> Usage | None:
         try:

@@ -25,7 +25,7 @@ _poll = get_original("select", "poll")
 
 
 class Connection:
-    """It opens when it is needed, and closes after whatever leaves it in doubt. One request at a time."""
+    """An HTTP connection for one request at a time. It opens on demand, and closes after any error."""
 
     def __init__(self, node: str, tls: ssl.SSLContext | None, headers: Mapping[str, str], timeout_s: float) -> None:
         self._node, self._tls, self._timeout_s = node, tls, timeout_s
@@ -75,7 +75,8 @@ class Connection:
         return self._socket
 
     def _wait_readable(self) -> None:
-        """gevent's own ``recv`` would first try in vain, and has a timeout that costs several times as much."""
+        """Wait for the reply. gevent's own ``recv`` would first try in vain, and has a timeout that costs several times
+        as much."""
         timer = self._hub.loop.timer(self._timeout_s)  # One that is started again would go on with what it had left.
         timer.start(_time_out, getcurrent(), update=True)
         try:
@@ -93,7 +94,8 @@ class Connection:
 
 
 def _dial(node: str, timeout_s: float, tls: ssl.SSLContext | None) -> socket.socket:
-    """gevent resolves even a number in a thread, for which a thousand new users would queue for seconds."""
+    """Connect, without a look-up if the host is an IP address. gevent resolves even a number in a thread, for which a
+    thousand new users would queue for seconds."""
     target = Target(node)
     try:
         family = socket.AF_INET6 if ip_address(target.host).version == 6 else socket.AF_INET
@@ -115,7 +117,7 @@ def _time_out(waiting: Any) -> None:
 
 
 def _has_news(stream: socket.socket) -> bool:
-    """Between two requests that can only be the connection's end."""
+    """Whether the socket is readable. Between two requests that means that the node has closed it."""
     poll = _poll()
     poll.register(stream, _READABLE)
     return bool(poll.poll(0))

@@ -1,6 +1,6 @@
 """The users that Locust starts: ``locust -f "$(dkv-harness loadtests)"`` names this file.
 
-Locust imports it under its bare name, with this folder on the path, so the name must be nobody else's.
+Locust imports it under its bare name, with this folder on the path, so the name must not be another module's.
 """
 
 from typing import Any

@@ -18,8 +18,9 @@ FIXED = (
 
 
 class Edits:
-    """Locust writes an edit straight into ``options``. An edit that cannot take effect is undone there, so that what is
-    kept of the run stays true. ``rates``: each ``--dkv-rate`` that has applied."""
+    """Follows the edits of a running test. Locust writes an edit straight into ``options``. An edit that cannot take
+    effect is undone there, so that what is kept of the run stays true. ``rates``: each ``--dkv-rate`` that has
+    applied."""
 
     def __init__(self, options: Any) -> None:
         self._options = options

@@ -39,7 +39,8 @@ LIMITS: dict[str, tuple[float, float]] = {
 
 
 def add_flags(parser: Any) -> None:
-    """Locust's page shows a flag by its name and its help, so the help is short and does not repeat the name."""
+    """Add dkv's flags to Locust's parser. Locust's page shows a flag by its name and its help, so the help is short and
+    does not repeat the name."""
     group = parser.add_argument_group("dkv")
 
     def add(flag: str, told: str, *, on_page: bool = True, **how: Any) -> None:
@@ -103,7 +104,7 @@ class Plan:
 
 
 def plan_of(options: Any) -> Plan:
-    """Raises ValueError for flags that make no sense, alone or together."""
+    """Read the flags. Raises ValueError for flags that make no sense, alone or together."""
     for name, (least, most) in LIMITS.items():
         if (value := getattr(options, name)) is not None and not least <= value <= most:
             raise ValueError(f"--{name.replace('_', '-')} {value}: expected a number from {least:g} to {most:.15g}")
@@ -154,7 +155,7 @@ def _events(options: Any, rate_per_s: float, terms: tuple[Term, ...]) -> tuple[E
 
 
 def _value_bytes(text: str) -> int:
-    """The flag is a text, since an empty field of Locust's page is no number."""
+    """Parse ``--dkv-value-size``. The flag is a text, since an empty field of Locust's page is no number."""
     with suppress(ValueError):
         if 0 <= int(text) <= VALUE_BYTES_MAX:
             return int(text)

@@ -30,7 +30,7 @@ from dkv_harness.systems.adapter import Node, Role, Status
 
 
 def nodes_of(host: str) -> tuple[Node, ...]:
-    """Of ``HOST:PORT[:PEER_PORT[:SPARE_PORT]],…``. Raises NoCluster."""
+    """Parse ``HOST:PORT[:PEER_PORT[:SPARE_PORT]],…``. Raises NoCluster."""
     nodes = []
     for number, part in enumerate(host.split(","), 1):
         found = re.fullmatch(r"(?:http://)?([\w.-]+):(\d{1,5})(?::(\d{1,5}))?(?::(\d{1,5}))?/?", part.strip())
@@ -42,7 +42,7 @@ def nodes_of(host: str) -> tuple[Node, ...]:
 
 
 class Foreign:
-    """Raises NoCluster if there is no such system."""
+    """The adapter and the nodes of another system. Raises NoCluster if there is no such system."""
 
     def __init__(self, system: str) -> None:
         try:
@@ -67,7 +67,7 @@ class Foreign:
 
     @property
     def run_dir(self) -> RunDir | None:
-        """Of the nodes, if they were started here."""
+        """The run directory of the nodes, if they were started here."""
         return self._own.run_dir if self._own is not None and self.nodes == self._own.layout else None
 
     def operator(self) -> SystemOperator:
@@ -83,7 +83,7 @@ class Foreign:
             self._own = None
 
     def client(self, rng: random.Random, timeout_s: float) -> AdaptedClient:
-        """For one user."""
+        """A client for one user."""
         order, targets = rng.sample(self.nodes, len(self.nodes)), list[Node]()
         client = AdaptedClient(self.adapter, self.nodes, targets, timeout_s)
         self._targets[client] = order, targets
@@ -91,7 +91,7 @@ class Foreign:
         return client
 
     def follow_health(self) -> None:
-        """Until it is killed: clients ask only nodes that answer and know a leader, as long as there are any."""
+        """Run until killed, and keep clients to the nodes that answer and know a leader, if there are any."""
         while True:
             told = self._statuses()
             self._avoided = {address for address, status in told.items() if not status or status.role == Role.CANDIDATE}
@@ -123,7 +123,7 @@ class Foreign:
         return None
 
     def conditions(self) -> Look:
-        """Who leads and who is silent, for the chart."""
+        """The leader and the silent nodes, for the chart."""
         told = self._statuses()
         if self.run_dir:  # The testbed knows why a node is silent, and has a name for each.
             told = {node.name: told[node.address] for node in self.nodes if told[node.address]}

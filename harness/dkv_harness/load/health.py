@@ -23,8 +23,9 @@ NOT_READY_CODES = ("NO_LEADER", "NOT_READY", "SHUTTING_DOWN")
 
 
 class Health:
-    """A node is avoided from a request or a check that fails until a check of ``/readyz`` passes. No user is sent to
-    find out whether a node is back, since each would lose its whole timeout. Checks are no requests of the test.
+    """Keeps users away from unhealthy nodes. A node is avoided from a request or a check that fails until a check of
+    ``/readyz`` passes. No user is sent to find out whether a node is back, since each would lose its whole timeout.
+    Checks are no requests of the test.
 
     ``nodes`` gives the current ``Nodes``, which is replaced when the members change.
     """

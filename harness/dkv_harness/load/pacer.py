@@ -50,7 +50,8 @@ then take a quarter of the time at most, also on a slow machine."""
 
 
 class Pacer:
-    """Nobody sends until ``set_rate``. ``window`` gives where to count just now."""
+    """Gives users their turns at a fixed rate. No user sends until ``set_rate``. ``window`` returns the window to count
+    in."""
 
     def __init__(self, environment: Any, window: Callable[[], Window]) -> None:
         self._environment, self._window = environment, window
@@ -121,7 +122,8 @@ class Pacer:
         return intended_s
 
     def set_rate(self, rate_per_s: float, users: Mapping[str, float]) -> None:
-        """From now on; 0 is a pause, which drops what is overdue. ``users``: of each class, which gives the mix."""
+        """Change the rate; 0 is a pause, which drops overdue requests. ``users`` has the number of each class, which
+        gives the mix."""
         self._mix.weigh(users)
         if rate_per_s == self._rate_per_s or (rate_per_s and self._is_stopped):
             return
@@ -166,7 +168,7 @@ class Pacer:
         return max(0, blocked_s)
 
     def join(self) -> None:
-        """After ``stop``. The added users have as long to finish as Locust's own."""
+        """Wait for the added users after ``stop``. They have as long to finish as Locust's own."""
         self._added.join(self._environment.stop_timeout or 0)
         self._added.kill()
 
@@ -205,7 +207,8 @@ class Pacer:
         self._timer.callback(watcher.stop)
 
     def _tick(self) -> None:
-        """It runs in gevent's hub, so it must not wait. The user that was last busy goes first: its socket is warm."""
+        """Wake a user for each request that is due. It runs in gevent's hub, so it must not wait. The user that was
+        last busy goes first, since its connections are open."""
         schedule, now_s = self._schedule, perf_counter()
         if schedule is None:
             return
@@ -234,7 +237,8 @@ class Pacer:
         return bool(len(self._added) + self._environment.runner.user_count < USERS_MAX)
 
     def _add_missing_class(self, now_s: float) -> None:
-        """Other users have taken the turns of a class that has no free one, which would change the mix."""
+        """Add a user of a class that has no free one. Other classes have taken its turns, which would change the
+        mix."""
         name = self._mix.behind()
         if name is None or self._idle[name] or name in self._starting.values() or now_s < self._adds_from_s:
             return

@@ -1,4 +1,4 @@
-"""Which rate is offered when: that of the flag, or the steps of a search. At the master, or the only process."""
+"""Decides which rate is offered when: that of the flag, or the steps of a search. It runs at the master."""
 
 from __future__ import annotations
 
@@ -27,8 +27,9 @@ Offer = Callable[[float, Mapping[str, float]], bool]
 
 
 class Rates:
-    """Its methods wait, and are for a greenlet that is killed when the test stops. ``window`` gives where to count the
-    requests that are due. They are counted here, since a worker that has died cannot tell what it did not send."""
+    """Offers rates over time. Its methods wait, and are for a greenlet that is killed when the test stops. ``window``
+    gives where to count the requests that are due. They are counted here, since a worker that has died cannot tell what
+    it did not send."""
 
     def __init__(self, environment: Any, offer: Offer, window: Callable[[], Window]) -> None:
         self._environment, self._offer, self._window = environment, offer, window
@@ -70,7 +71,7 @@ class Rates:
     def search(
         self, first_per_s: int, terms: Sequence[Term], cut: Callable[[], Window], step_s: float, timeout_s: float
     ) -> Iterator[Step]:
-        """Each step when it is over. ``cut`` ends a window and begins the next."""
+        """Search the limit, and yield each step when it is over. ``cut`` ends a window and begins the next."""
         steps: list[Step] = []
         rate_per_s: int | None = first_per_s
         while rate_per_s is not None:

@@ -21,7 +21,7 @@ BATCH_COMMANDS_MAX, BATCH_BYTES_MAX = 500, 512 * 1024
 
 
 def key(number: int) -> str:
-    """Of the keys that all users share."""
+    """The name of one of the keys that all users share."""
     return f"{PREFIX}{number:08d}"
 
 
@@ -33,8 +33,9 @@ def batches(keys: int, value: str) -> Iterator[list[dict[str, Any]]]:
 
 
 class Records:
-    """Records are numbered: first the loaded ones, then this process's inserts as they were acknowledged, which take
-    eight bytes each. ``mark`` tells its inserts from those of other workers and earlier tests, so that each is new.
+    """Chooses the keys of a workload's operations. Records are numbered: first the loaded ones, then this process's
+    inserts as they were acknowledged, which take eight bytes each. ``mark`` tells its inserts from those of other
+    workers and earlier tests, so that each is new.
 
     With ``zipf`` the ranks are drawn by that, among as many records as were loaded, in place of YCSB's own skew.
     """
@@ -76,5 +77,5 @@ class Records:
 
 
 def before(name: str) -> str:
-    """After what a scan must begin, for this key to be its first: ``~`` sorts behind all that a key here has."""
+    """The ``after`` of a scan whose first key is to be ``name``. ``~`` sorts behind every character of these keys."""
     return f"{name[:-1]}{chr(ord(name[-1]) - 1)}~"

@@ -43,7 +43,7 @@ class Response:
 
     @classmethod
     def of(cls, status_code: int, content: bytes, headers: Mapping[str, str]) -> Response:
-        """Of a reply that was parsed."""
+        """A response from a parsed reply."""
         return cls(status_code, content, headers, headers.get(slots.HEADER.lower(), ""))
 
     @property
@@ -66,7 +66,7 @@ class Response:
 
 
 class _Headers(dict[str, str]):
-    """Names match in any case."""
+    """Headers whose names match in any case."""
 
     def __getitem__(self, name: str) -> str:
         return super().__getitem__(name.lower())
@@ -92,7 +92,8 @@ def usual_reply(data: bytes) -> Response | None:
 
 
 def failure(status: int, body: bytes | None, error: BaseException | None, *, mutates: bool) -> str | None:
-    """None if it went well: a 2xx, or the honest answer that a key has no value. ``status`` 0: no reply."""
+    """The code of a failed request; None for a 2xx, or for the answer that a key has no value. ``status`` 0: no
+    reply."""
     if status == 0:
         return _no_reply(error, mutates)
     if 200 <= status < 300:
@@ -118,7 +119,8 @@ def document(body: bytes | None) -> dict[str, Any]:
 
 
 def _no_reply(error: BaseException | None, mutates: bool) -> str:
-    """The HTTP library wraps what happened, so its words are searched as well as its types."""
+    """The code of a request that got no reply. The HTTP library wraps what happened, so its words are searched as well
+    as its types."""
     told = f"{type(error).__name__} {error}".lower()
     if any(word.lower() in told for word in REFUSED):
         return UNREACHABLE

@@ -50,7 +50,8 @@ class Term(NamedTuple):
 
 
 class Finding(NamedTuple):
-    """``value`` is in the term's unit; None if there was nothing to measure, which misses any requirement."""
+    """A term and what was measured for it. ``value`` is in the term's unit; None if there was nothing to measure, which
+    misses any requirement."""
 
     term: Term
     value: float | None
@@ -70,7 +71,7 @@ class Finding(NamedTuple):
 
 
 def parse_requirement(text: str) -> tuple[Term, ...]:
-    """Raises ValueError."""
+    """Parse terms with commas between them. Raises ValueError."""
     return tuple(_term(part.strip()) for part in text.split(","))
 
 
@@ -109,7 +110,8 @@ def _flaw(term: Term) -> str:
 
 
 def judge(terms: Iterable[Term], latencies: Latencies, seconds: float, costs: Sequence[Cost] = ()) -> list[Finding]:
-    """Latencies and the rate are of the requests that succeeded. ``costs``: the events' table, with its quiet row."""
+    """Measure each term. Latencies and the rate are of the requests that succeeded. ``costs``: the events' table, with
+    its quiet row."""
     return [
         Finding(term, _value(term, latencies, seconds)) if term.event is None else _of_events(term, costs)
         for term in terms

@@ -59,7 +59,7 @@ class Outcome:
 
 
 def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
-    """``compare`` sets tests side by side that have the same. Users are its connections."""
+    """The test's cell, by which ``compare`` pairs two tests. Its connections are Locust's users."""
     return Cell(
         operation=options.dkv_workload if plan.workload else "+".join(sorted(user_names)), target="by Locust",
         level=options.dkv_level, connections=users, value_bytes=plan.value_bytes, nodes=nodes,
@@ -92,7 +92,7 @@ def holds_a_run(path: Path) -> bool:
 
 
 def reserve(path: Path) -> None:
-    """Before any load. Raises ValueError if no run can be kept there."""
+    """Create the directory before any load. Raises ValueError if no run can be kept there."""
     try:
         if holds_a_run(path):
             raise ValueError(f"--dkv-out: {path} holds a run already: name another directory")
@@ -110,7 +110,7 @@ def free_place(path: Path) -> Path:
 
 
 def write(path: Path, outcome: Outcome) -> None:
-    """Raises Refused and OSError."""
+    """Write all files of the run. Raises Refused and OSError."""
     files, kept = RunFiles(path, outcome.manifest), list(samples(outcome))
     for sample in kept:
         files.sample(sample)
@@ -156,7 +156,7 @@ def _stalls(outcome: Outcome) -> Iterator[Figure]:
 
 
 def _highest_rate(outcome: Outcome) -> Figure:
-    """0 if no rate held."""
+    """The result of a search as a figure; 0 if no rate held."""
     held = limit.best(outcome.steps)
     return Figure(
         system=outcome.system, name=HIGHEST_RATE, round=1, value=held.rate_per_s if held else 0, unit="/s",
@@ -166,7 +166,7 @@ def _highest_rate(outcome: Outcome) -> Figure:
 
 
 def samples(outcome: Outcome) -> Iterator[Sample]:
-    """Each step of a search is a cell of its own."""
+    """The test's samples. Each step of a search is a cell of its own."""
     windows = {outcome.cell: outcome.window}
     if outcome.steps:
         windows = {
@@ -315,7 +315,8 @@ def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
 
 
 def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
-    """One file that needs no other. Only the timeline is in it as markup, and that escapes what it shows."""
+    """``report.html``, which needs no other file. Only the chart is in it as markup, and the chart escapes its
+    texts."""
     title = escape(_title(outcome))
     parts = [f"<h1>{title}</h1><p>{escape(abstract(outcome))} {escape(lacking)}</p>"]
     for stem, image in images.items():
@@ -333,7 +334,7 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
 
 
 def _summary(outcome: Outcome, stems: Sequence[str]) -> str:
-    """The page again, for where a repository is read. What users and nodes have named stands in blocks of code."""
+    """``summary.md``: the page as Markdown. Texts from users and nodes stand in code blocks."""
     blocks = [f"# {escape(_title(outcome))}", f"> {abstract(outcome)}"]
     blocks += [f"![{stem.replace('-', ' ')}]({PLOTS}/{stem}.svg)" for stem in stems]
     for lines in (outcome.lines, [f"{name}: {value}" for name, value in _facts(outcome)]):

@@ -1,4 +1,5 @@
-"""One Locust process's view of the run: it follows Locust's events, and holds what all its users share."""
+"""``Run`` is the state of a load test in one Locust process. It listens to Locust's events, and holds what the
+process's users share."""
 
 from __future__ import annotations
 
@@ -51,10 +52,11 @@ SEED = 1
 
 
 class Run:
-    """Shared by all users of this process. Raises NoCluster, ValueError."""
+    """One for each process, at ``environment.dkv``; a page may run several tests with it. Raises NoCluster,
+    ValueError."""
 
     def __init__(self, environment: Any, *, waits: bool = False) -> None:
-        """``waits``: it need not find a cluster now, since a master or the page will name one when a test starts."""
+        """With ``waits`` no cluster is needed yet, since a master or the page will name one when a test starts."""
         self.environment, self.options = environment, flags.completed(environment.parsed_options)
         vars(self.options).setdefault("dkv_keeps_requests", False)
         self.cluster = UnderLoad(environment, self.options)
@@ -136,7 +138,7 @@ class Run:
             self._filled = wanted
 
     def begin(self, **_: Any) -> None:
-        """A test starts; the web interface may have changed host and flags since the last one."""
+        """Start a test. Locust's page may have changed the host and the flags since the last one."""
         self.pacer = self.records = self.python_client = None
         try:
             self._prepare()
@@ -187,8 +189,9 @@ class Run:
             self._tasks.spawn(self._drive, plan.rate_per_s)
 
     def _refuse(self, error: Exception) -> None:
-        """Told where people look, among the failures; and nothing is loaded instead of what they meant: the test ends
-        with the greenlet that starts it. A worker's would take its whole process along; its master has looked."""
+        """Report the error in the log and among Locust's failures, and end the test before any load by ending the
+        greenlet that starts it. A worker does not do that: it would end the whole process, and its master has checked
+        the flags."""
         logging.getLogger(__name__).error("dkv: %s", error)
         self.environment.events.request.fire(
             request_type="START", name="dkv", response_time=0, response_length=0, exception=error, context={}
@@ -207,7 +210,7 @@ class Run:
     # While it runs.
 
     def record(self, name: str, response_time: float | None, exception: BaseException | None = None, **_: Any) -> None:
-        """Locust's ``request`` event; ``response_time`` in milliseconds, None for what has none."""
+        """Count a request of Locust's ``request`` event. ``response_time`` is in milliseconds, or None."""
         if exception is not None:
             self.window.latencies.failed(name, str(exception))
         elif response_time is None:
@@ -220,14 +223,14 @@ class Run:
             self.timeline.request(time.time(), response_time or 0, failed=exception is not None)
 
     def send(self, data: dict[str, Any], **_: Any) -> None:
-        """A worker's figures since the last time, to the master."""
+        """At a worker: move the figures since the last report into ``data``, for the master."""
         self._count_cpu()
         window, self.window = self.window, Window(time.time())
         data["dkv"] = {**window.encode(), "seconds": self.timeline.take(), "nodes": self.timeline.shares.take()}
         data["dkv"]["requests"] = self._events.log.take()
 
     def receive(self, data: dict[str, Any], **_: Any) -> None:
-        """At the master. A worker reports as soon as it is connected, which may be before it has this class."""
+        """At the master: add a worker's report. A worker's first reports may come before it has a ``Run``."""
         if measured := data.get("dkv"):
             self.window.add(measured)
             self.timeline.shares.add(measured["nodes"])
@@ -256,13 +259,13 @@ class Run:
         return window
 
     def reset(self, **_: Any) -> None:
-        """Locust forgets its figures, and so does the table. The chart keeps them. A search has its own windows."""
+        """Reset dkv's table along with Locust's figures. The chart stays, and a search has its own windows."""
         if self._is_running and not self._is_worker and not self.plan.finds_limit:
             self._cut()
             self.timeline.shares.take()
 
     def spawned(self, user_count: int, **_: Any) -> None:
-        """All users are there, which ends the warm-up of ``--reset-stats``, unless they were only dealt out anew."""
+        """End the warm-up of ``--reset-stats`` when all users run, unless they were only redistributed."""
         self._users_max = max(self._users_max, user_count)
         if self._leaves_out_warm_up and user_count != getattr(self.options, "dkv_warm_users", None):
             self.options.dkv_warm_users = user_count  # Locust sends its options to a worker that comes late.
@@ -277,8 +280,8 @@ class Run:
                 logging.getLogger(__name__).warning("dkv: %s", sentence)
 
     def _look_on(self) -> None:
-        """A look waits a second for a silent node, which would date a pause after its effect. So the processes are
-        noted at their own pace, beside the newest look."""
+        """Poll the cluster for the timeline. A poll waits a second for a silent node, which would date a pause after
+        its effect. So the processes are polled on their own, and noted together with the newest poll of the nodes."""
         look = Look(())
 
         def note() -> None:
@@ -340,7 +343,7 @@ class Run:
     # Its end.
 
     def stopping(self, **_: Any) -> None:
-        """The measured time ends, before Locust stops its users."""
+        """End the measured time, before Locust stops its users."""
         if not self._is_running:
             return
         self._is_running, self._filled = False, None
@@ -356,7 +359,7 @@ class Run:
             self.window.ended_s = time.time()  # Their users have gone on while they were asked.
 
     def end(self, **_: Any) -> None:
-        """A test has stopped; in the web interface this is the end of it."""
+        """Clean up after a test. With a page, Locust goes on running, so the test is also judged and reported now."""
         self.stopping()
         if self.pacer:
             self.pacer.join()
@@ -370,7 +373,7 @@ class Run:
             self.report()
 
     def quitting(self, **_: Any) -> None:
-        """Locust is about to choose its exit code. After a signal the test still runs."""
+        """Judge the test before Locust chooses its exit code. After a signal the test has to be stopped first."""
         if self._is_worker:
             return
         if self._is_running:
@@ -392,7 +395,7 @@ class Run:
                 environment.process_exit_code = code
 
     def report(self, **_: Any) -> None:
-        """The table after Locust's own, and the files; once for each test."""
+        """Print dkv's tables after Locust's own and write the files, once for each test."""
         if self._is_worker or not self._is_untold:
             return
         self._is_untold = False
@@ -508,6 +511,6 @@ def _init(environment: Any, **_: Any) -> None:
 
 @cache
 def install() -> None:
-    """Register flags and listeners with Locust; from every file of users, so that each works alone; once."""
+    """Register flags and listeners with Locust, once. Every locustfile calls it, so that each works alone."""
     events.init_command_line_parser.add_listener(flags.add_flags)
     events.init.add_listener(_init)

@@ -10,7 +10,7 @@ WINDOW_S = 5
 
 
 class Shares:
-    """Requests that succeeded. Times are of the wall clock, as in the timeline."""
+    """Counts successful requests by second and node. Times are of the wall clock, as in the timeline."""
 
     def __init__(self) -> None:
         self.seconds: defaultdict[int, Counter[str]] = defaultdict(Counter)

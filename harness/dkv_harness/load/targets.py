@@ -24,11 +24,11 @@ VARIABLE = "DKV_NODES"
 
 
 class NoCluster(Exception):
-    """Nothing to load; says what to do."""
+    """There is no cluster to load. The message says what to do."""
 
 
 class NoneNamed(NoCluster):
-    """Nobody has named a cluster and none runs, so one may be started."""
+    """No cluster was named and none runs, so a temporary one may be started."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +82,7 @@ class Target:
 
 
 def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Target:
-    """Raises NoCluster, and NoneNamed if it is for want of any."""
+    """The cluster to load. Raises NoneNamed if none is named or runs, and NoCluster for other trouble."""
     if host:
         return _named(host, "--host", environ)
     try:
@@ -106,7 +106,8 @@ def _named(text: str, source: str, environ: Mapping[str, str]) -> Target:
 
 
 def of_master(told: Mapping[str, Any], run_dir: str | None, environ: Mapping[str, str]) -> Target:
-    """At a worker. A testbed's own token is shown only to nodes that are in its run directory. Raises NoCluster."""
+    """At a worker: the cluster that the master has named. A testbed's token is sent only to nodes of its run directory.
+    Raises NoCluster."""
     addresses = tuple(told["addresses"])
     if told["kind"] == "temporary":
         access = OPEN
@@ -119,8 +120,9 @@ def of_master(told: Mapping[str, Any], run_dir: str | None, environ: Mapping[str
 
 
 def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Access:
-    """By the variables that dkv's commands read. They are no flags, since a master sends those to its workers and shows
-    them in its web interface. Without ``host`` the testbed's own files are the default. Raises NoCluster."""
+    """The token and the authority, by the variables that dkv's commands read. They are not flags, since a master sends
+    flags to its workers and shows them on its page. Without ``host`` the testbed's own files are the default. Raises
+    NoCluster."""
     token_file, ca = environ.get("DKV_TOKEN_FILE") or None, environ.get("DKV_TLS_CA") or None
     if not host:
         directory = _directory(run_dir)
@@ -203,7 +205,7 @@ def advertised(reply: Mapping[str, Any], known: Collection[str] | None = None) -
 
 
 def _serves(member: Mapping[str, Any], known: Collection[str] | None) -> bool:
-    """A node that comes after those that are ``known`` is still catching up until it votes."""
+    """Whether a member should get requests. One that is not among the ``known`` is catching up until it votes."""
     return known is None or member["rest"] in known or member.get("voter") is not False
 
 

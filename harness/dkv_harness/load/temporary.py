@@ -20,7 +20,8 @@ PORT_OFFSET = 4_000
 
 
 class Temporary:
-    """Its nodes have fault ports, so the testbed's verbs can break it. Raises NoCluster if it does not start."""
+    """A temporary cluster, with fault ports so that the testbed's verbs can break it. Raises NoCluster if it does not
+    start."""
 
     def __init__(self, count: int) -> None:
         self._run_dir = run_dir = RunDir(Path(tempfile.mkdtemp(prefix="dkv-")))

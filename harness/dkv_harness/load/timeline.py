@@ -30,7 +30,7 @@ class Second(NamedTuple):
         return self.micros.total()
 
     def percentile_ms(self, per_cent: float) -> float | None:
-        """By nearest rank; None if nothing succeeded."""
+        """A percentile by nearest rank; None if nothing succeeded."""
         wanted = self.succeeded * per_cent / 100
         for micros in sorted(self.micros):
             if (wanted := wanted - self.micros[micros]) <= 0:
@@ -46,7 +46,7 @@ class Condition(NamedTuple):
 
 
 class Look(NamedTuple):
-    """What holds at one moment. ``voters`` is None if no leader has named them."""
+    """The result of one poll of the cluster. ``voters`` is None if no leader has named them."""
 
     conditions: Sequence[Condition]
     voters: Collection[str] | None = None
@@ -61,20 +61,22 @@ class Usage(NamedTuple):
 
 @dataclass(slots=True)
 class Span:
-    """From the first look that saw a condition to the first that did not, or to the last look."""
+    """The time for which a condition held: from the first poll that saw it to the first that did not, or to the last
+    poll."""
 
     condition: Condition
     from_s: float
     to_s: float
 
     def when(self, zero_s: float) -> str:
-        """In seconds since ``zero_s``."""
+        """The span as text, in seconds since ``zero_s``."""
         end = f" to {self.to_s - zero_s:.1f}" if self.to_s > self.from_s else ""
         return f"{self.from_s - zero_s:.1f}{end} s"
 
 
 class Timeline:
-    """It grows by up to 5 KB a second for each process that makes load, so it is fed only if it is to be shown."""
+    """Requests, conditions and resource use over time. It grows by up to 5 KB a second for each process that makes
+    load, so it is fed only if it is to be shown."""
 
     def __init__(self) -> None:
         self.shares = Shares()
@@ -108,7 +110,7 @@ class Timeline:
         self._micros.clear()
 
     def during(self, seconds: Iterable[int]) -> Second:
-        """These seconds as one."""
+        """The requests of these seconds together."""
         self._pack()
         failed, micros = 0, Counter[int]()
         for at_s in seconds:
@@ -144,7 +146,7 @@ class Timeline:
     def looked(
         self, now_s: float, conditions: Collection[Condition], users: int, voters: Collection[str] | None = None
     ) -> None:
-        """These conditions hold now, and no others. A change of the voters is a span without length."""
+        """Note a poll: these conditions hold now, and no others. A change of the voters is a span without length."""
         for at_s in range(next(reversed(self.users), int(now_s) - 1) + 1, int(now_s)):
             self.users[at_s] = users  # A look can take longer than a second.
         self.users[int(now_s)] = users

@@ -1,4 +1,4 @@
-"""The cluster under load as one Locust process knows it: found or started, followed, filled and looked at."""
+"""The cluster under load, as one Locust process knows it."""
 
 from __future__ import annotations
 
@@ -38,7 +38,8 @@ FOREIGN_WRITERS = 16
 
 
 class UnderLoad:
-    """``nodes`` is there after the first ``aim`` at dkv; ``foreign`` instead of it for another system."""
+    """Finds or starts the cluster, follows its members, preloads it and polls it. After the first ``aim``, ``nodes`` is
+    set for dkv, and ``foreign`` for another system."""
 
     def __init__(self, environment: Any, options: Any) -> None:
         self._environment, self._options = environment, options
@@ -59,7 +60,7 @@ class UnderLoad:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Of the nodes, as they are known now."""
+        """The nodes' addresses, as they are known now."""
         return tuple(node.address for node in self.foreign.nodes) if self.foreign else self.nodes.known
 
     def aim(self, *, may_start: bool = True) -> str | None:
@@ -147,14 +148,14 @@ class UnderLoad:
                 self.nodes.routes.adopt(self.access.read(source, routes.PATH, ASK_S), self.nodes.known)
 
     def follow_health(self) -> None:
-        """Until it is killed: users keep away from a node that is silent or not ready."""
+        """Run until killed, and keep users away from nodes that are silent or not ready."""
         if self.foreign is not None:
             self.foreign.follow_health()
         else:
             self.health.watch(self.access)
 
     def follow_members(self) -> None:
-        """Until it is killed: a node that joins gets its share of the reads, and one that has left gets none."""
+        """Run until killed, and give reads to nodes that join, and none to nodes that have left."""
         if self._target is None or not self._target.follows:
             return
         for turn in count():
@@ -193,7 +194,7 @@ class UnderLoad:
             return str(error)
 
     def look(self) -> Look:
-        """Who leads, and what is wrong."""
+        """Poll the cluster for its leader and its faults."""
         if self.foreign is not None:
             return self.foreign.conditions()
         self.names()
@@ -208,13 +209,13 @@ class UnderLoad:
         return conditions.of_processes(own) if (own := self._run_dir) else []
 
     def usage(self) -> dict[str, Usage]:
-        """Of each node of which it can be known."""
+        """Processor time and memory of each node for which they can be read."""
         if own := self._run_dir:
             return conditions.used_by_processes(own)
         return {} if self.foreign else conditions.used_by_metrics(self.addresses, self.access)
 
     def version(self) -> str:
-        """Of the first node that tells, else ""."""
+        """The version of the first node that answers, else ""."""
         for address in () if self.foreign else self.addresses:
             with suppress(OSError, HTTPException, KeyError):
                 status = self.access.get(address, "/status", conditions.STATUS_S)

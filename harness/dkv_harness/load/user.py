@@ -1,4 +1,4 @@
-"""One user: draws a key, chooses a node, follows that key's leader, and tells how it ended.
+"""``KvUser`` is the base of dkv's Locust users. It draws a key, sends the operation, and reports the outcome.
 
 A node's death is a failure with a code and a node that is avoided until it is ready, never an exception.
 """
@@ -73,7 +73,8 @@ class KvUser(FastHttpUser):
             PacedEvent(self.client, self._turn)
 
     def start(self, group: Any) -> Any:
-        """Locust's own. The connections end with the user, whatever a subclass has made of ``on_stop``."""
+        """Start as Locust does, and close the connections when the user ends, even if a subclass overrides
+        ``on_stop``."""
         greenlet = super().start(group)
         greenlet.link(self._hang_up)
         return greenlet
@@ -83,7 +84,7 @@ class KvUser(FastHttpUser):
             self._connections.popitem()[1].close()
 
     def on_start(self) -> None:
-        """Without nodes there is nothing to do; the run has reported why."""
+        """Stop if there are no nodes; the run has reported why."""
         if not self.run_of.has_nodes:
             raise StopUser
 
@@ -237,7 +238,8 @@ class KvUser(FastHttpUser):
         mutates: bool,
         key: str | None = None,
     ) -> bool:
-        """Whether it succeeded. ``name``: as Locust counts it, behind ``kv:``. ``key`` decides where it goes."""
+        """Send a raw request, follow redirects, and return whether it succeeded. Locust counts it as ``kv:`` and
+        ``name``. ``key`` decides which node gets it."""
         run = self.run_of
         body = b"" if document is None else _encode(document)
         run.renew_routes()
@@ -275,7 +277,8 @@ class KvUser(FastHttpUser):
         return self._connections[node]
 
     def _send_by_client(self, node: str, method: str, path: str, body: bytes) -> Response:
-        """Locust's client knows proxies. It reports nothing of a caught response that is not entered as a context."""
+        """Send through Locust's client, which supports proxies. That client reports no request event for a caught
+        response that is not entered as a context."""
         url = f"{self.run_of.access.scheme}://{node}{path}"
         got = self._unpaced_request(method, url, data=body.decode() or None, headers=self._headers, catch_response=True)
         if not got.status_code:
@@ -319,7 +322,7 @@ class KvUser(FastHttpUser):
 
 
 def _redirect(nodes: Nodes, node: str, response: Response, key: str | None) -> str | None:
-    """Where ``node`` has sent the request on to."""
+    """The address that ``node`` has redirected to, which is remembered as the leader."""
     nodes.disowned(node, nodes.slot(key))
     leader = document(response.content).get("leader") or {}
     return nodes.learn(LeaderHint(str(leader.get("id", "")), str(leader.get("rest", ""))), nodes.slot(key))

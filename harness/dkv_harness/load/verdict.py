@@ -1,4 +1,4 @@
-"""What is said when a test is over: the table, what became of the requirement, and the exit code. Pure."""
+"""Judges a finished test, and makes its tables and exit code. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LOST_USERS_S_MAX = 1.5
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """Of a test's last window, or of the steps if it searched a limit."""
+    """The result of a test: of its last window, or of its steps if it searched a limit."""
 
     plan: Plan
     window: Window
@@ -61,8 +61,8 @@ class Verdict:
         return has_limit and is_whole and is_valid and all(finding.held for finding in self.findings)
 
     def exit_code(self, *, is_broken: bool) -> int | None:
-        """None leaves it to Locust, whose code is 1 after any failure. Events overrule that, and so does a
-        requirement that allows some, unless a task or a listener raised an exception (``is_broken``)."""
+        """Locust's exit code. None leaves it to Locust, whose code is 1 after any failure. Events overrule that, and so
+        does a requirement that allows some, unless a task or a listener raised an exception (``is_broken``)."""
         if not self.held:
             return 1
         allows = self.plan.finds_limit or any(term.measure == FAILURES and not term.name for term in self.plan.terms)
@@ -70,7 +70,8 @@ class Verdict:
         return 0 if allows and not is_broken else None
 
     def lines(self, cluster: str, shares: Sequence[str]) -> list[str]:
-        """``shares``: the table of who answered. After a search the first table is of the highest step that held."""
+        """All that is printed. ``shares`` is the table of the nodes that answered. After a search the first table is of
+        the highest step that held."""
         window, rate_per_s = self.window, self.plan.rate_per_s
         if self.steps:
             shown = limit.best(self.steps) or self.steps[-1]

@@ -1,4 +1,4 @@
-"""A user who watches a key of its own while it writes it, so that one clock times the way from a write to its event."""
+"""A user that watches a key while it writes it, so that one clock measures the time from a write to its event."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ TTL_S = 600
 
 
 class WatchingUser(KvUser):
-    """The watch is that of ``dkv.client``: it begins at any node, and goes on at another one if that is lost."""
+    """Writes a key of its own and watches it. The watch is that of ``dkv.client``: it begins at any node, and goes on
+    at another one if that is lost."""
 
     abstract = True
     takes_workload = False

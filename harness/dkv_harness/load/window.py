@@ -1,4 +1,4 @@
-"""A window is the stretch of a test that one table tells of: all of it, what follows a reset, or one step. Pure."""
+"""A window is the part of a test that one table covers: all of it, the time since a reset, or one step. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ an end, and the hand-over from a worker that died."""
 
 
 class Window:
-    """Times are of the wall clock. A worker's window goes to the master by ``encode``, and it begins a new one."""
+    """The figures of one window. Times are of the wall clock. A worker's window goes to the master by ``encode``, and
+    it begins a new one."""
 
     def __init__(self, began_s: float) -> None:
         self.began_s = self.ended_s = began_s
@@ -43,7 +44,7 @@ class Window:
 
     @property
     def generator_share(self) -> float:
-        """Of a core, for the busiest process."""
+        """The share of a core that the busiest process used."""
         return max(self.cpu_s.values(), default=0) / self.seconds
 
     @property
@@ -67,11 +68,11 @@ class Window:
         return f"only {made:,} of the {due:,.0f} requests that the rate asks for were sent"
 
     def sent(self, late_s: float) -> None:
-        """A request leaves so long after its time."""
+        """Count a request that leaves ``late_s`` after its intended start."""
         self.late_micros[rounded(int(late_s * 1e6))] += 1
 
     def encode(self) -> dict[str, Any]:
-        """As plain values."""
+        """The figures as plain values, for the master's ``add``."""
         own = {"cpu_s": dict(self.cpu_s), "late": list(self.late_micros.items()), "loop": dict(self.counts)}
         return self.latencies.encode() | own | {"empty": dict(self.empty)}
 
@@ -85,7 +86,8 @@ class Window:
         self.empty.update(encoded.get("empty", {}))
 
     def empty_lines(self) -> Iterator[str]:
-        """Reads that found nothing are quicker than others, whatever the size of the values."""
+        """A line for each kind of read that found nothing. Such reads are quicker than others, whatever the values'
+        size."""
         for kind, count in sorted(self.empty.items()):
             reads = max(count, self.latencies.successes(f"kv:{kind}") + self.latencies.successes("kv:rmw"))
             yield f"{count:,} of {reads:,} {kind}s ({count / reads:.1%}) found no value, and count as successes"

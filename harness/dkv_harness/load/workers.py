@@ -23,7 +23,8 @@ again. Locust itself misses a worker only after four seconds."""
 
 
 class Workers:
-    """At the master. ``receive`` gets each report, as it gets those of Locust's own rhythm of three seconds."""
+    """The master's side of these messages. ``receive`` gets each report, besides those that Locust sends every three
+    seconds."""
 
     def __init__(self, runner: Any, receive: Callable[..., None]) -> None:
         self._runner, self._receive = runner, receive
@@ -108,7 +109,8 @@ class Workers:
 
 
 class Master:
-    """At a worker. ``send`` puts its figures into a report; ``set_rate`` takes a rate and the weights of users."""
+    """A worker's side of these messages. ``send`` puts its figures into a report; ``set_rate`` takes a rate and the
+    weights of users."""
 
     def __init__(self, runner: Any, send: Callable[..., None], set_rate: Callable[..., object]) -> None:
         self._runner, self._send, self._set_rate = runner, send, set_rate
@@ -123,7 +125,7 @@ class Master:
         self._runner.send_message(REPORT, data)
 
     def keep_reporting(self, is_ready: Callable[[], bool]) -> None:
-        """Until it is killed. The master gives a share of the rate only to a worker that has said that it is ready, so
+        """Report until killed. The master gives a share of the rate only to a worker that has reported itself ready, so
         no order comes before it can be obeyed."""
         test = uuid.uuid4().hex
         while True:
