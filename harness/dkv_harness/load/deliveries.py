@@ -1,4 +1,4 @@
-"""What a watch owes to a user who writes one key again and again, each write after the last one ended. Pure."""
+"""Checks the events of a watch against the writes of one user, which writes one key at a time. Pure."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ LATE = "EVENT_TIMEOUT"
 
 
 class Delivery(NamedTuple):
-    """``delay_s`` counts from when the write was sent. ``failure`` is None if its event came as it should."""
+    """The outcome of one write's event. ``delay_s`` counts from the write; ``failure`` is None if all went well."""
 
     delay_s: float
     failure: str | None = None
 
 
 class Deliveries:
-    """Writes have rising numbers. Each is reported at most once, and none is kept beyond ``overdue``."""
+    """The writes, by rising numbers, whose events are awaited. Each is reported at most once."""
 
     def __init__(self) -> None:
         self._sent_s: dict[int, float] = {}
         self._revision = 0
 
     def sent(self, number: int, now_s: float) -> None:
-        """Call this before the write, because its event may come before its reply."""
+        """Note a write before it is sent, because its event may come before its reply."""
         self._sent_s[number] = now_s
 
     def failed(self, number: int) -> None:
@@ -35,7 +35,7 @@ class Deliveries:
         self._sent_s.pop(number, None)
 
     def heard(self, number: int, revision: int, now_s: float) -> list[Delivery]:
-        """What the event of this write shows."""
+        """Note the event of this write, and return the outcomes that it decides."""
         if revision <= self._revision:
             return [Delivery(0.0, REPEATED)]
         self._revision = revision

@@ -25,18 +25,18 @@ def rounded(micros: int, bits: int = BITS) -> int:
 
 
 class Latencies:
-    """One run's measurements. Those of workers come as ``encode``d and are added up at the master."""
+    """Latencies and failures by the name of the request. Workers ``encode`` theirs, and the master adds them up."""
 
     def __init__(self) -> None:
         self._counts: defaultdict[str, defaultdict[int, int]] = defaultdict(lambda: defaultdict(int))
         self.failures: Counter[tuple[str, str]] = Counter()
 
     def succeeded(self, name: str, seconds: float) -> None:
-        """One request of that name took so long."""
+        """Count a successful request and its latency."""
         self._counts[name][rounded(round(seconds * 1e6))] += 1
 
     def failed(self, name: str, code: str) -> None:
-        """One request of that name ended with that code."""
+        """Count a failed request by its code."""
         self.failures[name, code] += 1
 
     def encode(self) -> dict[str, Any]:
@@ -47,7 +47,7 @@ class Latencies:
         }
 
     def add(self, encoded: dict[str, Any]) -> None:
-        """Another process's measurements."""
+        """Add another process's measurements."""
         for name, counts in encoded["counts"].items():
             for micros, count in counts:
                 self._counts[name][micros] += count
@@ -55,7 +55,7 @@ class Latencies:
             self.failures[name, code] += count
 
     def histogram(self, name: str | None = None) -> Any:
-        """Of the requests of that name, or of all."""
+        """The latencies of the requests of that name, or of all."""
         together: Counter[int] = Counter()
         for each, counts in self._counts.items():
             if name in (None, each):
@@ -63,11 +63,11 @@ class Latencies:
         return statistics.histogram(together)
 
     def successes(self, name: str | None = None) -> int:
-        """How many of that name, or of all."""
+        """The number of successes of that name, or of all."""
         return sum(sum(counts.values()) for each, counts in self._counts.items() if name in (None, each))
 
     def failure_count(self, name: str | None = None) -> int:
-        """How many of that name, or of all."""
+        """The number of failures of that name, or of all."""
         return sum(count for (each, _), count in self.failures.items() if name in (None, each))
 
     def lines(self, seconds: float) -> list[str]:

@@ -24,7 +24,7 @@ ENDED_SHARE_MIN = 0.95
 
 
 class Step(NamedTuple):
-    """One rate for a while. ``missed`` is empty if it held."""
+    """One step of a search: a rate and its figures. ``missed`` is empty if it held."""
 
     rate_per_s: int
     window: Window
@@ -39,7 +39,7 @@ class Step(NamedTuple):
 
 
 def judged(rate_per_s: int, window: Window, terms: Sequence[Term]) -> Step:
-    """A term on the rate is for the limit that is found, and not for each step on the way."""
+    """Judge a step. A term on the rate applies to the limit that is found, and not to each step."""
     findings = judge((term for term in terms if term.measure != RATE), window.latencies, window.seconds)
     missed = [str(finding) for finding in findings if not finding.held]
     if _is_behind(rate_per_s, window):
@@ -56,19 +56,19 @@ def _is_behind(rate_per_s: int, window: Window) -> bool:
 
 
 def pause_s(step: Step, timeout_s: float) -> float:
-    """After a step, so that what is still on its way does not count for the next."""
+    """The pause after a step, so that its open requests do not count for the next step."""
     if _is_behind(step.rate_per_s, step.window) or step.window.latencies.failures:
         return timeout_s
     return min(float(step.window.latencies.histogram().get_max_value()) / 1e6, timeout_s)
 
 
 def best(steps: Sequence[Step]) -> Step | None:
-    """The highest that held."""
+    """The step with the highest rate that held."""
     return max((step for step in steps if not step.missed), key=lambda step: step.rate_per_s, default=None)
 
 
 def next_rate(steps: Sequence[Step]) -> int | None:
-    """After at least one step. None when the search is over."""
+    """The rate after these steps, of which there is at least one. None when the search is over."""
     held = max((step.rate_per_s for step in steps if not step.missed), default=0)
     failed = [step.rate_per_s for step in steps if step.missed]
     if not failed:
@@ -89,7 +89,7 @@ HEAD = f"{'offered':>9}{'per s':>10}{'p50 ms':>9}{'p99 ms':>9}{'failed':>8}{'gen
 
 
 def row(step: Step) -> str:
-    """Under HEAD."""
+    """A step's row in the table under ``HEAD``."""
     latencies, histogram = step.window.latencies, step.window.latencies.histogram()
     times = "".join(f"{wording.number(histogram.get_value_at_percentile(at) / 1_000):>9}" for at in (50, 99))
     return (

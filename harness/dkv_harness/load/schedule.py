@@ -55,5 +55,5 @@ class Schedule:
         return intended_s
 
     def overdue(self, now_s: float) -> int:
-        """How many are due and not taken."""
+        """The number of requests that are due and not taken."""
         return sum(stretch.due(now_s) - stretch.taken for stretch in self._stretches)

@@ -20,7 +20,7 @@ class Stage(NamedTuple):
 
 
 def parse_stages(text: str, flag: str = "--dkv-ramp", what: str = "USERS") -> list[Stage]:
-    """Raises ValueError, which names the ``flag`` and ``what`` its levels are."""
+    """Parse a ramp. Raises ValueError, which names the ``flag`` and ``what`` its levels are."""
     stages = []
     for part in text.split(","):
         if (match := _STAGE.fullmatch(part.strip())) is None:
@@ -32,7 +32,7 @@ def parse_stages(text: str, flag: str = "--dkv-ramp", what: str = "USERS") -> li
 
 
 def mean_level(stages: Sequence[Stage]) -> float:
-    """Over the whole ramp; 0 if it takes no time."""
+    """The mean level of the whole ramp; 0 if it takes no time."""
     area = sum(
         stage.duration_s * (before.level + stage.level) / 2 for before, stage in pairwise([Stage(0, 0), *stages])
     )
@@ -40,7 +40,7 @@ def mean_level(stages: Sequence[Stage]) -> float:
 
 
 def level_at(stages: Sequence[Stage], time_s: float) -> float | None:
-    """None once the last stage is over."""
+    """The level at a time; None once the last stage is over."""
     before = 0
     for duration_s, level in stages:
         if time_s < duration_s:
