@@ -22,7 +22,7 @@ from dkv_harness.load.timeline import Condition, Look, Usage
 
 STATUS_S = 1.0
 """A node that takes longer is shown as silent; the others would soon elect without it."""
-_UNHARMED = (State.RUNNING, State.STOPPED)
+_NORMAL_STATES = (State.RUNNING, State.STOPPED)
 _USED = re.compile(rb"^process_(cpu_seconds_total|resident_memory_bytes) ([\d.]+(?:e[+-]\d+)?)$", re.MULTILINE)
 
 
@@ -33,7 +33,7 @@ def of_processes(run_dir: RunDir) -> list[Condition]:
     except HarnessError:
         return []
     states = {node["name"]: observe.state_of(node) for node in nodes}
-    states_told = [f"{name} {state}" for name, state in states.items() if state not in _UNHARMED]
+    states_told = [f"{name} {state}" for name, state in states.items() if state not in _NORMAL_STATES]
     stopping = [f"{node['name']} stopping" for node in nodes if node["running"] and node["asked"] == "stop"]
     return [*map(Condition, states_told + stopping)]
 
@@ -53,7 +53,7 @@ def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Look:
         if member.pid and member.pid not in known_pids:
             faults.append(f"{member.name} starting")
             continue
-        if member.name not in survey.voters or member.state not in _UNHARMED:
+        if member.name not in survey.voters or member.state not in _NORMAL_STATES:
             continue  # It is joining or has left, or ``of_processes`` tells.
         if member.state is State.STOPPED:
             faults.append(f"{member.name} {member.state}")

@@ -41,7 +41,7 @@ class Connection:
         """Send and wait. Trouble with the connection is a response with the status 0."""
         request = b"%b%b%d\r\n\r\n%b" % (f"{method} {self._prefix}{path}".encode(), self._rest, len(body), body)
         try:
-            if self._socket is not None and perf_counter() - self._used_s > IDLE_S and _has_news(self._socket):
+            if self._socket is not None and perf_counter() - self._used_s > IDLE_S and _is_readable(self._socket):
                 self.close()
             stream = self._socket or self._open()
             if (sent := stream.send(request)) < len(request):
@@ -116,7 +116,7 @@ def _time_out(waiting: Any) -> None:
     waiting.throw(TimeoutError("timed out"))
 
 
-def _has_news(stream: socket.socket) -> bool:
+def _is_readable(stream: socket.socket) -> bool:
     """Whether the socket is readable. Between two requests that means that the node has closed it."""
     poll = _poll()
     poll.register(stream, _READABLE)

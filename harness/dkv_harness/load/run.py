@@ -45,9 +45,9 @@ from dkv_harness.workloads.zipf import Zipf
 events: Any = locust.events
 """Its hooks have no types."""
 LOOK_S = 0.25
-"""Between two looks at the cluster for the chart: elections take longer."""
+"""Between two polls of the cluster for the chart: elections take longer."""
 PROCESSES_S = 0.1
-"""Between two looks at the nodes' processes, which cost a millisecond."""
+"""Between two polls of the nodes' processes, which cost a millisecond."""
 SEED = 1
 
 
@@ -72,10 +72,10 @@ class Run:
         )
         self._out: Path | None = None
         self._tasks = Group()
-        self._filled: object = None
+        self._preloaded: object = None
         self._manifest: dict[str, Any] = {}
         self._nodes_at_start = 0
-        self._is_running = self._is_untold = self._is_observed = False
+        self._is_running = self._needs_report = self._is_observed = False
         # Locust would reset its figures again whenever a worker comes or goes, so ``spawned`` does it in its place.
         self._leaves_out_warm_up, environment.reset_stats = getattr(environment, "reset_stats", False), False
         self._clear()
@@ -132,10 +132,10 @@ class Run:
             event_list.check_names(plan.events, list(roster.names) if roster else [])
             options.dkv_events = "; ".join(map(str, plan.events))  # A worker may not have the file.
         wanted = (self.environment.host, options.dkv_keys, plan.value_bytes)
-        if plan.workload and not self._is_worker and self._filled != wanted:
+        if plan.workload and not self._is_worker and self._preloaded != wanted:
             self._say(f"{options.dkv_workload} ({plan.workload.title}): writing {options.dkv_keys:,} records first")
             self.cluster.fill(self.value)
-            self._filled = wanted
+            self._preloaded = wanted
 
     def begin(self, **_: Any) -> None:
         """Start a test. Locust's page may have changed the host and the flags since the last one."""
@@ -150,7 +150,7 @@ class Run:
             versions = {"locust": f"Locust {locust.__version__}"}
             self._manifest = {"kind": "locust", **builds.part(["locust"]), "versions": versions}
         self._clear()
-        self._is_running = self._is_untold = True
+        self._is_running = self._needs_report = True
         if plan.workload:
             own_skew = None if options.dkv_zipf == ycsb.THETA else self.zipf
             self.records = Records(plan.workload, options.dkv_keys, uuid.uuid4().hex[:8], own_skew)
@@ -181,7 +181,7 @@ class Run:
         if is_kept:
             self._tasks.spawn(self._note_version)
         if self._is_observed:
-            self._tasks.spawn(self._look_on)
+            self._tasks.spawn(self._poll_cluster)
             self._tasks.spawn(self._watch_usage)
         if plan.events:
             self._events.start(plan.events, self.cluster, options.dkv_system, self._say)
@@ -279,7 +279,7 @@ class Run:
             for sentence in self._edits.follow():
                 logging.getLogger(__name__).warning("dkv: %s", sentence)
 
-    def _look_on(self) -> None:
+    def _poll_cluster(self) -> None:
         """Poll the cluster for the timeline. A poll waits a second for a silent node, which would date a pause after
         its effect. So the processes are polled on their own, and noted together with the newest poll of the nodes."""
         look = Look(())
@@ -289,7 +289,7 @@ class Run:
             users = self.environment.runner.user_count + self._added_before + self.window.counts["added"]
             self.timeline.looked(time.time(), [*look.conditions, *harmed], users, look.voters)
 
-        def keep_looking() -> None:
+        def keep_polling() -> None:
             nonlocal look
             while True:
                 look = self.cluster.look()
@@ -297,7 +297,7 @@ class Run:
                 sleep(LOOK_S)
 
         self.timeline.looked(time.time(), (), 0)  # The chart begins now, however long the first look takes.
-        self._tasks.spawn(keep_looking)
+        self._tasks.spawn(keep_polling)
         while True:
             sleep(PROCESSES_S)
             note()
@@ -346,7 +346,7 @@ class Run:
         """End the measured time, before Locust stops its users."""
         if not self._is_running:
             return
-        self._is_running, self._filled = False, None
+        self._is_running, self._preloaded = False, None
         self._tasks.kill(block=False)
         blocked_s = self.pacer.stop() if self.pacer else 0
         if self._workers:
@@ -389,16 +389,16 @@ class Run:
     def decide(self) -> None:
         """Set the exit code by the requirement. A failure that a locustfile has set stays."""
         environment = self.environment
-        if self._is_untold and not environment.process_exit_code:
+        if self._needs_report and not environment.process_exit_code:
             is_broken = bool(environment.runner.exceptions or locust.log.unhandled_greenlet_exception)
             if (code := self._verdict().exit_code(is_broken=is_broken)) is not None:
                 environment.process_exit_code = code
 
     def report(self, **_: Any) -> None:
         """Print dkv's tables after Locust's own and write the files, once for each test."""
-        if self._is_worker or not self._is_untold:
+        if self._is_worker or not self._needs_report:
             return
-        self._is_untold = False
+        self._needs_report = False
         verdict = self._verdict()
         cluster = f"{self.options.dkv_system}: {wording.count(self._nodes_at_start, 'node')}"
         lines = verdict.lines(
@@ -406,9 +406,9 @@ class Run:
         )
         self._say("", *lines)
         if self._out or self.plan.finds_limit:
-            self._keep(verdict, lines)
+            self._write_results(verdict, lines)
 
-    def _keep(self, verdict: Verdict, lines: list[str]) -> None:
+    def _write_results(self, verdict: Verdict, lines: list[str]) -> None:
         options, environment = self.options, self.environment
         names = [user.__name__ for user in environment.user_classes]
         users = self._users_max or environment.runner.target_user_count

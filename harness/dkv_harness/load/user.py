@@ -55,7 +55,7 @@ class KvUser(FastHttpUser):
         self._headers = {"Content-Type": "application/json", **credentials(access.token)}
         self._connections: dict[str, Connection] = {}
         self._intended_s: float | None = None
-        self._whole_began_s: float | None = None
+        self._rmw_began_s: float | None = None
         """When the read-modify-write began that the user is in."""
         self._needs_handshakes = access.tls is not None and not self.proxy_host and run.python_client is None
         if access.tls is not None:
@@ -76,10 +76,10 @@ class KvUser(FastHttpUser):
         """Start as Locust does, and close the connections when the user ends, even if a subclass overrides
         ``on_stop``."""
         greenlet = super().start(group)
-        greenlet.link(self._hang_up)
+        greenlet.link(self._close_connections)
         return greenlet
 
-    def _hang_up(self, _: object) -> None:
+    def _close_connections(self, _: object) -> None:
         while self._connections:
             self._connections.popitem()[1].close()
 
@@ -150,7 +150,7 @@ class KvUser(FastHttpUser):
         if self.run_of.python_client:
             self._do_by_client({"cmd": "txn", **document})
         else:
-            self._ask("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True, key=first)
+            self._send_raw("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True, key=first)
 
     def ycsb(self) -> None:
         """One operation of ``--dkv-workload``."""
@@ -171,12 +171,12 @@ class KvUser(FastHttpUser):
 
     def _read_modify_write(self, key: str) -> None:
         """One operation, as YCSB counts it: it takes one turn, and ends with the update or with a read that fails."""
-        self._whole_began_s = self._begin()
+        self._rmw_began_s = self._begin()
         try:
             if self._get(key):
                 self._set(key)
         finally:
-            self._whole_began_s = None
+            self._rmw_began_s = None
 
     def _key(self) -> str:
         return records.key(self.run_of.zipf.draw(self.rng))
@@ -193,12 +193,12 @@ class KvUser(FastHttpUser):
         if self.run_of.python_client:
             return self._do_by_client({"cmd": "scan", "after": after, "limit": keys, "level": level})
         path = f"/v1/kv?prefix={records.PREFIX}&after={after}&limit={keys}&level={level}"
-        return self._ask("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False)
+        return self._send_raw("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False)
 
     def _begin(self) -> float:
         """When the next operation counts as begun, by ``perf_counter``. At a given rate it waits for that time."""
-        if self._whole_began_s is not None:
-            return self._whole_began_s
+        if self._rmw_began_s is not None:
+            return self._rmw_began_s
         intended_s, self._intended_s = self._intended_s, None
         return self._turn() if intended_s is None else intended_s
 
@@ -206,7 +206,9 @@ class KvUser(FastHttpUser):
         if self.run_of.foreign or self.run_of.python_client:
             return self._do_by_client(command)
         name = command["cmd"]
-        return self._ask(name, "POST", "/", command, at_leader=at_leader, mutates=name != "get", key=command["key"])
+        return self._send_raw(
+            name, "POST", "/", command, at_leader=at_leader, mutates=name != "get", key=command["key"]
+        )
 
     def _do_by_client(self, command: dict[str, Any]) -> bool:
         """Do an operation through a client that chooses nodes and retries by itself: an adapter's, or dkv's."""
@@ -224,10 +226,10 @@ class KvUser(FastHttpUser):
         except GreenletExit:
             self._abandoned("KV", command["cmd"], began_s)
             raise
-        self._tell("KV", command["cmd"], began_s, code)
+        self._fire_request("KV", command["cmd"], began_s, code)
         return code is None
 
-    def _ask(
+    def _send_raw(
         self,
         name: str,
         method: str,
@@ -259,7 +261,7 @@ class KvUser(FastHttpUser):
         if code is None and not mutates and found_nothing(response):
             run.window.empty[name] += 1
         self._learn(node, response.status_code, code, at_leader, nodes.slot(key) if slot is None else slot)
-        self._tell(method, name, began_s, code, response, f"{run.access.scheme}://{node}{path}")
+        self._fire_request(method, name, began_s, code, response, f"{run.access.scheme}://{node}{path}")
         return code is None
 
     def _send(self, node: str, method: str, path: str, body: bytes) -> Response:
@@ -297,13 +299,13 @@ class KvUser(FastHttpUser):
 
     def _abandoned(self, kind: str, name: str, began_s: float) -> None:
         if self.run_of.pacer and time.perf_counter() - began_s > UNANSWERED_S:
-            self._tell(kind, name, began_s, UNANSWERED)
+            self._fire_request(kind, name, began_s, UNANSWERED)
 
-    def _tell(
+    def _fire_request(
         self, kind: str, name: str, began_s: float, code: str | None, response: Response | None = None, url: str = ""
     ) -> None:
         """Fire Locust's ``request`` event, with all that its own clients put into it."""
-        if self._whole_began_s is not None:
+        if self._rmw_began_s is not None:
             if name == "get" and code is None:
                 return
             name = "rmw"

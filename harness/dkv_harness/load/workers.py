@@ -33,14 +33,14 @@ class Workers:
         self._ready: dict[str, tuple[float, str]] = {}
         """When each worker last said that it can send, and the mark of its test."""
         self._orders: dict[str, object] = {}
-        self._heard_s: dict[str, float] = {}
+        self._counted_until_s: dict[str, float] = {}
         """For each worker, until when its users are accounted for: as running, or as lost."""
         self._reported_s: dict[str, float] = {}
         self.lost_users_s = 0.0
         """The users that silent workers took along, as the time that all users would have to stop for that loss."""
-        runner.register_message(REPORT, self._hear)
+        runner.register_message(REPORT, self._on_report)
 
-    def _at_work(self) -> list[str]:
+    def _active(self) -> list[str]:
         return sorted(worker.id for worker in self._runner.clients.spawning + self._runner.clients.running)
 
     @property
@@ -51,7 +51,7 @@ class Workers:
     def share(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
         """Divide the rate among the workers that can send, and tell each whose share has changed. Returns whether there
         are any."""
-        ready = {worker: self._ready[worker] for worker in self._at_work() if worker in self._ready}
+        ready = {worker: self._ready[worker] for worker in self._active() if worker in self._ready}
         newest_s = max((heard_s for heard_s, _ in ready.values()), default=0)
         sending = [worker for worker, (heard_s, _) in ready.items() if newest_s - heard_s < SILENT_S]
         for place, (worker, (_, test)) in enumerate(ready.items()):
@@ -84,24 +84,24 @@ class Workers:
         for worker in self._runner.clients.running:
             if newest_s - self._reported_s.get(worker.id, newest_s) >= SILENT_S:
                 share = worker.user_count / max(1, self._runner.target_user_count)
-                self.lost_users_s += share * (newest_s - self._heard_s[worker.id])
-                self._heard_s[worker.id], worker.heartbeat = newest_s, -1
+                self.lost_users_s += share * (newest_s - self._counted_until_s[worker.id])
+                self._counted_until_s[worker.id], worker.heartbeat = newest_s, -1
 
     def _alive(self) -> set[str]:
-        return {*self._at_work(), *(worker.id for worker in self._runner.clients.ready)}
+        return {*self._active(), *(worker.id for worker in self._runner.clients.ready)}
 
     def collect(self) -> None:
         """Returns when all that the workers have measured so far is here."""
         question, until_s = next(self._questions), monotonic() + ANSWER_S
-        asked = self._at_work()
+        asked = self._active()
         for worker in asked:
             self._runner.send_message(ASK, question, worker)
         while monotonic() < until_s and any(self._answered.get(worker, -1) < question for worker in asked):
             gevent.sleep(POLL_S)
 
-    def _hear(self, msg: Any, **_: Any) -> None:
+    def _on_report(self, msg: Any, **_: Any) -> None:
         self._receive(msg.data)
-        self._reported_s[msg.node_id] = self._heard_s[msg.node_id] = monotonic()
+        self._reported_s[msg.node_id] = self._counted_until_s[msg.node_id] = monotonic()
         if test := msg.data.get("ready"):
             self._ready[msg.node_id] = (monotonic(), test)
         if (question := msg.data.get("question")) is not None:
