@@ -14,13 +14,13 @@ def spans(*told: tuple[str, float, float]) -> list[Span]:
 @pytest.mark.parametrize(
     ("told", "rows"),
     [
-        ([("n2 paused", 10, 20)], [("pause n2", 9.5, 19.5), ("resume n2", 19.5, 24)]),
+        ([("n2 paused", 10, 20)], [("pause n2", 9.5, 20), ("resume n2", 20, 24)]),
         ([("n2 paused", 10, 60)], [("pause n2", 9.5, 60)]),
         ([("n1 killed", 10, 60), ("no leader", 10, 11), ("n2 leads", 11, 60)], [("kill n1", 9.5, 14)]),
         ([("n2 stopping", 10, 10.3), ("n2 stopped", 10.3, 10.5), ("n2 starting", 10.5, 13)], [("restart n2", 9.5, 14)]),
         ([("n4 starting", 10, 12), ("n4 joins", 13, 13)], [("add n4", 9.5, 14)]),
         ([("n2 leads", 10, 60)], [("transfer n2", 9.5, 14)]),
-        ([("cut: n1 ↮ n2", 10, 12)], [("cut: n1 ↮ n2", 9.5, 11.5), ("heal", 11.5, 16)]),
+        ([("cut: n1 ↮ n2", 10, 12)], [("cut: n1 ↮ n2", 9.5, 12), ("heal", 12, 16)]),
     ],
 )
 def test_an_event_by_hand_gets_a_row_after_a_quiet_one(told: list, rows: list) -> None:

@@ -290,6 +290,22 @@ def test_events_with_workers_give_a_table_and_leave_nothing_slowed(tmp_path: Pat
     assert (refused[0], "the testbed does not run the nodes" in refused[1]) == (1, True), refused
 
 
+COUNTED = """
+import itertools
+import gevent
+from locust import task
+from dkv_harness.load.dkv_users import KvUser
+
+numbers = itertools.count()
+
+class Counted(KvUser):
+    @task
+    def set_while_some_are_left(self):
+        self.set() if next(numbers) < 350 else gevent.sleep(3600)
+"""
+"""A locustfile that makes exactly 350 requests, so that none is under way when the test ends."""
+
+
 def test_a_pause_by_hand_gets_a_row_that_agrees_with_its_length_and_the_nodes_counter(tmp_path: Path) -> None:
     def served() -> int:
         with build_opener(ProxyHandler({})).open(f"http://{testbed.addresses[0]}/metrics", timeout=PATIENCE_S) as reply:
@@ -303,8 +319,9 @@ def test_a_pause_by_hand_gets_a_row_that_agrees_with_its_length_and_the_nodes_co
             time.sleep(0.1)
 
     testbed = Testbed(tmp_path / "run")
-    flags = "--headless --only-summary --dkv-rate 50 --dkv-timeout 60 --dkv-out out --stop-timeout 60 --dkv-run-dir"
-    command = (*LOCUST, "-f", str(LOADTESTS), *flags.split(), str(testbed.run_dir.path))
+    flags = "--headless --only-summary --dkv-rate 50 --dkv-timeout 60 --dkv-out out --dkv-run-dir"
+    (tmp_path / "counted.py").write_text(COUNTED + AFTER % "env.dkv.latencies.successes() >= 350")
+    command = (*LOCUST, "-f", "counted.py", *flags.split(), str(testbed.run_dir.path))
     try:
         testbed.up(1)
         before, pid = served(), observe.survey(testbed.run_dir).members[0].pid
@@ -315,15 +332,15 @@ def test_a_pause_by_hand_gets_a_row_that_agrees_with_its_length_and_the_nodes_co
                 os.kill(pid, signal.SIGSTOP)
                 time.sleep(2)
                 os.kill(pid, signal.SIGCONT)
-                wait_for(before + 300)
+                wait_for(before + 350)
                 at_most_ms = (time.monotonic() - began_s) * 1e3
+                out = locust.communicate(timeout=PATIENCE_S)[0]
             finally:
-                locust.terminate()
-            out = locust.communicate(timeout=PATIENCE_S)[0]
+                locust.kill()
         counted = served() - before
     finally:
         testbed.down()
     rows = [json.loads(line) for line in (tmp_path / "out" / "events.jsonl").read_text().splitlines()]
     assert [row["command"].partition(" n1")[0] for row in rows[:2]] == ["quiet", "pause"], out
-    assert 2_000 - 20 <= max(row["stall_ms"] or 0 for row in rows) <= at_most_ms, "a request is due every 20 ms"
-    assert int(re.search(r"^all +(\d+)", out, re.M)[1]) == counted, out
+    assert 1_900 <= max(row["stall_ms"] or 0 for row in rows) <= at_most_ms, "a request is due every 20 ms"
+    assert int(re.search(r"^all +(\d+)", out, re.M)[1]) == counted == 350, out

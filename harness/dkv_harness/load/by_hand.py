@@ -35,6 +35,8 @@ class _Change(NamedTuple):
     command: str
     until_s: float
     """The end of a fault that lasts; else ``at_s``."""
+    lead_s: float = LEAD_S
+    """0 for the end of a fault, so that all requests which met the fault stay in its row."""
 
 
 def windows(
@@ -48,15 +50,15 @@ def windows(
         for change in _merged(sorted(_changes(spans, now_s, window_s)))
         if began_s + 2 * LEAD_S < change.at_s < now_s and not any(_explains(each, change.at_s) for each in listed[1:])
     ]
-    starts_s += [change.at_s - LEAD_S for change in changes]
+    starts_s += [change.at_s - change.lead_s for change in changes]
 
     def cut_short(window: EventWindow) -> EventWindow:
         next_s = min((at_s for at_s in starts_s if at_s > window.from_s), default=math.inf)
         return replace(window, to_s=min(window.to_s, next_s)) if window.to_s else window
 
     found = [
-        EventWindow(f"{command}, by hand", at_s - LEAD_S, at_s, min(now_s, max(until_s, at_s + window_s)), done_s=at_s)
-        for at_s, command, until_s in changes
+        EventWindow(f"{command}, by hand", at_s - lead_s, at_s, min(now_s, max(until_s, at_s + window_s)), done_s=at_s)
+        for at_s, command, until_s, lead_s in changes
     ]
     if found and not listed:
         from_s = max(began_s, found[0].from_s - window_s)
@@ -76,7 +78,7 @@ def _changes(spans: Sequence[Span], now_s: float, window_s: float) -> Iterator[_
             if found := re.fullmatch(pattern, span.condition.label):
                 yield _Change(span.from_s, beginning.format(found[1]), span.to_s if end else span.from_s)
                 if end and span.to_s < polled_s:
-                    yield _Change(span.to_s, end.format(found[1]), span.to_s)
+                    yield _Change(span.to_s, end.format(found[1]), span.to_s, lead_s=0)
     leads = [span for span in spans if span.condition.label.endswith(" leads")]
     harms = [span for span in spans if span not in leads and span.condition.label != "no leader"]
     for span in leads[1:]:  # A new leader after a fault belongs to that fault's row.
@@ -96,5 +98,5 @@ def _merged(changes: Sequence[_Change]) -> list[_Change]:
         else:
             is_restart = (before.command, verb) == (f"stop {name}", "start")
             command = f"restart {name}" if is_restart else f"{before.command}; {change.command}"
-            merged[-1] = _Change(before.at_s, command, max(before.until_s, change.until_s))
+            merged[-1] = before._replace(command=command, until_s=max(before.until_s, change.until_s))
     return merged
