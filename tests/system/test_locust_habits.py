@@ -343,4 +343,4 @@ def test_a_pause_by_hand_gets_a_row_that_agrees_with_its_length_and_the_nodes_co
     rows = [json.loads(line) for line in (tmp_path / "out" / "events.jsonl").read_text().splitlines()]
     assert [row["command"].partition(" n1")[0] for row in rows[:2]] == ["quiet", "pause"], out
     assert 1_900 <= max(row["stall_ms"] or 0 for row in rows) <= at_most_ms, "a request is due every 20 ms"
-    assert int(re.search(r"^all +(\d+)", out, re.M)[1]) == counted == 350, out
+    assert int(re.search(r"^kv:set +(\d+)", out, re.M)[1]) == counted == 350, out
