@@ -1,4 +1,5 @@
-"""One Locust process's view of the run: it follows Locust's events, and holds what all its users share."""
+"""``Run`` is the state of a load test in one Locust process. It listens to Locust's events, and holds what the
+process's users share."""
 
 from __future__ import annotations
 
@@ -19,16 +20,18 @@ from locust.runners import STATE_INIT, MasterRunner, WorkerRunner
 from dkv.client.nodes import Nodes
 from dkv_harness.cluster import builds
 from dkv_harness.errors import HarnessError
-from dkv_harness.load import choices, event_costs, event_list, flags, limit, results
-from dkv_harness.load.chart import with_timeline
+from dkv_harness.experiment import event_list
+from dkv_harness.load import choices, flags, limit, page, results
 from dkv_harness.load.edits import Edits
-from dkv_harness.load.event_driver import EventDriver
+from dkv_harness.load.event_run import EventRun
 from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.latency import Latencies
 from dkv_harness.load.limit import Step
 from dkv_harness.load.pacer import Pacer
+from dkv_harness.load.python_client import PythonClient
 from dkv_harness.load.rates import Rates
 from dkv_harness.load.records import Records
+from dkv_harness.load.requirement import missed_so_far, verdict_lines
 from dkv_harness.load.targets import Access, NoCluster
 from dkv_harness.load.timeline import Look, Timeline
 from dkv_harness.load.under_load import UnderLoad
@@ -42,40 +45,40 @@ from dkv_harness.workloads.zipf import Zipf
 events: Any = locust.events
 """Its hooks have no types."""
 LOOK_S = 0.25
-"""Between two looks at the cluster for the chart: elections take longer."""
+"""Between two polls of the cluster for the chart: elections take longer."""
 PROCESSES_S = 0.1
-"""Between two looks at the nodes' processes, which cost a millisecond."""
+"""Between two polls of the nodes' processes, which cost a millisecond."""
 SEED = 1
 
 
 class Run:
-    """Shared by all users of this process. Raises NoCluster, ValueError."""
+    """One for each process, at ``environment.dkv``; a page may run several tests with it. Raises NoCluster,
+    ValueError."""
 
     def __init__(self, environment: Any, *, waits: bool = False) -> None:
-        """``waits``: it need not find a cluster now, since a master or the page will name one when a test starts."""
+        """With ``waits`` no cluster is needed yet, since a master or the page will name one when a test starts."""
         self.environment, self.options = environment, flags.completed(environment.parsed_options)
+        vars(self.options).setdefault("dkv_keeps_requests", False)
         self.cluster = UnderLoad(environment, self.options)
         self.renew_routes = self.cluster.renew_routes
         self.plan = flags.plan_of(self.options)
         self.pacer: Pacer | None = None
         self.records: Records | None = None
-        self._events: EventDriver | None = None
+        self.python_client: PythonClient | None = None
         self._is_worker = isinstance(environment.runner, WorkerRunner)
         self._master = Master(environment.runner, self.send, self._offer_here) if self._is_worker else None
         self._workers = (
             Workers(environment.runner, self.receive) if isinstance(environment.runner, MasterRunner) else None
         )
-        self._out = Path(self.options.dkv_out).absolute() if self.options.dkv_out and not self._is_worker else None
+        self._out: Path | None = None
         self._tasks = Group()
-        self._filled: object = None
+        self._preloaded: object = None
         self._manifest: dict[str, Any] = {}
         self._nodes_at_start = 0
-        self._is_running = self._is_untold = self._is_observed = False
+        self._is_running = self._needs_report = self._is_observed = False
         # Locust would reset its figures again whenever a worker comes or goes, so ``spawned`` does it in its place.
         self._leaves_out_warm_up, environment.reset_stats = getattr(environment, "reset_stats", False), False
         self._clear()
-        if self._out:
-            results.reserve(self._out)
         try:
             if not self._is_worker:
                 self._prepare(may_start=not waits)
@@ -115,6 +118,10 @@ class Run:
             options.dkv_rate = str(flags.EVENTS_RATE_PER_S)
             self._say(f"dkv: events are measured at {options.dkv_rate} requests a second; --dkv-rate chooses another")
         self.plan = plan = flags.plan_of(options)
+        out = Path(options.dkv_out).absolute() if options.dkv_out and not self._is_worker else None
+        if out and out != self._out:  # Further tests of one page go beside the first.
+            results.reserve(out)
+        self._out = out
         if options.dkv_system != "dkv" and plan.workload and ycsb.Operation.SCAN in plan.workload.per_cent:
             raise ValueError(f"--dkv-workload {options.dkv_workload} needs scans, which an adapter does not have")
         self.zipf, self.value = Zipf(options.dkv_keys, options.dkv_zipf), "v" * plan.value_bytes
@@ -125,14 +132,14 @@ class Run:
             event_list.check_names(plan.events, list(roster.names) if roster else [])
             options.dkv_events = "; ".join(map(str, plan.events))  # A worker may not have the file.
         wanted = (self.environment.host, options.dkv_keys, plan.value_bytes)
-        if plan.workload and not self._is_worker and self._filled != wanted:
+        if plan.workload and not self._is_worker and self._preloaded != wanted:
             self._say(f"{options.dkv_workload} ({plan.workload.title}): writing {options.dkv_keys:,} records first")
             self.cluster.fill(self.value)
-            self._filled = wanted
+            self._preloaded = wanted
 
     def begin(self, **_: Any) -> None:
-        """A test starts; the web interface may have changed host and flags since the last one."""
-        self.pacer = self.records = None
+        """Start a test. Locust's page may have changed the host and the flags since the last one."""
+        self.pacer = self.records = self.python_client = None
         try:
             self._prepare()
         except (NoCluster, ValueError) as error:
@@ -143,21 +150,30 @@ class Run:
             versions = {"locust": f"Locust {locust.__version__}"}
             self._manifest = {"kind": "locust", **builds.part(["locust"]), "versions": versions}
         self._clear()
-        self._is_running = self._is_untold = True
+        self._is_running = self._needs_report = True
         if plan.workload:
             own_skew = None if options.dkv_zipf == ycsb.THETA else self.zipf
             self.records = Records(plan.workload, options.dkv_keys, uuid.uuid4().hex[:8], own_skew)
         if plan.rate_per_s and not self._workers:
             self.pacer = Pacer(self.environment, lambda: self.window)
         self._tasks.spawn(self.cluster.follow_members)
-        if not self._workers:
+        if not self._workers and plan.client == flags.RAW:
             self._tasks.spawn(self.cluster.follow_health)
+        elif not self._workers:
+            self.python_client = PythonClient(
+                self.nodes.known,
+                self.access,
+                options.dkv_timeout,
+                lambda node: self.timeline.shares.answered(node, time.time()),
+                is_async=plan.client == flags.ASYNC,
+            )
         has_report = getattr(options, "html_file", None) or getattr(self.environment, "web_ui", None)
-        self._is_observed = self._is_worker or is_kept or bool(has_report)
+        self._is_observed = self._is_worker or is_kept or bool(has_report or plan.events)
         if self._master:
             self._tasks.spawn(self._master.keep_reporting, self.pacer.is_ready if self.pacer else lambda: False)
             return
         options.dkv_warm_users = None
+        options.dkv_keeps_requests = self._is_observed and not plan.finds_limit  # Locust tells the workers.
         self._nodes_at_start = len(self.cluster.addresses)
         self._tasks.spawn(self._follow_edits)
         if self._workers:
@@ -165,16 +181,17 @@ class Run:
         if is_kept:
             self._tasks.spawn(self._note_version)
         if self._is_observed:
-            self._tasks.spawn(self._look_on)
+            self._tasks.spawn(self._poll_cluster)
             self._tasks.spawn(self._watch_usage)
         if plan.events:
-            self._events = EventDriver(plan.events, self.cluster.owned(), self._say)
+            self._events.start(plan.events, self.cluster, options.dkv_system, self._say)
         if plan.rate_per_s:
             self._tasks.spawn(self._drive, plan.rate_per_s)
 
     def _refuse(self, error: Exception) -> None:
-        """Told where people look, among the failures; and nothing is loaded instead of what they meant: the test ends
-        with the greenlet that starts it. A worker's would take its whole process along; its master has looked."""
+        """Report the error in the log and among Locust's failures, and end the test before any load by ending the
+        greenlet that starts it. A worker does not do that: it would end the whole process, and its master has checked
+        the flags."""
         logging.getLogger(__name__).error("dkv: %s", error)
         self.environment.events.request.fire(
             request_type="START", name="dkv", response_time=0, response_length=0, exception=error, context={}
@@ -188,38 +205,37 @@ class Run:
         self._cpu_s = time.process_time()
         self._users_max = self._added_before = 0
         self._edits, self._lost_workers = Edits(self.options), False
-        self._requests = event_costs.RequestLog()
-        self._events = None
+        self._events = EventRun(self.timeline, self.options.dkv_event_time, flags.EVENT_REQUESTS_MAX)
 
     # While it runs.
 
     def record(self, name: str, response_time: float | None, exception: BaseException | None = None, **_: Any) -> None:
-        """Locust's ``request`` event; ``response_time`` in milliseconds, None for what has none."""
+        """Count a request of Locust's ``request`` event. ``response_time`` is in milliseconds, or None."""
         if exception is not None:
             self.window.latencies.failed(name, str(exception))
         elif response_time is None:
             return
         else:
             self.window.latencies.succeeded(name, response_time / 1e3)
-        if self.plan.events:
-            took_s = (response_time or 0) / 1e3
-            self._requests.note(name, time.time() - took_s, took_s, "" if exception is None else str(exception))
+        if self.options.dkv_keeps_requests:
+            self._events.note(name, (response_time or 0) / 1e3, "" if exception is None else str(exception))
         if self._is_observed:
             self.timeline.request(time.time(), response_time or 0, failed=exception is not None)
 
     def send(self, data: dict[str, Any], **_: Any) -> None:
-        """A worker's figures since the last time, to the master."""
+        """At a worker: move the figures since the last report into ``data``, for the master."""
         self._count_cpu()
         window, self.window = self.window, Window(time.time())
         data["dkv"] = {**window.encode(), "seconds": self.timeline.take(), "nodes": self.timeline.shares.take()}
-        data["dkv"]["requests"] = self._requests.take()
+        data["dkv"]["requests"] = self._events.log.take()
 
     def receive(self, data: dict[str, Any], **_: Any) -> None:
-        """At the master. A worker reports as soon as it is connected, which may be before it has this class."""
+        """At the master: add a worker's report. A worker's first reports may come before it has a ``Run``."""
         if measured := data.get("dkv"):
             self.window.add(measured)
             self.timeline.shares.add(measured["nodes"])
-            self._requests.add(measured.get("requests", ((), ())))
+            if self._events.has_room():
+                self._events.log.add(measured.get("requests", ((), ())))
             if self._is_observed:
                 self.timeline.add(measured["seconds"])
 
@@ -243,13 +259,13 @@ class Run:
         return window
 
     def reset(self, **_: Any) -> None:
-        """Locust forgets its figures, and so does the table. The chart keeps them. A search has its own windows."""
+        """Reset dkv's table along with Locust's figures. The chart stays, and a search has its own windows."""
         if self._is_running and not self._is_worker and not self.plan.finds_limit:
             self._cut()
             self.timeline.shares.take()
 
     def spawned(self, user_count: int, **_: Any) -> None:
-        """All users are there, which ends the warm-up of ``--reset-stats``, unless they were only dealt out anew."""
+        """End the warm-up of ``--reset-stats`` when all users run, unless they were only redistributed."""
         self._users_max = max(self._users_max, user_count)
         if self._leaves_out_warm_up and user_count != getattr(self.options, "dkv_warm_users", None):
             self.options.dkv_warm_users = user_count  # Locust sends its options to a worker that comes late.
@@ -263,9 +279,9 @@ class Run:
             for sentence in self._edits.follow():
                 logging.getLogger(__name__).warning("dkv: %s", sentence)
 
-    def _look_on(self) -> None:
-        """A look waits a second for a silent node, which would date a pause after its effect. So the processes are
-        noted at their own pace, beside the newest look."""
+    def _poll_cluster(self) -> None:
+        """Poll the cluster for the timeline. A poll waits a second for a silent node, which would date a pause after
+        its effect. So the processes are polled on their own, and noted together with the newest poll of the nodes."""
         look = Look(())
 
         def note() -> None:
@@ -273,7 +289,7 @@ class Run:
             users = self.environment.runner.user_count + self._added_before + self.window.counts["added"]
             self.timeline.looked(time.time(), [*look.conditions, *harmed], users, look.voters)
 
-        def keep_looking() -> None:
+        def keep_polling() -> None:
             nonlocal look
             while True:
                 look = self.cluster.look()
@@ -281,7 +297,7 @@ class Run:
                 sleep(LOOK_S)
 
         self.timeline.looked(time.time(), (), 0)  # The chart begins now, however long the first look takes.
-        self._tasks.spawn(keep_looking)
+        self._tasks.spawn(keep_polling)
         while True:
             sleep(PROCESSES_S)
             note()
@@ -316,38 +332,40 @@ class Run:
             self._count_cpu()
             self.window.cpu_s.clear()
             self.window.began_s = time.time()  # No user had anything to send before.
-            if self._events is None:
+            if self._events.driver is None:
                 rates.follow(self._edits.rate_at)
             else:
                 self._tasks.spawn(rates.follow, self._edits.rate_at)
-                self._tasks.spawn(self._events.run).join()  # Also if it raises: the events left count as missed.
+                self._tasks.spawn(self._events.driver.run).join()  # Also if it raises: the events left count as missed.
         runner = self.environment.runner
         spawn(runner.quit if self.environment.web_ui is None else runner.stop)
 
     # Its end.
 
     def stopping(self, **_: Any) -> None:
-        """The measured time ends, before Locust stops its users."""
+        """End the measured time, before Locust stops its users."""
         if not self._is_running:
             return
-        self._is_running, self._filled = False, None
+        self._is_running, self._preloaded = False, None
         self._tasks.kill(block=False)
         blocked_s = self.pacer.stop() if self.pacer else 0
         if self._workers:
             self._lost_workers = self._workers.are_gone
             self._workers.share(0, {})
         self._close_window()
+        self._events.stop_clock()
         self.window.ended_s -= blocked_s
         if self._workers and not self.plan.rate_per_s:
             self.window.ended_s = time.time()  # Their users have gone on while they were asked.
 
     def end(self, **_: Any) -> None:
-        """A test has stopped; in the web interface this is the end of it."""
+        """Clean up after a test. With a page, Locust goes on running, so the test is also judged and reported now."""
         self.stopping()
         if self.pacer:
             self.pacer.join()
-        if self._events:
-            self._events.finish()
+        if self.python_client:
+            self.python_client.close()
+        self._events.finish()
         if self._master:
             self._master.report()
         elif self.environment.web_ui is not None:
@@ -355,7 +373,7 @@ class Run:
             self.report()
 
     def quitting(self, **_: Any) -> None:
-        """Locust is about to choose its exit code. After a signal the test still runs."""
+        """Judge the test before Locust chooses its exit code. After a signal the test has to be stopped first."""
         if self._is_worker:
             return
         if self._is_running:
@@ -364,36 +382,41 @@ class Run:
         self.decide()
 
     def _verdict(self) -> Verdict:
-        costs = event_costs.costs(self._requests.requests(), self._events.windows) if self._events else ()
-        return Verdict(self.plan, self.window, self.steps, self._lost_workers, self._edits.rate_varies, costs)
+        rows, history = self._events.rows(), self._events.history
+        lost_users_s, rate_varies = self._workers.lost_users_s if self._workers else 0, self._edits.rate_varies
+        return Verdict(self.plan, self.window, self.steps, self._lost_workers, rate_varies, rows, history, lost_users_s)
 
     def decide(self) -> None:
         """Set the exit code by the requirement. A failure that a locustfile has set stays."""
         environment = self.environment
-        if self._is_untold and not environment.process_exit_code:
+        if self._needs_report and not environment.process_exit_code:
             is_broken = bool(environment.runner.exceptions or locust.log.unhandled_greenlet_exception)
             if (code := self._verdict().exit_code(is_broken=is_broken)) is not None:
                 environment.process_exit_code = code
 
     def report(self, **_: Any) -> None:
-        """The table after Locust's own, and the files; once for each test."""
-        if self._is_worker or not self._is_untold:
+        """Print dkv's tables after Locust's own and write the files, once for each test."""
+        if self._is_worker or not self._needs_report:
             return
-        self._is_untold = False
+        self._needs_report = False
         verdict = self._verdict()
         cluster = f"{self.options.dkv_system}: {wording.count(self._nodes_at_start, 'node')}"
-        lines = verdict.lines(cluster, self.timeline.shares.lines(() if self.foreign else self.nodes.known))
+        lines = verdict.lines(
+            cluster, self.timeline.shares.lines(() if self.foreign else self.nodes.known, self.cluster.names())
+        )
         self._say("", *lines)
         if self._out or self.plan.finds_limit:
-            self._keep(verdict, lines)
+            self._write_results(verdict, lines)
 
-    def _keep(self, verdict: Verdict, lines: list[str]) -> None:
+    def _write_results(self, verdict: Verdict, lines: list[str]) -> None:
         options, environment = self.options, self.environment
         names = [user.__name__ for user in environment.user_classes]
         users = self._users_max or environment.runner.target_user_count
         cell = results.cell_of(options, self.plan, names, users, self._nodes_at_start)
         manifest = {**self._manifest, "load": results.load_of(options), "held": verdict.held}
-        manifest["definition"] = results.definition_of(options, self._edits.rates if verdict.rate_varies else ())
+        manifest["definition"] = results.definition_of(
+            options, self.plan, self._edits.rates if verdict.rate_varies else ()
+        )
         outcome = results.Outcome(
             options.dkv_system,
             cell,
@@ -418,15 +441,16 @@ class Run:
         """Add the timeline to the report that Locust has just written. After SIGTERM it has written none."""
         path = Path(self.options.html_file)
         if path.is_file() and path.stat().st_mtime >= min(self.timeline.users, default=0):
-            path.write_text(with_timeline(path.read_text("utf-8"), self.timeline), "utf-8")
+            path.write_text(page.appended(path.read_text("utf-8"), self.section()), "utf-8")
 
-    def draw_on_page(self, response: Any) -> Any:
-        """Flask's ``after_request``: add the timeline to the report that Locust's page shows or lets download."""
-        import flask  # Locust's own; it must not be imported before Locust has patched the standard library.
-
-        if flask.request.path.endswith("/stats/report") and response.status_code == 200:
-            response.set_data(with_timeline(response.get_data(as_text=True), self.timeline))
-        return response
+    def section(self) -> str:
+        """dkv's part of Locust's page and reports, as HTML. While a test runs it shows what an event has missed."""
+        if not self.timeline.users:
+            return ""
+        if self._events.is_finished:
+            return page.section(self.timeline, self._events.rows(), self._verdict().conclusion())
+        rows = self._events.rows_so_far()
+        return page.section(self.timeline, rows, verdict_lines(missed_so_far(self.plan.terms, rows)))
 
     def _say(self, *lines: str) -> None:
         """With ``--json`` standard output belongs to a program."""
@@ -449,8 +473,8 @@ def attach(environment: Any, *, waits: bool = False) -> Run:
     hooks.quitting.add_listener(run.quitting)
     if getattr(run.options, "html_file", None) and not isinstance(environment.runner, WorkerRunner):
         hooks.quit.add_listener(run.draw)
-    if page := getattr(environment, "web_ui", None):
-        page.app.after_request(run.draw_on_page)
+    if web_ui := getattr(environment, "web_ui", None):
+        page.extend(web_ui, run.section)
     hooks.quit.add_listener(run.report)
     hooks.quit.add_listener(run.cluster.stop)
     return run
@@ -487,6 +511,6 @@ def _init(environment: Any, **_: Any) -> None:
 
 @cache
 def install() -> None:
-    """Register flags and listeners with Locust; from every file of users, so that each works alone; once."""
+    """Register flags and listeners with Locust, once. Every locustfile calls it, so that each works alone."""
     events.init_command_line_parser.add_listener(flags.add_flags)
     events.init.add_listener(_init)

@@ -1,4 +1,4 @@
-"""The cluster under load as one Locust process knows it: found or started, followed, filled and looked at."""
+"""The cluster under load, as one Locust process knows it."""
 
 from __future__ import annotations
 
@@ -18,8 +18,11 @@ from locust.runners import WorkerRunner
 
 from dkv.client import Client, DkvError, routes
 from dkv.client.nodes import Nodes
+from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.load import choices, conditions, flags, records, targets
+from dkv_harness.errors import HarnessError
+from dkv_harness.experiment.event_operators import ClusterOperator, Operator
+from dkv_harness.load import asyncio_loop, choices, conditions, flags, records, targets
 from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.health import Health
 from dkv_harness.load.targets import ASK_S, OPEN, NoCluster, NoneNamed, Target
@@ -35,7 +38,8 @@ FOREIGN_WRITERS = 16
 
 
 class UnderLoad:
-    """``nodes`` is there after the first ``aim`` at dkv; ``foreign`` instead of it for another system."""
+    """Finds or starts the cluster, follows its members, preloads it and polls it. After the first ``aim``, ``nodes`` is
+    set for dkv, and ``foreign`` for another system."""
 
     def __init__(self, environment: Any, options: Any) -> None:
         self._environment, self._options = environment, options
@@ -44,6 +48,8 @@ class UnderLoad:
         self.nodes: Nodes
         self.health = Health(lambda: self.nodes)
         self._host = ""
+        self._known_pids: set[int] = set()
+        self._names: dict[str, str] = {}
         self._target: Target | None = None
         self._temporary: Temporary | None = None
 
@@ -54,7 +60,7 @@ class UnderLoad:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Of the nodes, as they are known now."""
+        """The nodes' addresses, as they are known now."""
         return tuple(node.address for node in self.foreign.nodes) if self.foreign else self.nodes.known
 
     def aim(self, *, may_start: bool = True) -> str | None:
@@ -95,7 +101,9 @@ class UnderLoad:
             foreign = Foreign(self._options.dkv_system)
             choices.fit_users(self._environment, foreign.adapter.operations)
             self.foreign = foreign
-        self._environment.host = self._host = self.foreign.aim(host, self._options.dkv_nodes or flags.NODES)
+        self._environment.host = self._host = self.foreign.aim(
+            host, self._options.dkv_nodes or flags.NODES, fuse="slow-disk" in self._options.dkv_events
+        )
         started = self.foreign.run_dir
         return self._sentence(f"a temporary cluster in {started.path}" if started else "--host")
 
@@ -119,6 +127,20 @@ class UnderLoad:
             )
         return self._run_dir
 
+    def operator(self) -> Operator:
+        """What carries out events. Raises NoCluster as ``owned`` does."""
+        run_dir = self.owned()
+        if self.foreign is not None:
+            return self.foreign.operator()
+        return ClusterOperator(Cluster(run_dir, random.Random(), lambda _: None))
+
+    def names(self) -> dict[str, str]:
+        """The testbed's name for each address that one of its nodes has had. Other nodes are called by address."""
+        with suppress(HarnessError):
+            if (run_dir := self._run_dir) and (roster := run_dir.load()):
+                self._names |= {node.rest: node.name for node in roster.nodes}
+        return self._names
+
     def renew_routes(self) -> None:
         """Fetch the table of slots if replies have shown that it is old. This is no request of the test."""
         if source := self.nodes.routes.take_source(time.monotonic()):
@@ -126,14 +148,14 @@ class UnderLoad:
                 self.nodes.routes.adopt(self.access.read(source, routes.PATH, ASK_S), self.nodes.known)
 
     def follow_health(self) -> None:
-        """Until it is killed: users keep away from a node that is silent or not ready."""
+        """Run until killed, and keep users away from nodes that are silent or not ready."""
         if self.foreign is not None:
             self.foreign.follow_health()
         else:
             self.health.watch(self.access)
 
     def follow_members(self) -> None:
-        """Until it is killed: a node that joins gets its share of the reads, and one that has left gets none."""
+        """Run until killed, and give reads to nodes that join, and none to nodes that have left."""
         if self._target is None or not self._target.follows:
             return
         for turn in count():
@@ -172,11 +194,14 @@ class UnderLoad:
             return str(error)
 
     def look(self) -> Look:
-        """Who leads, and what is wrong."""
+        """Poll the cluster for its leader and its faults."""
         if self.foreign is not None:
             return self.foreign.conditions()
+        self.names()
         return (
-            conditions.of_testbed(own) if (own := self._run_dir) else conditions.of_nodes(self.addresses, self.access)
+            conditions.of_testbed(own, self._known_pids)
+            if (own := self._run_dir)
+            else conditions.of_nodes(self.addresses, self.access)
         )
 
     def harmed(self) -> list[Condition]:
@@ -184,13 +209,13 @@ class UnderLoad:
         return conditions.of_processes(own) if (own := self._run_dir) else []
 
     def usage(self) -> dict[str, Usage]:
-        """Of each node of which it can be known."""
+        """Processor time and memory of each node for which they can be read."""
         if own := self._run_dir:
             return conditions.used_by_processes(own)
         return {} if self.foreign else conditions.used_by_metrics(self.addresses, self.access)
 
     def version(self) -> str:
-        """Of the first node that tells, else ""."""
+        """The version of the first node that answers, else ""."""
         for address in () if self.foreign else self.addresses:
             with suppress(OSError, HTTPException, KeyError):
                 status = self.access.get(address, "/status", conditions.STATUS_S)
@@ -207,7 +232,7 @@ def _fill_foreign(foreign: Foreign, commands: Iterator[dict[str, Any]]) -> str |
     try:
         return next(filter(None, (foreign.do(client, command) for command in commands)), None)
     finally:
-        foreign.wait(client.close())
+        asyncio_loop.wait(client.close())
 
 
 def _is_at_terminal() -> bool:

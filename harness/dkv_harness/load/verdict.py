@@ -1,20 +1,25 @@
-"""What is said when a test is over: the table, what became of the requirement, and the exit code. Pure."""
+"""Judges a finished test, and makes its tables and exit code. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from dkv_harness.load import event_costs, limit
+from dkv_harness.history.records import Check, Validity
+from dkv_harness.load import limit
 from dkv_harness.load.flags import Plan
 from dkv_harness.load.limit import Step
 from dkv_harness.load.requirement import FAILURES, Finding, judge, verdict_lines
 from dkv_harness.load.window import Window
+from dkv_harness.measures import event_costs
+
+LOST_USERS_S_MAX = 1.5
+"""A closed loop may lack so much of its load, or 1 %. That allows for the hand-over from one of two workers."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """Of a test's last window, or of the steps if it searched a limit."""
+    """The result of a test: of its last window, or of its steps if it searched a limit."""
 
     plan: Plan
     window: Window
@@ -23,14 +28,24 @@ class Verdict:
     """The test was cut short because its last worker was gone."""
     rate_varies: bool = False
     costs: Sequence[event_costs.Cost] = ()
-    """The table of ``--dkv-events``."""
+    """The events' table."""
+    history: Check | None = None
+    """What the checker has made of the recorded clients, if there were any."""
+    lost_users_s: float = 0
+    """See ``Workers``. It matters in a closed loop, where no rate tells what is missing."""
 
     @property
     def shortfall(self) -> str:
         """Why the load that was asked for was not made; "" if it was. A search judges each step's load itself."""
         if self.lost_workers:
             return "the last worker was lost, which ended the test early"
+        if not self.plan.rate_per_s and self.lost_users_s > max(LOST_USERS_S_MAX, self.window.seconds / 100):
+            return self._lost_users
         return self.window.shortfall(self.plan.rate_per_s) if self.plan.rate_per_s and not self.plan.finds_limit else ""
+
+    @property
+    def _lost_users(self) -> str:
+        return f"silent workers took users along, which cost {self.lost_users_s:.1f} s of the whole load"
 
     @property
     def findings(self) -> list[Finding]:
@@ -42,11 +57,12 @@ class Verdict:
     def held(self) -> bool:
         has_limit = not self.plan.finds_limit or limit.best(self.steps) is not None
         is_whole = not self.shortfall and not any(cost.error for cost in self.costs)
-        return has_limit and is_whole and all(finding.held for finding in self.findings)
+        is_valid = self.history is None or self.history.validity is Validity.VALID
+        return has_limit and is_whole and is_valid and all(finding.held for finding in self.findings)
 
     def exit_code(self, *, is_broken: bool) -> int | None:
-        """None leaves it to Locust, whose code is 1 after any failure. Events overrule that, and so does a
-        requirement that allows some, unless a task or a listener raised an exception (``is_broken``)."""
+        """Locust's exit code. None leaves it to Locust, whose code is 1 after any failure. Events overrule that, and so
+        does a requirement that allows some, unless a task or a listener raised an exception (``is_broken``)."""
         if not self.held:
             return 1
         allows = self.plan.finds_limit or any(term.measure == FAILURES and not term.name for term in self.plan.terms)
@@ -54,7 +70,8 @@ class Verdict:
         return 0 if allows and not is_broken else None
 
     def lines(self, cluster: str, shares: Sequence[str]) -> list[str]:
-        """``shares``: the table of who answered. After a search the first table is of the highest step that held."""
+        """All that is printed. ``shares`` is the table of the nodes that answered. After a search the first table is of
+        the highest step that held."""
         window, rate_per_s = self.window, self.plan.rate_per_s
         if self.steps:
             shown = limit.best(self.steps) or self.steps[-1]
@@ -64,9 +81,20 @@ class Verdict:
             loop = f"open loop, {window.due / window.seconds:,.0f} a second offered on average"
         lines = [f"{cluster}, {window.seconds:.1f} s, {loop}", *window.latencies.lines(window.seconds)]
         lines += [*window.empty_lines(), *shares, *window.generator_lines()]
+        if self.lost_users_s and not rate_per_s and not self.shortfall:
+            lines.append(f"WARNING: {self._lost_users}")
         if self.costs:
             lines += ["", *event_costs.lines(self.costs)]
         if self.plan.finds_limit:
             by_rate = sorted(self.steps, key=lambda step: step.rate_per_s)
             lines += ["", limit.HEAD, *map(limit.row, by_rate), *limit.conclusion(self.steps)]
+        return lines + self.conclusion()
+
+    def conclusion(self) -> list[str]:
+        """What became of the recorded clients, the requirement and the load."""
+        lines = []
+        if self.history is not None:
+            validity = self.history.validity
+            missed = "" if validity is Validity.VALID else f" MISSED linearizability ({validity})"
+            lines.append(f"recorded clients{missed}: {self.history.sentence}")
         return lines + verdict_lines(self.findings) + ([f"load MISSED: {self.shortfall}"] if self.shortfall else [])

@@ -18,12 +18,13 @@ POLL_S = 0.01
 REPORT_S = 0.25
 """Between two reports of a worker during a test: so much of its figures is lost if it dies."""
 SILENT_S = 1.0
-"""A worker whose last report is so much older than the newest of any loses its share of the rate, until it reports
+"""A worker whose last report is so much older than the newest of any loses its rate and users, until it reports
 again. Locust itself misses a worker only after four seconds."""
 
 
 class Workers:
-    """At the master. ``receive`` gets each report, as it gets those of Locust's own rhythm of three seconds."""
+    """The master's side of these messages. ``receive`` gets each report, besides those that Locust sends every three
+    seconds."""
 
     def __init__(self, runner: Any, receive: Callable[..., None]) -> None:
         self._runner, self._receive = runner, receive
@@ -32,9 +33,14 @@ class Workers:
         self._ready: dict[str, tuple[float, str]] = {}
         """When each worker last said that it can send, and the mark of its test."""
         self._orders: dict[str, object] = {}
-        runner.register_message(REPORT, self._hear)
+        self._counted_until_s: dict[str, float] = {}
+        """For each worker, until when its users are accounted for: as running, or as lost."""
+        self._reported_s: dict[str, float] = {}
+        self.lost_users_s = 0.0
+        """The users that silent workers took along, as the time that all users would have to stop for that loss."""
+        runner.register_message(REPORT, self._on_report)
 
-    def _at_work(self) -> list[str]:
+    def _active(self) -> list[str]:
         return sorted(worker.id for worker in self._runner.clients.spawning + self._runner.clients.running)
 
     @property
@@ -45,7 +51,7 @@ class Workers:
     def share(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
         """Divide the rate among the workers that can send, and tell each whose share has changed. Returns whether there
         are any."""
-        ready = {worker: self._ready[worker] for worker in self._at_work() if worker in self._ready}
+        ready = {worker: self._ready[worker] for worker in self._active() if worker in self._ready}
         newest_s = max((heard_s for heard_s, _ in ready.values()), default=0)
         sending = [worker for worker, (heard_s, _) in ready.items() if newest_s - heard_s < SILENT_S]
         for place, (worker, (_, test)) in enumerate(ready.items()):
@@ -63,26 +69,39 @@ class Workers:
         does that for one that dies only after a minute, and for the others not always."""
         runner, dealt_to = self._runner, self._alive()
         self._ready.clear()
+        self._reported_s.clear()
+        self.lost_users_s = 0.0
         while True:
             gevent.sleep(REPORT_S)
+            self._give_up_silent()
             if runner.state == STATE_RUNNING and (alive := self._alive()) and alive != dealt_to:
                 dealt_to = alive
                 runner.start(runner.target_user_count, runner.spawn_rate)
 
+    def _give_up_silent(self) -> None:
+        """Count what silent workers' users have not sent, and have Locust miss those workers at its next heartbeat."""
+        newest_s = max(self._reported_s.values(), default=0)
+        for worker in self._runner.clients.running:
+            if newest_s - self._reported_s.get(worker.id, newest_s) >= SILENT_S:
+                share = worker.user_count / max(1, self._runner.target_user_count)
+                self.lost_users_s += share * (newest_s - self._counted_until_s[worker.id])
+                self._counted_until_s[worker.id], worker.heartbeat = newest_s, -1
+
     def _alive(self) -> set[str]:
-        return {*self._at_work(), *(worker.id for worker in self._runner.clients.ready)}
+        return {*self._active(), *(worker.id for worker in self._runner.clients.ready)}
 
     def collect(self) -> None:
         """Returns when all that the workers have measured so far is here."""
         question, until_s = next(self._questions), monotonic() + ANSWER_S
-        asked = self._at_work()
+        asked = self._active()
         for worker in asked:
             self._runner.send_message(ASK, question, worker)
         while monotonic() < until_s and any(self._answered.get(worker, -1) < question for worker in asked):
             gevent.sleep(POLL_S)
 
-    def _hear(self, msg: Any, **_: Any) -> None:
+    def _on_report(self, msg: Any, **_: Any) -> None:
         self._receive(msg.data)
+        self._reported_s[msg.node_id] = self._counted_until_s[msg.node_id] = monotonic()
         if test := msg.data.get("ready"):
             self._ready[msg.node_id] = (monotonic(), test)
         if (question := msg.data.get("question")) is not None:
@@ -90,7 +109,8 @@ class Workers:
 
 
 class Master:
-    """At a worker. ``send`` puts its figures into a report; ``set_rate`` takes a rate and the weights of users."""
+    """A worker's side of these messages. ``send`` puts its figures into a report; ``set_rate`` takes a rate and the
+    weights of users."""
 
     def __init__(self, runner: Any, send: Callable[..., None], set_rate: Callable[..., object]) -> None:
         self._runner, self._send, self._set_rate = runner, send, set_rate
@@ -105,7 +125,7 @@ class Master:
         self._runner.send_message(REPORT, data)
 
     def keep_reporting(self, is_ready: Callable[[], bool]) -> None:
-        """Until it is killed. The master gives a share of the rate only to a worker that has said that it is ready, so
+        """Report until killed. The master gives a share of the rate only to a worker that has reported itself ready, so
         no order comes before it can be obeyed."""
         test = uuid.uuid4().hex
         while True:
