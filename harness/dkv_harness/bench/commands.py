@@ -27,7 +27,7 @@ import uvloop
 import dkv
 from dkv.errors import BenchExit
 from dkv_harness import signals
-from dkv_harness.bench import clients, costs, failovers, machine, matrix, run, scaling, sharding, watches, wrk
+from dkv_harness.bench import clients, costs, failovers, machine, matrix, run, scaling, sharding, watches
 from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.progress import Progress, showing_progress
 from dkv_harness.bench.run import MatrixRun, MatrixStage
@@ -141,7 +141,7 @@ def _peers_plan(options: Mapping[str, Any]) -> Plan:
     groups = {name: GROUPS[name] for name in chosen_figures(options["figures"])}
     if not cells and not groups:
         raise UsageError("nothing to measure: a --matrix, or --figures, or both")
-    manifest = {"versions": {"dkv": dkv.BUILD, "python": platform.python_version(), "wrk": wrk.version()}}
+    manifest = {"versions": {"dkv": dkv.BUILD, "python": platform.python_version()}}
     return Plan(systems, missing, cells, groups, partial(lineup.make, programs=programs), manifest)
 
 
