@@ -12,6 +12,7 @@ from typing import TypeVar
 import msgspec
 
 from dkv_harness.bench import control_groups
+from dkv_harness.bench.events import tables
 from dkv_harness.measures import statistics, wording
 from dkv_harness.measures.measurements import Cell, Figure, Loop, Sample
 from dkv_harness.measures.plots import Chart, Curves, Forest, Line, Point, RatioRow, Strip
@@ -91,6 +92,7 @@ def charts_of(recording: Recording, rng: Random) -> tuple[Chart, ...]:
         *_grown(recording),
         *_strips(recording),
         *_sharding(recording),
+        *tables.charts(recording.events),
     )
 
 

@@ -29,6 +29,7 @@ from dkv.errors import BenchExit
 from dkv_harness import signals
 from dkv_harness.bench import clients, costs, failovers, machine, matrix, run, scaling, sharding, watches
 from dkv_harness.bench.contenders import Contender
+from dkv_harness.bench.events import rounds as event_rounds
 from dkv_harness.bench.progress import Progress, showing_progress
 from dkv_harness.bench.run import MatrixRun, MatrixStage
 from dkv_harness.bench.runner import Runner
@@ -169,6 +170,31 @@ def _sharding_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     return Plan([*systems], (), (), groups, make, manifest)
 
 
+def _events_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
+    if useless := [name for name in ("only", "figures", "repetitions") if name in given]:
+        raise UsageError(f"--matrix events takes --events, --clients, --rounds and --seconds: leave out --{useless[0]}")
+    events, title = event_rounds.parse(options["events"]), " ".join(options["events"].split())
+    programs = Programs(options["node_command"], options["etcd"], options["port_offset"], builds(options["build"]))
+    present, missing = lineup.present(lineup.chosen(options["against"], programs.builds), programs)
+    systems = event_rounds.chosen(options["clients"], present)
+    rounds = options["rounds"] if "rounds" in given else event_rounds.ROUNDS
+    window_s = options["seconds"] if "seconds" in given else event_rounds.WINDOW_S
+    run = event_rounds.EventRounds(title, events, window_s, programs, event_rounds.prepare_network(events))
+    minutes = event_rounds.minutes(events, window_s, len(systems), rounds)
+    groups = {"events": FigureGroup(run.measure, rounds, minutes, f"{title}, {wording.count(rounds, 'round')}")}
+    versions = {"dkv": dkv.BUILD, "python": platform.python_version()}
+    manifest = {"question": event_rounds.QUESTION, "versions": versions, "rounds": rounds, "seconds": window_s}
+    return Plan(systems, missing, (), groups, partial(lineup.make, programs=programs), manifest)
+
+
+def _plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
+    if options["matrix"] == "events":
+        return _events_plan(options, given)
+    if useless := [name for name in ("events", "clients") if name in given]:
+        raise UsageError(f"--{useless[0]} belongs to --matrix events")
+    return _sharding_plan(options, given) if options["matrix"] == "shards" else _peers_plan(options)
+
+
 SEEDS = 2**31
 OTHERS_PER_PROCESSOR = 0.5
 """Load average from which on a machine is not quiet."""
@@ -176,7 +202,7 @@ OTHERS_PER_PROCESSOR = 0.5
 
 def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
     """Returns the exit code. ``given`` names the options that were typed. Raises HarnessError."""
-    plan = _sharding_plan(options, given) if options["matrix"] == "shards" else _peers_plan(options)
+    plan = _plan(options, given)
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # A thousand connections, and more to shards.
     wanted = run.stages(plan.cells, plan.systems, options["rounds"], matrix.is_able)
@@ -247,7 +273,9 @@ def _announced(
         rounds = wording.count(options["rounds"], "round")
         yield f"{blocks} blocks of {options['seconds']:g} s ({rounds} and a warm-up): about {max(1.0, minutes):.0f} min"
     for name, group in groups.items():
-        yield f"figures {name}, {group.what}: about {math.ceil(group.minutes)} min with the default options"
+        yield f"figures {name}, {group.what}: about {math.ceil(group.minutes)} min" + (
+            "" if options["matrix"] == "events" else " with the default options"
+        )
 
 
 def _unable(cells: Sequence[Cell], systems: Sequence[str]) -> list[str]:

@@ -18,6 +18,7 @@ import msgspec
 
 from dkv.errors import CompareExit
 from dkv_harness.bench import machine, whole_runs
+from dkv_harness.bench.events.tables import tables_of
 from dkv_harness.bench.summary import figure_label
 from dkv_harness.measures import statistics, wording
 from dkv_harness.measures.measurements import EVENT_STALL, HIGHEST_RATE, LIMIT_GAP, Cell, Figure, Loop, Sample
@@ -33,6 +34,7 @@ EVENTS = ("failover", EVENT_STALL)
 STALL_FACTOR, STALL_MS = 2.0, 250.0
 """An event happens once in a load test. Its stall differs if it is so many times the other and so much longer: the
 timeouts of elections are drawn between one length and twice that, and a busy machine adds a tenth of a second."""
+OUR_SYSTEMS = (OURS, wording.ASYNC_CLIENT, wording.CLIENT)
 NO_INTERVAL = Interval(0.0, 0.0, 0.0)
 
 
@@ -66,7 +68,7 @@ class ComparedRow:
 
     @property
     def is_regression(self) -> bool:
-        return self.system == OURS and self.verdict is Change.SLOWER
+        return self.system in OUR_SYSTEMS and self.verdict is Change.SLOWER
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +94,7 @@ def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
     """Everything that both have."""
     if differ := _differences(*(run.manifest.get("definition", {}) for run in (a, b))):
         return Comparison(a, b, (), (), f"the runs define their load differently ({differ}): repeat one of them")
-    rows = [*_cells(a.samples, b.samples, rng), *_figures(a, b, rng), *_limits(a, b)]
+    rows = [*_cells(a.samples, b.samples, rng), *_figures(a, b, rng), *_limits(a, b), *_events(a, b)]
     rows.sort(key=lambda row: wording.order(row.system))  # stable: ours in the order of its cells, then the peers
     return Comparison(a, b, tuple(rows), tuple(_warnings(a, b, rows)), _undecided(a, b, rows))
 
@@ -100,11 +102,13 @@ def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
 def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
     """Peers decide nothing, unless neither run has ours."""
     systems = {sample.system for sample in a.samples + b.samples} | {figure.system for figure in a.figures + b.figures}
-    if OURS in systems:
-        rows = [row for row in rows if row.system == OURS]
+    systems |= {row.system for row in a.events + b.events}
+    if systems.intersection(OUR_SYSTEMS):
+        rows = [row for row in rows if row.system in OUR_SYSTEMS]
     if all(row.verdict is Change.FEW for row in rows):
         return f"nothing that both runs have was measured {ROUNDS_MIN} times or more in each"
     events = {figure_label(key) for key in statistics.by_figure(a.figures) if key.name.startswith(EVENTS)}
+    events |= {row.what for row in rows if row.what.startswith(EVENT_STALL)}
     if unjudged := [row.what for row in rows if row.what in events and row.verdict is Change.FEW]:
         return f"one of the runs has too few measurements of: {'; '.join(unjudged)}"
     return "" if _have_alike_limits(a, b) is not False else "the searches for the limit differ, or one did not end"
@@ -204,12 +208,28 @@ def _loads(samples: Sequence[Sample]) -> set[Cell]:
 
 
 def _stall(key: FigureKey, a: Figure, b: Figure, has_one_load: bool) -> ComparedRow:
-    verdict = Change.SAME
-    if a.note or b.note or not has_one_load:
-        verdict = Change.FEW
-    elif max(a.value, b.value) > max(STALL_FACTOR * (less := min(a.value, b.value)), less + STALL_MS):
-        verdict = Change.SLOWER if b.value > a.value else Change.FASTER
+    verdict = Change.FEW if a.note or b.note or not has_one_load else _stall_verdict(a.value, b.value)
     return ComparedRow(figure_label(key), a.system, key.unit, a.value, b.value, NO_INTERVAL, "", None, None, verdict)
+
+
+def _stall_verdict(a_ms: float, b_ms: float) -> Change:
+    if max(a_ms, b_ms) > max(STALL_FACTOR * min(a_ms, b_ms), min(a_ms, b_ms) + STALL_MS):
+        return Change.SLOWER if b_ms > a_ms else Change.FASTER
+    return Change.SAME
+
+
+def _events(a: Recording, b: Recording) -> Iterator[ComparedRow]:
+    """The median stall of each event, for the lists that both runs have under the same conditions."""
+    later = {each.listed: each for each in tables_of(b.events)}
+    for pair in [(each, later[each.listed]) for each in tables_of(a.events) if each.listed in later]:
+        for system in [system for system in pair[0].systems if system in pair[1].systems]:
+            for number, command in enumerate(pair[0].listed.commands, 1):
+                if any(cost["left_out"] for each in pair for cost in each.costs(number, system)):
+                    continue
+                before, after = (each.median(number, system, "stall_ms") for each in pair)
+                verdict = Change.FEW if before is None or after is None else _stall_verdict(before, after)
+                what = f"{EVENT_STALL}event {number}, {command}"
+                yield ComparedRow(what, system, "ms", before or 0, after or 0, NO_INTERVAL, "", None, None, verdict)
 
 
 def _figure(key: FigureKey, system: str, a: Sequence[Figure], b: Sequence[Figure], rng: Random) -> ComparedRow:
@@ -269,7 +289,7 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
     if speeds[0] and speeds[1]:
         times = wording.number(statistics.ratio(speeds[1].median, speeds[0].median))
         yield f"The machine itself: a bare HTTP server did {times} × in B of A's rate."
-    peers = [row for row in rows if row.system != OURS and row.verdict in (Change.FASTER, Change.SLOWER)]
+    peers = [row for row in rows if row.system not in OUR_SYSTEMS and row.verdict in (Change.FASTER, Change.SLOWER)]
     if peers:
         yield f"Peers changed too, in {wording.count(len(peers), 'row')}: the machine was another one, or they are."
     for name, one, other in (("A", a, b), ("B", b, a)):
@@ -315,8 +335,8 @@ def _said(row: ComparedRow) -> str:
 def text(comparison: Comparison) -> str:
     """The whole of it, in lines for a terminal: the answer first."""
     slower = [row for row in comparison.rows if row.is_regression]
-    faster = [row for row in comparison.rows if row.system == OURS and row.verdict is Change.FASTER]
-    ours = sum(row.system == OURS for row in comparison.rows)
+    faster = [row for row in comparison.rows if row.system in OUR_SYSTEMS and row.verdict is Change.FASTER]
+    ours = sum(row.system in OUR_SYSTEMS for row in comparison.rows)
     answer = f"{OURS}: slower in {len(slower)}, faster in {len(faster)} of {ours} that both runs have"
     lines = [
         f"A: {comparison.a.name}",

@@ -15,6 +15,7 @@ import msgspec
 
 from dkv_harness.bench import caveats
 from dkv_harness.bench.charts import charts_of
+from dkv_harness.bench.events import policy, steady_load, tables
 from dkv_harness.errors import how_to_install
 from dkv_harness.measures import plots, recording, statistics, wording
 from dkv_harness.measures.measurements import Cell, Loop, Sample
@@ -173,6 +174,7 @@ def markdown(run: Recording, drawn: Sequence[Chart], why_no_plots: str = "") -> 
         f"> {abstract(run)}\n",
         f"**Question.** {run.manifest.get('question') or QUESTION}\n",
         *_tables(run),
+        *_event_tables(run),
         "## Caveats\n",
         "".join(f"- {sentence}\n" for sentence in caveats.caveats(run)) or "The samples themselves show none.\n",
         *_pictures(drawn, why_no_plots),
@@ -188,6 +190,7 @@ def _pictures(drawn: Sequence[Chart], why_not: str) -> Iterator[str]:
         return
     if drawn:
         yield "## Plots\n"
+    if not all(isinstance(chart, plots.Dots) for chart in drawn):
         yield "Marks are medians; whiskers go from the least to the greatest round.\n"
     for chart in drawn:
         alt = f"{chart.title}. {chart.finding}".replace("[", "(").replace("]", ")")
@@ -209,6 +212,32 @@ def _tables(run: Recording) -> Iterator[str]:
         yield figures
 
 
+def _event_tables(run: Recording) -> Iterator[str]:
+    if run.events:
+        yield "## Events\n"
+        yield (
+            f"{steady_load.RATE_PER_S} sets and as many gets a second on three nodes, each timed from its intended "
+            "start. Every system has its default timeouts and flushes each write. Each cell is `sets; gets`, as "
+            "medians of the rounds. After a failure, a stall lasts until a later request has succeeded. A get of "
+            "ZooKeeper is a sync and a read; one of NATS asks no majority.\n"
+        )
+        yield (
+            f"A column that names a client of dkv uses that client with its defaults. All others share one policy. "
+            f"{policy.DESCRIPTION}\n"
+        )
+    for table in tables.tables_of(run.events):
+        listed = table.listed
+        rounds = ", ".join(f"{wording.style(system).label} {table.rounds(system)}" for system in table.systems)
+        told = [f"Windows of {listed.window_s:g} s. Rounds: {rounds}."]
+        told += ["Links are cut and slowed in the kernel's network."] if listed.has_kernel_network else []
+        told += ["All data lie on FUSE disks, in the quiet window too."] if listed.has_fuse else []
+        yield f"### `{listed.title}`\n"
+        yield " ".join([*told, *table.left_out()]) + "\n"
+        for figure, heading in tables.FIGURES.items():
+            yield f"**{heading}**\n"
+            yield markdown_table(*table.grid(figure))
+
+
 def _usual() -> str:
     cell = wording.USUAL
     return f"values of {wording.size(cell.value_bytes)}, {cell.nodes} nodes, {cell.keys:,} keys"
@@ -218,6 +247,8 @@ def abstract(run: Recording) -> str:
     """What was measured, in a sentence or two; the index of all results shows it."""
     cells, figures = statistics.by_cell(run.samples), statistics.by_figure(run.figures)
     counts = {"cell": len(cells), "single figure": len(figures)}
+    lists = tables.tables_of(run.events)
+    counts["event"] = sum(len(table.listed.commands) for table in lists)
     measured = " and ".join(wording.count(count, what) for what, count in counts.items() if count) or "no measurement"
     rounds = f", {_rounds(run)}" if run.samples else ""
     told = f"{_systems(run)} in turn{rounds}: {_beside_builds(run) or measured}."
@@ -228,7 +259,7 @@ def abstract(run: Recording) -> str:
     for key, systems in figures.items():
         values = {system: spread(figure.value for figure in those) for system, those in systems.items()}
         return f"{told} {_shown(figure_label(key), values, f' {key.unit}'.rstrip())}"
-    return told
+    return " ".join([told, *(f"`{table.listed.title}`: {table.worst()}." for table in lists)])
 
 
 def _beside_builds(run: Recording) -> str:
@@ -259,6 +290,7 @@ def _shown(what: str, values: Mapping[str, Spread], unit: str) -> str:
 
 def _systems(run: Recording) -> str:
     found = {sample.system for sample in run.samples} | {figure.system for figure in run.figures}
+    found |= {row.system for row in run.events}
     if found and found <= {*wording.SHARDING}:
         return "dkv with one Raft group and with several"
     found -= {*wording.SHARDING}
@@ -351,6 +383,7 @@ def as_data(run: Recording) -> dict[str, Any]:
             for key, systems in statistics.by_figure(run.figures).items()
             for system, those in systems.items()
         ],
+        "events": [each for table in tables.tables_of(run.events) for each in table.data()],
         "caveats": list(caveats.caveats(run)),
     }
 

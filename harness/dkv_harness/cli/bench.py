@@ -16,7 +16,7 @@ from dkv_harness.cluster.ports import OFFSET_MAX
 from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json
 
-MATRICES = ("quick", "ycsb", "full", "shards", "none")
+MATRICES = ("quick", "ycsb", "full", "shards", "events", "none")
 LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
 _OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
 
@@ -40,6 +40,19 @@ _OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), h
 @click.option("--rounds", type=click.IntRange(1, 1000), default=5, show_default=True, help="Samples of each cell.")
 @click.option("--seconds", type=click.IntRange(1, 3600), default=4, show_default=True, help="Length of one sample.")
 @click.option("--only", multiple=True, metavar="WORDS", help="Narrow the matrix: see above. May be repeated.")
+@click.option(
+    "--events",
+    default="all",
+    show_default=True,
+    metavar="LIST",
+    help="Of --matrix events: churn, slow, all, commands with semicolons, or @FILE.",
+)
+@click.option(
+    "--clients",
+    default="common,AsyncClient",
+    show_default=True,
+    help="Of --matrix events, with commas: how dkv is loaded. common (as the peers), AsyncClient, Client; or none.",
+)
 @click.option("--figures", default="none", show_default=True, help="Groups of single figures, with commas, or all.")
 @click.option("--repetitions", type=click.IntRange(1), help="Of each figure (default: that of its group).")
 @click.option(
@@ -87,9 +100,13 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
     keys before and after balancing), per-node (a set and a batch with a group for each node), growth (3, 6 and 9 nodes
     with equal shares of a core). Its --build is a version whose one group is measured too.
 
+    --matrix events tells what each event of a list costs each system, under 300 sets and 300 gets a second. The lists
+    are those of Locust's --dkv-events. Here --seconds is the length of an event's window (8), and --rounds is 3.
+
     \b
     Examples:
       dkv-harness bench
+      dkv-harness bench --matrix events --events slow --against etcd,nats,zookeeper
       dkv-harness bench --matrix shards --only moves --only hot
       dkv-harness bench --against etcd,nats,zookeeper --matrix full --out results/evening
       dkv-harness bench --only "set 64c" --only "get* 64c" --rounds 9

@@ -7,6 +7,7 @@ computed again. Samples of one cell and one round were taken in turn, system by 
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import Any
 
 import msgspec
 
@@ -90,3 +91,23 @@ class Figure(msgspec.Struct, frozen=True, kw_only=True):
     keys: int = 0
     note: str = ""
     part: int = 1
+
+
+class EventList(msgspec.Struct, frozen=True):
+    """A list of events and the conditions under which it ran. Only rounds that agree in all of it share a table."""
+
+    title: str
+    """The list as it was typed, such as ``churn``."""
+    commands: tuple[str, ...]
+    window_s: float
+    has_kernel_network: bool
+    has_fuse: bool
+
+
+class EventRow(msgspec.Struct, frozen=True):
+    """What one event cost one system in one round. ``cost`` is an ``event_costs.document``."""
+
+    events: EventList
+    system: str
+    round: int
+    cost: dict[str, Any]

@@ -92,7 +92,20 @@ class Strip:
     rows: tuple[tuple[str, Spread], ...]
 
 
-Chart = Curves | Forest | Strip
+@dataclass(frozen=True, slots=True)
+class Dots:
+    """A row for each label, with a mark for each system. A system has a value or None for each label."""
+
+    stem: str
+    title: str
+    finding: str
+    x_label: str
+    labels: tuple[str, ...]
+    systems: tuple[tuple[str, tuple[float | None, ...]], ...]
+    log_x: bool
+
+
+Chart = Curves | Forest | Strip | Dots
 
 
 WIDTH_IN = 8.6
@@ -150,6 +163,8 @@ def _draw(chart: Chart) -> Figure:
             return _forest(chart)
         case Strip():
             return _strip(chart)
+        case Dots():
+            return _dots(chart)
 
 
 def _page(chart: Chart, body_in: float, left_in: float, head_in: float = HEAD_IN) -> tuple[Figure, Axes]:
@@ -212,7 +227,7 @@ def _line(axes: Axes, line: Line) -> None:
 def _legend(figure: Figure, axes: Axes) -> None:
     handles: Any
     handles, labels = axes.get_legend_handles_labels()
-    marks = [handle[0] for handle in handles]
+    marks = [handle[0] if isinstance(handle, tuple) else handle for handle in handles]  # without whiskers
     height_in = float(figure.get_size_inches()[1])
     figure.legend(
         marks, labels, loc="upper left", bbox_to_anchor=(0.1 / WIDTH_IN, 1 - 0.58 / height_in), ncols=LEGEND_COLUMNS,
@@ -283,6 +298,35 @@ def _strip(chart: Strip) -> Figure:
         axes.set_xlim(0, 1.05 * max(everything) or 1.0)
     axes.grid(axis="y", visible=False)
     _numbers(axes.xaxis, log)
+    return figure
+
+
+def _dots(chart: Dots) -> Figure:
+    """Each system has its own height within a row, so that equal values hide nothing. Infinity is an arrow."""
+    legend_rows = math.ceil(len(chart.systems) / LEGEND_COLUMNS)
+    figure, axes = _page(chart, 0.3 * len(chart.labels) + 0.1, 2.3, HEAD_IN + (legend_rows - 1) * 0.24)
+    for place, (system, values) in enumerate(chart.systems):
+        style, offset = wording.style(system), 0.7 * ((place + 0.5) / len(chart.systems) - 0.5)
+        points = [(value, row + offset) for row, value in enumerate(values) if value is not None]
+        finite = [(x, y) for x, y in points if math.isfinite(x)]
+        axes.plot(
+            [x for x, _ in finite], [y for _, y in finite], style.mark, color=style.light, markersize=6.5,
+            markeredgecolor=PAPER, markeredgewidth=0.5, label=style.label, zorder=3, clip_on=False,
+        )  # fmt: skip
+        for y in (y for x, y in points if math.isinf(x)):
+            axes.text(1, y, "→", color=style.light, va="center", transform=axes.get_yaxis_transform())
+    if chart.log_x:
+        axes.set_xscale("log")
+    else:
+        axes.set_xlim(left=0)
+    _numbers(axes.xaxis, chart.log_x)
+    axes.set_yticks(range(len(chart.labels)), chart.labels, fontsize=9.5, parse_math=False)
+    axes.set_yticks([row + 0.5 for row in range(len(chart.labels) - 1)], minor=True)
+    axes.set_ylim(len(chart.labels) - 0.5, -0.5)
+    axes.tick_params(axis="y", pad=8)
+    axes.grid(axis="y", which="major", visible=False)
+    axes.grid(axis="y", which="minor", visible=True)
+    _legend(figure, axes)
     return figure
 
 

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from dkv_harness.errors import Refused
-from dkv_harness.measures.measurements import Figure, Sample
+from dkv_harness.measures.measurements import EventRow, Figure, Sample
 
 CONTINUED = "continued"
 """Field of a manifest: what each part after the first says of itself."""
@@ -40,6 +40,7 @@ def _machine(manifest: Mapping[str, Any]) -> dict[str, Any]:
 
 
 MANIFEST, SAMPLES, FIGURES = "manifest.json", "samples.jsonl", "figures.jsonl"
+EVENT_ROWS = "event-rows.jsonl"
 
 Line = TypeVar("Line")
 
@@ -52,6 +53,7 @@ class Recording:
     manifest: Mapping[str, Any]
     samples: tuple[Sample, ...]
     figures: tuple[Figure, ...]
+    events: tuple[EventRow, ...] = ()
 
     @property
     def parts(self) -> Sequence[Mapping[str, Any]]:
@@ -74,7 +76,8 @@ class Recording:
 
 def read(run_directory: Path) -> Recording:
     """Raises Refused for a directory that is no benchmark's, and for lines that say something twice or wrongly."""
-    files = {name: path.read_bytes() for name in (SAMPLES, FIGURES) if (path := run_directory / name).is_file()}
+    names = (SAMPLES, FIGURES, EVENT_ROWS)
+    files = {name: path.read_bytes() for name in names if (path := run_directory / name).is_file()}
     if not files:
         raise Refused(f"{run_directory} is no benchmark's directory: it has neither {SAMPLES} nor {FIGURES}")
     path = run_directory / MANIFEST
@@ -83,10 +86,11 @@ def read(run_directory: Path) -> Recording:
         manifest = msgspec.convert(json.loads(path.read_bytes()), dict[str, Any]) if path.is_file() else {}
         samples = lines(files.get(SAMPLES, b""), Sample)
         figures = lines(files.get(FIGURES, b""), Figure)
+        events = lines(files.get(EVENT_ROWS, b""), EventRow)
     except (msgspec.MsgspecError, ValueError) as error:
         raise Refused(f"{run_directory} cannot be read: {str(error).rstrip('.')}. Nothing was written.") from error
     _refuse_twice(samples)
-    return Recording(run_directory.resolve().name, manifest, samples, figures)
+    return Recording(run_directory.resolve().name, manifest, samples, figures, events)
 
 
 def lines(data: bytes, kind: type[Line]) -> tuple[Line, ...]:
@@ -138,6 +142,8 @@ class RunFiles:
             self._manifest = {**earlier.manifest, CONTINUED: [*earlier.manifest.get(CONTINUED, ()), manifest]}
         self._number = 1 + len(self._manifest.get(CONTINUED, ()))
         self.taken = frozenset((sample.system, sample.cell, sample.round) for sample in samples)
+        self._events = earlier.events if earlier else ()
+        self.taken_events = frozenset((row.events, row.system, row.round) for row in self._events)
         self._rounds: dict[str, int] = {}
         for figure in figures:
             self._rounds[figure.name] = max(figure.round, self._rounds.get(figure.name, 0))
@@ -161,6 +167,11 @@ class RunFiles:
         """One line more."""
         number = figure.round + self._rounds.get(figure.name, 0)
         self._append(FIGURES, msgspec.structs.replace(figure, round=number, part=self._number))
+
+    def events(self, rows: Sequence[EventRow]) -> None:
+        """Add the rows of one round: all of them or none, so that ``taken_events`` names whole rounds only."""
+        self._events = (*self._events, *rows)
+        write_atomically(self.path / EVENT_ROWS, msgspec.json.Encoder().encode_lines(self._events))
 
     def note(self, name: str, value: Any) -> None:
         """A field of what this part says of itself."""

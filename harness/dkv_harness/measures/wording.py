@@ -109,6 +109,8 @@ def pressure(cell: Cell) -> str:
 
 
 OURS = "dkv"
+ASYNC_CLIENT, CLIENT = "dkv AsyncClient", "dkv Client"
+"""dkv through its own clients, in ``--matrix events``. There OURS is dkv under the policy that all systems share."""
 ETCD_GRPC, ETCD_JSON = "etcd-grpc", "etcd"
 """The gateway has the plain name in every run, so that ``compare`` never holds it against gRPC."""
 BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5, PER_NODE = SHARDING = (
@@ -134,6 +136,8 @@ class Style:
 
 SYSTEMS: dict[str, Style] = {
     "dkv": Style("dkv", "#c2410c", "#ff8a5c", "o"),
+    ASYNC_CLIENT: Style(ASYNC_CLIENT, "#946200", "#f0b44d", "P"),
+    CLIENT: Style(CLIENT, "#6b4fbb", "#b39df5", "h"),
     ETCD_GRPC: Style("etcd (gRPC)", "#0072b2", "#58b0ea", "D"),
     ETCD_JSON: Style("etcd (JSON)", "#5b8fb0", "#a5d6f7", "s"),
     "nats": Style("NATS", "#b0558a", "#e79cc6", "v"),

@@ -99,8 +99,8 @@ ROWS: Mapping[str, Sequence[str]] = {
 """A word of ``--against`` → the systems of a run that it stands for."""
 
 
-def _adapter(system: str, programs: Programs) -> Adapter:
-    """Raises Refused if the system is not installed, or cannot promise what the others do."""
+def adapter_of(system: str, programs: Programs) -> Adapter:
+    """The adapter with its default timeouts. Raises Refused if the system is missing, or cannot flush each write."""
     if system in ROWS["etcd"]:
         adapter: Adapter = Etcd([programs.etcd] if programs.etcd else (), {"quota_backend_bytes": QUOTA_BYTES})
     else:
@@ -121,7 +121,7 @@ def make(system: str, path: Path, count: int, programs: Programs) -> Contender:
             return DkvNodes(path, count, build, programs.port_offset)
     if system == OURS:
         return DkvNodes(path, count, this_build(programs.node_command), programs.port_offset)
-    return TUNED.get(system, AdaptedNodes)(system, _adapter(system, programs), path, count, programs.port_offset)
+    return TUNED.get(system, AdaptedNodes)(system, adapter_of(system, programs), path, count, programs.port_offset)
 
 
 def chosen(against: str, builds: Iterable[Build] = ()) -> tuple[str, ...]:
@@ -140,7 +140,7 @@ def present(systems: tuple[str, ...], programs: Programs) -> tuple[tuple[str, ..
     for system in systems:
         try:
             if system not in (OURS, *(build.name for build in programs.builds)):
-                _adapter(system, programs)
+                adapter_of(system, programs)
             here.append(system)
         except Refused as refusal:
             missing.append(f"{system} is left out: {refusal}")

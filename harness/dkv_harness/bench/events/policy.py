@@ -1,0 +1,129 @@
+"""``CommonPolicy`` is the one way of trying nodes that ``bench --matrix events`` uses for every system.
+
+Each system's own client hides or prolongs a fault in its own way. With one policy for all, a difference between two
+columns of the table is a difference between the servers. ``DESCRIPTION`` states the policy for a run's summary.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+
+from dkv_harness.system import NotApplied, Unknown
+from dkv_harness.systems.adapted import PROBE_KEY
+from dkv_harness.systems.adapted_client import FAILURES
+from dkv_harness.systems.adapter import Connection, Node
+
+TIMEOUT_S = 5.0
+"""For a request with all its attempts: the default of dkv's client."""
+ATTEMPT_S = 1.0
+"""For one node's answer. A set that waits for three flushes of the slow disk, at 200 ms each, still gets through."""
+PROBE_EVERY_S = 0.05
+"""Between two probes of a node that has failed. A stall is measured too long by at most this."""
+CONNECTIONS_MIN, CONNECTIONS_MAX = 32, 256
+"""To each node. The first are opened before the load, since a new session of ZooKeeper is a transaction. The most are
+a little more than a third of the load fills within ``ATTEMPT_S``."""
+
+DESCRIPTION = (
+    f"Requests go to the nodes in turn, and each node passes them on to its leader. A node that fails a request, or "
+    f"does not answer within {ATTEMPT_S:g} s, gets no more until it has acknowledged a probe, which is a set sent "
+    f"every {PROBE_EVERY_S * 1e3:g} ms. The request goes to the next node or waits for one, for up to {TIMEOUT_S:g} s."
+)
+
+Operation = Callable[[Connection], Awaitable[object]]
+
+
+class CommonPolicy:
+    """Sends operations that may be repeated to ``nodes``. ``connect`` opens a connection to one of them."""
+
+    def __init__(self, nodes: Sequence[Node], connect: Callable[[Node], Awaitable[Connection]]) -> None:
+        self._connect = connect
+        self._healthy = deque(nodes)
+        self._has_healthy = asyncio.Event()
+        self._idle = {node: deque[Connection]() for node in nodes}
+        self._slots = {node: asyncio.Semaphore(CONNECTIONS_MAX) for node in nodes}
+        self._probes: set[asyncio.Task[None]] = set()
+
+    async def open(self) -> None:
+        """Open the first connections. Raises what an adapter's ``connect`` raises."""
+        for node, idle in self._idle.items():
+            idle += await asyncio.gather(*(self._connect(node) for _ in range(CONNECTIONS_MIN)))
+
+    async def close(self) -> None:
+        """End the probes, and close every connection."""
+        for probe in self._probes:
+            probe.cancel()
+        await asyncio.gather(*self._probes, return_exceptions=True)
+        for idle in self._idle.values():
+            while idle:
+                idle.pop().close()
+
+    async def do(self, operation: Operation) -> None:
+        """Repeat the operation until a node acknowledges it. Raises Unknown after ``TIMEOUT_S``."""
+        code = "TIMEOUT"
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                while True:
+                    node = await self._next_node()
+                    if not (failure := await self._attempt(node, operation)):
+                        return
+                    code = failure
+                    if node in self._healthy:
+                        self._healthy.remove(node)
+                        self._spawn(self._probe_until_healthy(node))
+        except TimeoutError:
+            raise Unknown(code) from None
+
+    async def _next_node(self) -> Node:
+        while not self._healthy:
+            self._has_healthy.clear()
+            await self._has_healthy.wait()
+        self._healthy.rotate(-1)
+        return self._healthy[-1]
+
+    async def _attempt(self, node: Node, operation: Operation) -> str:
+        """Returns the code of the failure, or "" for success."""
+        try:
+            async with asyncio.timeout(ATTEMPT_S), self._slots[node]:
+                connection = await self._connection(node)
+                try:
+                    await operation(connection)
+                except BaseException:
+                    connection.close()  # A late reply must not be taken for that of the next request.
+                    raise
+                self._idle[node].append(connection)
+        except (NotApplied, Unknown) as error:
+            return error.code
+        except FAILURES as error:
+            return "TIMEOUT" if isinstance(error, TimeoutError) else "CONNECTION_LOST"
+        return ""
+
+    async def _connection(self, node: Node) -> Connection:
+        """The connection that has been idle longest, so that no session expires; else a new one."""
+        idle = self._idle[node]
+        while idle:
+            if (connection := idle.popleft()).is_open:
+                return connection
+            connection.close()
+        return await self._connect(node)
+
+    async def _probe_until_healthy(self, node: Node) -> None:
+        """Probes begin however many are still open, so that one that hangs does not hide the node's return."""
+        answered = asyncio.Event()
+
+        async def probe() -> None:
+            failure = await self._attempt(node, lambda connection: connection.write(PROBE_KEY, "serving"))
+            if not failure and not answered.is_set():
+                answered.set()
+                self._healthy.append(node)
+                self._has_healthy.set()
+
+        while not answered.is_set():
+            self._spawn(probe())
+            await asyncio.sleep(PROBE_EVERY_S)
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> None:
+        task = asyncio.create_task(work)
+        self._probes.add(task)
+        task.add_done_callback(self._probes.discard)

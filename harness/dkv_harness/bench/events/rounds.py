@@ -1,0 +1,225 @@
+"""Runs a list of events on each system in turn, round by round, and records a row for each event.
+
+Each system gets a new cluster for each round, with its default timeouts. All systems of a run suffer a fault by the
+same means: the kernel's network for links, and FUSE for disks. Such a means is there from the start if any event of the
+list needs it, so the quiet window pays for it too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import sys
+import tempfile
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from threading import Thread
+from typing import Any
+
+from dkv_harness.bench.events import steady_load
+from dkv_harness.bench.events.steady_load import Job, Via
+from dkv_harness.bench.run import WITH_JIT
+from dkv_harness.bench.runner import Runner, in_turn
+from dkv_harness.bench.systems import lineup
+from dkv_harness.bench.systems.dkv_nodes import DkvNodes
+from dkv_harness.bench.systems.lineup import Programs
+from dkv_harness.cluster.builds import Build, this_build
+from dkv_harness.cluster.process import module_command
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.disk import mounts
+from dkv_harness.errors import HarnessError, UsageError
+from dkv_harness.experiment import event_driver, event_list
+from dkv_harness.experiment.event_driver import EventDriver
+from dkv_harness.experiment.event_list import Event
+from dkv_harness.experiment.event_operators import NETWORK_VERBS, SystemOperator
+from dkv_harness.experiment.target import Target, adapted_target, dkv_target
+from dkv_harness.measures import event_costs, wording
+from dkv_harness.measures.event_costs import Cost
+from dkv_harness.measures.measurements import EventList, EventRow
+from dkv_harness.measures.wording import OURS
+from dkv_harness.systems import network_kernel, registry, relay
+from dkv_harness.systems.adapted import AdaptedSystem
+from dkv_harness.systems.adapter import Node
+from dkv_harness.systems.dkv import DkvSystem
+from dkv_harness.systems.network_kernel import KernelNetwork
+
+QUESTION = "What does each event cost the programs that use dkv and its peers?"
+NODES, ROUNDS, WINDOW_S = 3, 3, 8
+"""A window of 8 s outlasts the default election timeouts of dkv and etcd several times."""
+WARM_S, JIT_WARM_S = 1.0, 10.0
+"""Load before the quiet window. A JVM compiles a method after some thousand calls."""
+START_S = 8.0
+"""For the estimate: a cluster's start, its keys, its warm-up and its end."""
+SYSTEM_OF: Mapping[Via, str] = {
+    Via.COMMON: OURS,
+    Via.ASYNC_CLIENT: wording.ASYNC_CLIENT,
+    Via.CLIENT: wording.CLIENT,
+}
+"""What a run calls this build of dkv under each client."""
+CONNECTIONS_OF = {"zookeeper": "dkv_harness.systems.zookeeper:SyncReads"}
+"""Adapters that replace a system's usual one for the load. ZooKeeper's usual read sends a write before it, whereas
+programs and the other matrices send a sync."""
+
+
+def parse(text: str) -> tuple[Event, ...]:
+    """The events of ``--events``. Raises UsageError."""
+    try:
+        events = event_list.parse_events(text)
+        event_list.check_names(events, [f"n{number}" for number in range(1, NODES + 1)])
+    except ValueError as error:
+        raise UsageError(str(error).replace("--dkv-events", "--events")) from error
+    return events
+
+
+def chosen(clients: str, systems: Sequence[str]) -> tuple[str, ...]:
+    """The columns of the table: dkv once for each word of ``--clients``, then the others. Raises UsageError.
+
+    etcd has one column, because its adapter speaks JSON only.
+    """
+    words = [word.strip() for word in clients.split(",") if word.strip() not in ("", "none")]
+    if unknown := [word for word in words if word not in SYSTEM_OF]:
+        raise UsageError(f"--clients: there is no {unknown[0]!r}, only {', '.join(Via)} and none")
+    others = [wording.ETCD_JSON if system == wording.ETCD_GRPC else system for system in systems if system != OURS]
+    if not words and not others:
+        raise UsageError("nothing to measure: name --clients of dkv, or peers by --against")
+    return tuple(dict.fromkeys([*(SYSTEM_OF[Via(word)] for word in words), *others]))
+
+
+def minutes(events: Sequence[Event], window_s: float, systems: int, rounds: int) -> float:
+    """About how long a run takes if no event is left out."""
+    windows_s = (len(events) + 1) * (window_s + event_driver.LEAD_S) + max(event.at_s or 0 for event in events)
+    return systems * rounds * (START_S + windows_s) / 60
+
+
+def prepare_network(events: Sequence[Event]) -> bool:
+    """Whether the nodes will live in the kernel's network. If so, this process is first replaced by the same command
+    in a namespace of its own."""
+    if not any(event.verb in NETWORK_VERBS for event in events) or network_kernel.available() or relay.available():
+        return False
+    if not network_kernel.is_inside():
+        network_kernel.enter_namespace([*module_command("dkv_harness"), *sys.argv[1:]])
+    return True
+
+
+@dataclass(frozen=True)
+class EventRounds:
+    """One list on several systems. ``title`` is the list as it was typed."""
+
+    title: str
+    events: Sequence[Event]
+    window_s: float
+    programs: Programs
+    has_kernel: bool
+
+    async def measure(self, runner: Runner, systems: Sequence[str], rounds: int) -> None:
+        """Measure the rounds that the run does not have yet. A system that breaks does not end the others' rounds."""
+        has_fuse = any(event.verb == "slow-disk" for event in self.events) and mounts.available() is None
+        commands = tuple(map(str, self.events))
+        listed = EventList(self.title, commands, self.window_s, self.has_kernel, has_fuse)
+        turns = [(system, number) for number in range(1, rounds + 1) for system in in_turn(systems, number - 1)]
+        left = [turn for turn in turns if (listed, *turn) not in runner.files.taken_events]
+        if len(left) < len(turns):
+            runner.progress.say(
+                f"the run has {len(turns) - len(left)} of {len(turns)} rounds: they are not taken again"
+            )
+        with ExitStack() as stack:
+            kernel = KernelNetwork() if self.has_kernel else None
+            if kernel is not None:
+                stack.callback(kernel.close)
+            for place, (system, number) in enumerate(left):
+                what = f"{system}: events, round {number}"
+                runner.progress.begin(what, 60 * minutes(self.events, self.window_s, len(left) - place, 1))
+                async with runner.part(what):
+                    costs = await self._round(runner, system, kernel, has_fuse)
+                    runner.files.events(list(rows_of(listed, system, number, costs)))
+                    runner.progress.say("\n".join([what, *event_costs.lines(costs)]))
+                    if missed := [cost.error for cost in costs if cost.error]:
+                        raise HarnessError(f"{wording.count(len(missed), 'event')} did not happen: {missed[0]}")
+
+    async def _round(self, runner: Runner, name: str, kernel: KernelNetwork | None, has_fuse: bool) -> list[Cost]:
+        """Start a cluster, run the list under load, and stop it. Its folder is kept if something went wrong."""
+        runner.files.nodes.mkdir(exist_ok=True)
+        folder = Path(tempfile.mkdtemp(prefix=f"{name.replace(' ', '-')}-", dir=runner.files.nodes))
+        target, configuration = self._target(name, RunDir(folder), kernel, has_fuse)
+        runner.files.describe(f"{name}, {NODES} nodes", configuration)
+        try:
+            await target.system.start()
+            async with steady_load.running(_job(name, target)) as requests:
+                driver = await self._drive(target, lambda told: runner.progress.say(f"{name}: {told}"))
+        finally:
+            if kernel is not None:
+                await kernel.heal()
+            await target.system.stop()
+        if crashes := target.system.crashes():
+            runner.remark(f"{name}: {'; '.join(crashes)}. Its logs are in {folder}")
+        elif not any(window.error for window in driver.windows):
+            shutil.rmtree(folder, ignore_errors=True)
+        return event_costs.costs(requests, driver.windows)
+
+    def _target(
+        self, name: str, run_dir: RunDir, kernel: KernelNetwork | None, has_fuse: bool
+    ) -> tuple[Target, dict[str, str]]:
+        """The cluster, not yet started, and its version and durability for the manifest."""
+        means: dict[str, Any] = {"kernel": kernel, "fuse": has_fuse, "port_offset": self.programs.port_offset}
+        if (build := self._build(name)) is None:
+            adapter = lineup.adapter_of(name, self.programs)
+            target = adapted_target(AdaptedSystem(name, adapter, run_dir, NODES, **means), kernel)
+            return target, {"version": adapter.version(), "durability": adapter.durability}
+        target = dkv_target(DkvSystem(run_dir, NODES, node_command=build.command, **means))
+        configuration = {"version": build.version, "durability": DkvNodes.durability}
+        return replace(target, network=kernel or target.network), configuration
+
+    def _build(self, name: str) -> Build | None:
+        if name in SYSTEM_OF.values():
+            return this_build(self.programs.node_command)
+        return next((build for build in self.programs.builds if build.name == name), None)
+
+    async def _drive(self, target: Target, say: Callable[[str], None]) -> EventDriver:
+        """Run the blocking driver in a daemon thread, so that an interrupt need not wait for the end of a window."""
+        loop, ended = asyncio.get_running_loop(), asyncio.Event()
+        errors: list[HarnessError] = []
+
+        def wait(work: Coroutine[Any, Any, Any]) -> Any:
+            if ended.is_set():
+                work.close()
+                raise SystemExit  # The round was interrupted. This ends only the thread.
+            return asyncio.run_coroutine_threadsafe(work, loop).result()
+
+        def drive() -> None:
+            try:
+                driver.run()
+                operator.restore()
+            except HarnessError as error:
+                errors.append(error)
+            finally:
+                with suppress(RuntimeError):  # The loop is closed after an interrupt.
+                    loop.call_soon_threadsafe(ended.set)
+
+        operator = SystemOperator(target, wait)
+        driver = EventDriver(self.events, operator, say, self.window_s)
+        Thread(target=drive, name="events", daemon=True).start()
+        try:
+            await ended.wait()
+        finally:
+            ended.set()
+        if errors:
+            raise errors[0]
+        return driver
+
+
+def _job(name: str, target: Target) -> Job:
+    system, warm_s = target.system, JIT_WARM_S if name in WITH_JIT else WARM_S
+    if isinstance(system, AdaptedSystem):
+        return Job(CONNECTIONS_OF.get(name, name), system.layout, Via.COMMON, warm_s)
+    assert isinstance(system, DkvSystem), f"{name} has no adapter, so it is a build of dkv"
+    addresses = (node.rest.rpartition(":") for node in system.roster.nodes)
+    nodes = [Node(number, host, int(port)) for number, (host, _, port) in enumerate(addresses, 1)]
+    return Job(registry.DKV, nodes, next((via for via in Via if SYSTEM_OF[via] == name), Via.COMMON), warm_s)
+
+
+def rows_of(listed: EventList, system: str, number: int, costs: Sequence[Cost]) -> Iterator[EventRow]:
+    """The rows that a run keeps of round ``number``, the quiet window's first."""
+    for place, cost in enumerate(costs):
+        yield EventRow(listed, system, number, event_costs.document(place, cost, costs[0].window.from_s))

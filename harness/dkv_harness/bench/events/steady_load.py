@@ -1,0 +1,194 @@
+"""The load of ``bench --matrix events``: sets and gets at a constant rate, each timed from its intended start.
+
+It runs in a process of its own, so that the threads that carry out events and relay packets do not delay it. The
+process reads a ``Job`` as one line of JSON, prints a line when it is warm, and makes load until its standard input
+closes. Then it prints every request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, suppress
+from enum import StrEnum
+from functools import partial
+
+import msgspec
+import uvloop
+
+from dkv.client import AsyncClient, Client, DkvError
+from dkv_harness.bench import dialects
+from dkv_harness.bench.events.policy import CommonPolicy
+from dkv_harness.bench.generator_process import SLACK_S
+from dkv_harness.bench.matrix import KEYS
+from dkv_harness.bench.openloop import PeriodicTimer
+from dkv_harness.bench.traffic import key
+from dkv_harness.cluster.process import die_with_parent, module_command, without_settings
+from dkv_harness.errors import HarnessError
+from dkv_harness.measures.event_costs import Request, RequestLog
+from dkv_harness.system import NotApplied, Unknown, Version
+from dkv_harness.systems import registry
+from dkv_harness.systems.adapter import Connection, Node
+from dkv_harness.systems.connections import HttpConnection
+
+RATE_PER_S = 300
+"""Of sets, and of gets: so little that no system is busy, and enough for a request every few milliseconds."""
+VALUE = "v" * 16
+FILLERS = 16
+"""Sets in flight while the keys are written before the load."""
+THREADS_MAX = 1_024
+"""That share one ``Client``. Further calls wait for a thread, which their latency contains."""
+
+
+class Via(StrEnum):
+    """What sends the requests: the policy that all systems share, or one of dkv's clients with its defaults."""
+
+    COMMON = "common"
+    ASYNC_CLIENT = "AsyncClient"
+    CLIENT = "Client"
+
+
+class Job(msgspec.Struct, frozen=True):
+    """``adapter`` is a name for ``registry.find``, or dkv. The load runs for ``warm_s`` before it is reported warm."""
+
+    adapter: str
+    nodes: Sequence[Node]
+    via: Via
+    warm_s: float
+
+
+@asynccontextmanager
+async def running(job: Job) -> AsyncIterator[list[Request]]:
+    """Make the load during the block. The list that is yielded is filled when the block ends. Raises HarnessError."""
+    process = await asyncio.create_subprocess_exec(
+        *module_command(__name__),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        env=without_settings(os.environ),
+        preexec_fn=die_with_parent(os.getpid()),
+    )
+    assert process.stdin is not None, "the pipe was asked for"
+    assert process.stdout is not None, "the pipe was asked for"
+
+    async def result() -> list[Request]:
+        told, errors = await asyncio.wait_for(process.communicate(b""), SLACK_S)
+        if process.returncode:
+            said = errors.decode(errors="replace").strip()[-2000:] or "nothing"
+            raise HarnessError(f"the load generator ended with {process.returncode}; it said: {said}")
+        return msgspec.json.decode(told, type=list[Request])
+
+    try:
+        process.stdin.write(msgspec.json.encode(job) + b"\n")
+        is_warm = await asyncio.wait_for(process.stdout.readline(), job.warm_s + SLACK_S)
+        requests = [] if is_warm else await result()
+        yield requests
+        process.stdin.close()
+        requests += await result()
+    except TimeoutError:
+        raise HarnessError(f"the load generator did not answer within {SLACK_S:g} s") from None
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
+
+
+class DkvConnection(HttpConnection):
+    """A connection to one node of dkv, as an adapter has it. A follower is asked to forward writes."""
+
+    async def read(self, key: str) -> Version:
+        return await self._call(dialects.DkvDialect().get(key, dialects.LINEARIZABLE))
+
+    async def write(self, key: str, value: str) -> Version:
+        return await self._call(dialects.DkvDialect().set(key, value, anywhere=True))
+
+    async def _call(self, request: dialects.Request) -> Version:
+        status, reply = await self.json(request.method, request.path, msgspec.Raw(request.body))
+        if status != 200:
+            raise Unknown(f"status {status}")
+        return Version(reply["val"], reply["revision"])
+
+
+Send = Callable[[str, bool], Awaitable[object]]
+"""Takes a key and whether to set it. Raises DkvError, NotApplied or Unknown."""
+
+
+@asynccontextmanager
+async def _sender(job: Job) -> AsyncIterator[Send]:
+    addresses = [node.address for node in job.nodes]
+    if job.via is Via.ASYNC_CLIENT:
+        async with AsyncClient(addresses) as client:
+            yield lambda name, is_write: client.set(name, VALUE) if is_write else client.get(name)
+    elif job.via is Via.CLIENT:
+        with Client(addresses) as blocking, ThreadPoolExecutor(THREADS_MAX) as threads:
+            call = partial(asyncio.get_running_loop().run_in_executor, threads)
+            yield lambda name, is_write: call(blocking.set, name, VALUE) if is_write else call(blocking.get, name)
+    else:
+        adapter = None if job.adapter == registry.DKV else registry.find(job.adapter)()
+
+        async def connect(node: Node) -> Connection:
+            return await (adapter.connect(node, job.nodes) if adapter else DkvConnection.open(node.host, node.port))
+
+        policy = CommonPolicy(job.nodes, connect)
+        try:
+            await policy.open()
+            yield lambda name, is_write: policy.do(lambda to: to.write(name, VALUE) if is_write else to.read(name))
+        finally:
+            await policy.close()
+
+
+async def offer(send: Send, until: Awaitable[object]) -> list[Request]:
+    """Begin a set and a get in turn at their intended times, until ``until`` is done. Every request is awaited."""
+    log, period_s, began_s, begun = RequestLog(), 1 / (2 * RATE_PER_S), time.time(), 0
+
+    async def request(number: int) -> None:
+        intended_s, is_write, code = began_s + number * period_s, number % 2 == 0, ""
+        try:
+            await send(key(number // 2 % KEYS), is_write)
+        except (DkvError, NotApplied, Unknown) as error:
+            code = error.code
+        log.note(intended_s, time.time() - intended_s, is_write, code)
+
+    def begin_due() -> None:
+        nonlocal begun
+        while began_s + begun * period_s <= time.time():
+            requests.create_task(request(begun))
+            begun += 1
+
+    async with asyncio.TaskGroup() as requests:
+        timer = PeriodicTimer(period_s * 1e9, begin_due)
+        try:
+            await until
+        finally:
+            timer.close()
+    return log.requests()
+
+
+async def _work(job: Job) -> list[Request]:
+    names = map(key, range(KEYS))
+
+    async def fill() -> None:
+        for name in names:
+            await send(name, True)
+
+    async def until_input_closes() -> None:
+        await asyncio.sleep(job.warm_s)
+        print("warm", flush=True)
+        await asyncio.to_thread(sys.stdin.buffer.read)
+
+    async with _sender(job) as send:
+        await asyncio.gather(*(fill() for _ in range(FILLERS)))
+        gc.freeze()  # A full collection over the imported modules would be a stall of the generator's own.
+        return await offer(send, until_input_closes())
+
+
+if __name__ == "__main__":
+    sys.stdout.buffer.write(
+        msgspec.json.encode(uvloop.run(_work(msgspec.json.decode(sys.stdin.buffer.readline(), type=Job))))
+    )

@@ -1,0 +1,138 @@
+"""The tables and charts of a run's events, for ``summary`` and ``compare``: medians of the rounds. Pure."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from statistics import median
+from typing import Any
+
+from dkv_harness.measures import wording
+from dkv_harness.measures.event_costs import SLOW_S
+from dkv_harness.measures.measurements import EventList, EventRow
+from dkv_harness.measures.plots import Dots
+
+KINDS = ("writes", "reads")
+FIGURES = {
+    "stall_ms": "Longest stall, ms",
+    "slow_per_cent": f"Requests that failed or took over {SLOW_S * 1e3:g} ms, %",
+    "median_recovery_ms": "From the command until the median is within twice the quiet one, ms",
+    "p50_ms": "Median latency, ms",
+    "failed": "Requests that failed",
+}
+"""The fields of ``event_costs.KindCost`` that get a table, and their headings."""
+LEFT_OUT, MISSED = "left out", "missed"
+
+
+@dataclass(frozen=True)
+class EventTable:
+    """All rounds of one list. An event is known by its number in the list, where 0 is the quiet window."""
+
+    listed: EventList
+    rows: Sequence[EventRow]
+
+    @property
+    def systems(self) -> list[str]:
+        return sorted({row.system for row in self.rows}, key=wording.order)
+
+    @property
+    def commands(self) -> list[str]:
+        return ["quiet", *self.listed.commands]
+
+    def rounds(self, system: str) -> int:
+        return len({row.round for row in self.rows if row.system == system})
+
+    def costs(self, number: int, system: str) -> list[dict[str, Any]]:
+        """The event's cost in each round."""
+        return [row.cost for row in self.rows if row.system == system and row.cost["number"] == number]
+
+    def median(self, number: int, system: str, figure: str, kind: str | None = None) -> float | None:
+        """The median over the rounds that have the figure: of one kind of requests, or else of all."""
+        parts = (cost[kind] if kind else cost for cost in self.costs(number, system))
+        values = [part[figure] for part in parts if part and part[figure] is not None]
+        return median(math.inf if value == "never" else value for value in values) if values else None
+
+    def text(self, number: int, system: str, figure: str) -> str:
+        """One cell of a table: ``sets; gets``, or why there is no figure."""
+        costs = self.costs(number, system)
+        if all(cost["left_out"] for cost in costs):
+            return LEFT_OUT
+        if all(cost["error"] for cost in costs):
+            return MISSED
+        return "; ".join(_text(self.median(number, system, figure, kind)) for kind in KINDS)
+
+    def grid(self, figure: str) -> tuple[list[str], list[list[str]]]:
+        """The head and the rows of one figure's table, for ``markdown_table``."""
+        head = ["event", *(f" {wording.style(system).label}" for system in self.systems)]
+        return head, [
+            [command, *(self.text(number, system, figure) for system in self.systems)]
+            for number, command in enumerate(self.commands)
+        ]
+
+    def left_out(self) -> Iterator[str]:
+        """A sentence for each system and reason, which names the events that the system did not get."""
+        commands: dict[tuple[str, str], dict[str, None]] = {}
+        for row in self.rows:
+            if reason := row.cost["left_out"]:
+                commands.setdefault((row.system, reason), {})[f"`{row.cost['command']}`"] = None
+        for (system, reason), those in commands.items():
+            yield f"Left out for {wording.style(system).label}: {', '.join(those)} ({reason})."
+
+    def worst(self) -> str:
+        """Each system's longest stall, among the events that all systems have."""
+        stalls = [
+            [self.median(number, system, "stall_ms") for system in self.systems]
+            for number in range(1, len(self.commands))
+        ]
+        common = [row for row in stalls if None not in row]
+        told = (
+            f"{wording.style(system).label} {_text(max(row[place] or 0.0 for row in common))}"
+            for place, system in enumerate(self.systems)
+        )
+        return f"Longest stall in ms: {', '.join(told)}" if common else "No event was measured on all systems"
+
+    def data(self) -> Iterator[dict[str, Any]]:
+        """The medians for programs, one object for each event and system. An infinite figure is "never"."""
+        for number, command in enumerate(self.commands):
+            for system in self.systems:
+                medians = {kind: {name: self.median(number, system, name, kind) for name in FIGURES} for kind in KINDS}
+                yield {"list": self.listed.title, "number": number, "command": command, "system": system} | {
+                    kind: {name: "never" if value == math.inf else value for name, value in figures.items()}
+                    for kind, figures in medians.items()
+                }
+
+
+def _text(value: float | None) -> str:
+    if value is None:
+        return wording.NOTHING
+    return "never" if value == math.inf else f"{value:,.0f}" if value >= 10 else f"{round(value, 1):g}"
+
+
+def tables_of(rows: Iterable[EventRow]) -> list[EventTable]:
+    """A table for each list, in the order in which the lists were first run."""
+    by_list: dict[EventList, list[EventRow]] = {}
+    for row in rows:
+        by_list.setdefault(row.events, []).append(row)
+    return [EventTable(listed, those) for listed, those in by_list.items()]
+
+
+def charts(rows: Iterable[EventRow]) -> Iterator[Dots]:
+    """For each list, the longest stall and the share of slow requests of each event and system."""
+    for place, table in enumerate(tables_of(rows), 1):
+        slow = "Sets and gets together, each timed from its intended start"
+        for figure, stem, finding in (("stall_ms", "stalls", table.worst()), ("slow_per_cent", "slow", slow)):
+            columns = {
+                system: tuple(table.median(number, system, figure) for number in range(len(table.commands)))
+                for system in table.systems
+            }
+            title, _, unit = FIGURES[figure].rpartition(", ")
+            yield Dots(
+                f"events-{place}-{stem}",
+                f"{title}, by event",
+                finding,
+                f"{unit}, median of the rounds",
+                tuple(table.commands),
+                tuple(columns.items()),
+                log_x=figure == "stall_ms",
+            )
