@@ -31,10 +31,9 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from dkv_harness.bench import wrk
-
 import dkv
 from dkv.client import Client
+from tests.benchmarks import wrk
 from tests.benchmarks.recovery import BATCH, NEVER, cluster, fill
 from tests.benchmarks.switching_node import SLOT_S, Mark, keeps_order, marks
 from tests.system.testbed import PATIENCE_S, Testbed

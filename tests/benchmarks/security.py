@@ -32,13 +32,13 @@ from pathlib import Path
 
 import msgspec
 import psutil
-from dkv_harness.bench import wrk
 from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.traffic import Traffic, key
 from dkv_harness.cluster.process import die_with_parent
 
 import dkv
 from dkv.client import Client
+from tests.benchmarks import wrk
 from tests.pki import Pki
 from tests.system.processes import PATIENCE_S, Process, eventually
 

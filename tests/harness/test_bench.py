@@ -17,7 +17,6 @@ RUN = ("bench", "--against", "none", "--only", "set 1c", "--rounds", "1", "--sec
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(shutil.which("wrk") is None, reason="no wrk on PATH (Debian: wrk)")
 def test_a_run_and_a_comparison_with_itself(harness: Harness, tmp_path: Path) -> None:
     """Beside the same dkv as another build, which is a peer like any other."""
     out, other = tmp_path / "result", tmp_path / "other"
@@ -56,6 +55,10 @@ def test_a_run_and_a_comparison_with_itself(harness: Harness, tmp_path: Path) ->
         (("--matrix", "none"), "nothing to measure"),
         (("--matrix", "shards", "--against", "etcd"), "leave out --against"),
         (("--matrix", "shards", "--only", "speed"), "no part called 'speed'"),
+        (("--events", "churn"), "--events belongs to --matrix events"),
+        (("--matrix", "events", "--events", "kill n7"), "--events: 'kill n7': there is no n7"),
+        (("--matrix", "events", "--clients", "curl"), "there is no 'curl'"),
+        (("--matrix", "events", "--only", "set"), "leave out --only"),
         (("--rounds", "0"), "--rounds"),
         (("--build", "/dev"), "--build /dev: no dkv is there"),
     ],

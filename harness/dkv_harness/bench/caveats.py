@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from dkv_harness.bench import control_groups, machine
 from dkv_harness.bench.machine import PAUSES
+from dkv_harness.bench.matrix import YCSB_RECORD_BYTES
 from dkv_harness.measures import statistics, wording
 from dkv_harness.measures.measurements import Cell, Loop, Sample
 from dkv_harness.measures.recording import Recording
@@ -14,6 +15,9 @@ from dkv_harness.measures.wording import count, number, place
 
 GENERATOR_BUSY_CORES = 0.8
 """Of the one core that a generator with one thread has: above, what is measured may be the generator."""
+
+GENERATOR_FACTOR = 3.0
+"""A caveat names each peer whose operations cost the generator over so many times the processor time of dkv's."""
 
 SPREAD_WIDE = 0.30
 """From least to greatest, of the median: the machine changed more than most systems differ."""
@@ -55,8 +59,38 @@ def caveats(recording: Recording) -> tuple[str, ...]:
         _closed(blocks),
         _unconfirmed(blocks),
         _shares(recording),
+        _earlier_ycsb(blocks),
+        _generator_costs(blocks),
     )
     return tuple(sentence for sentence in told if sentence)
+
+
+def _earlier_ycsb(blocks: Sequence[Block]) -> str:
+    if not any(cell.operation.startswith("ycsb-") and cell.value_bytes != YCSB_RECORD_BYTES for cell, _, _ in blocks):
+        return ""
+    return (
+        "The cells called YCSB have only its mixes, so they cannot stand beside YCSB's figures: values are small, keys "
+        "are more skewed, and a read-modify-write counts twice."
+    )
+
+
+def _generator_costs(blocks: Sequence[Block]) -> str:
+    """The generator shares the nodes' cores, so a peer whose requests cost it more has less of them left."""
+    costs_us = {
+        (cell, system): spread(1e6 * each.generator_cores / each.rate_per_s for each in samples).median
+        for cell, system, samples in blocks
+        if cell.loop is Loop.CLOSED and all(each.completed for each in samples)
+    }
+    worst: dict[str, tuple[float, Cell]] = {}
+    for (cell, system), cost_us in costs_us.items():
+        factor = cost_us / ours_us if (ours_us := costs_us.get((cell, wording.OURS))) else 0.0
+        if factor > worst.get(system, (GENERATOR_FACTOR, cell))[0]:
+            worst[system] = factor, cell
+    told = "; ".join(
+        f"{wording.style(system).label} up to {number(factor)} times ({place(cell)})"
+        for system, (factor, cell) in worst.items()
+    )
+    return told and f"An operation cost the generator more than one of dkv did, which lowers a peer's rate: {told}."
 
 
 def _broken_off(recording: Recording) -> Iterator[str]:

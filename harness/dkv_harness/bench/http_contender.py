@@ -1,4 +1,4 @@
-"""``HttpContender`` is the base of contenders with a JSON API. It chooses among three generators."""
+"""``HttpContender`` is the base of contenders with a JSON API. It has a closed and an open loop."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from dkv_harness.bench import closed_loop, openloop, wrk
+from dkv_harness.bench import closed_loop, openloop
 from dkv_harness.bench.contenders import STATUS_S, Contender, Unmeasurable
 from dkv_harness.bench.dialects import NONE, Request
 from dkv_harness.bench.generator_process import LoadResult
@@ -22,9 +22,6 @@ TRIED_AMONG = 100
 """Of an order: what comes later may depend on what goes before it."""
 VERB = re.compile(rb'\{"cmd":"\w+"')
 """By which dkv's bodies tell a set from a get; the others' differ by their path."""
-WRK_CONNECTIONS = range(2, 257)
-"""With a request on each of so many, wrk takes least of the cores that the nodes need. With more, its connecting would
-be much of a short block. A lone request is timed by the generator that the peers have, whose delay is then in all."""
 
 
 class HttpContender(Contender):
@@ -41,9 +38,7 @@ class HttpContender(Contender):
         return reply is not None and reply.status == 200
 
     def generator(self, cell: Cell, connections: int) -> str:
-        if cell.loop is Loop.OPEN:
-            return openloop.NAME
-        return wrk.version() if _suits_wrk(cell, connections) else closed_loop.NAME
+        return openloop.NAME if cell.loop is Loop.OPEN else closed_loop.NAME
 
     async def load(
         self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float, connections: int
@@ -53,8 +48,6 @@ class HttpContender(Contender):
             await asyncio.to_thread(self._try, address, traffic)
         if cell.loop is Loop.OPEN:
             return await openloop.load(addresses, connections, traffic, duration_s, cell.offered_per_s)
-        if _suits_wrk(cell, connections) and duration_s >= 1:  # wrk knows whole seconds only.
-            return await wrk.load(addresses, connections, traffic, duration_s)
         return await closed_loop.load(Http1Wire, addresses, cell.connections, connections, traffic, duration_s)
 
     def _try(self, address: str, traffic: Traffic) -> None:
@@ -81,11 +74,6 @@ class HttpContender(Contender):
             pairs = ([(name, values.of(name)) for name in chunk] for chunk in chunks)
             requests = (self.dialect.batch(each, anywhere=True) for each in pairs)  # the leader may change meanwhile
         await fill(self.address(leader.name), requests)
-
-
-def _suits_wrk(cell: Cell, connections: int) -> bool:
-    """wrk's own pipelining sends a burst and waits for all of it, so it is never used."""
-    return connections == cell.connections and connections in WRK_CONNECTIONS
 
 
 def _kind(request: Request) -> tuple[str, bytes]:

@@ -20,9 +20,10 @@ from types import TracebackType
 import psutil
 
 from dkv.runtime import linux
-from dkv_harness.bench import traffic, wrk
+from dkv_harness.bench import closed_loop, traffic
 from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.matrix import BUSY
+from dkv_harness.bench.wires.http1 import Http1Wire
 from dkv_harness.cluster.process import die_with_parent, module_command
 from dkv_harness.errors import HarnessError
 from dkv_harness.measures.measurements import Cell
@@ -104,7 +105,7 @@ async def calibrating(files: RunFiles) -> AsyncIterator[Callable[[], Awaitable[N
     async with _serving() as address:
 
         async def measure() -> None:
-            counted = await wrk.load([address], CELL.connections, load, SECONDS)
+            counted = await closed_loop.load(Http1Wire, [address], BUSY, BUSY, load, SECONDS)
             rates.append(round(counted.completed / counted.duration_s, 1))
             files.note(FIELD, rates)
 

@@ -9,6 +9,8 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from fnmatch import fnmatchcase
 
+import msgspec
+
 from dkv_harness.bench.dialects import LINEARIZABLE, NONE
 from dkv_harness.errors import UsageError
 from dkv_harness.measures.measurements import Cell, Loop
@@ -19,6 +21,9 @@ BUSY = 64
 """Requests in flight where one number has to do: from here on processor time decides, and no longer the disk."""
 KEYS, MANY_KEYS = 1_000, 1_000_000
 KIB = 1_024
+YCSB_RECORD_BYTES = 1_000
+"""YCSB's ten fields of 100 bytes. Runs from before these cells had YCSB's skew have values of 16 bytes, so their cells
+are other cells, and ``compare`` never judges one definition by the other."""
 BATCH = 100
 PAGE = 100
 """Keys of one page of a scan."""
@@ -160,7 +165,8 @@ def _get(
 
 
 def _mix(operation: str) -> Cell:
-    return Cell(operation=operation, target="leader", connections=BUSY, level=LINEARIZABLE)
+    cell = Cell(operation=operation, target="leader", connections=BUSY, level=LINEARIZABLE)
+    return msgspec.structs.replace(cell, value_bytes=YCSB_RECORD_BYTES) if operation in ycsb.WORKLOADS else cell
 
 
 def _batch(connections: int) -> Cell:

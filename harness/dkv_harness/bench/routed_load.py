@@ -1,4 +1,4 @@
-"""This generator is a closed loop that sends each key to its slot's leader, which wrk cannot do. ``sharding`` uses it.
+"""This generator is a closed loop that sends each key to its slot's leader. ``sharding`` uses it.
 
 It follows redirects as every HTTP client does, and retries nothing else: any other reply but 200 is a failure. All
 clients draw from one sequence of keys, so a slow node gets its full share and holds up the others, as in real use.

@@ -58,6 +58,7 @@ async def measure(
     before = await asyncio.to_thread(machine.cpu_s, pids)
     counted = await contender.load(cell, load, contender.targets(cell, leader), duration_s, connections)
     after = await asyncio.to_thread(machine.cpu_s, pids)
+    counted = msgspec.structs.replace(counted, completed=round(counted.completed * load.counted_share))
     return BlockResult(counted, machine.cores(before, after, counted.duration_s), load_average, connections)
 
 
@@ -264,7 +265,7 @@ async def load_settled(
         if before is None or now is None:
             return measured, started_s, ""
         counted = measured.counted
-        # A failed request may be two packets of ZooKeeper; and wrk leaves one request behind on each connection.
+        # A failed request may be two packets of ZooKeeper, and its farewell is one more on each connection.
         unsure = 2 * counted.failed + measured.connections
         flaw = fairness.disagreement(now - before, counted.replies, unsure, may_relay=len(targets) > 1)
         return replace(measured, served=now - before), started_s, flaw

@@ -9,16 +9,15 @@ from __future__ import annotations
 import zlib
 from bisect import bisect
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from dkv_harness.bench.dialects import Dialect, FullDialect, Request
 from dkv_harness.bench.matrix import BATCH, PAGE, READS_PER_CENT, TXN_KEYS, kind
 from dkv_harness.measures.measurements import Cell
-from dkv_harness.workloads import ycsb
-from dkv_harness.workloads.ycsb import Operation
-from dkv_harness.workloads.zipf import Zipf
+from dkv_harness.workloads import ycsb, zipfian
+from dkv_harness.workloads.ycsb import Distribution, Operation
 
 if TYPE_CHECKING:
     import random
@@ -40,11 +39,8 @@ class Traffic:
 
     requests: tuple[Request, ...]
     order: tuple[int, ...]
-
-    def part(self, number: int, parts: int) -> Traffic:
-        """The same load begun elsewhere, so that generators beside each other do not send the same keys."""
-        start = len(self.order) * number // parts
-        return Traffic(self.requests, self.order[start:] + self.order[:start])
+    counted_share: float = 1.0
+    """The share of the requests that count as operations. As in YCSB, a read-modify-write is two and counts once."""
 
 
 class _Writer:
@@ -106,7 +102,8 @@ def generate(cell: Cell, dialect: Dialect, rng: random.Random) -> Traffic:
                 writer.append(f"scan-{limit}", name, partial(cast("FullDialect", dialect).scan, name, limit))
             else:
                 (get if action is Operation.READ else put)(name)
-    elif operation in READS_PER_CENT:
+        return replace(writer.done(), counted_share=DRAWS / len(writer.order))
+    if operation in READS_PER_CENT:
         for place in range(DRAWS):
             (get if rng.random() * 100 < READS_PER_CENT[operation] else put)(key(place % cell.keys))
     else:
@@ -141,11 +138,20 @@ def _wide(cell: Cell, dialect: FullDialect, values: Values, rng: random.Random) 
 
 def _ycsb(workload: ycsb.Workload, keys: int, rng: random.Random) -> Iterator[tuple[Operation, str, int]]:
     """Each request's operation, its key, and the length of a scan. A read-modify-write is two requests."""
-    zipf, prefix = Zipf(keys, ycsb.THETA), f"new{rng.randrange(10**6):06d}-"  # An earlier block has inserted others.
+    mark = f"-new{rng.randrange(10**6):06d}-"  # An earlier block has inserted others.
     inserted_at: list[int] = []
+    room = keys + 2 * DRAWS * workload.per_cent.get(Operation.INSERT, 0) // 100  # YCSB's: twice the expected inserts
 
     def name(record: int) -> str:
-        return key(record) if record < keys else f"{prefix}{record - keys:06d}"
+        """An inserted record lies anywhere among the others, where scans meet it."""
+        return key(record) if record < keys else f"{key(zipfian.scrambled(record) % keys)}{mark}{record}"
+
+    def drawn(there: int) -> int:
+        if workload.distribution is Distribution.LATEST:
+            return there - 1 - zipfian.rank(there, rng)
+        while (record := zipfian.scrambled(zipfian.rank(zipfian.SCRAMBLED_RANKS, rng)) % room) >= there:
+            pass  # As YCSB does. At least ``keys`` of ``room`` records are there, so this ends after a few draws.
+        return record
 
     for place in range(DRAWS):
         action = workload.operation(rng)
@@ -153,7 +159,7 @@ def _ycsb(workload: ycsb.Workload, keys: int, rng: random.Random) -> Iterator[tu
             yield action, name(keys + len(inserted_at)), 0
             inserted_at.append(place)
             continue
-        chosen = name(workload.record(zipf.draw(rng), keys, bisect(inserted_at, place - RECENT_AFTER)))
+        chosen = name(drawn(keys + bisect(inserted_at, place - RECENT_AFTER)))
         if action is Operation.READ_MODIFY_WRITE:
             yield from ((Operation.READ, chosen, 0), (Operation.UPDATE, chosen, 0))
         else:

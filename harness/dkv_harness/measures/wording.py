@@ -136,8 +136,8 @@ class Style:
 
 SYSTEMS: dict[str, Style] = {
     "dkv": Style("dkv", "#c2410c", "#ff8a5c", "o"),
-    ASYNC_CLIENT: Style(ASYNC_CLIENT, "#946200", "#f0b44d", "P"),
-    CLIENT: Style(CLIENT, "#6b4fbb", "#b39df5", "h"),
+    ASYNC_CLIENT: Style(ASYNC_CLIENT, "#a17c00", "#f5d547", "P"),
+    CLIENT: Style(CLIENT, "#7e22ce", "#d8b4fe", "p"),
     ETCD_GRPC: Style("etcd (gRPC)", "#0072b2", "#58b0ea", "D"),
     ETCD_JSON: Style("etcd (JSON)", "#5b8fb0", "#a5d6f7", "s"),
     "nats": Style("NATS", "#b0558a", "#e79cc6", "v"),

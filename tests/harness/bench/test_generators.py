@@ -6,12 +6,14 @@ import asyncio
 import random
 import re
 import struct
+from collections import Counter
 from collections.abc import Callable
 from typing import Any, ClassVar
 
 import pytest
 from dkv_harness.bench import closed_loop, openloop
 from dkv_harness.bench.dialects import LINEARIZABLE, DkvDialect
+from dkv_harness.bench.generator_process import divided
 from dkv_harness.bench.http_contender import fill, refusal
 from dkv_harness.bench.traffic import Traffic, generate
 from dkv_harness.bench.wires.http1 import Http1Wire
@@ -19,7 +21,35 @@ from dkv_harness.bench.wires.zookeeper import ZooKeeperDialect, ZooKeeperWire
 from dkv_harness.errors import HarnessError
 from dkv_harness.measures.measurements import Cell
 
-from tests.harness.bench.test_wrk import Server, served
+
+class Server(asyncio.Protocol):
+    """Answers whole requests; every ``refuse_every``-th by a 503."""
+
+    seen: ClassVar[Counter[bytes]] = Counter()
+    refuse_every: ClassVar[int] = 0
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self.transport, self.buffer = transport, b""
+
+    def data_received(self, data: bytes) -> None:
+        self.buffer += data
+        while (end := self.buffer.find(b"\r\n\r\n")) >= 0:
+            length = int(self.buffer[:end].rpartition(b"Content-Length: ")[2])
+            if len(self.buffer) < end + 4 + length:
+                return
+            Server.seen[self.buffer[end + 4 : end + 4 + length]] += 1
+            self.buffer = self.buffer[end + 4 + length :]
+            refused = self.refuse_every and Server.seen.total() % self.refuse_every == 0
+            status = b"503 Service Unavailable" if refused else b"200 OK"
+            self.transport.write(b"HTTP/1.1 " + status + b"\r\nContent-Length: 2\r\n\r\nok")
+
+
+async def served(refuse_every: int = 0) -> tuple[asyncio.Server, str]:
+    Server.seen, Server.refuse_every = Counter(), refuse_every
+    server = await asyncio.get_running_loop().create_server(Server, "127.0.0.1", 0)
+    host, port = server.sockets[0].getsockname()
+    return server, f"{host}:{port}"
 
 
 def http_load(keys: int = 10) -> Traffic:
@@ -208,3 +238,10 @@ async def test_the_window_slides_and_is_never_exceeded() -> None:
         counted = await closed_loop.load(Http1Wire, [f"{host}:{port}"], 8, 1, http_load(), 60.0)
     assert held == [1, *[8] * 20]
     assert (counted.completed, counted.replies, counted.failed) == (20, 21, 8)
+
+
+@pytest.mark.parametrize(("connections", "parts"), [(1, 3), (64, 3), (256, 7), (2, 5)])
+def test_connections_are_divided_evenly(connections: int, parts: int) -> None:
+    shares = divided(connections, parts)
+    assert (sum(shares), len(shares)) == (connections, parts)
+    assert max(shares) - min(shares) <= 1

@@ -19,11 +19,8 @@ from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.measures.recording import MANIFEST, RunFiles
 
-from tests.harness.bench.test_wrk import NO_WRK
-
 
 @pytest.mark.slow
-@NO_WRK
 @pytest.mark.asyncio
 async def test_each_measurement_is_kept_at_once(tmp_path: Path) -> None:
     files = RunFiles(tmp_path, {"seed": 1})
@@ -91,9 +88,7 @@ async def test_what_met_a_pause_is_done_again(
     runner: Runner, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     pausing(monkeypatch, 61.0, 30.0)
-    assert (
-        await runner.retry_after_stalls("a block", blocks("slow", HarnessError("wrk did not end"), "quick")) == "quick"
-    )
+    assert await runner.retry_after_stalls("a block", blocks("slow", HarnessError("no end"), "quick")) == "quick"
     assert json.loads((runner.files.path / MANIFEST).read_bytes())[machine.PAUSES] == [61.0, 30.0]
     assert capsys.readouterr().out.splitlines() == [
         f"a block: the machine stalled for {seconds:.1f} s, so it is done again" for seconds in (61, 30)
@@ -103,8 +98,8 @@ async def test_what_met_a_pause_is_done_again(
 @pytest.mark.asyncio
 async def test_an_error_is_the_machines_only_if_it_stood_still(runner: Runner, monkeypatch: pytest.MonkeyPatch) -> None:
     pausing(monkeypatch, 0.1, 61.0)
-    with pytest.raises(HarnessError, match="wrk did not end"):
-        await runner.retry_after_stalls("a block", blocks(HarnessError("wrk did not end")))
+    with pytest.raises(HarnessError, match="no end"):
+        await runner.retry_after_stalls("a block", blocks(HarnessError("no end")))
     with pytest.raises(Unmeasurable):
         await runner.retry_after_stalls("a block", blocks(Unmeasurable("404")))
 

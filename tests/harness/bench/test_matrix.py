@@ -19,7 +19,7 @@ def test_every_cell_is_there_once_and_dkv_can_do_it(make: object) -> None:
 def test_the_full_matrix_has_all_that_was_asked_for() -> None:
     cells = matrix.full()
     assert {cell.connections for cell in cells} == {1, 16, 64, 256, 1_024}
-    assert {cell.value_bytes for cell in cells} == {16, 1_024, 65_536}
+    assert {cell.value_bytes for cell in cells} == {16, 1_000, 1_024, 65_536}
     assert {cell.nodes for cell in cells} == {3, 5, 7}
     assert {(cell.operation, cell.target, cell.level) for cell in cells} >= {
         ("set", "leader", ""),

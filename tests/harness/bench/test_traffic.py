@@ -69,7 +69,7 @@ def test_zipf_prefers_few_and_forgets_none_of_the_middle() -> None:
     cell = next(cell for cell in MIXES if cell.operation == "ycsb-c")
     keys = Counter(body["key"] for body in bodies(generate(cell, DKV, random.Random(5))))
     most, second = (count for _, count in keys.most_common(2))
-    assert most / keys.total() == pytest.approx(0.13, abs=0.02)  # 1 / sum of rank**-0.99 over 1,000 ranks
+    assert most / keys.total() == pytest.approx(0.038, abs=0.005)  # 1 / sum of rank**-0.99 over 10**10 ranks
     assert second / most == pytest.approx(0.5, abs=0.08)
     assert len(keys) > 900
     assert keys.most_common(2)[1][0] != traffic.key(1), "keys are scattered: popularity is no order of theirs"
@@ -85,7 +85,7 @@ def test_ycsb_d_reads_only_what_was_inserted_long_before() -> None:
         if body["cmd"] == "set":
             assert name not in inserted
             inserted[name] = place
-        elif name.startswith("new"):
+        elif "-new" in name:
             assert place - inserted[name] > 256, "there may be so many requests under way"
             recent += 1
         else:
@@ -93,11 +93,10 @@ def test_ycsb_d_reads_only_what_was_inserted_long_before() -> None:
     assert recent > traffic.DRAWS / 2
 
 
-def test_parts_send_the_same_in_another_order() -> None:
-    load = generate(Cell(operation="set", target="spread", connections=3), DKV, random.Random(1))
-    parts = [load.part(number, 3) for number in range(3)]
-    assert len({part.order[0] for part in parts}) == 3
-    assert all(sorted(part.order) == sorted(load.order) for part in parts)
+@pytest.mark.parametrize(("operation", "share"), [("ycsb-a", 1), ("ycsb-f", 2 / 3), ("mixed-50", 1)])
+def test_a_read_modify_write_is_one_operation(operation: str, share: float) -> None:
+    load = generate(next(cell for cell in MIXES if cell.operation == operation), DKV, random.Random(5))
+    assert load.counted_share == pytest.approx(share, abs=0.01)
 
 
 def test_writes_that_may_reach_a_follower_ask_to_be_forwarded() -> None:

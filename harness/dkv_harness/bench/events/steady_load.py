@@ -78,7 +78,7 @@ async def running(job: Job) -> AsyncIterator[list[Request]]:
     assert process.stdout is not None, "the pipe was asked for"
 
     async def result() -> list[Request]:
-        told, errors = await asyncio.wait_for(process.communicate(b""), SLACK_S)
+        told, errors = await asyncio.wait_for(process.communicate(), SLACK_S)
         if process.returncode:
             said = errors.decode(errors="replace").strip()[-2000:] or "nothing"
             raise HarnessError(f"the load generator ended with {process.returncode}; it said: {said}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Sequence
 
@@ -11,15 +12,15 @@ from dkv_harness.systems import zookeeper_wire as jute
 from dkv_harness.systems.zookeeper_wire import NODE_EXISTS, OK
 
 SESSION_MS = 30_000
-EXISTING = "k"
-"""Keys that begin so are there (``traffic.key``); all others are created when they are written first."""
+EXISTING = re.compile(r"k\d+")
+"""The keys that are loaded before a block (``traffic.key``). A write of any other key creates it."""
 
 
 class ZooKeeperDialect:
     """See ``dialects.Dialect``: bodies are packets, and a linearizable read is a sync and a getData, two of them."""
 
     def set(self, key: str, value: str, *, anywhere: bool = False) -> Request:
-        return Request("", jute.set_data(key, value) if key.startswith(EXISTING) else jute.create(key, value))
+        return Request("", jute.set_data(key, value) if EXISTING.fullmatch(key) else jute.create(key, value))
 
     def get(self, key: str, level: str) -> Request:
         return Request("", (jute.sync(key) if level == LINEARIZABLE else b"") + jute.get_data(key))

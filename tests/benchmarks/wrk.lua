@@ -1,4 +1,4 @@
--- The script of dkv_harness.bench.wrk: sends requests that were made before, in an order that was drawn before.
+-- The script of wrk.py: sends requests that were made before, in an order that was drawn before.
 --   DKV_BENCH_TRAFFIC  in: "<count>\n", then count times "<length>\n<bytes>\n"; then the order, "<index>\n" each, from 0
 --   DKV_BENCH_REPORT   out: what was counted, as JSON
 
