@@ -14,22 +14,22 @@ from dkv_harness.measures.statistics import ROUNDS_WANTED, Spread, confidence_ma
 from dkv_harness.measures.wording import count, number, place
 
 GENERATOR_BUSY_CORES = 0.8
-"""Of the one core that a generator with one thread has: above, what is measured may be the generator."""
+"""Above this use of its one core, the generator may be what limits the rate."""
 
 GENERATOR_FACTOR = 3.0
 """A caveat names each peer whose operations cost the generator over so many times the processor time of dkv's."""
 
 SPREAD_WIDE = 0.30
-"""From least to greatest, of the median: the machine changed more than most systems differ."""
+"""Rates whose range exceeds this share of their median are named: the machine varied more than most systems differ."""
 
 LOAD_PER_PROCESSOR = 3.0
-"""A run's own nodes and generator keep about two at work for each processor; what is above was somebody else."""
+"""The load average for each processor above which other work is assumed. A run itself causes about two."""
 
 HUNG_SHARE = 0.5
-"""Of a block: a request that takes longer is no latency any more."""
+"""A request counts as hung if it takes over this share of a block."""
 
 HUNG_MEDIANS = 5
-"""Nor has one hung unless it took so many times the median: a thousand requests in flight all wait long."""
+"""A hung request must also take so many times the median, since a thousand requests in flight all wait long."""
 
 SHOWN_MAX = 6
 """Cells named in one sentence; the tables have them all."""
@@ -75,7 +75,7 @@ def _earlier_ycsb(blocks: Sequence[Block]) -> str:
 
 
 def _generator_costs(blocks: Sequence[Block]) -> str:
-    """The generator shares the nodes' cores, so a peer whose requests cost it more has less of them left."""
+    """Name the peers whose operations cost the generator much more than dkv's. It shares the nodes' cores."""
     costs_us = {
         (cell, system): spread(1e6 * each.generator_cores / each.rate_per_s for each in samples).median
         for cell, system, samples in blocks
@@ -231,7 +231,8 @@ def _closed(blocks: Sequence[Block]) -> str:
 
 
 def _unconfirmed(blocks: Sequence[Block]) -> str:
-    """Runs from before the counters were read name no connections either."""
+    """Name the systems without a counter. Runs from before counters were read have no ``connections``, and are
+    skipped."""
     systems = {system for _, system, samples in blocks for one in samples if one.connections and one.served is None}
     if not systems:
         return ""

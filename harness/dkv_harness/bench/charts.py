@@ -75,7 +75,7 @@ BUSY = 64
 """Requests in flight of the plots that show one number of them; the nearest that was measured, if it was not."""
 
 FOREST_ROWS_MAX = 60
-"""More do not fit on a screen: the rest is in the tables."""
+"""The most rows of a forest plot that fit on a screen. The tables have the rest."""
 
 Cells = Mapping[Cell, Systems]
 
@@ -254,7 +254,7 @@ def _sharding(recording: Recording) -> Iterator[Chart]:
 
 
 def _forests(cells: Cells, rng: Random) -> Iterator[Forest]:
-    """One a peer: every cell's ratio of rates, pair by pair."""
+    """One forest plot for each peer, with every cell's ratio of rates."""
     peers = sorted({system for systems in cells.values() for system in systems} - {OURS}, key=wording.order)
     for peer in peers:
         rows: list[RatioRow] = []
@@ -279,12 +279,12 @@ WORDS = {"s": "seconds", "/s": "operations/s", "B": "bytes"}
 
 
 def _strips(recording: Recording) -> Iterator[Strip]:
-    """Times and sizes that several systems have, or that were measured often enough to have a shape."""
+    """Box plots of the figures that several systems have, or that were measured often enough for a distribution."""
     for key, systems in statistics.by_figure(recording.figures).items():
         if key.name in GROWN or systems.keys() & wording.SHARDING:
             continue  # They have charts of their own.
         if all(len(those) < statistics.ROUNDS_MIN for those in systems.values()):
-            continue  # a dot or two are no shape: the table has them
+            continue  # One or two values make no distribution; the table has them.
         rows = tuple(
             (system, spread(figure.value for figure in systems[system]))
             for system in sorted(systems, key=wording.order)
@@ -319,7 +319,7 @@ def _rest(cell: Cell, axis: str) -> str:
 
 
 def _stem(cell: Cell) -> str:
-    """For a file's name; what is as usual is not told."""
+    """The part of a file's name that identifies the cell. Usual properties are omitted."""
     usual = _usual(cell)
     words = [*filter(None, (cell.level, cell.operation, cell.target))]
     words += [f"{cell.connections}c"] if cell.connections not in (0, BUSY) else []

@@ -32,7 +32,7 @@ NODES = 3
 VALUE_BYTES = 16
 TASKS = 256
 IMPORTED_KEYS = 150_000
-"""New ones in each round. The command's own start is then about a tenth of its time at most."""
+"""New keys in each round of ``import``. The command's own start is then at most a tenth of its time."""
 IMPORT_S = 120.0
 CLIENT_LOAD = Path(__file__).with_name("client_load.py")
 
@@ -100,7 +100,7 @@ async def _async_client(runner: Runner, nodes: DkvNodes, number: int) -> float:
 
 
 async def _import(runner: Runner, nodes: DkvNodes, number: int) -> float:
-    """From the start of the command to its end."""
+    """The keys a second of one ``dkv import``, from the start of the command to its end."""
     values = traffic.Values(VALUE_BYTES, random.Random(runner.seed))
     names = (f"import-{number}/{traffic.key(index)}" for index in range(IMPORTED_KEYS))
 
@@ -123,7 +123,8 @@ async def _import(runner: Runner, nodes: DkvNodes, number: int) -> float:
 async def _checked(
     nodes: DkvNodes, client: str, metric: str = COMMANDS_METRIC
 ) -> AsyncIterator[tuple[Leader, Callable[[int], None]]]:
-    """Lets the nodes go on meanwhile. The leader's ``metric`` must grow by the sets that are claimed by the call."""
+    """Resume the nodes for the block. The leader's ``metric`` must grow by the count that is passed to the yielded
+    check."""
     leader, claimed = await nodes.resume_all(), list[int]()
     before = await counted_at([nodes.address(leader.name)], metric, ())
     yield leader, claimed.append

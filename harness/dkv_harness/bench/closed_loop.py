@@ -27,11 +27,11 @@ from dkv_harness.bench.wires.wire import FAILED, Wire
 
 NAME = "closed loop of dkv-harness"
 CONNECT_S = 20.0
-"""For all connections and their first replies: each of ZooKeeper's sessions is a transaction."""
+"""The timeout for all connections and their first replies. Each of ZooKeeper's sessions is a transaction."""
 DIALLING_MAX = 64
 """Connections that are made at a time. More would overflow a server's backlog, and wait a second for TCP's retry."""
 LAST_ANSWERS_S = 10.0
-"""For what is in flight at the end; then it has failed."""
+"""The wait for the requests that are in flight at the end. They have failed after it."""
 NS_PER_S = 1_000_000_000
 
 
@@ -143,7 +143,7 @@ class _Connection(asyncio.Protocol):
         self.idle.set()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's is none by its class
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is no subclass of it.
 
     def connection_lost(self, error: Exception | None) -> None:
         self._loop.failed += self._in_flight
@@ -164,7 +164,7 @@ class _Connection(asyncio.Protocol):
         self.send(len(answered) if now_ns < loop.deadline_ns else 0, now_ns)
 
     def send(self, count: int, now_ns: int) -> None:
-        """The next requests, as far as there are any, and whatever the wire owes."""
+        """Send the next ``count`` requests, as far as there are any, and the wire's own pending bytes."""
         if self._transport is None:
             return
         requests = list(itertools.islice(self._requests, count))

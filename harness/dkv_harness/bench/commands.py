@@ -107,7 +107,7 @@ def chosen_figures(words: str) -> tuple[str, ...]:
 async def measure_figures(
     runner: Runner, systems: Sequence[str], groups: Mapping[str, FigureGroup], repetitions: int | None
 ) -> None:
-    """Measure one group after the other, whatever becomes of each."""
+    """Measure one group after the other. A group that fails does not end the run."""
     left_s = 60.0 * sum(group.minutes for group in groups.values())
     for name, group in groups.items():
         runner.progress.begin(f"figures: {group.what}", left_s)
@@ -197,7 +197,7 @@ def _plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
 
 SEEDS = 2**31
 OTHERS_PER_PROCESSOR = 0.5
-"""Load average from which on a machine is not quiet."""
+"""The load average for each processor above which the machine counts as busy."""
 
 
 def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
@@ -248,14 +248,14 @@ def _files(options: Mapping[str, Any], plan: Plan) -> tuple[RunFiles, int]:
 
 
 def _taken(wanted: Sequence[MatrixStage], left: Sequence[MatrixStage]) -> Iterator[str]:
-    """What of the matrix the run has from an earlier part."""
+    """A sentence on the blocks that an earlier part of the run has measured, if there are any."""
     before, now = (sum(block.counts for stage in stages for block in stage.blocks) for stages in (wanted, left))
     if now < before:
         yield f"{before - now} of {before} blocks belong to rounds that the run has already: they are not taken again"
 
 
 def _busy() -> Iterator[str]:
-    """Before anything of ours runs: whatever loads the machine now is somebody else's."""
+    """A warning if the machine is busy. It is called before anything starts, so all load is that of other programs."""
     load, processors = os.getloadavg()[0], os.cpu_count() or 1
     if load > OTHERS_PER_PROCESSOR * processors:
         yield (
@@ -300,7 +300,7 @@ def _execute(everything: Callable[[], Coroutine[Any, Any, None]], files: RunFile
 
 
 def _present(out: Path, as_json: bool) -> None:
-    """Sum up what there is, if there is anything."""
+    """Write the summary, and print where it is."""
     from dkv_harness.bench import summary
 
     written = False

@@ -28,7 +28,7 @@ from dkv_harness.measures.wording import OURS
 from dkv_harness.terminal import table
 
 MATTERS = 0.05
-"""A difference below is not called one, however sure: two runs of one and the same program differ by as much."""
+"""A smaller difference is not reported, however certain it is: two runs of one program differ by as much."""
 EVENTS = ("failover", EVENT_STALL)
 """How the names of the figures begin that tell what an event costs."""
 STALL_FACTOR, STALL_MS = 2.0, 250.0
@@ -39,7 +39,7 @@ NO_INTERVAL = Interval(0.0, 0.0, 0.0)
 
 
 class Change(StrEnum):
-    """Of B, seen from A; of sizes, faster is smaller."""
+    """The verdict on B relative to A. For a size, FASTER means smaller."""
 
     FASTER = "faster"
     SLOWER = "slower"
@@ -84,14 +84,14 @@ class Comparison:
 
     @property
     def exit_code(self) -> int:
-        """Whether anything of ours became slower."""
+        """The exit code of ``compare``: whether dkv became slower, or that could not be judged."""
         if any(row.is_regression for row in self.rows):
             return CompareExit.SLOWER
         return CompareExit.UNDECIDED if self.undecided else CompareExit.FINE
 
 
 def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
-    """Everything that both have."""
+    """Compare all cells, figures and events that both runs have."""
     if differ := _differences(*(run.manifest.get("definition", {}) for run in (a, b))):
         return Comparison(a, b, (), (), f"the runs define their load differently ({differ}): repeat one of them")
     rows = [*_cells(a.samples, b.samples, rng), *_figures(a, b, rng), *_limits(a, b), *_events(a, b)]
@@ -100,7 +100,7 @@ def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
 
 
 def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
-    """Peers decide nothing, unless neither run has ours."""
+    """Why the comparison decides nothing, or "". Peers count only if neither run has dkv."""
     systems = {sample.system for sample in a.samples + b.samples} | {figure.system for figure in a.figures + b.figures}
     systems |= {row.system for row in a.events + b.events}
     if systems.intersection(OUR_SYSTEMS):
@@ -171,7 +171,7 @@ def _have_alike_limits(a: Recording, b: Recording) -> bool | None:
 
 
 def _limits(a: Recording, b: Recording) -> Iterator[ComparedRow]:
-    """A search has one result, which is as exact as its last gap."""
+    """The row of the highest rates that two searches found. Each is as exact as the search's last gap."""
     if (before := _limit(a)) and (after := _limit(b)) and _have_alike_limits(a, b):
         ratio = statistics.ratio(after.value, before.value)
         verdict = Change.FASTER if ratio > LIMIT_GAP else Change.SLOWER if ratio < 1 / LIMIT_GAP else Change.SAME
@@ -259,7 +259,7 @@ def _row(
 
 
 def _verdict(interval: Interval, more_is_better: bool) -> Change:
-    """Certain that it is not the same, and certain that it matters."""
+    """Report a change only if the whole interval lies beyond ``MATTERS``."""
     more, less = BETTER_WORSE[more_is_better]
     if interval.low > 1 + MATTERS:
         return more
@@ -327,7 +327,7 @@ def texts(row: ComparedRow) -> tuple[str, ...]:
 
 
 def _said(row: ComparedRow) -> str:
-    """A size is not faster."""
+    """The verdict in words. A size is better or worse, not faster."""
     is_time = row.unit.partition(" ")[0] in ("/s", "s", "ms", "µs")
     return row.verdict if is_time else {Change.FASTER: "better", Change.SLOWER: "worse"}.get(row.verdict, row.verdict)
 

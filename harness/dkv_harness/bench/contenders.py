@@ -35,20 +35,20 @@ from dkv_harness.systems.adapted import AdaptedSystem
 from dkv_harness.systems.dkv import DkvSystem
 
 SERVE_S = 60.0
-"""For the first write of a new cluster, or after a leader's death."""
+"""The timeout for the first write of a new cluster, or after a leader's death."""
 CHECK_S = 5.0
 """Between two checks for dead nodes while the stopwatch runs: longer than a usual failover, which so meets none."""
 SETTLE_S = 30.0
-"""For a leader that all nodes follow, after nodes were resumed or started again."""
+"""The timeout for a leader that all nodes follow, after nodes were resumed or restarted."""
 STEADY_S = 0.3
-"""So long nothing must change before a cluster counts as settled: some heartbeats of every system."""
+"""A cluster is settled when its leader has not changed for so long: a few heartbeats of every system."""
 POLL_S = 0.02
 ATTEMPT_S = 0.25
-"""Before the stopwatch gives up one attempt to write."""
+"""The timeout of one of the stopwatch's attempts to write."""
 OPEN_S_MAX = 4 * ATTEMPT_S
 """The stopwatch may start threads for attempts that are open so long: some wait ATTEMPT_S for each of their steps."""
 STATUS_S = 1.0
-"""A node that runs answers within milliseconds."""
+"""The timeout of a single request outside the load. A running node answers within milliseconds."""
 LOG_LINES = 20
 METRICS_S = 10.0
 ONE_EACH = sys.maxsize
@@ -68,7 +68,7 @@ class Leader:
 
 
 class Contender(ABC):
-    """A subclass sets the attributes below. Methods that wait for the cluster raise HarnessError."""
+    """One system in a benchmark. A subclass sets the attributes below. Methods that wait raise HarnessError."""
 
     name: str
     system: DkvSystem | AdaptedSystem

@@ -16,7 +16,8 @@ from pathlib import Path, PurePosixPath
 from dkv_harness.errors import Refused
 
 PERIOD_US = 10_000
-"""Short, so that a node which has used its share holds up the others for milliseconds only."""
+"""The scheduling period. It is short, so that a node which has used its share delays the others by milliseconds
+only."""
 QUOTA_US = 1_600
 """Nine nodes with so much of each period leave a light generator room on two cores."""
 SHARE = QUOTA_US / PERIOD_US
@@ -99,7 +100,7 @@ class ControlGroups:
         return self._made[-1]
 
     def _find_parent(self) -> Parent:
-        """The first in which a group can be made and limited."""
+        """The first of ``parents`` in which a group can be made and limited."""
         with _refusing():
             places = parents(MOUNTS.read_text(), MEMBERSHIPS.read_text())
         why = "no controller for processor time is mounted"

@@ -25,18 +25,15 @@ from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.errors import Refused, Undecided
 from dkv_harness.measures.measurements import Cell
 
-# Bytes that nodes have sent to each other over TCP, socket by socket, as ``ss -tinH`` tells them.
-
-
 Socket = tuple[str, str]
 """The address of this end and of the other one."""
 SENT = re.compile(r"\bbytes_sent:(\d+)")
 COLUMNS = 4
-"""Of a socket's first line, with a filter for its state: Recv-Q, Send-Q, local address, peer's address."""
+"""The columns in a socket's first line from ``ss`` with a state filter: Recv-Q, Send-Q, local address, peer address."""
 
 
 def sockets(ports: Collection[int]) -> dict[Socket, int]:
-    """Of every established connection with one of these ports at either end. Raises Refused."""
+    """The bytes sent by each established connection that has one of these ports at either end. Raises Refused."""
     if shutil.which("ss") is None:
         raise Refused("no program ss, which tells what the nodes send to each other: Debian has it in iproute2")
     command = ["ss", "-tinH", "state", "established"]
@@ -45,7 +42,7 @@ def sockets(ports: Collection[int]) -> dict[Socket, int]:
 
 
 def parse(told: str) -> dict[Socket, int]:
-    """Of each socket, how many bytes it has sent; one that has sent nothing does not say so."""
+    """The bytes sent by each socket, from the output of ``ss -tinH``, which omits the count where it is 0."""
     found: dict[Socket, int] = {}
     ends: Socket | None = None
     for line in told.splitlines():
@@ -59,7 +56,7 @@ def parse(told: str) -> dict[Socket, int]:
 
 
 def sent_between(before: Mapping[Socket, int], after: Mapping[Socket, int]) -> int:
-    """By all sockets that are there at the end: new ones have sent all that they have sent meanwhile."""
+    """The bytes sent between two readings, by the sockets of the later one. A new socket counts in full."""
     return sum(sent - min(sent, before.get(ends, 0)) for ends, sent in after.items())
 
 
@@ -111,25 +108,22 @@ def _counters(contender: Contender) -> tuple[int, Mapping[Socket, int]]:
     return written, sockets(contender.peer_ports())
 
 
-# What many keys cost: memory and disk for each, and the time to start again with them.
-#
-# A cluster is given its keys (values of 100 bytes) and is at rest again; resident memory and blocks in use are what
-# there is more than before, by key and node. Then a follower is killed and started: from there to the moment when it
-# follows a leader and answers a read of the last key from its own state.
-
-
 SIZES = (100_000, 1_000_000)
 VALUE_BYTES = 100
 RESTARTS = 3
-"""Of each cluster that has its keys."""
+"""How often a follower is restarted in each filled cluster."""
 REST_S = 2.0
-"""After the last key: for collectors, checkpoints and buffers that the load has filled."""
+"""The pause after the last key, in which garbage collectors, checkpoints and buffers settle."""
 POLL_S = 0.01
 START_S_MAX = 120.0
 
 
 async def key_costs(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Figures ``memory-per-key``, ``disk-per-key``, ``restart``. Raises HarnessError."""
+    """Measure the figures ``memory-per-key``, ``disk-per-key`` and ``restart``. Raises HarnessError.
+
+    Memory and disk are what an idle cluster has grown by through the keys, for each key and node. A restart lasts from
+    the start of a killed follower until it follows a leader and reads the last key from its own state.
+    """
     able = [system for system in systems if system != "pysyncobj"]
     if len(able) < len(systems):
         runner.remark("pysyncobj has no batches: a million keys would take it half an hour, so it has none of these")
@@ -142,7 +136,7 @@ async def key_costs(runner: Runner, systems: Sequence[str], rounds: int) -> None
 
 async def _key_cost(runner: Runner, contender: Contender, keys: int, number: int) -> None:
     values = traffic.Values(VALUE_BYTES, random.Random(runner.seed))
-    await contender.fill(KEYS, values)  # the first use of everything is no key's
+    await contender.fill(KEYS, values)  # One-time allocations must not count as the keys' cost.
     before = await asyncio.to_thread(_used, contender)
     runner.progress.say(f"loading {keys:,} keys into {contender.name}")
     await contender.fill(keys, values)
@@ -159,7 +153,7 @@ async def _key_cost(runner: Runner, contender: Contender, keys: int, number: int
 
 
 def _used(contender: Contender) -> tuple[int, int]:
-    """Of all nodes together: resident memory, blocks of their data directories."""
+    """The resident memory and the disk blocks of all nodes together, in bytes."""
     memory = sum(map(machine.memory_bytes, contender.pids().values()))
     return memory, machine.disk_bytes(map(contender.system.run_dir.data, contender.system.nodes))
 

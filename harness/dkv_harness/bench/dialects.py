@@ -29,7 +29,7 @@ class Request:
     token: str = ""
 
     def encoded(self, host: str) -> bytes:
-        """As HTTP/1.1 on a connection that stays open."""
+        """The request as HTTP/1.1 bytes, for a connection that stays open."""
         head = f"{self.method} {self.path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n"
         if self.token:
             head += f"Authorization: Bearer {self.token}\r\n"
@@ -37,26 +37,26 @@ class Request:
 
 
 class Dialect(Protocol):
-    """``anywhere``: the request may reach a node that does not lead."""
+    """Builds one system's requests. With ``anywhere``, a request must also work at a node that does not lead."""
 
     def set(self, key: str, value: str, *, anywhere: bool = False) -> Request: ...
 
     def get(self, key: str, level: str) -> Request: ...
 
     def batch(self, pairs: Pairs, *, anywhere: bool = False) -> Request:
-        """All of them set, in one request."""
+        """One request that sets all pairs."""
         ...
 
 
 class FullDialect(Dialect, Protocol):
-    """Of a system that has more than single keys."""
+    """The dialect of a system that also has scans, transactions and watches."""
 
     def scan(self, after: str, limit: int) -> Request:
         """A page of so many keys with their values, linearizable."""
         ...
 
     def txn(self, pairs: Pairs, *, anywhere: bool = False) -> Request:
-        """All of them set, if the first key is there."""
+        """A transaction that sets all pairs if the first key exists."""
         ...
 
     def watch(self, prefix: str) -> Request:
@@ -64,7 +64,7 @@ class FullDialect(Dialect, Protocol):
         ...
 
     def mark(self, value: str) -> bytes:
-        """What the line of an event has in it if this value was set."""
+        """The bytes by which a watch's line is recognised as the event of this value."""
         ...
 
 

@@ -24,17 +24,14 @@ from dkv_harness.measures.measurements import Cell
 from dkv_harness.measures.statistics import p99_ms
 from dkv_harness.measures.wording import OURS
 
-# Start of N nodes, from nothing → the first acknowledged write, start by start, the systems in turn.
-#
-# The stopwatch starts as the supervisor is, which starts the nodes: all of them at once, but dkv's founder ahead of
-# the others, as ``dkv-harness up`` does it.
-
-
 SIZES = (3, 5)
 
 
 async def first_writes(runner: Runner, systems: Sequence[str], starts: int) -> None:
-    """Figures ``first-write``. Raises HarnessError."""
+    """Measure ``first-write``: from the supervisor's start to the first acknowledged write. Raises HarnessError.
+
+    The supervisor starts all nodes at once, but dkv's founder ahead of the others, as ``dkv-harness up`` does.
+    """
     for nodes in SIZES:
         for start in range(1, starts + 1):
             for system in in_turn(systems, start):
@@ -43,18 +40,17 @@ async def first_writes(runner: Runner, systems: Sequence[str], starts: int) -> N
                 runner.figure(system, "first-write", start, value, "s", nodes=nodes)
 
 
-# From just before the leader's SIGKILL to the first acknowledgement of a write that began after the leader was gone.
-#
-# Nothing else loads the cluster. The dead node then comes back, and the cluster settles before the next kill.
-
-
 NODES = 3
 ATTEMPT_EVERY_S = 0.01
-"""At one node: the error is up to this. Shorter, and attempts would compete with the election for cores."""
+"""Between two attempts at one node, and so the measurement's error. More attempts would compete with the election."""
 
 
 async def failovers(runner: Runner, systems: Sequence[str], kills: int) -> None:
-    """Figures ``failover``. Raises HarnessError."""
+    """Measure ``failover``, the event ``kill leader`` on an idle cluster. Raises HarnessError.
+
+    It lasts from just before the SIGKILL to the first acknowledgement of a write that began after the leader was gone.
+    The dead node then returns, and the cluster settles before the next kill.
+    """
     async with runner.all_up(systems, NODES, "failover") as contenders:
         for kill in range(1, kills + 1):
             for system in in_turn(systems, kill):
@@ -75,15 +71,12 @@ async def _kill(contender: Contender) -> float:
     return acknowledged - began
 
 
-# Elections that nobody needed: how often the term moves while a cluster has all the load it can take. dkv alone.
-
-
 CALM_CELL = Cell(operation="set", target="leader", connections=256, nodes=NODES)
 CALM_S, CALM_BLOCK_S = 600.0, 20.0
 
 
 async def false_elections(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Figures ``false-elections``. Raises HarnessError."""
+    """Measure ``false-elections``: by how much dkv's term rises under full load. Raises HarnessError."""
     if OURS not in systems:
         return
     for number in range(1, rounds + 1):
@@ -101,13 +94,6 @@ async def false_elections(runner: Runner, systems: Sequence[str], rounds: int) -
         runner.figure(OURS, "false-elections", number, moved, "", nodes=NODES, note=note)
 
 
-# What it costs those who write that a snapshot is installed at a node which has nothing: dkv alone.
-#
-# A cluster of a million keys serves sets at the leader, 64 connections: blocks without a pause while a fourth node
-# joins, from its start until it votes, and before that one for comparison. The peers are not measured: adding a
-# member to them is another procedure for each, and nobody asked for the ratio of two ratios.
-
-
 INSTALL_NODES, INSTALL_KEYS, INSTALL_VALUE_BYTES = 3, 1_000_000, 100
 INSTALL_CELL = Cell(
     operation="set",
@@ -118,12 +104,16 @@ INSTALL_CELL = Cell(
     value_bytes=INSTALL_VALUE_BYTES,
 )
 USUAL_S, INSTALL_BLOCK_S = 6.0, 1.0
-"""Short blocks while it goes on: what of the last one lies behind the end counts as well."""
+"""The block before the join, and those during it. These are short, since all of the last one counts."""
 JOIN_S_MAX = 300.0
 
 
 async def installs(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Figures ``install-time``, ``install-p99-ratio``. Raises HarnessError."""
+    """Measure ``install-time`` and ``install-p99-ratio``. Raises HarnessError.
+
+    A cluster of a million keys serves sets while a fourth node starts, gets a snapshot and votes. Only dkv is measured,
+    since each peer adds members by a procedure of its own.
+    """
     if OURS not in systems:
         return
     async with runner.up(OURS, INSTALL_NODES, "install") as contender:
@@ -141,7 +131,7 @@ async def installs(runner: Runner, systems: Sequence[str], rounds: int) -> None:
 
 
 async def _install(contender: Contender, rng: random.Random) -> tuple[float, float, float]:
-    """p99 (ms) without and with it, and how long it took (s)."""
+    """Returns the p99 in ms before and during a join, and the join's duration in seconds."""
     cluster = Cluster(contender.system.run_dir, random.Random(), lambda _: None)
     leader = await contender.wait_settled()
     usual = await load(contender, leader, INSTALL_CELL, rng, USUAL_S)
@@ -154,7 +144,7 @@ async def _install(contender: Contender, rng: random.Random) -> tuple[float, flo
 
 
 def _join(cluster: Cluster) -> tuple[str, float]:
-    """Its name, and when it voted."""
+    """Add a node. Returns its name, and the time at which it became a voter."""
     membership.add(cluster, timeout_s=JOIN_S_MAX)
     ended = time.monotonic()
     return cluster.survey().names[-1], ended
@@ -163,7 +153,7 @@ def _join(cluster: Cluster) -> tuple[str, float]:
 async def _loaded(
     contender: Contender, leader: Leader, rng: random.Random, joining: asyncio.Task[tuple[str, float]]
 ) -> Counter[int]:
-    """Latencies of all blocks until it has joined, of one at least."""
+    """Load the cluster until the node has joined, for one block at least. Returns the latencies."""
     latencies: Counter[int] = Counter()
     while True:
         latencies.update((await load(contender, leader, INSTALL_CELL, rng, INSTALL_BLOCK_S)).counted.latencies)

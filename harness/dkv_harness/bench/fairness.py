@@ -8,18 +8,18 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 HOPELESS = 0.4
-"""Of the best rate so far: far below what the noise of a short block explains."""
+"""The share of the best rate below which trials end. It is far below what the noise of a short block explains."""
 STRAY_REPLIES_MAX = 16
 """What a server may count beside the load: the requests that were tried before it, and the questions for its count."""
 
 
 def candidates(in_flight: int, counts: Iterable[int], nodes: int) -> tuple[int, ...]:
-    """The numbers of connections to try, the greatest first, of ``counts`` at each of so many loaded nodes."""
+    """The numbers of connections to try, the greatest first. ``counts`` are for each loaded node."""
     return tuple(sorted({min(in_flight, count * nodes) for count in counts}, reverse=True))
 
 
 def is_past_best(rates_per_s: Mapping[int, float]) -> bool:
-    """Whether fewer connections than the fewest that were tried need no trial, since those were far too few already.
+    """Whether the trials can end, because the last number of connections was already far too small.
 
     A server that takes a connection's requests one by one would need seconds to answer a trial's last window.
     """

@@ -22,7 +22,7 @@ from dkv_harness.cluster.process import die_with_parent, module_command, without
 from dkv_harness.errors import HarnessError
 
 SLACK_S = 60.0
-"""Beyond the load: to start, to connect, to wait for the last answers, to write latencies."""
+"""The time that a generator gets beyond its load: to start, connect, await the last answers and write its result."""
 
 Job = TypeVar("Job", bound=msgspec.Struct)
 
@@ -81,7 +81,8 @@ async def output_of(name: str, command: Sequence[str], stdin: bytes, duration_s:
 
 
 def serve(kind: type[Job], work: Callable[[Job], Awaitable[LoadResult]]) -> None:
-    """The other side: one job, then the end. The collector sleeps meanwhile: it would stop all connections at once."""
+    """Do one job in the generator's process. The garbage collector is off, since it would stall all connections at
+    once."""
     job = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=kind)
     gc.collect()
     gc.disable()
@@ -103,6 +104,6 @@ def cpu_s() -> float:
 
 
 def divided(total: int, parts: int) -> list[int]:
-    """As evenly as they go; the first ones have one more."""
+    """Split ``total`` into parts as evenly as possible; the first parts are the larger ones."""
     share, rest = divmod(total, parts)
     return [share + (number < rest) for number in range(parts)]

@@ -19,16 +19,16 @@ from dkv_harness.errors import HarnessError
 from dkv_harness.measures.measurements import Cell, Loop
 
 TRIED_AMONG = 100
-"""Of an order: what comes later may depend on what goes before it."""
+"""Only so many requests from the start of an order are tried, since later ones may depend on earlier ones."""
 VERB = re.compile(rb'\{"cmd":"\w+"')
-"""By which dkv's bodies tell a set from a get; the others' differ by their path."""
+"""The start of a body that tells dkv's sets from its gets. Other systems' requests differ by their path."""
 
 
 class HttpContender(Contender):
-    """See ``Contender``."""
+    """A contender that is loaded over HTTP/1.1."""
 
     def acknowledges(self, address: str, timeout_s: float = STATUS_S) -> bool:
-        """A set through any node, once."""
+        """Send one set, which any node may take."""
         reply = ask(address, self.dialect.set(PROBE_KEY, "serving", anywhere=True), timeout_s)
         return reply is not None and reply.status == 200
 
@@ -63,7 +63,7 @@ class HttpContender(Contender):
                 )
 
     async def fill(self, keys: int, values: Values) -> None:
-        """In batches, where it has them."""
+        """Load the keys, in batches if the system has them."""
         leader = await self.wait_settled()
         most = max(1, min(self.batch_max, BATCH_BYTES_MAX // (values.size_bytes + 1)))
         names = [key(number) for number in range(keys)]
@@ -90,20 +90,18 @@ def ask(address: str, request: Request, timeout_s: float = STATUS_S) -> Reply | 
         return None
 
 
-# Keys before a block: requests sent over a few connections, each as soon as the one before it was acknowledged.
-
-
 CONNECTIONS = 8
-"""Enough to fill the servers' batches, too few to overload anybody."""
+"""The connections that load keys: enough to fill the servers' batches, too few to overload them."""
 BATCH_BYTES_MAX = 256 << 10
-"""Of values in one request: below every system's limit for a request (etcd's is the lowest, 1.5 MiB; with base64)."""
+"""The most bytes of values in one request. It is below every system's limit; etcd's is the lowest, 1.5 MiB in
+base64."""
 ATTEMPTS = 20
 PAUSE_S = 0.2
-"""Before a request that was refused (busy, no leader) is sent again; a set may be done twice."""
+"""The pause before a refused request is sent again. Repeating a set does no harm."""
 
 
 async def fill(address: str, requests: Iterable[Request]) -> None:
-    """Returns when each was acknowledged. Raises HarnessError if one is refused for good."""
+    """Send the requests over a few connections until each is acknowledged. Raises HarnessError if one never is."""
     left = iter(requests)
     try:
         async with asyncio.TaskGroup() as group:

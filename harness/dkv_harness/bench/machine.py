@@ -30,21 +30,19 @@ from dkv_harness.measures.measurements import Cell
 from dkv_harness.measures.recording import Recording, RunFiles
 from dkv_harness.measures.statistics import Spread, spread
 
-# To detect stalls, a thread wakes four times a second and flushes a byte to the disk.
-#
-# Virtual machines are stopped, and their disks stand still, for seconds and up to a minute (seen: 61 s), while the
-# clocks go on. A block that met such a pause tells of that alone, and nobody could say afterwards whose fault it was.
-
-
 PAUSES = "pauses_s"
-"""Field of a manifest: how long each lasted that something met, and was done again for."""
+"""The manifest's field for the length of each stall that made a measurement be repeated."""
 FILE = "flushed"
 EVERY_S = 0.25
-"""A hundredth of the flushes that the measured systems ask for."""
+"""Between two flushes of the detector: a hundredth of the flushes that the measured systems make."""
 
 
 class StallDetector:
-    """Detects stalls while it is entered. ``directory`` is on the disk that the nodes use."""
+    """Detects stalls of the machine or its disk, by a thread that regularly flushes a byte in ``directory``.
+
+    Virtual machines and their disks stop for seconds, and have for 61 s, while the clocks go on. A block that met such
+    a stall measures only the stall.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / FILE
@@ -53,7 +51,7 @@ class StallDetector:
 
     @property
     def longest_s(self) -> float:
-        """By which a beat came too late, the one that is awaited included."""
+        """The longest delay of a flush so far, including the one that is awaited now."""
         late_s = 0.0 if self._over.is_set() else time.monotonic() - self._beat - EVERY_S
         return max(self._longest_s, late_s)
 
@@ -63,7 +61,7 @@ class StallDetector:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         self._longest_s = self.longest_s
-        self._over.set()  # nobody waits for a disk that stands still
+        self._over.set()  # The thread is not joined, since the disk may stand still.
 
     def _work(self) -> None:
         with self._path.open("wb", buffering=0) as file:
@@ -75,15 +73,12 @@ class StallDetector:
         self._path.unlink(missing_ok=True)
 
 
-# The speed of this machine, by a server that does nothing: a rate says as much of it as of dkv. Pure.
-
-
 FIELD = "bare_http_per_s"
-"""Of each part of a manifest: requests a second, one before each cell of the matrix."""
+"""The manifest's field for a bare HTTP server's requests a second, measured before each cell."""
 
 
 def bare_rate(recording: Recording) -> Spread | None:
-    """Requests a second over all parts of the run; None if nobody looked."""
+    """The bare server's requests a second over all parts of the run; None if it was never measured."""
     found = list(_measured(recording))
     return spread(found) if found else None
 
@@ -100,7 +95,7 @@ CELL = Cell(operation="set", target="leader", connections=BUSY)
 
 @asynccontextmanager
 async def calibrating(files: RunFiles) -> AsyncIterator[Callable[[], Awaitable[None]]]:
-    """Gives what takes one measurement more and keeps it in the manifest. Raises HarnessError."""
+    """Start a bare server, and yield a function that measures it and notes its rate. Raises HarnessError."""
     load, rates = traffic.generate(CELL, DkvDialect(), random.Random(0)), list[float]()
     async with _serving() as address:
 
@@ -139,9 +134,6 @@ async def _port(process: asyncio.subprocess.Process) -> int:
         ) from None
 
 
-# What the nodes of a contender use: processor time, memory, disk; read from the kernel before and after.
-
-
 @dataclass(frozen=True, slots=True)
 class Cores:
     """How many processor cores were busy with the servers: all together, and with the busiest of them."""
@@ -165,19 +157,21 @@ def _cpu_s(pid: int) -> float:
 
 
 def own_cpu_s(pid: int) -> float:
-    """Of this process alone, by its clock (clock_getcpuclockid(3)): the ticks of 10 ms would be too coarse for a node
-    that gets 160 ms in a block. Raises OSError if it has ended."""
+    """One process's processor time, by its own clock (clock_getcpuclockid(3)). Raises OSError if it has ended.
+
+    Ticks of 10 ms would be too coarse for a node that gets 160 ms in a block.
+    """
     return time.clock_gettime(~pid << 3 | 2)
 
 
 def cores(before: Mapping[str, float], after: Mapping[str, float], duration_s: float) -> Cores:
-    """Between two readings of ``cpu_s``."""
+    """The cores that were busy between two readings of ``cpu_s``."""
     used = [(after[name] - before[name]) / duration_s for name in before]
     return Cores(sum(used), max(used))
 
 
 def memory_bytes(pid: int) -> int:
-    """Resident, with what is mapped from files: of etcd its database is a part."""
+    """A process's resident memory, including mapped files such as etcd's database."""
     return int(psutil.Process(pid).memory_info().rss)
 
 

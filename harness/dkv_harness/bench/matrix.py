@@ -18,7 +18,8 @@ from dkv_harness.workloads import ycsb
 
 IN_FLIGHT = (1, 64, 256, 1_024)
 BUSY = 64
-"""Requests in flight where one number has to do: from here on processor time decides, and no longer the disk."""
+"""The requests in flight where only one number is measured. From here on processor time limits the rate, not the
+disk."""
 KEYS, MANY_KEYS = 1_000, 1_000_000
 KIB = 1_024
 YCSB_RECORD_BYTES = 1_000
@@ -29,7 +30,7 @@ PAGE = 100
 """Keys of one page of a scan."""
 TXN_KEYS = 2
 OFFERED_PER_S = (500, 2_000, 4_000)
-"""Of open loops: what every peer can serve on two cores, so that latencies and not queues are compared."""
+"""The rates of open loops. Every peer can serve them on two cores, so latencies are compared and not queues."""
 READS_PER_CENT = {"mixed-95": 95, "mixed-50": 50}
 """Mixed loads that take their keys in turn."""
 MIXES = (*READS_PER_CENT, *ycsb.WORKLOADS)
@@ -50,7 +51,7 @@ ABLE: dict[str, Sequence[tuple[str, str]]] = {
 CLOSED_ONLY = frozenset({"etcd-grpc", "nats", "zookeeper"})
 """The open loop speaks HTTP/1.1 alone."""
 WHOLE_SINCE = (0, 5)
-"""From this version on every build of dkv has all of them."""
+"""From this version on, a build of dkv has every operation."""
 
 
 def kind(operation: str) -> str:
@@ -59,8 +60,10 @@ def kind(operation: str) -> str:
 
 
 def is_able(system: str, cell: Cell) -> bool:
-    """Whether the system has that operation at that level, and the generator that loop. Whoever has no row of its own
-    is another build of dkv, whose name has its version."""
+    """Whether the system has the cell's operation and read level, and its generator the cell's loop.
+
+    A system without a row in ``ABLE`` is taken for another build of dkv, whose name has its version.
+    """
     version = re.match(r"dkv-(\d+)\.(\d+)", system)
     row = "dkv" if version and (int(version[1]), int(version[2])) >= WHOLE_SINCE else "an old build"
     workload = ycsb.WORKLOADS.get(cell.operation)

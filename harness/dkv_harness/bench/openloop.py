@@ -23,15 +23,15 @@ from dkv_harness.bench.generator_process import LoadResult, cpu_s
 from dkv_harness.bench.traffic import Traffic
 from dkv_harness.measures.statistics import p99_ms
 
-# A tick at a constant rate by timerfd(2), to some ten microseconds: uvloop's own timers know milliseconds only.
-
-
 TICK_NS_MIN = 200_000
-"""More than 5,000 wake-ups a second tell nothing more, and cost: what is due is taken together."""
+"""The shortest period. More than 5,000 wake-ups a second only cost time, so what is due is sent together."""
 
 
 class PeriodicTimer:
-    """Calls ``tick`` on the running loop every ``period_ns`` or TICK_NS_MIN, whichever is longer, until ``close``."""
+    """Calls ``tick`` on the running loop every ``period_ns``, or TICK_NS_MIN if that is longer, until ``close``.
+
+    It uses timerfd(2), which is exact to some ten microseconds. uvloop's own timers know only milliseconds.
+    """
 
     def __init__(self, period_ns: float, tick: Callable[[], None]) -> None:
         self._descriptor = linux.open_timer(max(int(period_ns), TICK_NS_MIN))
@@ -46,23 +46,21 @@ class PeriodicTimer:
         self._tick()
 
     def close(self) -> None:
-        """No tick comes after it."""
+        """Stop the ticks."""
         asyncio.get_running_loop().remove_reader(self._descriptor)
         os.close(self._descriptor)
 
 
-# One connection that speaks HTTP/1.1 as a client: bytes that were made before go out, statuses come back in order.
-#
-# It knows no time and keeps no queue: whoever sends decides when. Parsed by httptools (llhttp), so that one core can
-# keep up with servers that use the other.
-
-
 OnReply = Callable[[int, bytes], None]
-"""Told the status and the body of each reply; status 0: the connection was lost, and nothing more will come."""
+"""Is called with the status and the body of each reply. Status 0 means that the connection is lost."""
 
 
 class Link(asyncio.Protocol):
-    """``keep_bodies``: else ``on_reply`` is told b""."""
+    """An HTTP/1.1 client connection that sends prepared bytes and reports the replies in order.
+
+    It has no timeouts and no queue. httptools parses the replies, so that one core keeps up with the servers. Without
+    ``keep_bodies``, ``on_reply`` gets an empty body.
+    """
 
     def __init__(self, on_reply: OnReply, *, keep_bodies: bool = False) -> None:
         self._on_reply, self._keep_bodies = on_reply, keep_bodies
@@ -71,7 +69,7 @@ class Link(asyncio.Protocol):
         self._body: list[bytes] = []
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's is none by its class
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is no subclass of it.
 
     def connection_lost(self, error: Exception | None) -> None:
         self._transport = None
@@ -81,12 +79,12 @@ class Link(asyncio.Protocol):
         self._parser.feed_data(data)
 
     def send(self, request: bytes) -> None:
-        """The bytes of one request. Must be connected."""
+        """Send one request. The link must be connected."""
         assert self._transport is not None, "a lost connection was told of"
         self._transport.write(request)
 
     def close(self) -> None:
-        """Nothing more is told but the loss."""
+        """Abort the connection. ``on_reply`` is then told only of the loss."""
         if self._transport is not None:
             self._transport.abort()
 
@@ -103,26 +101,25 @@ class Link(asyncio.Protocol):
 
 
 async def connect(address: str, on_reply: OnReply, *, keep_bodies: bool = False) -> Link:
-    """To ``host:port``. Raises OSError."""
+    """Open a ``Link`` to ``host:port``. Raises OSError."""
     host, _, port = address.rpartition(":")
     loop = asyncio.get_running_loop()
     _, link = await loop.create_connection(lambda: Link(on_reply, keep_bodies=keep_bodies), host, int(port))
     return link
 
 
-# The loop itself.
-
-
 NAME = "open loop of dkv-harness"
 LATE_MS_MAX = 1.0
-"""99 of 100 operations are sent so soon after they could be; more, and the latencies are the generator's in part."""
+"""If the generator sends over 1 % of the operations later than this, it reports that the latencies are partly its
+own."""
 LAST_ANSWERS_S = 10.0
-"""For what was sent before the end, and what still waits for a connection; then it has failed."""
+"""The wait for open and queued requests after the end. They have failed after it."""
 NS_PER_S = 1_000_000_000
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
-    """``requests``: HTTP, by address (each names its host). ``order``: indices of them."""
+    """The input of the generator's process. ``requests`` has HTTP bytes for each address; ``order`` has indices of
+    them."""
 
     addresses: list[str]
     connections: int
@@ -135,7 +132,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
 async def load(
     addresses: Sequence[str], connections: int, traffic: Traffic, duration_s: float, offered_per_s: int
 ) -> LoadResult:
-    """Raises HarnessError."""
+    """Run an open loop in a process of its own. Raises HarnessError."""
     job = Job(
         addresses=list(addresses),
         connections=connections,
@@ -156,9 +153,9 @@ class OpenLoop:
         self._total = int(job.duration_s * job.offered_per_s)
         self._links: list[Link] = []
         self._started: list[int] = [0] * job.connections
-        """By connection: the intended start of what it waits for, in ns."""
+        """For each connection, the intended start of its open request, in ns."""
         self._free: deque[tuple[int, int]] = deque()
-        """Connections, and since when."""
+        """The idle connections, and since when each is idle."""
         self._due: deque[int] = deque()
         self._begun = self._sent = self.completed = self.failed = 0
         self.latencies: list[int] = []
@@ -167,7 +164,7 @@ class OpenLoop:
         self._over = asyncio.Event()
 
     async def run(self) -> LoadResult:
-        """The whole of it. Raises OSError if a node cannot be reached."""
+        """Make the load. Raises OSError if a node cannot be reached."""
         for number in range(self._job.connections):
             self._links.append(await self._connect(number))
         cpu_before_s, self._began = cpu_s(), time.monotonic_ns()

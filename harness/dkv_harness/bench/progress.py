@@ -21,7 +21,7 @@ class Progress(Protocol):
     """Is told of each event of a run as it happens."""
 
     def say(self, sentence: str) -> None:
-        """Something happened that is no measurement."""
+        """Show a message that is no measurement."""
         ...
 
     def begin(self, what: str, left_s: float) -> None:

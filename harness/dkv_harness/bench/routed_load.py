@@ -51,7 +51,7 @@ def batches(rng: random.Random, *, atomic: bool = True) -> Work:
 
 @dataclass(slots=True)
 class Counts:
-    """Of the requests that ended within some time. ``longest_s`` is by slot, ``failures`` by code."""
+    """The counts of the requests that ended within some time. ``longest_s`` is by slot, ``failures`` by code."""
 
     latencies_s: list[float] = field(default_factory=list)
     longest_s: list[float] = field(default_factory=lambda: [0.0] * SLOTS)
@@ -66,7 +66,7 @@ class RoutedLoad:
         self.leaders = leaders
         self.counts = Counts()
         self.replies = 0
-        """Of status 200, since the first connection."""
+        """The number of replies with status 200, since the first connection."""
         self._work: Iterator[tuple[int, bytes]] = cycle(work)
         self._idle: defaultdict[str, list[_Connection]] = defaultdict(list)
         self._connections: set[_Connection] = set()

@@ -1,9 +1,11 @@
 """``MatrixRun`` measures the cells of a matrix for ``commands``: it loads one contender at a time, block by block.
 
-A block: let the contender go on, wait until it is settled, load it, look who leads, stop it again. If another node
-leads than before, part of the load met an election or the wrong node: the block is done again, and the run says so. The
-same where the servers' own counter disagrees with the generator's, and where the machine stalled. A cell's first round
-does not count: in it each system tries several numbers of connections, and keeps the best.
+In each round of a cell every system has its turn, another one first each time. So whatever disturbs the machine for a
+while hits all systems alike, and ratios are taken within a round. Round 0 is a warm-up that does not count: in it each
+system tries several numbers of connections, and keeps the best.
+
+For a block the contender is resumed, settles, is loaded, and is paused again. The block is repeated if the leader has
+changed, if the servers' own counter disagrees with the generator's, or if the machine stalled.
 """
 
 from __future__ import annotations
@@ -48,9 +50,9 @@ class BlockResult:
 async def measure(
     contender: Contender, leader: Leader, cell: Cell, rng: random.Random, duration_s: float, connections: int = 0
 ) -> BlockResult:
-    """The contender must be settled and have its keys. Without ``connections``, one for each request in flight.
+    """Run one block of load on a contender that is settled and has its keys. Raises HarnessError.
 
-    Raises HarnessError.
+    Without ``connections``, each request in flight has a connection of its own.
     """
     load, connections = traffic.generate(cell, contender.dialect, rng), connections or cell.connections
     pids = contender.pids()
@@ -63,7 +65,7 @@ async def measure(
 
 
 def sample(contender: Contender, cell: Cell, number: int, started_s: float, measured: BlockResult) -> Sample:
-    """What is kept of a block. ``number``: of its round."""
+    """The sample that is recorded for a block of round ``number``."""
     counted, used = measured.counted, measured.used
     latencies = histogram(counted.latencies)
     p50, p90, p99, p999, most = (latencies.get_value_at_percentile(place) / US_PER_MS for place in PERCENTILES)
@@ -91,33 +93,25 @@ def sample(contender: Contender, cell: Cell, number: int, started_s: float, meas
     )
 
 
-# The order of a run: cell by cell, in each round every system in turn, the first of them another one each round.
-# Pure.
-#
-# What disturbs a machine for a while (a neighbour, a hot processor) then hits all systems alike, and what lies
-# between the samples of one round is some seconds: ratios are taken pair by pair. Round 0 is the warm-up, which
-# nobody counts.
-
-
 WARM_UP = 0
 WARM_UP_S_MAX = 2.0
 """Longest warm-up of one cell: connections, caches."""
 WITH_JIT = frozenset({"zookeeper"})
 JIT_FIRST_S, JIT_LATER_S = 40.0, 6.0
-"""Their warm-ups, of the first cell and of each other operation. A JVM interprets until code was called often enough,
-and its compilers share the cores with it: ZooKeeper's rate of sets still doubled after ten seconds."""
+"""The warm-ups of a JVM, before its first cell and before each other operation. It interprets code until that was
+called often enough, and its compilers share the cores: ZooKeeper's rate of sets still doubled after ten seconds."""
 TRIALS = 4
-"""Numbers of connections that a system tries, by about; each for half of a warm-up."""
+"""For the estimate: about how many numbers of connections a system tries, each for half of a warm-up."""
 CHOICES = "connections_tried"
 """Field of a manifest: the rate of each system in each cell with each number of connections that it tried."""
 AROUND_S = 0.9
-"""Measured around a block: resuming, finding the leader, trying a request, making and reading the load."""
+"""For the estimate: the measured time around a block, to resume, find the leader, and prepare and read the load."""
 START_S = 4.0
-"""Measured for one system: from nothing to all voters, and its keys."""
+"""For the estimate: the measured time to start one system and load its keys."""
 CALIBRATION_S = 1.3
-"""Before each cell: how fast the machine is just now."""
+"""For the estimate: the measurement of the machine's speed before each cell."""
 LOAD_PER_S = 15_000
-"""Keys a second that the slowest of those with batches takes in, by about."""
+"""For the estimate: the keys a second that the slowest system with batches loads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +145,7 @@ Taken = tuple[str, Cell, int]
 def stages(
     cells: Sequence[Cell], systems: Sequence[str], rounds: int, is_able: Callable[[str, Cell], bool]
 ) -> tuple[MatrixStage, ...]:
-    """The whole run. A system without any cell of a stage is not started for it."""
+    """Plan the whole run. A system that has no cell in a stage is not started for it."""
     shapes = list(dict.fromkeys((cell.nodes, cell.keys) for cell in cells))
     found = []
     for nodes, keys in shapes:
@@ -179,7 +173,7 @@ def remaining(stages: Iterable[MatrixStage], taken: Collection[Taken]) -> tuple[
 
 
 def _left(blocks: Sequence[Block], taken: Collection[Taken]) -> Iterable[Block]:
-    """Of one cell, with a warm-up again."""
+    """The blocks of one cell that are still to be measured, after a new warm-up."""
     cell, systems = blocks[0].cell, [block.system for block in blocks if block.round == WARM_UP]
     there = {number for _, known, number in taken if known == cell}
     whole = [number for number in there if all((system, cell, number) in taken for system in systems)]
@@ -199,12 +193,12 @@ def _turns(cell: Cell, systems: Sequence[str], rounds: Iterable[int]) -> Iterabl
 
 
 def block_s(block: Block, seconds: float) -> float:
-    """How long its load goes on, unless it is the warm-up of a JVM."""
+    """The length of a block's load, unless it is the warm-up of a JVM."""
     return seconds if block.counts else min(seconds, WARM_UP_S_MAX)
 
 
 def load_of(block: Block, seconds: float, *, is_first: bool) -> tuple[Cell, float]:
-    """What is sent, and for how long. ``is_first``: of this system since its start."""
+    """The cell and the length of a block's load. ``is_first`` is true for a system's first block since its start."""
     if block.counts or block.system not in WITH_JIT:
         return block.cell, block_s(block, seconds)
     busy = msgspec.structs.replace(block.cell, connections=max(block.cell.connections, matrix.BUSY))
@@ -212,7 +206,7 @@ def load_of(block: Block, seconds: float, *, is_first: bool) -> tuple[Cell, floa
 
 
 def estimate_s(stages: Iterable[MatrixStage], seconds: float) -> float:
-    """How long these stages take, by about."""
+    """About how long these stages take."""
     total = 0.0
     for stage in stages:
         total += len(stage.systems) * (START_S + stage.keys / LOAD_PER_S)
@@ -223,7 +217,7 @@ def estimate_s(stages: Iterable[MatrixStage], seconds: float) -> float:
 
 
 def blocks_s(blocks: Iterable[Block], seconds: float) -> float:
-    """How long these blocks take, by about."""
+    """About how long these blocks take."""
     return sum(block_s(block, seconds) * (1 if block.counts else TRIALS / 2) + AROUND_S for block in blocks)
 
 
@@ -233,9 +227,9 @@ def _operation(block: Block) -> tuple[str, str, str, str]:
 
 
 ATTEMPTS = 5
-"""Of one block that does not count."""
+"""How often a block is tried before it is given up."""
 BUSY_GENERATOR = 0.9
-"""Cores of a generator with one thread from which on it may be what limits the rate."""
+"""Above this use of its one core, the generator may be what limits the rate."""
 
 
 class Unreliable(HarnessError):
@@ -301,7 +295,8 @@ async def choose_connections(runner: Runner, contender: Contender, leader: Leade
 
 
 class MatrixRun:
-    """``seconds``: length of a block that counts. ``calibrate``: done before each cell, while all stand still."""
+    """Measures the stages of a matrix, in blocks of ``seconds``. ``calibrate`` runs before each cell, while all are
+    paused."""
 
     def __init__(
         self, runner: Runner, stages: Sequence[MatrixStage], seconds: float, calibrate: Callable[[], Awaitable[None]]
@@ -314,7 +309,7 @@ class MatrixRun:
         self._warm: set[tuple[str, str, str, str]] = set()
 
     async def run(self) -> None:
-        """One stage after the other, whatever becomes of each."""
+        """Measure one stage after the other. A stage that fails does not end the run."""
         for number, stage in enumerate(self._stages):
             later_s = estimate_s(self._stages[number + 1 :], self._seconds)
             self._value_bytes.clear()
@@ -353,7 +348,10 @@ class MatrixRun:
             self._runner.remark(str(error))
 
     async def _warm_up(self, contender: Contender, block: Block) -> int:
-        """Returns the number of connections. Their trials are warm-up enough for an operation that was done before."""
+        """Warm a contender up for a cell, and return its best number of connections.
+
+        For an operation that it has done before, the trials of connections are warm-up enough.
+        """
         cell, seconds = load_of(block, self._seconds, is_first=contender.name not in self._value_bytes)
         await contender.resume_all()
         await self._fill(contender, block.cell)
@@ -368,7 +366,7 @@ class MatrixRun:
         return connections
 
     async def _fill(self, contender: Contender, cell: Cell) -> None:
-        """The keys that are read must be there, with values of the cell's size; sets leave theirs."""
+        """Load the keys, unless they already have values of the cell's size."""
         if self._value_bytes.get(contender.name) != cell.value_bytes:
             if cell.keys > matrix.KEYS:
                 self._runner.progress.say(f"loading {cell.keys:,} keys into {contender.name}")

@@ -27,7 +27,7 @@ Item = TypeVar("Item")
 STALL_S = 1.0
 """A delay of this length is not caused by load: the machine, or its disk, has stalled."""
 ATTEMPTS = 5
-"""Of a measurement that met a stall."""
+"""How often a measurement is tried if the machine stalls during it."""
 
 Make = Callable[[str, int, str], Contender]
 """System, number of nodes, name of the directory → a contender that was not started."""
@@ -35,7 +35,8 @@ Make = Callable[[str, int, str], Contender]
 
 @dataclass(frozen=True)
 class Runner:
-    """``seed``: of all that is drawn. ``broken``: parts that came to no good end."""
+    """Starts and stops contenders, and records results. ``seed`` is of all random draws; ``broken`` names failed
+    parts."""
 
     make: Make
     files: RunFiles
@@ -48,12 +49,12 @@ class Runner:
 
     @property
     def elapsed_s(self) -> float:
-        """Since this part of the run began."""
+        """The time since this part of the run began."""
         return round(time.monotonic() - self.began_s, 3)
 
     @asynccontextmanager
     async def part(self, what: str) -> AsyncIterator[None]:
-        """What goes wrong in one part of a run is told, and does not cost the others."""
+        """Report a HarnessError of the block and note the part as broken, so that the other parts still run."""
         try:
             yield
         except HarnessError as error:
@@ -61,7 +62,7 @@ class Runner:
             self.remark(f"{what} broke off: {error}")
 
     async def retry_after_stalls(self, what: str, block: Callable[[], Awaitable[Item]]) -> Item:
-        """What the block gives, repeated if the machine stalled meanwhile. Raises HarnessError."""
+        """Run ``block`` and return its result; repeat it if the machine stalled meanwhile. Raises HarnessError."""
         for attempt in range(1, ATTEMPTS + 1):
             with StallDetector(self.files.path) as pauses:
                 try:
@@ -118,7 +119,8 @@ class Runner:
         return contender
 
     async def _end(self, contenders: Collection[Contender]) -> None:
-        """In a ``finally``. The nodes' folders are kept after an error, but not after an interrupt."""
+        """Stop the contenders; called in a ``finally``. Their folders are kept after an error, but not after an
+        interrupt."""
         ending = sys.exception()
         await asyncio.gather(*(contender.system.stop() for contender in contenders))
         broken = {contender: sentences for contender in contenders if (sentences := contender.system.crashes())}
@@ -135,18 +137,18 @@ class Runner:
             )
 
     def sample(self, sample: Sample) -> None:
-        """Keep it and show it."""
+        """Record a sample, and show it."""
         self.files.sample(sample)
         self.progress.sample(sample)
 
     def figure(self, system: str, name: str, number: int, value: float, unit: str, **more: Any) -> None:
-        """Keep one and show it. ``number``: of its round; ``more``: nodes, keys and note, as a ``Figure`` has them."""
+        """Record a figure, and show it. ``number`` is its round; ``more`` has further fields of ``Figure``."""
         figure = Figure(system=system, name=name, round=number, value=value, unit=unit, **more)
         self.files.figure(figure)
         self.progress.figure(figure)
 
     def remark(self, sentence: str) -> None:
-        """Something that whoever reads the results should know."""
+        """Add a sentence to the summary's caveats, and show it."""
         self.files.add("remarks", sentence)
         self.progress.say(sentence)
 

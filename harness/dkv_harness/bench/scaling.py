@@ -27,7 +27,7 @@ NODES = (3, 5, 7)
 SIZES = (KEYS, 100_000, MANY_KEYS)
 SECONDS, WARM_UP_S = 3.0, 2.0
 FILL_S_MAX = 240.0
-"""For all keys of one system: four times what the slowest needs for a million (measured, on two cores)."""
+"""The timeout for loading one system's keys: four times what the slowest needs for a million on two cores."""
 
 
 async def by_nodes(runner: Runner, systems: Sequence[str], rounds: int) -> None:
@@ -77,25 +77,22 @@ async def _fill(runner: Runner, contender: Contender, cell: Cell) -> None:
     await contender.pause_all()
 
 
-# How long sets take when they come at their own times: latency against the rate that is offered, in an open loop.
-#
-# The rates are shares of what each system does in a closed loop, measured just before: a few that the slowest can
-# serve, offered to everybody, so that latencies can be compared; and for those that are faster, shares of their own.
-# Who has no open loop (``matrix.is_able``) is left out.
-
-
 OFFERED_NODES = 3
 CLOSED = Cell(operation="set", target="leader", connections=matrix.BUSY, nodes=OFFERED_NODES)
 OPEN = msgspec.structs.replace(CLOSED, loop=Loop.OPEN)
 CLOSED_S, OFFERED_S = 3.0, 4.0
 SHARES = (0.25, 0.5, 0.75)
-"""Of a closed loop's rate: at the whole of it the queue would grow without end, and tell nothing but its age."""
+"""The shares of a closed loop's rate that are offered. At the full rate the queue would grow without end."""
 APART = 1.2
-"""A rate of its own is offered to a system only if it is so much more than all that were offered to everybody."""
+"""A system gets a rate of its own only if that is so many times the highest rate that all systems get."""
 
 
 def rates(closed_per_s: Mapping[str, float]) -> dict[str, list[int]]:
-    """System → what it is offered, a second, from least to most. Pure."""
+    """The rates to offer to each system, ascending. Pure.
+
+    All systems get shares of the slowest system's closed-loop rate, so that latencies can be compared. Faster systems
+    also get shares of their own rate.
+    """
     slowest = min(closed_per_s.values())
     common = [_round(share * slowest) for share in SHARES]
     return {
@@ -105,12 +102,13 @@ def rates(closed_per_s: Mapping[str, float]) -> dict[str, list[int]]:
 
 
 def _round(rate: float) -> int:
-    """Two digits, and at least one operation."""
+    """Round a rate to two significant digits, and to at least 1."""
     return max(1, int(float(f"{rate:.2g}")))
 
 
 async def offered_rates(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Samples of open loops. Raises HarnessError."""
+    """Measure the latency of sets against the offered rate, for each system that has an open loop. Raises
+    HarnessError."""
     able = [system for system in systems if matrix.is_able(system, OPEN)]
     async with runner.all_up(able, OFFERED_NODES, "offered") as contenders:
         closed: dict[str, float] = {}
@@ -136,7 +134,7 @@ async def offered_rates(runner: Runner, systems: Sequence[str], rounds: int) -> 
 
 
 async def _offer(runner: Runner, contender: Contender, cell: Cell, number: int) -> bool:
-    """Whether the generator was late."""
+    """Offer one rate for one block. Returns whether the generator was late."""
     measured, started_s = await load_settled(runner, contender, cell, number, OFFERED_S)
     runner.sample(sample(contender, cell, number, started_s, measured))
     return bool(measured.counted.late)

@@ -41,15 +41,16 @@ MOVED = range(0, SLOTS, 4)
 ZIPF = 1.2
 """The hottest key then has a fifth of all sets, which is just what one node of five should carry."""
 BALANCING_BLOCKS = 11
-"""With blocks of 3 s, a cluster looks for hot slots three times in so many."""
+"""Blocks of load with balancing on. With blocks of 3 s, a cluster checks for hot slots three times in them."""
 SIZES = (3, 6, 9)
 CLIENTS_PER_NODE = 64
 LIMITED_WARM_S = 0.5
 """After the limit is set, for the queues to fill: a set then takes up to a fifth of a second."""
 BUSIEST_MIN = 0.9
-"""Of its share. If no node uses so much, something else sets the rate: the generator, the disk, other work."""
+"""The part of its share that the busiest node must use. Below it, the generator, the disk or other work sets the
+rate."""
 ATTEMPTS = 3
-"""Of one block that does not count."""
+"""How often a block is tried before it is given up."""
 
 
 def percentile_ms(latencies_s: Iterable[float], percent: int) -> float:
@@ -62,7 +63,7 @@ def shares_used(block: RoutedBlock) -> list[float]:
 
 
 class ShardingBenchmark:
-    """``block_s`` is the length of one measurement. All parts raise HarnessError."""
+    """Measures the parts of the matrix. ``block_s`` is the length of one measurement. All parts raise HarnessError."""
 
     def __init__(self, runner: Runner, systems: Sequence[str], rounds: int, block_s: float) -> None:
         self._runner, self._systems, self._block_s = runner, systems, block_s
@@ -70,7 +71,7 @@ class ShardingBenchmark:
         self._sets = routed_load.sets(random.Random(runner.seed))
 
     async def costs(self) -> None:
-        """Sets and batches, at each cluster in turn while the others stand still."""
+        """Measure sets and batches, at each cluster in turn while the others are paused."""
         batches = routed_load.batches(random.Random(self._runner.seed))
         async with self._all_up(
             [(system, NODES) for system in self._systems if system != PER_NODE], "costs"
@@ -96,7 +97,7 @@ class ShardingBenchmark:
             self._note_shares(nodes, "uniform", block)
 
     async def placement(self) -> None:
-        """A cluster at rest, and then with one node more."""
+        """Measure an idle cluster's cost and evenness, and what moves when a node joins."""
         for system in SHAPES:
             async with self._up(system, "placement") as nodes:
                 before = await nodes.wait_placed()
@@ -113,7 +114,7 @@ class ShardingBenchmark:
                 self._note(nodes, "join-uneven", max(unevenness(after, nodes.system.nodes).values()))
 
     async def moves(self) -> None:
-        """Full load, in turn as usual and while a quarter of the slots move."""
+        """Measure full load, alternately without moves and while a quarter of the slots move."""
         async with self._up(SIX_OF_3, "moves") as nodes:
             await nodes.balance(is_on=False)
             pauses_s: list[float] = []
@@ -144,7 +145,7 @@ class ShardingBenchmark:
         return block
 
     async def hot(self) -> None:
-        """Skewed keys, before and after the cluster has had time to balance them."""
+        """Measure skewed keys, before and after the cluster has had time to balance them."""
         work = routed_load.sets(random.Random(self._runner.seed), ZIPF)
         async with self._up(SIX_OF_3, "hot") as nodes:
             await nodes.balance(is_on=False)
@@ -217,7 +218,7 @@ class ShardingBenchmark:
 
     @asynccontextmanager
     async def _all_up(self, shapes: Iterable[tuple[str, int]], what: str) -> AsyncIterator[list[ShardedNodes]]:
-        """A cluster of each system and size, all standing still."""
+        """Start a cluster of each system and size, and pause them all."""
         async with AsyncExitStack() as stack:
             clusters = []
             for system, size in shapes:

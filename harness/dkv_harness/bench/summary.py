@@ -91,7 +91,7 @@ def _rows(cell: Cell, systems: Mapping[str, Sequence[Sample]], rng: Random) -> I
 
 
 def _ratio(cell: Cell, systems: Mapping[str, Sequence[Sample]], peer: str, rng: Random) -> str:
-    """Of rates; in an open loop, where all are offered the same, of p99."""
+    """dkv's ratio to a peer: of rates, or of p99 in an open loop, where all are offered the same rate."""
     of = statistics.p99 if cell.loop is Loop.OPEN else statistics.rate
     paired = statistics.pairs(systems.get(OURS, ()), systems[peer], of)
     values = statistics.ratios(paired)
@@ -154,7 +154,7 @@ def write(run_directory: Path) -> None:
 
 
 def _draw(directory: Path, drawn: Sequence[Chart]) -> str:
-    """What is there from an earlier look is replaced. Returns why nothing could be drawn, if so."""
+    """Replace the plots in the directory. Returns why none could be drawn, or ""."""
     for stale in directory.glob("*.svg"):
         stale.unlink()
     try:
@@ -263,7 +263,7 @@ def abstract(run: Recording) -> str:
 
 
 def _beside_builds(run: Recording) -> str:
-    """Where all others are builds of dkv, whose ratios are the answer; "" where there are peers, or nobody."""
+    """The range of dkv's ratios to other builds; "" unless all other systems are such builds."""
     others = {sample.system for sample in run.samples} - {OURS}
     if not others or not all(map(wording.is_other_build, others)):
         return ""
@@ -335,7 +335,7 @@ def setup(run: Recording) -> Iterator[str]:
 
 
 def _versions(manifest: Mapping[str, Any]) -> Any:
-    """Without those of systems, which stand with their configurations."""
+    """The manifest's versions, without those of systems, which are shown with their configurations."""
     told, measured = manifest.get("versions"), manifest.get("configurations", {})
     if not isinstance(told, Mapping):
         return told
@@ -343,7 +343,7 @@ def _versions(manifest: Mapping[str, Any]) -> Any:
 
 
 def _host(host: Mapping[str, Any]) -> dict[str, Any]:
-    """Memory as people say it."""
+    """The host's facts, with readable units."""
     told = dict(host)
     if isinstance(memory := told.pop("memory_bytes", None), int):
         told["memory"] = f"{memory / 2**30:.0f} GiB"

@@ -23,19 +23,19 @@ if TYPE_CHECKING:
     import random
 
 DRAWS = 50_000
-"""Length of an order that is drawn: a block of four seconds begins anew with it once or twice."""
+"""The length of an order that is drawn. A block of four seconds repeats it once or twice."""
 DISTINCT_MAX = 50_000
-"""Requests that a generator keeps ready: of a million keys so many are drawn."""
+"""The most distinct requests that a generator holds. Of more keys, so many are drawn."""
 RECENT_AFTER = 1_000
-"""Of YCSB D: a key is read at the earliest so many requests after its insertion was sent, so that it is there."""
+"""A key is read at the earliest so many requests after its insert was sent, so that it exists."""
 PLACES = 65_521
-"""Where a value may begin in the text: a prime, so that a checksum spreads over all of them."""
+"""The number of offsets at which a value may begin in the text: a prime, so that a checksum spreads over all."""
 _LETTERS = "abcdefghijklmnopqrstuvwxyz0123456789"
 
 
 @dataclass(frozen=True)
 class Traffic:
-    """``order``: indices of ``requests``; whoever has sent the last begins again."""
+    """The requests of one block. ``order`` has indices of ``requests``, and a generator repeats it."""
 
     requests: tuple[Request, ...]
     order: tuple[int, ...]
@@ -44,7 +44,7 @@ class Traffic:
 
 
 class _Writer:
-    """Each distinct request once; ``append`` one to the order."""
+    """Builds a ``Traffic`` that holds each distinct request once."""
 
     def __init__(self) -> None:
         self._index: dict[tuple[str, str], int] = {}
@@ -62,20 +62,20 @@ class _Writer:
 
 
 def key(number: int) -> str:
-    """Of the keys that are there before a block: k0000000 …"""
+    """The name of a key that is loaded before a block: k0000000 and so on."""
     return f"k{number:07d}"
 
 
 class Values:
-    """A value for each key, of so many characters of one byte: parts of one text that was drawn, so that none is like
-    another and a million of them take no time."""
+    """Gives each key a value of ``size_bytes``. Values are slices of one random text, so they differ and cost no
+    time."""
 
     def __init__(self, size_bytes: int, rng: random.Random) -> None:
         self.size_bytes = size_bytes
         self._text = "".join(rng.choices(_LETTERS, k=size_bytes + PLACES))
 
     def of(self, name: str) -> str:
-        """Always the same of one key."""
+        """The key's value, which is always the same."""
         place = zlib.crc32(name.encode()) % PLACES
         return self._text[place : place + self.size_bytes]
 
@@ -125,7 +125,7 @@ def _batches(cell: Cell, dialect: Dialect, values: Values, rng: random.Random) -
 
 
 def _wide(cell: Cell, dialect: FullDialect, values: Values, rng: random.Random) -> Traffic:
-    """What touches several keys at once, from each of them on."""
+    """The traffic of scans or transactions, which touch several keys each."""
     keys = [key(number) for number in _in_turn(cell.keys, rng)]
     if kind(cell.operation) == "scan":
         requests = [dialect.scan(name, PAGE) for name in keys[: -PAGE or None]]  # behind each are enough for a page

@@ -27,9 +27,9 @@ PAUSE_S = 0.02
 """Between two sets: longer than an event takes, so that none waits for the one before."""
 PREFIX = "watched/"
 SETTLED_S = 0.5
-"""After the last watcher's request was sent: etcd's gateway tells of a watch only with its first event."""
+"""The wait after the last watcher's request, since etcd's gateway confirms a watch only with its first event."""
 EVENT_S = 10.0
-"""Patience with one event."""
+"""The timeout for one event."""
 NODES = 3
 
 
@@ -45,7 +45,7 @@ class _Countdown:
 
 
 class _Watcher(asyncio.Protocol):
-    """One stream. It has no task: a hundred of those would take longer than the system that is measured."""
+    """One watch stream. It has no task, since a hundred tasks would take longer than the system that is measured."""
 
     def __init__(self, countdown: _Countdown) -> None:
         self._countdown, self._unread, self._heard = countdown, b"", b""
@@ -74,7 +74,7 @@ async def delays(runner: Runner, systems: Sequence[str], rounds: int) -> None:
 
 
 async def _round(contender: Contender) -> float:
-    """Milliseconds."""
+    """One round's median delay, in milliseconds."""
     leader = await contender.resume_all()
     address, dialect = contender.address(leader.name), cast("FullDialect", contender.dialect)
     host, port = address.rsplit(":", 1)
@@ -91,7 +91,7 @@ async def _round(contender: Contender) -> float:
 
 
 async def _set(writer: socket.socket, address: str, dialect: FullDialect, countdown: _Countdown, value: str) -> float:
-    """Seconds until the last one has heard of it."""
+    """Send a set, and return the seconds until the last watcher has its event."""
     request = dialect.set(f"{PREFIX}key", value).encoded(address)
     countdown.expect(dialect.mark(value), WATCHERS)
     began = time.perf_counter()

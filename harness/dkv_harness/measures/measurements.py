@@ -67,9 +67,9 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
     load_average: float
     histogram: str = ""
     part: int = 1
-    """Of a run that was measured in parts (``bench --into``)."""
+    """The part of the run that took the sample (``bench --into``)."""
     connections: int = 0
-    """That carried the load; 0 if as many as the cell names."""
+    """The connections that carried the load; 0 if as many as the cell names."""
     served: int | None = None
     """Replies by the servers' own counter, which agreed with the generator's; None for a system without one."""
 

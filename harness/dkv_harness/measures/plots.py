@@ -23,15 +23,13 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 
-# What a plot shows, as values: ``charts`` makes them of a run, ``plots`` draws them. Pure.
-#
-# ``stem`` is its file's name without the suffix; ``title`` names what is shown, ``finding`` says below it what is
-# seen.
+# Charts are values: ``charts`` makes them of a run, and ``svg`` draws them. In each, ``stem`` is the file's name
+# without its suffix, ``title`` names what is shown, and ``finding`` is the line below the title.
 
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """A place on the axis, and the rounds there."""
+    """A place on the x axis, and the rounds' values there."""
 
     x: float
     y: Spread
@@ -39,7 +37,7 @@ class Point:
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """Of one system. ``curve``: what is drawn instead of straight pieces between the points."""
+    """One system's points. If there is a ``curve``, it is drawn instead of straight lines between them."""
 
     system: str
     points: tuple[Point, ...]
@@ -206,7 +204,7 @@ def _curves(chart: Curves) -> Figure:
 
 
 def _line(axes: Axes, line: Line) -> None:
-    """Medians with whiskers from least to greatest; ours is the thickest, and above the others."""
+    """Draw medians, with whiskers over their range. dkv's line is the thickest, and lies above the others."""
     style, ours = wording.style(line.system), line.system in (wording.OURS, wording.PER_NODE)
     finite = [point for point in line.points if math.isfinite(point.y.high)]
     xs = [point.x for point in finite]
@@ -236,7 +234,7 @@ def _legend(figure: Figure, axes: Axes) -> None:
 
 
 def _forest(chart: Forest) -> Figure:
-    """The cells from above downwards, as they come."""
+    """Draw a forest plot, with the first cell at the top."""
     figure, axes = _page(chart, 0.25 * len(chart.rows) + 0.25, 3.7)
     style, rows = wording.style(wording.OURS), chart.rows
     for place, row in enumerate(rows):
@@ -266,7 +264,7 @@ TICKS_WIDE = 20
 
 
 def _ratio_axis(axes: Axes, ends: Sequence[float]) -> None:
-    """Twice as fast and half as fast are equally far from 1."""
+    """Make the x axis logarithmic, so that twice as fast and half as fast are equally far from 1."""
     finite = [end for end in ends if 0 < end < math.inf]
     low, high = min(finite) / 1.15, max(finite) * 1.15
     ticks = [tick for tick in RATIO_TICKS if low <= tick <= high]

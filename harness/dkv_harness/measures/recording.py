@@ -47,7 +47,7 @@ Line = TypeVar("Line")
 
 @dataclass(frozen=True, slots=True)
 class Recording:
-    """``name``: of its directory."""
+    """A run as it was read from its directory, whose name is ``name``."""
 
     name: str
     manifest: Mapping[str, Any]
@@ -57,19 +57,19 @@ class Recording:
 
     @property
     def parts(self) -> Sequence[Mapping[str, Any]]:
-        """What each part of the run says of itself; the first is the manifest."""
+        """The manifest of each part of the run."""
         return [self.manifest, *self.manifest.get(CONTINUED, ())]
 
     @property
     def processors(self) -> int | None:
-        """Of the host, if the manifest tells."""
+        """The number of the host's processors, if the manifest has it."""
         host = self.manifest.get("host")
         told = host.get("processors", host.get("cores")) if isinstance(host, dict) else None
         return told if isinstance(told, int) else None
 
     @property
     def seed(self) -> int:
-        """Of all that is drawn when the run is looked at; 0 if the manifest tells none."""
+        """The seed of the summary's random draws; 0 if the manifest has none."""
         told = self.manifest.get("seed")
         return told if isinstance(told, int) else 0
 
@@ -94,14 +94,14 @@ def read(run_directory: Path) -> Recording:
 
 
 def lines(data: bytes, kind: type[Line]) -> tuple[Line, ...]:
-    """A value a line; a last one that was not written to its end is left out."""
+    """Decode JSON lines. An unfinished last line is left out."""
     whole = data[: data.rfind(b"\n") + 1]
     decoder = msgspec.json.Decoder(kind)
     return tuple(decoder.decode(line) for line in whole.splitlines() if line.strip())
 
 
 def _refuse_twice(samples: tuple[Sample, ...]) -> None:
-    """Two samples of one system in one round have no pair: which of them would be compared?"""
+    """Raises Refused if a system has two samples in one round, since ratios could not be paired."""
     seen: set[tuple[object, ...]] = set()
     for sample in samples:
         place = (sample.cell, sample.system, sample.round)
@@ -113,20 +113,16 @@ def _refuse_twice(samples: tuple[Sample, ...]) -> None:
         seen.add(place)
 
 
-# What a run writes while it goes on: a line for each sample and figure as soon as it is measured, and the manifest.
-#
-# Whatever ends the run, what was measured before is there, and can be summed up.
-
-
 NODES = "nodes"
 """Where the contenders live while they are measured; deleted when all went well, so it is no part of a result."""
 
 
 class RunFiles:
-    """``manifest``: said at the start, added to by ``note`` and ``add``. Without ``earlier`` there must be no run yet.
+    """Writes a run's files as it goes on, so that what was measured is kept however the run ends.
 
-    ``earlier``: the run that is there, of which this is one part more. Rounds of its figures go on counting, so that
-    what is compared round by round was taken in one part. ``taken``: by whom, which rounds of which cells it has.
+    ``manifest`` is extended by ``note`` and ``add``. ``earlier`` is the run in ``path`` to which this part is added;
+    without it there must be none. Rounds of figures go on counting, so that what is compared round by round is of one
+    part. ``taken`` and ``taken_events`` name the rounds that ``earlier`` has.
     """
 
     def __init__(self, path: Path, manifest: dict[str, Any], earlier: Recording | None = None) -> None:
@@ -160,11 +156,11 @@ class RunFiles:
         return self.path / NODES
 
     def sample(self, sample: Sample) -> None:
-        """One line more."""
+        """Append a sample."""
         self._append(SAMPLES, msgspec.structs.replace(sample, part=self._number))
 
     def figure(self, figure: Figure) -> None:
-        """One line more."""
+        """Append a figure."""
         number = figure.round + self._rounds.get(figure.name, 0)
         self._append(FIGURES, msgspec.structs.replace(figure, round=number, part=self._number))
 
@@ -174,7 +170,7 @@ class RunFiles:
         write_atomically(self.path / EVENT_ROWS, msgspec.json.Encoder().encode_lines(self._events))
 
     def note(self, name: str, value: Any) -> None:
-        """A field of what this part says of itself."""
+        """Set a field in this part's manifest."""
         self._part[name] = value
         self._save()
 
@@ -185,7 +181,7 @@ class RunFiles:
         self._save()
 
     def add(self, name: str, value: Any) -> None:
-        """To a list of the manifest, once."""
+        """Append a value to a list in the manifest, unless it is there."""
         known = self._manifest.setdefault(name, [])
         if value not in known:
             known.append(value)
@@ -201,7 +197,7 @@ class RunFiles:
 
 
 def write_atomically(path: Path, content: bytes) -> None:
-    """All of it, or else what was there before stays. Raises Refused."""
+    """Replace a file as a whole, or leave it as it was. Raises Refused."""
     draft = path.with_name(f"{path.name}.new")
     with _writing(path):
         try:
@@ -215,7 +211,7 @@ def write_atomically(path: Path, content: bytes) -> None:
 
 @contextmanager
 def _writing(path: Path) -> Iterator[None]:
-    """A folder that is read-only, a disk that is full: a run cannot go on without them. Raises Refused."""
+    """Turn an OSError, such as that of a full disk, into Refused."""
     try:
         yield
     except OSError as error:
@@ -226,6 +222,6 @@ def _writing(path: Path) -> Iterator[None]:
 
 
 def _cut(path: Path) -> None:
-    """A last line that was not written to its end would spoil the next."""
+    """Remove an unfinished last line, which would spoil the next one."""
     data = path.read_bytes()
     os.truncate(path, data.rfind(b"\n") + 1)

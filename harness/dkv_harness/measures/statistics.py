@@ -18,10 +18,11 @@ from dkv_harness.measures.measurements import Cell, Figure, Sample
 from dkv_harness.report.statistics import percentile
 
 ROUNDS_WANTED = 5
-"""From here on a median is given without a word on how many it stands on (the suite takes at least as many)."""
+"""With fewer rounds, a summary has a caveat about their number."""
 
 ROUNDS_MIN = 3
-"""Below, two runs are not judged: of two values the median is a mean, and their range is wrong half of the time."""
+"""With fewer rounds, two runs are not judged: the median of two values is a mean, and their range misses half of the
+time."""
 
 Quantity = Callable[[Sample], float]
 
@@ -55,13 +56,13 @@ class Spread:
 
     @property
     def relative(self) -> float:
-        """From least to greatest, as a share of the median; 0 if all are the same, infinite around a median of 0."""
+        """The range as a share of the median: 0 if all values are equal, infinite around a median of 0."""
         width = self.high - self.low if self.high != self.low else 0.0
         return width / self.median if self.median and width else math.inf if width else 0.0
 
 
 def spread(values: Iterable[float]) -> Spread:
-    """Of at least one value."""
+    """The ``Spread`` of one value or more."""
     ordered = tuple(sorted(values))
     assert ordered, "a distribution of nothing"
     assert not any(math.isnan(value) for value in ordered), f"not a number among {ordered}"
@@ -74,12 +75,12 @@ def rate(sample: Sample) -> float:
 
 
 def p50(sample: Sample) -> float:
-    """ms; infinite if nothing was answered."""
+    """A sample's median latency in ms; infinite if nothing was answered."""
     return sample.p50_ms if sample.completed else math.inf
 
 
 def p99(sample: Sample) -> float:
-    """ms; infinite if nothing was answered."""
+    """A sample's p99 in ms; infinite if nothing was answered."""
     return sample.p99_ms if sample.completed else math.inf
 
 
@@ -102,7 +103,7 @@ def by_cell(samples: Iterable[Sample]) -> dict[Cell, dict[str, tuple[Sample, ...
 
 @dataclass(frozen=True, slots=True)
 class FigureKey:
-    """Figures that were taken of the same thing."""
+    """Identifies the figures that measure the same thing."""
 
     name: str
     nodes: int
@@ -127,14 +128,14 @@ Pair = tuple[float, float]
 
 
 def pairs(ours: Sequence[Sample], theirs: Sequence[Sample], of: Quantity) -> tuple[Pair, ...]:
-    """Both values of each round that has both; not of a round in which they say nothing (0/0: both did nothing)."""
+    """The two systems' values in each round that has both, except for rounds in which neither did anything."""
     other = {sample.round: of(sample) for sample in theirs}
     both = [(of(sample), other[sample.round]) for sample in ours if sample.round in other]
     return tuple((a, b) for a, b in both if (a or b) and not (math.isinf(a) and math.isinf(b)))
 
 
 def ratio(numerator: float, denominator: float) -> float:
-    """Also beside nothing: infinite. Two infinite values count as equal."""
+    """A quotient that is infinite for a denominator of 0. Two infinite values count as equal."""
     if numerator == denominator:
         return 1.0
     if denominator == 0:
@@ -143,16 +144,13 @@ def ratio(numerator: float, denominator: float) -> float:
 
 
 def ratios(paired: Sequence[Pair]) -> Spread | None:
-    """Pair by pair; None without any."""
+    """The ratios of the pairs; None without a pair."""
     return spread(ratio(*pair) for pair in paired) if paired else None
 
 
-# How far a measured ratio can be trusted: bootstrap intervals (Efron, Tibshirani 1993, §13.3: percentiles). Pure.
-#
-# Percentiles and not BCa: what is resampled are medians of few rounds, for which the jackknife's acceleration that
-# BCa corrects by is 0/0 as often as not. No resampling knows more than the rounds do: of ``n`` values, least to
-# greatest covers the true median with 1 - 2^(1-n), which is 94 % for five rounds and 75 % for three, whatever was
-# asked for.
+# Intervals are bootstrap percentiles (Efron, Tibshirani 1993, §13.3). BCa is not used, since its acceleration is often
+# 0/0 for medians of few rounds. No resampling knows more than the rounds do: the range of ``n`` values covers the true
+# median with probability 1 - 2^(1-n), which is 94 % for five rounds and 75 % for three.
 
 
 Item = TypeVar("Item")
@@ -164,7 +162,7 @@ RESAMPLES = 2_000
 
 @dataclass(frozen=True, slots=True)
 class Interval:
-    """``low`` and ``high`` of a bootstrap; ``level`` is what it was cut at, at most what the rounds can give."""
+    """A bootstrap interval. ``level`` is its confidence, at most what the number of rounds allows."""
 
     low: float
     high: float
@@ -172,17 +170,17 @@ class Interval:
 
     @property
     def says_something(self) -> bool:
-        """Not if it is of fewer rounds than ROUNDS_MIN: one round excludes everything but itself."""
+        """False for fewer than ROUNDS_MIN rounds, whose interval would exclude nearly everything."""
         return self.level >= confidence_max(ROUNDS_MIN)
 
     @property
     def is_above_one(self) -> bool:
-        """As a ratio: the numerator is greater, for all that the rounds can tell."""
+        """Whether the whole interval lies above 1."""
         return self.says_something and self.low > 1
 
     @property
     def is_below_one(self) -> bool:
-        """The same the other way round: the numerator is less."""
+        """Whether the whole interval lies below 1."""
         return self.says_something and self.high < 1
 
     def holds(self, limit: float) -> bool:
@@ -191,19 +189,19 @@ class Interval:
 
 
 def confidence_max(count: int) -> float:
-    """The most that least-to-greatest of ``count`` values can claim of a median."""
+    """The confidence with which the range of ``count`` values covers the true median."""
     return 1 - 2.0 ** (1 - count)
 
 
 def of_median(values: Sequence[float], rng: Random, resamples: int = RESAMPLES) -> Interval:
-    """Of the median of values: of ratios pair by pair, for one."""
+    """The interval of the median of these values, such as the ratios of pairs."""
     return _bootstrap(lambda: median(_again(values, rng)), min(LEVEL, confidence_max(len(values))), resamples)
 
 
 def of_ratio_of_medians(
     numerators: Sequence[float], denominators: Sequence[float], rng: Random, resamples: int = RESAMPLES
 ) -> Interval:
-    """Of two series that have nothing to do with each other: two runs, or figures that were not taken in turn."""
+    """The interval of the ratio of two independent series' medians: of two runs, or of figures not taken in turn."""
     few = min(len(numerators), len(denominators))
     return _bootstrap(
         lambda: ratio(median(_again(numerators, rng)), median(_again(denominators, rng))),
@@ -215,7 +213,8 @@ def of_ratio_of_medians(
 def of_ratio_of_wholes(
     numerators: Sequence[Item], denominators: Sequence[Item], of: Callable[[Sequence[Item]], float], rng: Random
 ) -> Interval:
-    """Of a figure that is computed from all stretches of a test together. Fewer resamples, since each costs more."""
+    """The interval of a ratio of figures that are each computed from a whole test. It takes fewer resamples, which
+    cost more."""
     level = min(LEVEL, confidence_max(min(len(numerators), len(denominators))))
     return _bootstrap(lambda: ratio(of(_again(numerators, rng)), of(_again(denominators, rng))), level, RESAMPLES // 4)
 
@@ -231,16 +230,14 @@ def _bootstrap(once: Callable[[], float], level: float, resamples: int) -> Inter
     return Interval(drawn[outside], drawn[-1 - outside], level)
 
 
-# Latencies of a cell as a curve: from the histograms of its rounds put together, or from the few percentiles told.
-#
-# The place of a percentile is the number of its nines (50 % is 0.3, 99 % is 2, 99.9 % is 3), so that a tail has room.
+# A latency curve places each percentile at its number of nines (50 % is 0.3, 99 % is 2), so that the tail has room.
 
 
 TOLD: tuple[tuple[float, str], ...] = ((50, "p50"), (90, "p90"), (99, "p99"), (99.9, "p99.9"))
 US_PER_MS = 1_000
 STEPS_PER_NINE = 12
 BEHIND_MIN = 10
-"""Operations that a percentile must leave above itself to be drawn: one of a few outliers is no percentile."""
+"""A percentile is drawn only if at least so many operations lie above it."""
 
 Curve = tuple[tuple[float, float], ...]
 """Nines and ms."""
@@ -258,7 +255,7 @@ def told(sample: Sample) -> Curve:
 
 
 def curve(samples: Sequence[Sample]) -> Curve:
-    """Of all rounds put together; empty unless each has a histogram."""
+    """The latency curve of all rounds together; empty unless each has a histogram."""
     if not samples or not all(sample.histogram for sample in samples):
         return ()
     from hdrh.histogram import HdrHistogram  # of the extra `bench`; only its own histograms need it
@@ -271,18 +268,15 @@ def curve(samples: Sequence[Sample]) -> Curve:
     return tuple((place, together.get_value_at_percentile(100 * (1 - 10.0**-place)) / US_PER_MS) for place in places)
 
 
-# How long operations took: counts by microsecond, as each generator tells them, in an HDR histogram.
-
-
 HIGHEST_US = 120_000_000
 """Longer than any generator waits for one answer."""
 DIGITS = 3
-"""A thousandth is finer than what two blocks agree in."""
+"""Significant digits of a histogram. Two blocks never agree within a thousandth."""
 
 
 def histogram(counts: Mapping[int, int]) -> Any:
-    """``counts``: microseconds → how many operations took so long."""
-    from hdrh.histogram import HdrHistogram  # of the extra `bench`; whoever only reads runs may not have it
+    """An HDR histogram of ``counts``, which maps microseconds to the number of operations that took so long."""
+    from hdrh.histogram import HdrHistogram  # It is in the extra `bench`, which reading a run does not need.
 
     kept = HdrHistogram(1, HIGHEST_US, DIGITS)
     for value, count in counts.items():
@@ -299,5 +293,5 @@ def counts_of(encoded: str) -> Counter[int]:
 
 
 def p99_ms(counts: Mapping[int, int]) -> float:
-    """What 99 of 100 do not exceed; 0 of none."""
+    """The p99 of latencies that are counted by microsecond, in ms; 0 without any."""
     return float(histogram(counts).get_value_at_percentile(99)) / US_PER_MS

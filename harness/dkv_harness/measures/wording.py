@@ -83,7 +83,7 @@ def work(cell: Cell) -> str:
 
 
 USUAL = Cell(operation="set", target="leader", connections=64)
-"""Circumstances that are told once, and not with every cell."""
+"""The cell whose properties a summary states once, and not with every row."""
 
 
 def unusual(cell: Cell) -> list[str]:
@@ -149,14 +149,14 @@ SHARDING_STYLES: dict[str, Style] = {
     ONE_GROUP: Style(ONE_GROUP, "#0072b2", "#58b0ea", "s"),
     BEFORE: Style("1 group of the other build", "#4d4d4d", "#c9c9c9", "X"),
 }
-"""They stand in no plot with SYSTEMS, and borrow their colours."""
+"""The styles of ``--matrix shards``. They share no plot with SYSTEMS, so they reuse those colours."""
 OTHER_STYLES: tuple[Style, ...] = (
     Style("", "#6b4fbb", "#b39df5", "h"),
     Style("", "#946200", "#f0b44d", "<"),
     Style("", "#00707f", "#4cc9d9", ">"),
     Style("", "#9d174d", "#f472b6", "*"),
 )
-"""For systems that have no style of their own."""
+"""The styles of systems that have none of their own."""
 
 
 def style(system: str) -> Style:

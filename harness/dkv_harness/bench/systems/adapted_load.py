@@ -54,12 +54,12 @@ class Job(msgspec.Struct, frozen=True):
 async def load(
     system: str, nodes: Sequence[Node], targets: Sequence[Node], traffic: Traffic, duration_s: float, *, once: bool
 ) -> LoadResult:
-    """Raises HarnessError."""
+    """Run the closed loop in a process of its own. Raises HarnessError."""
     return await generator_process.run(__name__, Job(system, nodes, targets, traffic, duration_s, once), duration_s)
 
 
 async def _work(job: Job) -> LoadResult:
-    gc.enable()  # Nobody knows how many cycles somebody else's client leaves behind.
+    gc.enable()  # An adapter's client may leave reference cycles behind.
     adapter = registry.find(job.system)()
     clients = [AdaptedClient(adapter, job.nodes, [target], TIMEOUT_S) for target in job.targets]
     # This opens the connections before the clock starts.

@@ -34,7 +34,7 @@ FILL_CONNECTIONS = 32
 PORTION = 100_000
 """Keys that are sent to the generator's process at once."""
 FILL_S = 600.0
-"""For one portion: a busy machine has taken a tenth of it."""
+"""The timeout for loading one portion. A busy machine has taken a tenth of it."""
 
 
 class AdaptedNodes(Contender):
@@ -134,5 +134,5 @@ class AdaptedNodes(Contender):
 
 
 def chunks(pairs: Pairs, most: int) -> Iterator[Pairs]:
-    """In their order."""
+    """Split the pairs, in order, into chunks of ``most``."""
     return (pairs[start : start + most] for start in range(0, len(pairs), most))

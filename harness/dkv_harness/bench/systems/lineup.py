@@ -75,7 +75,7 @@ class PySyncObjNodes(HttpContender, AdaptedNodes):
 
 @dataclass(frozen=True, slots=True)
 class Programs:
-    """What a person may say about them; None: as found on this machine. ``builds``: others of dkv, as peers."""
+    """The user's choice of programs; None means the one found on this machine. ``builds`` are other builds of dkv."""
 
     node_command: str | None = None
     etcd: str | None = None
@@ -115,7 +115,7 @@ def adapter_of(system: str, programs: Programs) -> Adapter:
 
 
 def make(system: str, path: Path, count: int, programs: Programs) -> Contender:
-    """Not started yet. Raises Refused."""
+    """The contender of this name, not yet started. Raises Refused."""
     for build in programs.builds:
         if build.name == system:
             return DkvNodes(path, count, build, programs.port_offset)
@@ -125,7 +125,8 @@ def make(system: str, path: Path, count: int, programs: Programs) -> Contender:
 
 
 def chosen(against: str, builds: Iterable[Build] = ()) -> tuple[str, ...]:
-    """dkv, other builds of it, and its peers, as given. UsageError for a name that nobody has; "none": no peer."""
+    """The systems of a run: dkv, its other builds, and the peers of ``--against``. Raises UsageError for an unknown
+    name."""
     words = [word.strip() for word in against.split(",") if word.strip() and word.strip() != "none"]
     for word in words:
         if word != OURS and word not in ROWS:
@@ -135,7 +136,7 @@ def chosen(against: str, builds: Iterable[Build] = ()) -> tuple[str, ...]:
 
 
 def present(systems: tuple[str, ...], programs: Programs) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Those that this machine has, and a sentence about each of the others."""
+    """The systems that this machine has, and a sentence about each of the others."""
     here, missing = [], []
     for system in systems:
         try:

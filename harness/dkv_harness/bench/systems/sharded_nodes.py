@@ -22,7 +22,7 @@ from dkv_harness.cluster.layout import ONE_GROUP
 from dkv_harness.errors import HarnessError, Undecided
 
 SETTLE_S = 90.0
-"""For replicas and leaderships to find their places, on a machine with fewer cores than nodes."""
+"""The timeout for replicas and leaderships to be placed, on a machine with fewer cores than nodes."""
 POLL_S = 0.25
 """Between two reads of the table: as often as the Python client reads it while slots move."""
 WARM_S = 0.3
@@ -33,7 +33,7 @@ Table = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class RoutedBlock:
-    """Some time under load. ``cpu_s`` is by node."""
+    """The counts of one block of routed load. ``cpu_s`` is by node."""
 
     counts: Counts
     duration_s: float
@@ -42,12 +42,12 @@ class RoutedBlock:
 
     @property
     def count(self) -> int:
-        """Of requests that succeeded; at least one."""
+        """The number of requests that succeeded, and at least 1."""
         return len(self.counts.latencies_s)
 
 
 class ShardedNodes(DkvNodes):
-    """Its methods raise HarnessError."""
+    """A dkv cluster with several groups. Its methods raise HarnessError."""
 
     _is_sharded = False
 
@@ -77,7 +77,7 @@ class ShardedNodes(DkvNodes):
         await self.ask(lambda client: client.set_shards(balance=is_on))
 
     async def wait_placed(self) -> Table:
-        """Until two reads in a row show the same settled table, with a leader for each group."""
+        """Wait until two reads in a row show the same settled table, with a leader for each group."""
         deadline, last = time.monotonic() + SETTLE_S, None
         while time.monotonic() < deadline:
             table = await self.ask(Client.shards)
@@ -111,7 +111,8 @@ class ShardedNodes(DkvNodes):
             await generator.stop()
 
     async def _follow(self, generator: RoutedLoad) -> None:
-        """Redirects are not enough, because the leader of the home group relays instead."""
+        """Keep the generator's leaders current. Redirects are not enough, since the home group's leader relays
+        instead."""
         while self._is_sharded:
             await asyncio.sleep(POLL_S)
             with suppress(HarnessError):  # The generator counts the failures of a cluster that does not answer.
@@ -120,7 +121,8 @@ class ShardedNodes(DkvNodes):
                     generator.leaders = _leaders(table)
 
     def cpu_s(self) -> dict[str, float]:
-        """It looks for no children of the nodes: that search would hold up the generator for milliseconds."""
+        """Each node's processor time, without children: searching for those would delay the generator by
+        milliseconds."""
         try:
             return {name: machine.own_cpu_s(pid) for name, pid in self.pids().items()}
         except OSError as error:
@@ -176,7 +178,7 @@ def unevenness(table: Table, nodes: Sequence[str]) -> dict[str, int]:
 
 
 def moved_slots(before: Table, after: Table) -> list[int]:
-    """By their epochs, so that a slot counts even if it came back."""
+    """The slots that have moved. They are found by their epochs, so that a slot counts even if it came back."""
     return [slot for slot, epoch in enumerate(before["epochs"]) if after["epochs"][slot] != epoch]
 
 

@@ -20,17 +20,17 @@ SESSION_MS = 10_000
 
 
 class ZooKeeperNodes(AdaptedNodes):
-    """See ``Contender``."""
+    """A ZooKeeper ensemble, loaded over its own protocol."""
 
     batch_max: ClassVar[int] = 100
     dialect = ZooKeeperDialect()
     wire = ZooKeeperWire
     connection_counts = (1, 4, 16, 64)
     _created = 0
-    """So many of the keys are there."""
+    """How many of the keys have been created."""
 
     def acknowledges(self, address: str, timeout_s: float = STATUS_S) -> bool:
-        """A session, which is a transaction, and a write in it."""
+        """Open a session, which is a transaction, and write in it."""
         try:
             return _ask(address, create(PROBE_KEY, "serving"), timeout_s) in (OK, NODE_EXISTS)
         except (OSError, ValueError):

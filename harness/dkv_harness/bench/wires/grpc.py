@@ -66,13 +66,13 @@ DATA, HEADERS, RESET, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 
 END_STREAM = ACK = 1
 END_HEADERS = 4
 HEAD = struct.Struct(">IBI")
-"""Of a frame: its length shifted above its type, its flags, its stream."""
+"""A frame's header: its length shifted above its type, its flags, its stream."""
 INITIAL_WINDOW_SIZE = 4
 """The number of that setting."""
 WINDOW_BYTES, FRAME_BYTES_MAX = 65_535, 16_384
 """What every server takes unless it says more."""
 OUR_WINDOW_BYTES = 1 << 30
-"""So large that no reply ever waits for us."""
+"""Our flow-control window, so large that no reply ever waits for it."""
 POST_OVER_HTTP = b"\x83\x86"
 """Two fields of HPACK's static table."""
 FIRST_DYNAMIC_INDEX = 62
@@ -147,7 +147,7 @@ class GrpcWire(Wire[tuple[str, bytes]]):
         return block
 
     def _released(self) -> list[bytes]:
-        """As much of what was held back as the windows allow."""
+        """The frames of the held-back messages that the windows now allow."""
         frames = []
         for unsent in self._unsent:
             while size_bytes := max(0, min(len(unsent.rest), unsent.window_bytes, self._window_bytes, FRAME_BYTES_MAX)):

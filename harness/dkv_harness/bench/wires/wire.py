@@ -27,11 +27,11 @@ class Wire(ABC, Generic[Prepared]):
 
     def __init__(self, address: str, number: int) -> None:
         self.replies = 0
-        """Those that the server's own counter must have counted too."""
+        """The number of replies that the server's own counter must have counted too."""
         self._owed = b""
         """Is sent with the next requests: a greeting, or the answer to a ping."""
         self._sent_ns: deque[int] = deque()
-        """Of the requests in flight, where answers come in their order."""
+        """When each request in flight was sent, for protocols that answer in order."""
 
     @staticmethod
     @abstractmethod
@@ -47,13 +47,13 @@ class Wire(ABC, Generic[Prepared]):
         """For each request that this completes, when it was sent, or FAILED. ValueError for a broken protocol."""
 
     def _with_owed(self, requests: bytes, count: int, now_ns: int) -> bytes:
-        """For ``send``, where answers come in the order of the requests."""
+        """Note the requests as sent, and put the pending bytes before them. For protocols that answer in order."""
         self._sent_ns.extend([now_ns] * count)
         owed, self._owed = self._owed, b""
         return owed + requests
 
     def _answered(self, successes: Sequence[bool]) -> list[int]:
-        """For ``feed``, the same."""
+        """The result of ``feed`` for these answers, for protocols that answer in order."""
         if len(successes) > len(self._sent_ns):
             raise ValueError("an answer that nobody asked for")
         oldest = self._sent_ns.popleft
