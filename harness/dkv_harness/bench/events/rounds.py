@@ -69,7 +69,7 @@ def parse(text: str) -> tuple[Event, ...]:
         events = event_list.parse_events(text)
         event_list.check_names(events, [f"n{number}" for number in range(1, NODES + 1)])
     except ValueError as error:
-        raise UsageError(str(error).replace("--dkv-events", "--events")) from error
+        raise UsageError(f"--events: {error}") from error
     return events
 
 
