@@ -1,4 +1,4 @@
-"""One look at the cluster under load: who leads, who votes, what is wrong with it, and what its nodes use."""
+"""Polls the cluster under load for its leader, voters and faults, and for its nodes' use of resources."""
 
 from __future__ import annotations
 
@@ -22,32 +22,42 @@ from dkv_harness.load.timeline import Condition, Look, Usage
 
 STATUS_S = 1.0
 """A node that takes longer is shown as silent; the others would soon elect without it."""
-_UNHARMED = (State.RUNNING, State.STOPPED)
+_NORMAL_STATES = (State.RUNNING, State.STOPPED)
 _USED = re.compile(rb"^process_(cpu_seconds_total|resident_memory_bytes) ([\d.]+(?:e[+-]\d+)?)$", re.MULTILINE)
 
 
 def of_processes(run_dir: RunDir) -> list[Condition]:
-    """The nodes that are paused, killed or dead. No node is asked, so a silent one does not delay this."""
+    """The nodes that are paused, stopping, killed or dead. No node is asked, so a silent one does not delay this."""
     try:
-        states = {node["name"]: observe.state_of(node) for node in ask(run_dir, "state")["nodes"]}
+        nodes = ask(run_dir, "state")["nodes"]
     except HarnessError:
         return []
-    return [Condition(f"{name} {state}") for name, state in states.items() if state not in _UNHARMED]
+    states = {node["name"]: observe.state_of(node) for node in nodes}
+    states_told = [f"{name} {state}" for name, state in states.items() if state not in _NORMAL_STATES]
+    stopping = [f"{node['name']} stopping" for node in nodes if node["running"] and node["asked"] == "stop"]
+    return [*map(Condition, states_told + stopping)]
 
 
-def of_testbed(run_dir: RunDir) -> Look:
-    """What the testbed knows beyond ``of_processes``: cut and slow links, stopped voters, what the nodes say."""
+def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Look:
+    """What the testbed knows beyond ``of_processes``: cut and slow links, stopped voters, what the nodes say.
+
+    ``known_pids`` gathers the processes that were there at first or have answered since. Any other is starting."""
     try:
         broken, survey = partitions.look(run_dir), observe.survey(run_dir)
+        serving = {node["pid"] for node in ask(run_dir, "state")["nodes"] if node["asked"] == "start"}
     except HarnessError:
         return Look([Condition("the testbed does not answer")])
     faults = broken.sentences()
+    known_pids |= {member.pid for member in survey.members if member.pid and (member.status or not known_pids)}
     for member in survey.members:
-        if member.name not in survey.voters or member.state not in _UNHARMED:
+        if member.pid and member.pid not in known_pids:
+            faults.append(f"{member.name} starting")
+            continue
+        if member.name not in survey.voters or member.state not in _NORMAL_STATES:
             continue  # It is joining or has left, or ``of_processes`` tells.
         if member.state is State.STOPPED:
             faults.append(f"{member.name} {member.state}")
-        elif member.status is None:
+        elif member.status is None and member.pid in serving:
             faults.append(f"{member.name} does not answer")
     troubles = [(name, trouble.code) for name, trouble in survey.troubles if name in survey.voters]
     faults += [f"{name}: {code}" for name, code in troubles if code != NO_LEADER]
@@ -56,7 +66,8 @@ def of_testbed(run_dir: RunDir) -> Look:
 
 
 def of_nodes(addresses: Sequence[str], access: Access) -> Look:
-    """Of any other cluster only the effects are known, by what its nodes say."""
+    """Poll ``/status`` of a cluster that the testbed does not run. That shows the effects of faults, not their
+    causes."""
 
     def status(address: str) -> dict[str, Any]:
         try:
@@ -80,7 +91,7 @@ def _leading(name: str | None) -> Condition:
 
 
 def used_by_processes(run_dir: RunDir) -> dict[str, Usage]:
-    """As the system counts it, which costs the nodes nothing and is known of a paused one too."""
+    """Each node's usage by the operating system's counters, which cost the nodes nothing and work for a paused one."""
     used = {}
     with suppress(HarnessError):
         for node in ask(run_dir, "state")["nodes"]:
@@ -94,7 +105,7 @@ def used_by_processes(run_dir: RunDir) -> dict[str, Usage]:
 
 
 def used_by_metrics(addresses: Sequence[str], access: Access) -> dict[str, Usage]:
-    """As each node tells at ``/metrics``, if the token may read that."""
+    """Each node's usage by its ``/metrics``, if the token may read that."""
 
     def usage(address: str) -> Usage | None:
         try:

@@ -50,7 +50,8 @@ class Term(NamedTuple):
 
 
 class Finding(NamedTuple):
-    """``value`` is in the term's unit; None if there was nothing to measure, which misses any requirement."""
+    """A term and what was measured for it. ``value`` is in the term's unit; None if there was nothing to measure, which
+    misses any requirement."""
 
     term: Term
     value: float | None
@@ -70,7 +71,7 @@ class Finding(NamedTuple):
 
 
 def parse_requirement(text: str) -> tuple[Term, ...]:
-    """Raises ValueError."""
+    """Parse terms with commas between them. Raises ValueError."""
     return tuple(_term(part.strip()) for part in text.split(","))
 
 
@@ -109,20 +110,35 @@ def _flaw(term: Term) -> str:
 
 
 def judge(terms: Iterable[Term], latencies: Latencies, seconds: float, costs: Sequence[Cost] = ()) -> list[Finding]:
-    """Latencies and the rate are of the requests that succeeded. ``costs``: the events' table, with its quiet row."""
+    """Measure each term. Latencies and the rate are of the requests that succeeded. ``costs``: the events' table, with
+    its quiet row."""
     return [
         Finding(term, _value(term, latencies, seconds)) if term.event is None else _of_events(term, costs)
         for term in terms
     ]
 
 
+def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]:
+    """The terms that an event has missed while the test still runs. A row without figures misses none yet."""
+    found = (
+        Finding(term, _of_event(term, cost), f" in event {number}")
+        for term in terms
+        for number, cost in enumerate(costs)
+        if number and term.event in (EACH_EVENT, number)
+    )
+    return [finding for finding in found if finding.value is not None and not finding.held]
+
+
 def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
     """The worst of the events that the term is about."""
     if term.event != EACH_EVENT:
         return Finding(term, _of_event(term, costs[term.event or 0]))
-    each = [Finding(term, _of_event(term, cost), f" in event {number}") for number, cost in enumerate(costs) if number]
+    each = [Finding(term, _of_event(term, cost), f" in event {number}") for number, cost in enumerate(costs)]
+    each = [found for found, cost in zip(each[1:], costs[1:], strict=True) if not cost.window.left_out]
     sign = -1 if term.measure == RATE else 1
-    return max(each, key=lambda found: math.inf if found.value is None else sign * found.value)
+    return max(
+        each, key=lambda found: math.inf if found.value is None else sign * found.value, default=Finding(term, None)
+    )
 
 
 def _of_event(term: Term, cost: Cost) -> float | None:

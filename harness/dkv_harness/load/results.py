@@ -21,19 +21,19 @@ import msgspec
 
 from dkv_harness.errors import how_to_install
 from dkv_harness.load import chart, limit
-from dkv_harness.load.flags import Plan
+from dkv_harness.load.flags import RAW, Plan
 from dkv_harness.load.limit import Step
 from dkv_harness.load.requirement import Term
 from dkv_harness.load.timeline import Timeline
 from dkv_harness.load.window import Window
 from dkv_harness.measures import plots, statistics, wording
-from dkv_harness.measures.event_costs import Cost
+from dkv_harness.measures.event_costs import Cost, document
 from dkv_harness.measures.measurements import EVENT_STALL, HIGHEST_RATE, Cell, Figure, Loop, Sample
 from dkv_harness.measures.plots import Curves, Line, Point
 from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
 from dkv_harness.workloads import ycsb
 
-PAGE, SUMMARY, SECONDS, PLOTS = "report.html", "summary.md", "seconds.jsonl", "plots"
+PAGE, SUMMARY, SECONDS, EVENTS, PLOTS = "report.html", "summary.md", "seconds.jsonl", "events.jsonl", "plots"
 ROUNDS_MAX = 10
 """Enough for an interval, and few enough for each to have a p99."""
 STYLE = (
@@ -59,7 +59,7 @@ class Outcome:
 
 
 def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
-    """``compare`` sets tests side by side that have the same. Users are its connections."""
+    """The test's cell, by which ``compare`` pairs two tests. Its connections are Locust's users."""
     return Cell(
         operation=options.dkv_workload if plan.workload else "+".join(sorted(user_names)), target="by Locust",
         level=options.dkv_level, connections=users, value_bytes=plan.value_bytes, nodes=nodes,
@@ -72,14 +72,15 @@ def load_of(options: Any) -> dict[str, Any]:
     """The flags that shape the load and have no place in a cell. ``compare`` says if they differ."""
     load = {name: getattr(options, f"dkv_{name}") for name in ("zipf", "think_time", "timeout", "ramp")}
     load |= {"require": options.dkv_require} if options.dkv_find_limit else {}
-    load |= {"events": options.dkv_events} if options.dkv_events else {}
+    load |= {"events": options.dkv_events, "event_time": options.dkv_event_time} if options.dkv_events else {}
     return load | {name: sorted(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags")}
 
 
-def definition_of(options: Any, rates: Sequence[str]) -> dict[str, str]:
+def definition_of(options: Any, plan: Plan, rates: Sequence[str]) -> dict[str, str]:
     """What a cell's name stands for, where that has had several meanings; ``compare`` does not judge across two. Change
     the words with the workloads. ``rates``: those of a test that has had more than one."""
     definition = {"rate": " then ".join(rates)} if rates else {}
+    definition |= {"client": "dkv's Python client, with its retries"} if plan.client != RAW else {}
     if options.dkv_workload in ycsb.WORKLOADS:
         skew = "YCSB's skew" if options.dkv_zipf == ycsb.THETA else f"Zipf {options.dkv_zipf:g} over the records"
         definition["workload"] = f"{skew}, scattered inserts, a read-modify-write is one operation"
@@ -91,7 +92,7 @@ def holds_a_run(path: Path) -> bool:
 
 
 def reserve(path: Path) -> None:
-    """Before any load. Raises ValueError if no run can be kept there."""
+    """Create the directory before any load. Raises ValueError if no run can be kept there."""
     try:
         if holds_a_run(path):
             raise ValueError(f"--dkv-out: {path} holds a run already: name another directory")
@@ -109,7 +110,7 @@ def free_place(path: Path) -> Path:
 
 
 def write(path: Path, outcome: Outcome) -> None:
-    """Raises Refused and OSError."""
+    """Write all files of the run. Raises Refused and OSError."""
     files, kept = RunFiles(path, outcome.manifest), list(samples(outcome))
     for sample in kept:
         files.sample(sample)
@@ -117,8 +118,11 @@ def write(path: Path, outcome: Outcome) -> None:
         files.figure(_highest_rate(outcome))
     for figure in _stalls(outcome):
         files.figure(figure)
-    write_atomically(path / SECONDS, b"".join(msgspec.json.encode(row) + b"\n" for row in _seconds(outcome.timeline)))
-    images = {"timeline": chart.svg(outcome.timeline)} if outcome.timeline.users else {}
+    _write_rows(path / SECONDS, _seconds(outcome.timeline))
+    if outcome.costs:
+        zero_s = min(outcome.timeline.users, default=0)
+        _write_rows(path / EVENTS, (document(number, cost, zero_s) for number, cost in enumerate(outcome.costs)))
+    images = {"timeline": chart.svg(outcome.timeline, outcome.costs)} if outcome.timeline.users else {}
     lacking = ""
     try:
         images = {each.stem: plots.svg(each) for each in _over_rate(outcome)} | images
@@ -132,12 +136,18 @@ def write(path: Path, outcome: Outcome) -> None:
     write_atomically(path / SUMMARY, _summary(outcome, list(images)).encode())
 
 
+def _write_rows(path: Path, rows: Iterator[dict[str, Any]]) -> None:
+    write_atomically(path, b"".join(msgspec.json.encode(row) + b"\n" for row in rows))
+
+
 def _stalls(outcome: Outcome) -> Iterator[Figure]:
     """The longest stall of each event, by its command and how often that came before. JSON has no infinity, so a stall
     that never ended counts as long as the test."""
     seen = Counter[str]()
     for cost in outcome.costs[1:]:
         seen[cost.command] += 1
+        if cost.window.left_out:
+            continue
         yield Figure(
             system=outcome.system, name=f"{EVENT_STALL}{cost.command} ({seen[cost.command]})", round=1, unit="ms",
             value=min(cost.stall_ms or 0, outcome.window.seconds * 1e3), nodes=outcome.cell.nodes,
@@ -146,7 +156,7 @@ def _stalls(outcome: Outcome) -> Iterator[Figure]:
 
 
 def _highest_rate(outcome: Outcome) -> Figure:
-    """0 if no rate held."""
+    """The result of a search as a figure; 0 if no rate held."""
     held = limit.best(outcome.steps)
     return Figure(
         system=outcome.system, name=HIGHEST_RATE, round=1, value=held.rate_per_s if held else 0, unit="/s",
@@ -156,7 +166,7 @@ def _highest_rate(outcome: Outcome) -> Figure:
 
 
 def samples(outcome: Outcome) -> Iterator[Sample]:
-    """Each step of a search is a cell of its own."""
+    """The test's samples. Each step of a search is a cell of its own."""
     windows = {outcome.cell: outcome.window}
     if outcome.steps:
         windows = {
@@ -247,12 +257,13 @@ def _percentiles(outcome: Outcome, kept: Sequence[Sample]) -> Iterator[Curves]:
     answered = [sample for sample in kept if sample.completed]
     if outcome.steps or not answered:
         return
-    told = zip(*map(statistics.told, answered), strict=True)
-    points = tuple(Point(places[0][0], statistics.spread(ms for _, ms in places)) for places in told)
+    window = outcome.window
+    whole = _sample(outcome, outcome.cell, window, 1, range(math.ceil(window.began_s), math.floor(window.ended_s)))
+    points = tuple(Point(place, statistics.spread([ms])) for place, ms in statistics.told(whole))
     yield Curves(
         "percentiles",
         "How long a request takes",
-        f"Line: the whole test. Marks: the median of its {len(answered)} stretches, from the least to the greatest",
+        "All requests of the test that succeeded",
         "percentile",
         "ms",
         tuple((statistics.nines(per_cent), name) for per_cent, name in statistics.TOLD),
@@ -304,7 +315,8 @@ def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
 
 
 def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
-    """One file that needs no other. Only the timeline is in it as markup, and that escapes what it shows."""
+    """``report.html``, which needs no other file. Only the chart is in it as markup, and the chart escapes its
+    texts."""
     title = escape(_title(outcome))
     parts = [f"<h1>{title}</h1><p>{escape(abstract(outcome))} {escape(lacking)}</p>"]
     for stem, image in images.items():
@@ -322,7 +334,7 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
 
 
 def _summary(outcome: Outcome, stems: Sequence[str]) -> str:
-    """The page again, for where a repository is read. What users and nodes have named stands in blocks of code."""
+    """``summary.md``: the page as Markdown. Texts from users and nodes stand in code blocks."""
     blocks = [f"# {escape(_title(outcome))}", f"> {abstract(outcome)}"]
     blocks += [f"![{stem.replace('-', ' ')}]({PLOTS}/{stem}.svg)" for stem in stems]
     for lines in (outcome.lines, [f"{name}: {value}" for name, value in _facts(outcome)]):

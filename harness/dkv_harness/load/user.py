@@ -1,4 +1,4 @@
-"""One user: draws a key, chooses a node, follows that key's leader, and tells how it ended.
+"""``KvUser`` is the base of dkv's Locust users. It draws a key, sends the operation, and reports the outcome.
 
 A node's death is a failure with a code and a node that is avoided until it is ready, never an exception.
 """
@@ -19,7 +19,7 @@ from dkv.client.arguments import credentials
 from dkv.client.core import HOPS_MAX
 from dkv.client.nodes import Nodes
 from dkv.errors import LeaderHint
-from dkv_harness.load import records
+from dkv_harness.load import asyncio_loop, records
 from dkv_harness.load.connection import Connection
 from dkv_harness.load.pacer import PacedEvent
 from dkv_harness.load.replies import UNANSWERED, Response, document, failure, found_nothing
@@ -55,9 +55,9 @@ class KvUser(FastHttpUser):
         self._headers = {"Content-Type": "application/json", **credentials(access.token)}
         self._connections: dict[str, Connection] = {}
         self._intended_s: float | None = None
-        self._whole_began_s: float | None = None
+        self._rmw_began_s: float | None = None
         """When the read-modify-write began that the user is in."""
-        self._needs_handshakes = access.tls is not None and not self.proxy_host
+        self._needs_handshakes = access.tls is not None and not self.proxy_host and run.python_client is None
         if access.tls is not None:
             self.insecure = False  # Locust would believe any certificate.
             self.ssl_context_factory = lambda **_: access.tls
@@ -73,24 +73,25 @@ class KvUser(FastHttpUser):
             PacedEvent(self.client, self._turn)
 
     def start(self, group: Any) -> Any:
-        """Locust's own. The connections end with the user, whatever a subclass has made of ``on_stop``."""
+        """Start as Locust does, and close the connections when the user ends, even if a subclass overrides
+        ``on_stop``."""
         greenlet = super().start(group)
-        greenlet.link(self._hang_up)
+        greenlet.link(self._close_connections)
         return greenlet
 
-    def _hang_up(self, _: object) -> None:
+    def _close_connections(self, _: object) -> None:
         while self._connections:
             self._connections.popitem()[1].close()
 
     def on_start(self) -> None:
-        """Without nodes there is nothing to do; the run has reported why."""
+        """Stop if there are no nodes; the run has reported why."""
         if not self.run_of.has_nodes:
             raise StopUser
 
     def on_stop(self) -> None:
         """Close the connections to a foreign system."""
         if self.run_of.foreign:
-            self.run_of.foreign.wait(self._store.close())
+            asyncio_loop.wait(self._store.close())
 
     def wait_time(self) -> float:
         """Seconds between two requests. At a given rate the schedule decides."""
@@ -146,7 +147,10 @@ class KvUser(FastHttpUser):
         both = [first] if first == second else [first, second]
         sets = [{"cmd": "set", "key": key, "val": self.run_of.value} for key in both]
         document = {"compare": [{"key": first, "exists": True}], "then": sets, "else": sets[:1]}
-        self._ask("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True, key=first)
+        if self.run_of.python_client:
+            self._do_by_client({"cmd": "txn", **document})
+        else:
+            self._send_raw("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True, key=first)
 
     def ycsb(self) -> None:
         """One operation of ``--dkv-workload``."""
@@ -167,12 +171,12 @@ class KvUser(FastHttpUser):
 
     def _read_modify_write(self, key: str) -> None:
         """One operation, as YCSB counts it: it takes one turn, and ends with the update or with a read that fails."""
-        self._whole_began_s = self._begin()
+        self._rmw_began_s = self._begin()
         try:
             if self._get(key):
                 self._set(key)
         finally:
-            self._whole_began_s = None
+            self._rmw_began_s = None
 
     def _key(self) -> str:
         return records.key(self.run_of.zipf.draw(self.rng))
@@ -186,34 +190,46 @@ class KvUser(FastHttpUser):
 
     def _scan(self, after: str, keys: int) -> bool:
         level = self.run_of.options.dkv_level
+        if self.run_of.python_client:
+            return self._do_by_client({"cmd": "scan", "after": after, "limit": keys, "level": level})
         path = f"/v1/kv?prefix={records.PREFIX}&after={after}&limit={keys}&level={level}"
-        return self._ask("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False)
+        return self._send_raw("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False)
 
     def _begin(self) -> float:
         """When the next operation counts as begun, by ``perf_counter``. At a given rate it waits for that time."""
-        if self._whole_began_s is not None:
-            return self._whole_began_s
+        if self._rmw_began_s is not None:
+            return self._rmw_began_s
         intended_s, self._intended_s = self._intended_s, None
         return self._turn() if intended_s is None else intended_s
 
     def _do(self, command: dict[str, Any], *, at_leader: bool) -> bool:
-        if self.run_of.foreign:
-            return self._do_by_adapter(command)
+        if self.run_of.foreign or self.run_of.python_client:
+            return self._do_by_client(command)
         name = command["cmd"]
-        return self._ask(name, "POST", "/", command, at_leader=at_leader, mutates=name != "get", key=command["key"])
+        return self._send_raw(
+            name, "POST", "/", command, at_leader=at_leader, mutates=name != "get", key=command["key"]
+        )
 
-    def _do_by_adapter(self, command: dict[str, Any]) -> bool:
-        assert self.run_of.foreign is not None, "it is a foreign system that has an adapter"
-        began_s = self._begin()
+    def _do_by_client(self, command: dict[str, Any]) -> bool:
+        """Do an operation through a client that chooses nodes and retries by itself: an adapter's, or dkv's."""
+        run, began_s = self.run_of, self._begin()
+
+        def on_empty() -> None:
+            run.window.empty[command["cmd"]] += 1
+
         try:
-            code = self.run_of.foreign.do(self._store, command, lambda: self.run_of.window.empty.update(["get"]))
+            if run.foreign:
+                code = run.foreign.do(self._store, command, on_empty)
+            else:
+                assert run.python_client is not None, "the caller has seen one of the two"
+                code = run.python_client.do(command, on_empty)
         except GreenletExit:
             self._abandoned("KV", command["cmd"], began_s)
             raise
-        self._tell("KV", command["cmd"], began_s, code)
+        self._fire_request("KV", command["cmd"], began_s, code)
         return code is None
 
-    def _ask(
+    def _send_raw(
         self,
         name: str,
         method: str,
@@ -224,7 +240,8 @@ class KvUser(FastHttpUser):
         mutates: bool,
         key: str | None = None,
     ) -> bool:
-        """Whether it succeeded. ``name``: as Locust counts it, behind ``kv:``. ``key`` decides where it goes."""
+        """Send a raw request, follow redirects, and return whether it succeeded. Locust counts it as ``kv:`` and
+        ``name``. ``key`` decides which node gets it."""
         run = self.run_of
         body = b"" if document is None else _encode(document)
         run.renew_routes()
@@ -244,7 +261,7 @@ class KvUser(FastHttpUser):
         if code is None and not mutates and found_nothing(response):
             run.window.empty[name] += 1
         self._learn(node, response.status_code, code, at_leader, nodes.slot(key) if slot is None else slot)
-        self._tell(method, name, began_s, code, response, f"{run.access.scheme}://{node}{path}")
+        self._fire_request(method, name, began_s, code, response, f"{run.access.scheme}://{node}{path}")
         return code is None
 
     def _send(self, node: str, method: str, path: str, body: bytes) -> Response:
@@ -262,7 +279,8 @@ class KvUser(FastHttpUser):
         return self._connections[node]
 
     def _send_by_client(self, node: str, method: str, path: str, body: bytes) -> Response:
-        """Locust's client knows proxies. It reports nothing of a caught response that is not entered as a context."""
+        """Send through Locust's client, which supports proxies. That client reports no request event for a caught
+        response that is not entered as a context."""
         url = f"{self.run_of.access.scheme}://{node}{path}"
         got = self._unpaced_request(method, url, data=body.decode() or None, headers=self._headers, catch_response=True)
         if not got.status_code:
@@ -281,13 +299,13 @@ class KvUser(FastHttpUser):
 
     def _abandoned(self, kind: str, name: str, began_s: float) -> None:
         if self.run_of.pacer and time.perf_counter() - began_s > UNANSWERED_S:
-            self._tell(kind, name, began_s, UNANSWERED)
+            self._fire_request(kind, name, began_s, UNANSWERED)
 
-    def _tell(
+    def _fire_request(
         self, kind: str, name: str, began_s: float, code: str | None, response: Response | None = None, url: str = ""
     ) -> None:
         """Fire Locust's ``request`` event, with all that its own clients put into it."""
-        if self._whole_began_s is not None:
+        if self._rmw_began_s is not None:
             if name == "get" and code is None:
                 return
             name = "rmw"
@@ -306,7 +324,7 @@ class KvUser(FastHttpUser):
 
 
 def _redirect(nodes: Nodes, node: str, response: Response, key: str | None) -> str | None:
-    """Where ``node`` has sent the request on to."""
+    """The address that ``node`` has redirected to, which is remembered as the leader."""
     nodes.disowned(node, nodes.slot(key))
     leader = document(response.content).get("leader") or {}
     return nodes.learn(LeaderHint(str(leader.get("id", "")), str(leader.get("rest", ""))), nodes.slot(key))
