@@ -27,8 +27,15 @@ class EventDriver:
     which events it has missed. The caller calls the operator's ``restore`` in the end."""
 
     def __init__(
-        self, events: Sequence[Event], operator: Operator, say: Callable[[str], None], window_s: float = WINDOW_S
+        self,
+        events: Sequence[Event],
+        operator: Operator,
+        say: Callable[[str], None],
+        window_s: float = WINDOW_S,
+        healed_s: float | None = None,
     ) -> None:
+        self._healed_s = window_s if healed_s is None else healed_s
+        """The window of a command that only ends a fault."""
         self._events, self._operator, self._say, self._window_s = events, operator, say, window_s
         reasons = left_out(events, operator.lacks)
         self.windows = [EventWindow("quiet")]
@@ -48,7 +55,7 @@ class EventDriver:
                 _sleep_until(began_s + event.at_s - (0 if event.ends_a_fault else LEAD_S))
             told = self._carry_out(event, window, before)
             self._say(f"event {number} of {len(self._events)} at {window.at_s - began_s:.1f} s: {told}")
-            before, until_s = window, time.time() + self._window_s
+            before, until_s = window, time.time() + (self._healed_s if event.ends_a_fault else self._window_s)
         self._settle(until_s)
         before.to_s = time.time()
         time.sleep(TAIL_S)

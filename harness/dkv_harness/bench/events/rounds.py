@@ -48,6 +48,8 @@ from dkv_harness.systems.network_kernel import KernelNetwork
 QUESTION = "What does each event cost the programs that use dkv and its peers?"
 NODES, ROUNDS, WINDOW_S = 3, 3, 8
 """A window of 8 s outlasts the default election timeouts of dkv and etcd several times."""
+HEALED_S = 4.0
+"""The longest window after ``heal`` and ``resume``, which need to show only a node's return."""
 WARM_S, JIT_WARM_S = 1.0, 10.0
 """Load before the quiet window. A JVM compiles a method after some thousand calls."""
 START_S = 8.0
@@ -89,7 +91,8 @@ def chosen(clients: str, systems: Sequence[str]) -> tuple[str, ...]:
 
 def minutes(events: Sequence[Event], window_s: float, systems: int, rounds: int) -> float:
     """About how long a run takes if no event is left out."""
-    windows_s = (len(events) + 1) * (window_s + event_driver.LEAD_S) + max(event.at_s or 0 for event in events)
+    lengths_s = (min(window_s, HEALED_S) if event.ends_a_fault else window_s + event_driver.LEAD_S for event in events)
+    windows_s = window_s + sum(lengths_s) + max(event.at_s or 0 for event in events)
     return systems * rounds * (START_S + windows_s) / 60
 
 
@@ -198,7 +201,7 @@ class EventRounds:
                     loop.call_soon_threadsafe(ended.set)
 
         operator = SystemOperator(target, wait)
-        driver = EventDriver(self.events, operator, say, self.window_s)
+        driver = EventDriver(self.events, operator, say, self.window_s, min(self.window_s, HEALED_S))
         Thread(target=drive, name="events", daemon=True).start()
         try:
             await ended.wait()
