@@ -222,8 +222,13 @@ def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
 
     try:
         with showing_progress(as_json=as_json) as progress:
-            notes = (*plan.missing, *_busy(), *_unable(plan.cells, plan.systems), *_taken(wanted, stages))
-            for sentence in (*notes, *_announced(stages, plan.groups, options)):
+            notes = (
+                *plan.missing,
+                *_load_warning(),
+                *_unsupported_cells(plan.cells, plan.systems),
+                *_already_measured(wanted, stages),
+            )
+            for sentence in (*notes, *_time_estimates(stages, plan.groups, options)):
                 progress.say(sentence)
             runner = Runner(make, files, progress, seed, options["seconds"])
             code = _execute(lambda: measure(runner), files, progress)
@@ -231,7 +236,7 @@ def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
                 files.note("ended", f"broken off: {', '.join(runner.broken)}")
             return code or (BenchExit.TROUBLE if runner.broken else BenchExit.DONE)
     finally:
-        _present(files.path, as_json)
+        _write_summary(files.path, as_json)
 
 
 def _files(options: Mapping[str, Any], plan: Plan) -> tuple[RunFiles, int]:
@@ -247,14 +252,14 @@ def _files(options: Mapping[str, Any], plan: Plan) -> tuple[RunFiles, int]:
     return RunFiles(out, _manifest(options, seed, plan), earlier), seed
 
 
-def _taken(wanted: Sequence[MatrixStage], left: Sequence[MatrixStage]) -> Iterator[str]:
+def _already_measured(wanted: Sequence[MatrixStage], left: Sequence[MatrixStage]) -> Iterator[str]:
     """A sentence on the blocks that an earlier part of the run has measured, if there are any."""
     before, now = (sum(block.counts for stage in stages for block in stage.blocks) for stages in (wanted, left))
     if now < before:
         yield f"{before - now} of {before} blocks belong to rounds that the run has already: they are not taken again"
 
 
-def _busy() -> Iterator[str]:
+def _load_warning() -> Iterator[str]:
     """A warning if the machine is busy. It is called before anything starts, so all load is that of other programs."""
     load, processors = os.getloadavg()[0], os.cpu_count() or 1
     if load > OTHERS_PER_PROCESSOR * processors:
@@ -264,7 +269,7 @@ def _busy() -> Iterator[str]:
         )
 
 
-def _announced(
+def _time_estimates(
     stages: Sequence[MatrixStage], groups: Mapping[str, FigureGroup], options: Mapping[str, Any]
 ) -> Iterator[str]:
     blocks = sum(len(stage.blocks) for stage in stages)
@@ -278,7 +283,7 @@ def _announced(
         )
 
 
-def _unable(cells: Sequence[Cell], systems: Sequence[str]) -> list[str]:
+def _unsupported_cells(cells: Sequence[Cell], systems: Sequence[str]) -> list[str]:
     """A sentence for each system that cannot do some cell."""
     lacks = {system: [matrix.name(cell) for cell in cells if not matrix.is_able(system, cell)] for system in systems}
     return [f"{system} has no {', '.join(names)}: left out there" for system, names in lacks.items() if names]
@@ -299,7 +304,7 @@ def _execute(everything: Callable[[], Coroutine[Any, Any, None]], files: RunFile
     return 0
 
 
-def _present(out: Path, as_json: bool) -> None:
+def _write_summary(out: Path, as_json: bool) -> None:
     """Write the summary, and print where it is."""
     from dkv_harness.bench import summary
 

@@ -322,11 +322,11 @@ def texts(row: ComparedRow) -> tuple[str, ...]:
         f"{wording.number(row.b)} {row.unit}".strip(),
         wording.ratio(statistics.ratio(row.b, row.a), row.ratio),
         beside,
-        _said(row),
+        _verdict_text(row),
     )
 
 
-def _said(row: ComparedRow) -> str:
+def _verdict_text(row: ComparedRow) -> str:
     """The verdict in words. A size is better or worse, not faster."""
     is_time = row.unit.partition(" ")[0] in ("/s", "s", "ms", "µs")
     return row.verdict if is_time else {Change.FASTER: "better", Change.SLOWER: "worse"}.get(row.verdict, row.verdict)

@@ -137,7 +137,7 @@ async def _install(contender: Contender, rng: random.Random) -> tuple[float, flo
     usual = await load(contender, leader, INSTALL_CELL, rng, USUAL_S)
     began = time.monotonic()
     joining = asyncio.create_task(asyncio.to_thread(_join, cluster))
-    during = await _loaded(contender, leader, rng, joining)
+    during = await _latencies_until_joined(contender, leader, rng, joining)
     newcomer, ended = await joining
     await asyncio.to_thread(membership.leave, cluster, newcomer)
     return p99_ms(usual.counted.latencies), p99_ms(during), ended - began
@@ -150,7 +150,7 @@ def _join(cluster: Cluster) -> tuple[str, float]:
     return cluster.survey().names[-1], ended
 
 
-async def _loaded(
+async def _latencies_until_joined(
     contender: Contender, leader: Leader, rng: random.Random, joining: asyncio.Task[tuple[str, float]]
 ) -> Counter[int]:
     """Load the cluster until the node has joined, for one block at least. Returns the latencies."""

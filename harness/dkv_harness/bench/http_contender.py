@@ -45,12 +45,12 @@ class HttpContender(Contender):
     ) -> LoadResult:
         """Each kind of request is tried once before: a load of refusals would be fast, and mean nothing."""
         for address in addresses:
-            await asyncio.to_thread(self._try, address, traffic)
+            await asyncio.to_thread(self._check_accepted, address, traffic)
         if cell.loop is Loop.OPEN:
             return await openloop.load(addresses, connections, traffic, duration_s, cell.offered_per_s)
         return await closed_loop.load(Http1Wire, addresses, cell.connections, connections, traffic, duration_s)
 
-    def _try(self, address: str, traffic: Traffic) -> None:
+    def _check_accepted(self, address: str, traffic: Traffic) -> None:
         first = [traffic.requests[index] for index in traffic.order[:TRIED_AMONG]]
         kinds = {_kind(request): request for request in reversed(first)}
         for request in kinds.values():

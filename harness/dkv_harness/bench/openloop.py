@@ -225,7 +225,7 @@ class OpenLoop:
 
     def _answered(self, number: int, status: int) -> None:
         now = time.monotonic_ns()
-        if status == 0 and self._resting(number):
+        if status == 0 and self._is_idle(number):
             self._free = deque(place for place in self._free if place[0] != number)
             return
         if status == 200:
@@ -242,7 +242,7 @@ class OpenLoop:
         else:
             self._free.append((number, now))
 
-    def _resting(self, number: int) -> bool:
+    def _is_idle(self, number: int) -> bool:
         return any(number == free for free, _ in self._free)
 
 

@@ -164,7 +164,7 @@ def remaining(stages: Iterable[MatrixStage], taken: Collection[Taken]) -> tuple[
         blocks = tuple(
             block
             for cell in dict.fromkeys(block.cell for block in stage.blocks)
-            for block in _left([block for block in stage.blocks if block.cell == cell], taken)
+            for block in _remaining_of_cell([block for block in stage.blocks if block.cell == cell], taken)
         )
         systems = tuple(system for system in stage.systems if any(block.system == system for block in blocks))
         if blocks:
@@ -172,7 +172,7 @@ def remaining(stages: Iterable[MatrixStage], taken: Collection[Taken]) -> tuple[
     return tuple(found)
 
 
-def _left(blocks: Sequence[Block], taken: Collection[Taken]) -> Iterable[Block]:
+def _remaining_of_cell(blocks: Sequence[Block], taken: Collection[Taken]) -> Iterable[Block]:
     """The blocks of one cell that are still to be measured, after a new warm-up."""
     cell, systems = blocks[0].cell, [block.system for block in blocks if block.round == WARM_UP]
     there = {number for _, known, number in taken if known == cell}
@@ -249,7 +249,7 @@ async def load_settled(
         leader = await contender.resume_all()
         targets, started_s = contender.targets(cell, leader), runner.elapsed_s
         before = await contender.served(targets)
-        measured = await measure(contender, leader, cell, _drawing(runner, cell, number), seconds, connections)
+        measured = await measure(contender, leader, cell, _rng_for(runner, cell, number), seconds, connections)
         now = await contender.served(targets)
         after = await contender.wait_settled(at_once=True)
         await contender.pause_all()
@@ -273,7 +273,7 @@ async def load_settled(
     raise Unreliable(f"{what}: left out, since {ATTEMPTS} blocks on end were thrown away")
 
 
-def _drawing(runner: Runner, cell: Cell, number: int) -> random.Random:
+def _rng_for(runner: Runner, cell: Cell, number: int) -> random.Random:
     return random.Random(f"{runner.seed} {matrix.name(cell)} {number}")
 
 
@@ -281,7 +281,7 @@ async def choose_connections(runner: Runner, contender: Contender, leader: Leade
     """The number of connections that served the cell best in a short block of each. The contender must be settled."""
     targets, load = (
         contender.targets(cell, leader),
-        traffic.generate(cell, contender.dialect, _drawing(runner, cell, -1)),
+        traffic.generate(cell, contender.dialect, _rng_for(runner, cell, -1)),
     )
     counts, rates_per_s = fairness.candidates(cell.connections, contender.connection_counts, len(targets)), {}
     for count in counts if cell.loop is Loop.CLOSED else (cell.connections,):
@@ -358,7 +358,7 @@ class MatrixRun:
         leader = await contender.wait_settled(at_once=True)
         if _operation(block) not in self._warm:
             connections = fairness.candidates(cell.connections, contender.connection_counts, 1)[0]
-            await measure(contender, leader, cell, _drawing(self._runner, cell, WARM_UP), seconds, connections)
+            await measure(contender, leader, cell, _rng_for(self._runner, cell, WARM_UP), seconds, connections)
             self._warm.add(_operation(block))
         trial_s = block_s(block, self._seconds) / 2
         connections = await choose_connections(self._runner, contender, leader, block.cell, trial_s)

@@ -139,7 +139,7 @@ class ShardingBenchmark:
     async def _moving(self, nodes: ShardedNodes, work: Work, clients: int, pauses_s: list[float]) -> RoutedBlock:
         """Load while the slots move once. Each slot's slowest set is added to ``pauses_s``."""
         async with nodes.loaded(work, clients) as load:
-            block = await nodes.measure(load, _move_on(nodes))
+            block = await nodes.measure(load, _move_slots(nodes))
         self._tell_failures(nodes, f"while slots moved under {clients} clients", block)
         pauses_s += filter(None, (block.counts.longest_s[slot] for slot in MOVED))
         return block
@@ -284,7 +284,7 @@ class ShardingBenchmark:
         self._runner.figure(nodes.name, name, number, value, unit, nodes=NODES)
 
 
-async def _move_on(nodes: ShardedNodes) -> None:
+async def _move_slots(nodes: ShardedNodes) -> None:
     """Each of MOVED goes to the next group, so that every group gives and takes."""
     after = before = await nodes.ask(Client.shards)
     groups = sorted(set(before["slots"]))

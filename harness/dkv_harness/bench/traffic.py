@@ -43,7 +43,7 @@ class Traffic:
     """The share of the requests that count as operations. As in YCSB, a read-modify-write is two and counts once."""
 
 
-class _Writer:
+class _TrafficBuilder:
     """Builds a ``Traffic`` that holds each distinct request once."""
 
     def __init__(self) -> None:
@@ -82,7 +82,7 @@ class Values:
 
 def generate(cell: Cell, dialect: Dialect, rng: random.Random) -> Traffic:
     """The requests of one block of this cell."""
-    operation, writer = cell.operation, _Writer()
+    operation, writer = cell.operation, _TrafficBuilder()
     anywhere = cell.target != "leader"
     values = Values(cell.value_bytes, rng)
 
@@ -95,7 +95,7 @@ def generate(cell: Cell, dialect: Dialect, rng: random.Random) -> Traffic:
     if kind(operation) == "batch":
         return _batches(cell, dialect, values, rng)
     if kind(operation) in ("scan", "txn"):
-        return _wide(cell, cast("FullDialect", dialect), values, rng)
+        return _multi_key(cell, cast("FullDialect", dialect), values, rng)
     if operation in ycsb.WORKLOADS:
         for action, name, limit in _ycsb(ycsb.WORKLOADS[operation], cell.keys, rng):
             if action is Operation.SCAN:
@@ -124,7 +124,7 @@ def _batches(cell: Cell, dialect: Dialect, values: Values, rng: random.Random) -
     return Traffic(requests, tuple(range(len(requests))))
 
 
-def _wide(cell: Cell, dialect: FullDialect, values: Values, rng: random.Random) -> Traffic:
+def _multi_key(cell: Cell, dialect: FullDialect, values: Values, rng: random.Random) -> Traffic:
     """The traffic of scans or transactions, which touch several keys each."""
     keys = [key(number) for number in _in_turn(cell.keys, rng)]
     if kind(cell.operation) == "scan":

@@ -147,7 +147,7 @@ class RunFiles:
             path.mkdir(parents=True, exist_ok=True)
             for name in (SAMPLES, FIGURES):
                 (path / name).touch()  # a run that ends before its first measurement is one too: --into goes on
-                _cut(path / name)
+                _drop_unfinished_line(path / name)
         self._save()
 
     @property
@@ -221,7 +221,7 @@ def _writing(path: Path) -> Iterator[None]:
         ) from error
 
 
-def _cut(path: Path) -> None:
+def _drop_unfinished_line(path: Path) -> None:
     """Remove an unfinished last line, which would spoil the next one."""
     data = path.read_bytes()
     os.truncate(path, data.rfind(b"\n") + 1)

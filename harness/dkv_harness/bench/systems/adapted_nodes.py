@@ -92,13 +92,13 @@ class AdaptedNodes(Contender):
         for first in range(0, keys, PORTION):
             pairs = [(name, values.of(name)) for name in map(key, range(first, min(first + PORTION, keys)))]
             most = max(1, min(self.batch_max, BATCH_BYTES_MAX // (values.size_bytes + 1)))
-            requests = tuple(self._filling(first, pairs, most))
+            requests = tuple(self._fill_requests(first, pairs, most))
             traffic = Traffic(requests, tuple(range(len(requests))))
             counted = await self._load([address], FILL_CONNECTIONS, FILL_CONNECTIONS, traffic, FILL_S, once=True)
             if (taken := sum(counted.latencies.values())) != len(requests):
                 raise HarnessError(f"{self.name} acknowledged only {taken} of {len(requests)} requests that load keys")
 
-    def _filling(self, first: int, pairs: Pairs, most: int) -> Iterable[Request]:
+    def _fill_requests(self, first: int, pairs: Pairs, most: int) -> Iterable[Request]:
         """The requests that store the keys from number ``first`` on, with so many in each at most."""
         if self.batch_max == 1:
             return itertools.starmap(self.dialect.set, pairs)

@@ -51,10 +51,10 @@ class ZooKeeperNodes(AdaptedNodes):
         await super().fill(keys, values)
         self._created = max(self._created, keys)
 
-    def _filling(self, first: int, pairs: Pairs, most: int) -> Iterable[Request]:
+    def _fill_requests(self, first: int, pairs: Pairs, most: int) -> Iterable[Request]:
         """A znode must be created before it can be set: those that an earlier call made are there."""
         there = max(0, self._created - first)
-        return [*super()._filling(first, pairs[:there], most), *map(creations, chunks(pairs[there:], most))]
+        return [*super()._fill_requests(first, pairs[:there], most), *map(creations, chunks(pairs[there:], most))]
 
 
 def _sent(address: str) -> int:

@@ -97,7 +97,7 @@ class GrpcWire(Wire[tuple[str, bytes]]):
     def __init__(self, address: str, number: int) -> None:
         super().__init__(address, number)
         window = struct.pack(">HI", INITIAL_WINDOW_SIZE, OUR_WINDOW_BYTES)
-        self._owed = PREFACE + frame(SETTINGS, 0, 0, window) + _more_window(OUR_WINDOW_BYTES)
+        self._pending = PREFACE + frame(SETTINGS, 0, 0, window) + _more_window(OUR_WINDOW_BYTES)
         self._address, self._stream, self._rest = address, -1, b""
         self._table: list[tuple[str, str]] = []
         """HPACK's dynamic table, the newest field first. A few paths never fill it, so nothing is evicted."""
@@ -114,7 +114,7 @@ class GrpcWire(Wire[tuple[str, bytes]]):
         return request.path, struct.pack(">BI", 0, len(request.body)) + request.body
 
     def send(self, requests: Sequence[tuple[str, bytes]], now_ns: int) -> bytes:
-        parts, self._owed, pack = [self._owed], b"", HEAD.pack
+        parts, self._pending, pack = [self._pending], b"", HEAD.pack
         small_bytes = min(FRAME_BYTES_MAX, self._stream_window_bytes)
         for path, message in requests:
             stream = self._stream = self._stream + 2
@@ -178,7 +178,7 @@ class GrpcWire(Wire[tuple[str, bytes]]):
             place = end
         self._rest = buffer[place:]
         if self._received_bytes > OUR_WINDOW_BYTES // 2:
-            self._owed += _more_window(self._received_bytes)
+            self._pending += _more_window(self._received_bytes)
             self._received_bytes = 0
         return answered
 
@@ -198,13 +198,13 @@ class GrpcWire(Wire[tuple[str, bytes]]):
             for unsent in self._unsent:
                 unsent.window_bytes += int.from_bytes(payload) if unsent.stream == stream else 0
         elif kind == PING and not flags & ACK:
-            self._owed += frame(PING, ACK, 0, payload)
+            self._pending += frame(PING, ACK, 0, payload)
         elif kind == SETTINGS and not flags & ACK:
             window_bytes = dict(struct.iter_unpack(">HI", payload)).get(INITIAL_WINDOW_SIZE, self._stream_window_bytes)
             for unsent in self._unsent:
                 unsent.window_bytes += window_bytes - self._stream_window_bytes
             self._stream_window_bytes = window_bytes
-            self._owed += frame(SETTINGS, ACK, 0)
+            self._pending += frame(SETTINGS, ACK, 0)
         elif kind == GOAWAY:
             raise ValueError(f"the server ends the connection with error {int.from_bytes(payload[4:8])}")
 

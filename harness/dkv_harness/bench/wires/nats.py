@@ -34,14 +34,14 @@ class NatsWire(Wire[tuple[bytes, bytes]]):
     def __init__(self, address: str, number: int) -> None:
         super().__init__(address, number)
         self._inbox, self._rest = b"_INBOX.%d" % number, b""
-        self._owed = b'CONNECT {"verbose":false}\r\nSUB %b 1\r\n' % self._inbox
+        self._pending = b'CONNECT {"verbose":false}\r\nSUB %b 1\r\n' % self._inbox
 
     @staticmethod
     def prepare(request: Request, address: str) -> tuple[bytes, bytes]:
         return f"PUB {request.path} ".encode(), b" %d\r\n%b\r\n" % (len(request.body), request.body)
 
     def send(self, requests: Sequence[tuple[bytes, bytes]], now_ns: int) -> bytes:
-        return self._with_owed(b"".join(map(self._inbox.join, requests)), len(requests), now_ns)
+        return self._with_pending(b"".join(map(self._inbox.join, requests)), len(requests), now_ns)
 
     def feed(self, data: bytes) -> list[int]:
         """An acknowledgement is one line of JSON, and no line of the protocol itself begins with a brace."""
@@ -51,7 +51,7 @@ class NatsWire(Wire[tuple[bytes, bytes]]):
             if line.startswith(b"{"):
                 successes.append(b'"error"' not in line)
             elif line == b"PING":
-                self._owed += b"PONG\r\n"
+                self._pending += b"PONG\r\n"
             elif line.startswith(b"-ERR"):
                 raise ValueError(f"NATS said {line.decode(errors='replace')}")
         self.replies += sum(successes)

@@ -28,7 +28,7 @@ class Wire(ABC, Generic[Prepared]):
     def __init__(self, address: str, number: int) -> None:
         self.replies = 0
         """The number of replies that the server's own counter must have counted too."""
-        self._owed = b""
+        self._pending = b""
         """Is sent with the next requests: a greeting, or the answer to a ping."""
         self._sent_ns: deque[int] = deque()
         """When each request in flight was sent, for protocols that answer in order."""
@@ -46,10 +46,10 @@ class Wire(ABC, Generic[Prepared]):
     def feed(self, data: bytes) -> list[int]:
         """For each request that this completes, when it was sent, or FAILED. ValueError for a broken protocol."""
 
-    def _with_owed(self, requests: bytes, count: int, now_ns: int) -> bytes:
+    def _with_pending(self, requests: bytes, count: int, now_ns: int) -> bytes:
         """Note the requests as sent, and put the pending bytes before them. For protocols that answer in order."""
         self._sent_ns.extend([now_ns] * count)
-        owed, self._owed = self._owed, b""
+        owed, self._pending = self._pending, b""
         return owed + requests
 
     def _answered(self, successes: Sequence[bool]) -> list[int]:

@@ -41,7 +41,7 @@ class ZooKeeperWire(Wire[tuple[bytes, int]]):
 
     def __init__(self, address: str, number: int) -> None:
         super().__init__(address, number)
-        self._owed, self._reader = jute.connect(SESSION_MS), jute.Replies()
+        self._pending, self._reader = jute.connect(SESSION_MS), jute.Replies()
         self._packets: deque[int] = deque()
         """For each request in flight, how many replies are still to come."""
         self._is_good, self._has_session = True, False
@@ -52,7 +52,7 @@ class ZooKeeperWire(Wire[tuple[bytes, int]]):
 
     def send(self, requests: Sequence[tuple[bytes, int]], now_ns: int) -> bytes:
         self._packets.extend([count for _, count in requests])
-        return self._with_owed(b"".join([body for body, _ in requests]), len(requests), now_ns)
+        return self._with_pending(b"".join([body for body, _ in requests]), len(requests), now_ns)
 
     def feed(self, data: bytes) -> list[int]:
         successes, packets = [], self._packets
