@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 from dkv_harness.bench import control_groups, machine
+from dkv_harness.bench.events.tables import tables_of
 from dkv_harness.bench.machine import PAUSES
 from dkv_harness.bench.matrix import YCSB_RECORD_BYTES
 from dkv_harness.measures import statistics, wording
@@ -49,6 +50,7 @@ def caveats(recording: Recording) -> tuple[str, ...]:
         _in_parts(recording),
         *_remarks(recording),
         _pauses(recording),
+        *(sentence for table in tables_of(recording.events) for sentence in table.caveats()),
         _failures(blocks),
         _rounds(blocks),
         _generator(blocks),

@@ -29,6 +29,7 @@ class Store:
 
     def __init__(self) -> None:
         self.silent, self.refusing, self.reads = set[int](), set[int](), Counter[int]()
+        self.wakes = asyncio.Event()
         self.connections: list[StoreConnection] = []
         self.policy = CommonPolicy([Node(number, "", 0) for number in (1, 2, 3)], self.connect)
 
@@ -52,7 +53,7 @@ class StoreConnection(Connection):
     async def write(self, key: str, value: str) -> Version:
         assert not self.is_closed
         if self._number in self._store.silent:
-            await asyncio.Event().wait()
+            await self._store.wakes.wait()
         if self._number in self._store.refusing:
             raise NotApplied("NO_LEADER")
         return Version(value)
@@ -63,7 +64,7 @@ class StoreConnection(Connection):
 
 @pytest_asyncio.fixture
 async def store(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Store]:
-    monkeypatch.setattr(policy, "ATTEMPT_S", 0.02)
+    monkeypatch.setattr(policy, "ATTEMPT_S", 0.5)
     made = Store()
     await made.policy.open()
     yield made
@@ -128,6 +129,22 @@ async def test_requests_begin_on_schedule_although_none_is_answered() -> None:
     assert [(each.is_write, each.code) for each in requests[:60]] == [(True, ""), (False, "TIMEOUT")] * 30
     assert requests[59].began_s - requests[0].began_s == pytest.approx(59 / 600, abs=1e-5)
     assert requests[0].took_s > 0.098, "the first request waited for the sixtieth"
+
+
+@pytest.mark.asyncio
+async def test_a_late_answer_keeps_its_connection(store: Store) -> None:
+    store.silent.add(1)
+    await store.read()
+    store.wakes.set()
+    await store.read(3)
+    assert not any(connection.is_closed for connection in store.connections)
+
+
+def test_a_slow_quiet_window_is_a_caveat() -> None:
+    rows = round_of("dkv", 1, 4.0)
+    assert not list(tables.EventTable(LISTED, rows).caveats())
+    rows[0].cost["slow_per_cent"] = 70.0
+    assert "70 % of the quiet window's" in next(tables.EventTable(LISTED, rows).caveats())
 
 
 def test_the_columns() -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Any, TypeVar
 
 from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.systems.adapted import PROBE_KEY
@@ -21,9 +22,12 @@ ATTEMPT_S = 1.0
 """For one node's answer. A set that waits for three flushes of the slow disk, at 200 ms each, still gets through."""
 PROBE_EVERY_S = 0.05
 """Between two probes of a node that has failed. A stall is measured too long by at most this."""
-CONNECTIONS_MIN, CONNECTIONS_MAX = 32, 256
-"""To each node. The first are opened before the load, since a new session of ZooKeeper is a transaction. The most are
-a little more than a third of the load fills within ``ATTEMPT_S``."""
+CONNECTIONS_MIN = 32
+"""Connections to each node that are opened before the load, since a new session of ZooKeeper is a transaction."""
+ATTEMPTS_MAX = 256
+"""Open at one node: a little more than a third of the load begins within ``ATTEMPT_S``. Further requests wait."""
+DIALLING_MAX = 32
+"""Connections that are being opened to one node. ZooKeeper's listen backlog is 50, and TCP retries after a second."""
 
 DESCRIPTION = (
     f"Requests go to the nodes in turn, and each node passes them on to its leader. A node that fails a request, or "
@@ -31,6 +35,7 @@ DESCRIPTION = (
     f"every {PROBE_EVERY_S * 1e3:g} ms. The request goes to the next node or waits for one, for up to {TIMEOUT_S:g} s."
 )
 
+T = TypeVar("T")
 Operation = Callable[[Connection], Awaitable[object]]
 
 
@@ -42,8 +47,9 @@ class CommonPolicy:
         self._healthy = deque(nodes)
         self._has_healthy = asyncio.Event()
         self._idle = {node: deque[Connection]() for node in nodes}
-        self._slots = {node: asyncio.Semaphore(CONNECTIONS_MAX) for node in nodes}
-        self._probes: set[asyncio.Task[None]] = set()
+        self._slots = {node: asyncio.Semaphore(ATTEMPTS_MAX) for node in nodes}
+        self._dialling = {node: asyncio.Semaphore(DIALLING_MAX) for node in nodes}
+        self._tasks: set[asyncio.Task[Any]] = set()
 
     async def open(self) -> None:
         """Open the first connections. Raises what an adapter's ``connect`` raises."""
@@ -51,10 +57,10 @@ class CommonPolicy:
             idle += await asyncio.gather(*(self._connect(node) for _ in range(CONNECTIONS_MIN)))
 
     async def close(self) -> None:
-        """End the probes, and close every connection."""
-        for probe in self._probes:
-            probe.cancel()
-        await asyncio.gather(*self._probes, return_exceptions=True)
+        """End the probes and late exchanges, and close every connection."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         for idle in self._idle.values():
             while idle:
                 idle.pop().close()
@@ -66,12 +72,15 @@ class CommonPolicy:
             async with asyncio.timeout(TIMEOUT_S):
                 while True:
                     node = await self._next_node()
-                    if not (failure := await self._attempt(node, operation)):
-                        return
-                    code = failure
-                    if node in self._healthy:
-                        self._healthy.remove(node)
-                        self._spawn(self._probe_until_healthy(node))
+                    async with self._slots[node]:
+                        if node not in self._healthy:
+                            continue
+                        if not (failure := await self._attempt(node, operation)):
+                            return
+                        code = failure
+                        if node in self._healthy:
+                            self._healthy.remove(node)
+                            self._spawn(self._probe_until_healthy(node))
         except TimeoutError:
             raise Unknown(code) from None
 
@@ -83,12 +92,29 @@ class CommonPolicy:
         return self._healthy[-1]
 
     async def _attempt(self, node: Node, operation: Operation) -> str:
-        """Returns the code of the failure, or "" for success."""
+        """Returns the code of the failure, or "" for success.
+
+        An exchange that is late goes on in the background, so that its connection can be used again. Closing it would
+        make each hiccup a storm of new connections, from which ZooKeeper does not recover under this load.
+        """
+        until_s = asyncio.get_running_loop().time() + ATTEMPT_S
+        exchange = self._spawn(self._exchange(node, operation, until_s))
+        done, _ = await asyncio.wait([exchange], timeout=ATTEMPT_S)
+        return exchange.result() if done else "TIMEOUT"
+
+    async def _exchange(self, node: Node, operation: Operation, until_s: float) -> str:
+        """Send the operation, unless no connection is there before ``until_s``. Returns as ``_attempt`` does."""
+        now = asyncio.get_running_loop().time
         try:
-            async with asyncio.timeout(ATTEMPT_S), self._slots[node]:
-                connection = await self._connection(node)
+            async with asyncio.timeout(TIMEOUT_S):
+                if (connection := self._idle_connection(node)) is None:
+                    async with self._dialling[node]:
+                        if now() > until_s:
+                            return "TIMEOUT"
+                        connection = self._idle_connection(node) or await self._connect(node)
                 try:
-                    await operation(connection)
+                    if is_in_time := now() <= until_s:
+                        await operation(connection)
                 except BaseException:
                     connection.close()  # A late reply must not be taken for that of the next request.
                     raise
@@ -97,16 +123,16 @@ class CommonPolicy:
             return error.code
         except FAILURES as error:
             return "TIMEOUT" if isinstance(error, TimeoutError) else "CONNECTION_LOST"
-        return ""
+        return "" if is_in_time else "TIMEOUT"
 
-    async def _connection(self, node: Node) -> Connection:
-        """The connection that has been idle longest, so that no session expires; else a new one."""
+    def _idle_connection(self, node: Node) -> Connection | None:
+        """The open connection that has been idle longest, so that no session expires."""
         idle = self._idle[node]
         while idle:
             if (connection := idle.popleft()).is_open:
                 return connection
             connection.close()
-        return await self._connect(node)
+        return None
 
     async def _probe_until_healthy(self, node: Node) -> None:
         """Probes begin however many are still open, so that one that hangs does not hide the node's return."""
@@ -123,7 +149,8 @@ class CommonPolicy:
             self._spawn(probe())
             await asyncio.sleep(PROBE_EVERY_S)
 
-    def _spawn(self, work: Coroutine[None, None, None]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = asyncio.create_task(work)
-        self._probes.add(task)
-        task.add_done_callback(self._probes.discard)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task

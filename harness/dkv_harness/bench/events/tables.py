@@ -22,6 +22,8 @@ FIGURES = {
     "failed": "Requests that failed",
 }
 """The fields of ``event_costs.KindCost`` that get a table, and their headings."""
+QUIET_SLOW_PER_CENT_MAX = 1.0
+"""On an idle machine no request of a quiet window is slow. One hiccup of a tenth of a second stays below this."""
 LEFT_OUT, MISSED = "left out", "missed"
 
 
@@ -78,6 +80,15 @@ class EventTable:
                 commands.setdefault((row.system, reason), {})[f"`{row.cost['command']}`"] = None
         for (system, reason), those in commands.items():
             yield f"Left out for {wording.style(system).label}: {', '.join(those)} ({reason})."
+
+    def caveats(self) -> Iterator[str]:
+        """A sentence for each system whose quiet window was slow already."""
+        for system in self.systems:
+            if (slow := self.median(0, system, "slow_per_cent") or 0) > QUIET_SLOW_PER_CENT_MAX:
+                yield (
+                    f"**{wording.style(system).label} was slow without any event** in `{self.listed.title}`: "
+                    f"{_text(slow)} % of the quiet window's requests. Its figures are not the events' costs alone."
+                )
 
     def worst(self) -> str:
         """Each system's longest stall, among the events that all systems have."""
