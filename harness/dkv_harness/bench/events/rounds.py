@@ -50,8 +50,8 @@ NODES, ROUNDS, WINDOW_S = 3, 3, 8
 """A window of 8 s outlasts the default election timeouts of dkv and etcd several times."""
 HEALED_S = 4.0
 """The longest window after ``heal`` and ``resume``, which need to show only a node's return."""
-WARM_S, JIT_WARM_S = 1.0, 10.0
-"""Load before the quiet window. A JVM compiles a method after some thousand calls."""
+WARM_S, JIT_WARM_S = 1.0, 30.0
+"""Load before the quiet window. After 10 s on a busy machine, a tenth of ZooKeeper's requests were still slow."""
 START_S = 8.0
 """For the estimate: a cluster's start, its keys, its warm-up and its end."""
 SYSTEM_OF: Mapping[Via, str] = {
