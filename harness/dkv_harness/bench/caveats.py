@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 from dkv_harness.bench import control_groups, machine
+from dkv_harness.bench.events.tables import tables_of
 from dkv_harness.bench.machine import PAUSES
+from dkv_harness.bench.matrix import YCSB_RECORD_BYTES
 from dkv_harness.measures import statistics, wording
 from dkv_harness.measures.measurements import Cell, Loop, Sample
 from dkv_harness.measures.recording import Recording
@@ -13,19 +15,22 @@ from dkv_harness.measures.statistics import ROUNDS_WANTED, Spread, confidence_ma
 from dkv_harness.measures.wording import count, number, place
 
 GENERATOR_BUSY_CORES = 0.8
-"""Of the one core that a generator with one thread has: above, what is measured may be the generator."""
+"""Above this use of its one core, the generator may be what limits the rate."""
+
+GENERATOR_FACTOR = 3.0
+"""A caveat names each peer whose operations cost the generator over so many times the processor time of dkv's."""
 
 SPREAD_WIDE = 0.30
-"""From least to greatest, of the median: the machine changed more than most systems differ."""
+"""Rates whose range exceeds this share of their median are named: the machine varied more than most systems differ."""
 
 LOAD_PER_PROCESSOR = 3.0
-"""A run's own nodes and generator keep about two at work for each processor; what is above was somebody else."""
+"""The load average for each processor above which other work is assumed. A run itself causes about two."""
 
 HUNG_SHARE = 0.5
-"""Of a block: a request that takes longer is no latency any more."""
+"""A request counts as hung if it takes over this share of a block."""
 
 HUNG_MEDIANS = 5
-"""Nor has one hung unless it took so many times the median: a thousand requests in flight all wait long."""
+"""A hung request must also take so many times the median, since a thousand requests in flight all wait long."""
 
 SHOWN_MAX = 6
 """Cells named in one sentence; the tables have them all."""
@@ -45,6 +50,7 @@ def caveats(recording: Recording) -> tuple[str, ...]:
         _in_parts(recording),
         *_remarks(recording),
         _pauses(recording),
+        *(sentence for table in tables_of(recording.events) for sentence in table.caveats()),
         _failures(blocks),
         _rounds(blocks),
         _generator(blocks),
@@ -55,8 +61,38 @@ def caveats(recording: Recording) -> tuple[str, ...]:
         _closed(blocks),
         _unconfirmed(blocks),
         _shares(recording),
+        _earlier_ycsb(blocks),
+        _generator_costs(blocks),
     )
     return tuple(sentence for sentence in told if sentence)
+
+
+def _earlier_ycsb(blocks: Sequence[Block]) -> str:
+    if not any(cell.operation.startswith("ycsb-") and cell.value_bytes != YCSB_RECORD_BYTES for cell, _, _ in blocks):
+        return ""
+    return (
+        "The cells called YCSB have only its mixes, so they cannot stand beside YCSB's figures: values are small, keys "
+        "are more skewed, and a read-modify-write counts twice."
+    )
+
+
+def _generator_costs(blocks: Sequence[Block]) -> str:
+    """Name the peers whose operations cost the generator much more than dkv's. It shares the nodes' cores."""
+    costs_us = {
+        (cell, system): spread(1e6 * each.generator_cores / each.rate_per_s for each in samples).median
+        for cell, system, samples in blocks
+        if cell.loop is Loop.CLOSED and all(each.completed for each in samples)
+    }
+    worst: dict[str, tuple[float, Cell]] = {}
+    for (cell, system), cost_us in costs_us.items():
+        factor = cost_us / ours_us if (ours_us := costs_us.get((cell, wording.OURS))) else 0.0
+        if factor > worst.get(system, (GENERATOR_FACTOR, cell))[0]:
+            worst[system] = factor, cell
+    told = "; ".join(
+        f"{wording.style(system).label} up to {number(factor)} times ({place(cell)})"
+        for system, (factor, cell) in worst.items()
+    )
+    return told and f"An operation cost the generator more than one of dkv did, which lowers a peer's rate: {told}."
 
 
 def _broken_off(recording: Recording) -> Iterator[str]:
@@ -197,7 +233,8 @@ def _closed(blocks: Sequence[Block]) -> str:
 
 
 def _unconfirmed(blocks: Sequence[Block]) -> str:
-    """Runs from before the counters were read name no connections either."""
+    """Name the systems without a counter. Runs from before counters were read have no ``connections``, and are
+    skipped."""
     systems = {system for _, system, samples in blocks for one in samples if one.connections and one.served is None}
     if not systems:
         return ""

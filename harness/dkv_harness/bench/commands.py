@@ -27,8 +27,9 @@ import uvloop
 import dkv
 from dkv.errors import BenchExit
 from dkv_harness import signals
-from dkv_harness.bench import clients, costs, failovers, machine, matrix, run, scaling, sharding, watches, wrk
+from dkv_harness.bench import clients, costs, failovers, machine, matrix, run, scaling, sharding, watches
 from dkv_harness.bench.contenders import Contender
+from dkv_harness.bench.events import rounds as event_rounds
 from dkv_harness.bench.progress import Progress, showing_progress
 from dkv_harness.bench.run import MatrixRun, MatrixStage
 from dkv_harness.bench.runner import Runner
@@ -106,7 +107,7 @@ def chosen_figures(words: str) -> tuple[str, ...]:
 async def measure_figures(
     runner: Runner, systems: Sequence[str], groups: Mapping[str, FigureGroup], repetitions: int | None
 ) -> None:
-    """Measure one group after the other, whatever becomes of each."""
+    """Measure one group after the other. A group that fails does not end the run."""
     left_s = 60.0 * sum(group.minutes for group in groups.values())
     for name, group in groups.items():
         runner.progress.begin(f"figures: {group.what}", left_s)
@@ -141,7 +142,7 @@ def _peers_plan(options: Mapping[str, Any]) -> Plan:
     groups = {name: GROUPS[name] for name in chosen_figures(options["figures"])}
     if not cells and not groups:
         raise UsageError("nothing to measure: a --matrix, or --figures, or both")
-    manifest = {"versions": {"dkv": dkv.BUILD, "python": platform.python_version(), "wrk": wrk.version()}}
+    manifest = {"versions": {"dkv": dkv.BUILD, "python": platform.python_version()}}
     return Plan(systems, missing, cells, groups, partial(lineup.make, programs=programs), manifest)
 
 
@@ -169,14 +170,39 @@ def _sharding_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     return Plan([*systems], (), (), groups, make, manifest)
 
 
+def _events_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
+    if useless := [name for name in ("only", "figures", "repetitions") if name in given]:
+        raise UsageError(f"--matrix events takes --events, --clients, --rounds and --seconds: leave out --{useless[0]}")
+    events, title = event_rounds.parse(options["events"]), " ".join(options["events"].split())
+    programs = Programs(options["node_command"], options["etcd"], options["port_offset"], builds(options["build"]))
+    present, missing = lineup.present(lineup.chosen(options["against"], programs.builds), programs)
+    systems = event_rounds.chosen(options["clients"], present)
+    rounds = options["rounds"] if "rounds" in given else event_rounds.ROUNDS
+    window_s = options["seconds"] if "seconds" in given else event_rounds.WINDOW_S
+    run = event_rounds.EventRounds(title, events, window_s, programs, event_rounds.prepare_network(events))
+    minutes = event_rounds.minutes(events, window_s, len(systems), rounds)
+    groups = {"events": FigureGroup(run.measure, rounds, minutes, f"{title}, {wording.count(rounds, 'round')}")}
+    versions = {"dkv": dkv.BUILD, "python": platform.python_version()}
+    manifest = {"question": event_rounds.QUESTION, "versions": versions, "rounds": rounds, "seconds": window_s}
+    return Plan(systems, missing, (), groups, partial(lineup.make, programs=programs), manifest)
+
+
+def _plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
+    if options["matrix"] == "events":
+        return _events_plan(options, given)
+    if useless := [name for name in ("events", "clients") if name in given]:
+        raise UsageError(f"--{useless[0]} belongs to --matrix events")
+    return _sharding_plan(options, given) if options["matrix"] == "shards" else _peers_plan(options)
+
+
 SEEDS = 2**31
 OTHERS_PER_PROCESSOR = 0.5
-"""Load average from which on a machine is not quiet."""
+"""The load average for each processor above which the machine counts as busy."""
 
 
 def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
     """Returns the exit code. ``given`` names the options that were typed. Raises HarnessError."""
-    plan = _sharding_plan(options, given) if options["matrix"] == "shards" else _peers_plan(options)
+    plan = _plan(options, given)
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # A thousand connections, and more to shards.
     wanted = run.stages(plan.cells, plan.systems, options["rounds"], matrix.is_able)
@@ -196,8 +222,13 @@ def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
 
     try:
         with showing_progress(as_json=as_json) as progress:
-            notes = (*plan.missing, *_busy(), *_unable(plan.cells, plan.systems), *_taken(wanted, stages))
-            for sentence in (*notes, *_announced(stages, plan.groups, options)):
+            notes = (
+                *plan.missing,
+                *_load_warning(),
+                *_unsupported_cells(plan.cells, plan.systems),
+                *_already_measured(wanted, stages),
+            )
+            for sentence in (*notes, *_time_estimates(stages, plan.groups, options)):
                 progress.say(sentence)
             runner = Runner(make, files, progress, seed, options["seconds"])
             code = _execute(lambda: measure(runner), files, progress)
@@ -205,7 +236,7 @@ def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
                 files.note("ended", f"broken off: {', '.join(runner.broken)}")
             return code or (BenchExit.TROUBLE if runner.broken else BenchExit.DONE)
     finally:
-        _present(files.path, as_json)
+        _write_summary(files.path, as_json)
 
 
 def _files(options: Mapping[str, Any], plan: Plan) -> tuple[RunFiles, int]:
@@ -221,15 +252,15 @@ def _files(options: Mapping[str, Any], plan: Plan) -> tuple[RunFiles, int]:
     return RunFiles(out, _manifest(options, seed, plan), earlier), seed
 
 
-def _taken(wanted: Sequence[MatrixStage], left: Sequence[MatrixStage]) -> Iterator[str]:
-    """What of the matrix the run has from an earlier part."""
+def _already_measured(wanted: Sequence[MatrixStage], left: Sequence[MatrixStage]) -> Iterator[str]:
+    """A sentence on the blocks that an earlier part of the run has measured, if there are any."""
     before, now = (sum(block.counts for stage in stages for block in stage.blocks) for stages in (wanted, left))
     if now < before:
         yield f"{before - now} of {before} blocks belong to rounds that the run has already: they are not taken again"
 
 
-def _busy() -> Iterator[str]:
-    """Before anything of ours runs: whatever loads the machine now is somebody else's."""
+def _load_warning() -> Iterator[str]:
+    """A warning if the machine is busy. It is called before anything starts, so all load is that of other programs."""
     load, processors = os.getloadavg()[0], os.cpu_count() or 1
     if load > OTHERS_PER_PROCESSOR * processors:
         yield (
@@ -238,7 +269,7 @@ def _busy() -> Iterator[str]:
         )
 
 
-def _announced(
+def _time_estimates(
     stages: Sequence[MatrixStage], groups: Mapping[str, FigureGroup], options: Mapping[str, Any]
 ) -> Iterator[str]:
     blocks = sum(len(stage.blocks) for stage in stages)
@@ -247,10 +278,12 @@ def _announced(
         rounds = wording.count(options["rounds"], "round")
         yield f"{blocks} blocks of {options['seconds']:g} s ({rounds} and a warm-up): about {max(1.0, minutes):.0f} min"
     for name, group in groups.items():
-        yield f"figures {name}, {group.what}: about {math.ceil(group.minutes)} min with the default options"
+        yield f"figures {name}, {group.what}: about {math.ceil(group.minutes)} min" + (
+            "" if options["matrix"] == "events" else " with the default options"
+        )
 
 
-def _unable(cells: Sequence[Cell], systems: Sequence[str]) -> list[str]:
+def _unsupported_cells(cells: Sequence[Cell], systems: Sequence[str]) -> list[str]:
     """A sentence for each system that cannot do some cell."""
     lacks = {system: [matrix.name(cell) for cell in cells if not matrix.is_able(system, cell)] for system in systems}
     return [f"{system} has no {', '.join(names)}: left out there" for system, names in lacks.items() if names]
@@ -271,8 +304,8 @@ def _execute(everything: Callable[[], Coroutine[Any, Any, None]], files: RunFile
     return 0
 
 
-def _present(out: Path, as_json: bool) -> None:
-    """Sum up what there is, if there is anything."""
+def _write_summary(out: Path, as_json: bool) -> None:
+    """Write the summary, and print where it is."""
     from dkv_harness.bench import summary
 
     written = False

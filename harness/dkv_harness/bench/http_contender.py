@@ -1,4 +1,4 @@
-"""``HttpContender`` is the base of contenders with a JSON API. It chooses among three generators."""
+"""``HttpContender`` is the base of contenders with a JSON API. It has a closed and an open loop."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from dkv_harness.bench import closed_loop, openloop, wrk
+from dkv_harness.bench import closed_loop, openloop
 from dkv_harness.bench.contenders import STATUS_S, Contender, Unmeasurable
 from dkv_harness.bench.dialects import NONE, Request
 from dkv_harness.bench.generator_process import LoadResult
@@ -19,19 +19,16 @@ from dkv_harness.errors import HarnessError
 from dkv_harness.measures.measurements import Cell, Loop
 
 TRIED_AMONG = 100
-"""Of an order: what comes later may depend on what goes before it."""
+"""Only so many requests from the start of an order are tried, since later ones may depend on earlier ones."""
 VERB = re.compile(rb'\{"cmd":"\w+"')
-"""By which dkv's bodies tell a set from a get; the others' differ by their path."""
-WRK_CONNECTIONS = range(2, 257)
-"""With a request on each of so many, wrk takes least of the cores that the nodes need. With more, its connecting would
-be much of a short block. A lone request is timed by the generator that the peers have, whose delay is then in all."""
+"""The start of a body that tells dkv's sets from its gets. Other systems' requests differ by their path."""
 
 
 class HttpContender(Contender):
-    """See ``Contender``."""
+    """A contender that is loaded over HTTP/1.1."""
 
     def acknowledges(self, address: str, timeout_s: float = STATUS_S) -> bool:
-        """A set through any node, once."""
+        """Send one set, which any node may take."""
         reply = ask(address, self.dialect.set(PROBE_KEY, "serving", anywhere=True), timeout_s)
         return reply is not None and reply.status == 200
 
@@ -41,23 +38,19 @@ class HttpContender(Contender):
         return reply is not None and reply.status == 200
 
     def generator(self, cell: Cell, connections: int) -> str:
-        if cell.loop is Loop.OPEN:
-            return openloop.NAME
-        return wrk.version() if _suits_wrk(cell, connections) else closed_loop.NAME
+        return openloop.NAME if cell.loop is Loop.OPEN else closed_loop.NAME
 
     async def load(
         self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float, connections: int
     ) -> LoadResult:
         """Each kind of request is tried once before: a load of refusals would be fast, and mean nothing."""
         for address in addresses:
-            await asyncio.to_thread(self._try, address, traffic)
+            await asyncio.to_thread(self._check_accepted, address, traffic)
         if cell.loop is Loop.OPEN:
             return await openloop.load(addresses, connections, traffic, duration_s, cell.offered_per_s)
-        if _suits_wrk(cell, connections) and duration_s >= 1:  # wrk knows whole seconds only.
-            return await wrk.load(addresses, connections, traffic, duration_s)
         return await closed_loop.load(Http1Wire, addresses, cell.connections, connections, traffic, duration_s)
 
-    def _try(self, address: str, traffic: Traffic) -> None:
+    def _check_accepted(self, address: str, traffic: Traffic) -> None:
         first = [traffic.requests[index] for index in traffic.order[:TRIED_AMONG]]
         kinds = {_kind(request): request for request in reversed(first)}
         for request in kinds.values():
@@ -70,7 +63,7 @@ class HttpContender(Contender):
                 )
 
     async def fill(self, keys: int, values: Values) -> None:
-        """In batches, where it has them."""
+        """Load the keys, in batches if the system has them."""
         leader = await self.wait_settled()
         most = max(1, min(self.batch_max, BATCH_BYTES_MAX // (values.size_bytes + 1)))
         names = [key(number) for number in range(keys)]
@@ -81,11 +74,6 @@ class HttpContender(Contender):
             pairs = ([(name, values.of(name)) for name in chunk] for chunk in chunks)
             requests = (self.dialect.batch(each, anywhere=True) for each in pairs)  # the leader may change meanwhile
         await fill(self.address(leader.name), requests)
-
-
-def _suits_wrk(cell: Cell, connections: int) -> bool:
-    """wrk's own pipelining sends a burst and waits for all of it, so it is never used."""
-    return connections == cell.connections and connections in WRK_CONNECTIONS
 
 
 def _kind(request: Request) -> tuple[str, bytes]:
@@ -102,20 +90,18 @@ def ask(address: str, request: Request, timeout_s: float = STATUS_S) -> Reply | 
         return None
 
 
-# Keys before a block: requests sent over a few connections, each as soon as the one before it was acknowledged.
-
-
 CONNECTIONS = 8
-"""Enough to fill the servers' batches, too few to overload anybody."""
+"""The connections that load keys: enough to fill the servers' batches, too few to overload them."""
 BATCH_BYTES_MAX = 256 << 10
-"""Of values in one request: below every system's limit for a request (etcd's is the lowest, 1.5 MiB; with base64)."""
+"""The most bytes of values in one request. It is below every system's limit; etcd's is the lowest, 1.5 MiB in
+base64."""
 ATTEMPTS = 20
 PAUSE_S = 0.2
-"""Before a request that was refused (busy, no leader) is sent again; a set may be done twice."""
+"""The pause before a refused request is sent again. Repeating a set does no harm."""
 
 
 async def fill(address: str, requests: Iterable[Request]) -> None:
-    """Returns when each was acknowledged. Raises HarnessError if one is refused for good."""
+    """Send the requests over a few connections until each is acknowledged. Raises HarnessError if one never is."""
     left = iter(requests)
     try:
         async with asyncio.TaskGroup() as group:

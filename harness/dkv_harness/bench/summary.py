@@ -15,6 +15,7 @@ import msgspec
 
 from dkv_harness.bench import caveats
 from dkv_harness.bench.charts import charts_of
+from dkv_harness.bench.events import policy, steady_load, tables
 from dkv_harness.errors import how_to_install
 from dkv_harness.measures import plots, recording, statistics, wording
 from dkv_harness.measures.measurements import Cell, Loop, Sample
@@ -90,7 +91,7 @@ def _rows(cell: Cell, systems: Mapping[str, Sequence[Sample]], rng: Random) -> I
 
 
 def _ratio(cell: Cell, systems: Mapping[str, Sequence[Sample]], peer: str, rng: Random) -> str:
-    """Of rates; in an open loop, where all are offered the same, of p99."""
+    """dkv's ratio to a peer: of rates, or of p99 in an open loop, where all are offered the same rate."""
     of = statistics.p99 if cell.loop is Loop.OPEN else statistics.rate
     paired = statistics.pairs(systems.get(OURS, ()), systems[peer], of)
     values = statistics.ratios(paired)
@@ -153,7 +154,7 @@ def write(run_directory: Path) -> None:
 
 
 def _draw(directory: Path, drawn: Sequence[Chart]) -> str:
-    """What is there from an earlier look is replaced. Returns why nothing could be drawn, if so."""
+    """Replace the plots in the directory. Returns why none could be drawn, or ""."""
     for stale in directory.glob("*.svg"):
         stale.unlink()
     try:
@@ -173,6 +174,7 @@ def markdown(run: Recording, drawn: Sequence[Chart], why_no_plots: str = "") -> 
         f"> {abstract(run)}\n",
         f"**Question.** {run.manifest.get('question') or QUESTION}\n",
         *_tables(run),
+        *_event_tables(run),
         "## Caveats\n",
         "".join(f"- {sentence}\n" for sentence in caveats.caveats(run)) or "The samples themselves show none.\n",
         *_pictures(drawn, why_no_plots),
@@ -188,6 +190,7 @@ def _pictures(drawn: Sequence[Chart], why_not: str) -> Iterator[str]:
         return
     if drawn:
         yield "## Plots\n"
+    if not all(isinstance(chart, plots.Dots) for chart in drawn):
         yield "Marks are medians; whiskers go from the least to the greatest round.\n"
     for chart in drawn:
         alt = f"{chart.title}. {chart.finding}".replace("[", "(").replace("]", ")")
@@ -209,6 +212,32 @@ def _tables(run: Recording) -> Iterator[str]:
         yield figures
 
 
+def _event_tables(run: Recording) -> Iterator[str]:
+    if run.events:
+        yield "## Events\n"
+        yield (
+            f"{steady_load.RATE_PER_S} sets and as many gets a second on three nodes, each timed from its intended "
+            "start. Every system has its default timeouts and flushes each write. Each cell is `sets; gets`, as "
+            "medians of the rounds. After a failure, a stall lasts until a later request has succeeded. A get of "
+            "ZooKeeper is a sync and a read; one of NATS asks no majority.\n"
+        )
+        yield (
+            f"A column that names a client of dkv uses that client with its defaults. All others share one policy. "
+            f"{policy.DESCRIPTION}\n"
+        )
+    for table in tables.tables_of(run.events):
+        listed = table.listed
+        rounds = ", ".join(f"{wording.style(system).label} {table.rounds(system)}" for system in table.systems)
+        told = [f"Windows of {listed.window_s:g} s. Rounds: {rounds}."]
+        told += ["Links are cut and slowed in the kernel's network."] if listed.has_kernel_network else []
+        told += ["All data lie on FUSE disks, in the quiet window too."] if listed.has_fuse else []
+        yield f"### `{listed.title}`\n"
+        yield " ".join([*told, *table.left_out()]) + "\n"
+        for figure, heading in tables.FIGURES.items():
+            yield f"**{heading}**\n"
+            yield markdown_table(*table.grid(figure))
+
+
 def _usual() -> str:
     cell = wording.USUAL
     return f"values of {wording.size(cell.value_bytes)}, {cell.nodes} nodes, {cell.keys:,} keys"
@@ -218,6 +247,8 @@ def abstract(run: Recording) -> str:
     """What was measured, in a sentence or two; the index of all results shows it."""
     cells, figures = statistics.by_cell(run.samples), statistics.by_figure(run.figures)
     counts = {"cell": len(cells), "single figure": len(figures)}
+    lists = tables.tables_of(run.events)
+    counts["event"] = sum(len(table.listed.commands) for table in lists)
     measured = " and ".join(wording.count(count, what) for what, count in counts.items() if count) or "no measurement"
     rounds = f", {_rounds(run)}" if run.samples else ""
     told = f"{_systems(run)} in turn{rounds}: {_beside_builds(run) or measured}."
@@ -228,11 +259,11 @@ def abstract(run: Recording) -> str:
     for key, systems in figures.items():
         values = {system: spread(figure.value for figure in those) for system, those in systems.items()}
         return f"{told} {_shown(figure_label(key), values, f' {key.unit}'.rstrip())}"
-    return told
+    return " ".join([told, *(f"`{table.listed.title}`: {table.worst()}." for table in lists)])
 
 
 def _beside_builds(run: Recording) -> str:
-    """Where all others are builds of dkv, whose ratios are the answer; "" where there are peers, or nobody."""
+    """The range of dkv's ratios to other builds; "" unless all other systems are such builds."""
     others = {sample.system for sample in run.samples} - {OURS}
     if not others or not all(map(wording.is_other_build, others)):
         return ""
@@ -259,6 +290,7 @@ def _shown(what: str, values: Mapping[str, Spread], unit: str) -> str:
 
 def _systems(run: Recording) -> str:
     found = {sample.system for sample in run.samples} | {figure.system for figure in run.figures}
+    found |= {row.system for row in run.events}
     if found and found <= {*wording.SHARDING}:
         return "dkv with one Raft group and with several"
     found -= {*wording.SHARDING}
@@ -303,7 +335,7 @@ def setup(run: Recording) -> Iterator[str]:
 
 
 def _versions(manifest: Mapping[str, Any]) -> Any:
-    """Without those of systems, which stand with their configurations."""
+    """The manifest's versions, without those of systems, which are shown with their configurations."""
     told, measured = manifest.get("versions"), manifest.get("configurations", {})
     if not isinstance(told, Mapping):
         return told
@@ -311,7 +343,7 @@ def _versions(manifest: Mapping[str, Any]) -> Any:
 
 
 def _host(host: Mapping[str, Any]) -> dict[str, Any]:
-    """Memory as people say it."""
+    """The host's facts, with readable units."""
     told = dict(host)
     if isinstance(memory := told.pop("memory_bytes", None), int):
         told["memory"] = f"{memory / 2**30:.0f} GiB"
@@ -351,6 +383,7 @@ def as_data(run: Recording) -> dict[str, Any]:
             for key, systems in statistics.by_figure(run.figures).items()
             for system, those in systems.items()
         ],
+        "events": [each for table in tables.tables_of(run.events) for each in table.data()],
         "caveats": list(caveats.caveats(run)),
     }
 

@@ -9,46 +9,42 @@ from __future__ import annotations
 import zlib
 from bisect import bisect
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from dkv_harness.bench.dialects import Dialect, FullDialect, Request
 from dkv_harness.bench.matrix import BATCH, PAGE, READS_PER_CENT, TXN_KEYS, kind
 from dkv_harness.measures.measurements import Cell
-from dkv_harness.workloads import ycsb
-from dkv_harness.workloads.ycsb import Operation
-from dkv_harness.workloads.zipf import Zipf
+from dkv_harness.workloads import ycsb, zipfian
+from dkv_harness.workloads.ycsb import Distribution, Operation
 
 if TYPE_CHECKING:
     import random
 
 DRAWS = 50_000
-"""Length of an order that is drawn: a block of four seconds begins anew with it once or twice."""
+"""The length of an order that is drawn. A block of four seconds repeats it once or twice."""
 DISTINCT_MAX = 50_000
-"""Requests that a generator keeps ready: of a million keys so many are drawn."""
+"""The most distinct requests that a generator holds. Of more keys, so many are drawn."""
 RECENT_AFTER = 1_000
-"""Of YCSB D: a key is read at the earliest so many requests after its insertion was sent, so that it is there."""
+"""A key is read at the earliest so many requests after its insert was sent, so that it exists."""
 PLACES = 65_521
-"""Where a value may begin in the text: a prime, so that a checksum spreads over all of them."""
+"""The number of offsets at which a value may begin in the text: a prime, so that a checksum spreads over all."""
 _LETTERS = "abcdefghijklmnopqrstuvwxyz0123456789"
 
 
 @dataclass(frozen=True)
 class Traffic:
-    """``order``: indices of ``requests``; whoever has sent the last begins again."""
+    """The requests of one block. ``order`` has indices of ``requests``, and a generator repeats it."""
 
     requests: tuple[Request, ...]
     order: tuple[int, ...]
-
-    def part(self, number: int, parts: int) -> Traffic:
-        """The same load begun elsewhere, so that generators beside each other do not send the same keys."""
-        start = len(self.order) * number // parts
-        return Traffic(self.requests, self.order[start:] + self.order[:start])
+    counted_share: float = 1.0
+    """The share of the requests that count as operations. As in YCSB, a read-modify-write is two and counts once."""
 
 
-class _Writer:
-    """Each distinct request once; ``append`` one to the order."""
+class _TrafficBuilder:
+    """Builds a ``Traffic`` that holds each distinct request once."""
 
     def __init__(self) -> None:
         self._index: dict[tuple[str, str], int] = {}
@@ -66,27 +62,27 @@ class _Writer:
 
 
 def key(number: int) -> str:
-    """Of the keys that are there before a block: k0000000 …"""
+    """The name of a key that is loaded before a block: k0000000 and so on."""
     return f"k{number:07d}"
 
 
 class Values:
-    """A value for each key, of so many characters of one byte: parts of one text that was drawn, so that none is like
-    another and a million of them take no time."""
+    """Gives each key a value of ``size_bytes``. Values are slices of one random text, so they differ and cost no
+    time."""
 
     def __init__(self, size_bytes: int, rng: random.Random) -> None:
         self.size_bytes = size_bytes
         self._text = "".join(rng.choices(_LETTERS, k=size_bytes + PLACES))
 
     def of(self, name: str) -> str:
-        """Always the same of one key."""
+        """The key's value, which is always the same."""
         place = zlib.crc32(name.encode()) % PLACES
         return self._text[place : place + self.size_bytes]
 
 
 def generate(cell: Cell, dialect: Dialect, rng: random.Random) -> Traffic:
     """The requests of one block of this cell."""
-    operation, writer = cell.operation, _Writer()
+    operation, writer = cell.operation, _TrafficBuilder()
     anywhere = cell.target != "leader"
     values = Values(cell.value_bytes, rng)
 
@@ -99,14 +95,15 @@ def generate(cell: Cell, dialect: Dialect, rng: random.Random) -> Traffic:
     if kind(operation) == "batch":
         return _batches(cell, dialect, values, rng)
     if kind(operation) in ("scan", "txn"):
-        return _wide(cell, cast("FullDialect", dialect), values, rng)
+        return _multi_key(cell, cast("FullDialect", dialect), values, rng)
     if operation in ycsb.WORKLOADS:
         for action, name, limit in _ycsb(ycsb.WORKLOADS[operation], cell.keys, rng):
             if action is Operation.SCAN:
                 writer.append(f"scan-{limit}", name, partial(cast("FullDialect", dialect).scan, name, limit))
             else:
                 (get if action is Operation.READ else put)(name)
-    elif operation in READS_PER_CENT:
+        return replace(writer.done(), counted_share=DRAWS / len(writer.order))
+    if operation in READS_PER_CENT:
         for place in range(DRAWS):
             (get if rng.random() * 100 < READS_PER_CENT[operation] else put)(key(place % cell.keys))
     else:
@@ -127,8 +124,8 @@ def _batches(cell: Cell, dialect: Dialect, values: Values, rng: random.Random) -
     return Traffic(requests, tuple(range(len(requests))))
 
 
-def _wide(cell: Cell, dialect: FullDialect, values: Values, rng: random.Random) -> Traffic:
-    """What touches several keys at once, from each of them on."""
+def _multi_key(cell: Cell, dialect: FullDialect, values: Values, rng: random.Random) -> Traffic:
+    """The traffic of scans or transactions, which touch several keys each."""
     keys = [key(number) for number in _in_turn(cell.keys, rng)]
     if kind(cell.operation) == "scan":
         requests = [dialect.scan(name, PAGE) for name in keys[: -PAGE or None]]  # behind each are enough for a page
@@ -141,11 +138,20 @@ def _wide(cell: Cell, dialect: FullDialect, values: Values, rng: random.Random) 
 
 def _ycsb(workload: ycsb.Workload, keys: int, rng: random.Random) -> Iterator[tuple[Operation, str, int]]:
     """Each request's operation, its key, and the length of a scan. A read-modify-write is two requests."""
-    zipf, prefix = Zipf(keys, ycsb.THETA), f"new{rng.randrange(10**6):06d}-"  # An earlier block has inserted others.
+    mark = f"-new{rng.randrange(10**6):06d}-"  # An earlier block has inserted others.
     inserted_at: list[int] = []
+    room = keys + 2 * DRAWS * workload.per_cent.get(Operation.INSERT, 0) // 100  # YCSB's: twice the expected inserts
 
     def name(record: int) -> str:
-        return key(record) if record < keys else f"{prefix}{record - keys:06d}"
+        """An inserted record lies anywhere among the others, where scans meet it."""
+        return key(record) if record < keys else f"{key(zipfian.scrambled(record) % keys)}{mark}{record}"
+
+    def drawn(there: int) -> int:
+        if workload.distribution is Distribution.LATEST:
+            return there - 1 - zipfian.rank(there, rng)
+        while (record := zipfian.scrambled(zipfian.rank(zipfian.SCRAMBLED_RANKS, rng)) % room) >= there:
+            pass  # As YCSB does. At least ``keys`` of ``room`` records are there, so this ends after a few draws.
+        return record
 
     for place in range(DRAWS):
         action = workload.operation(rng)
@@ -153,7 +159,7 @@ def _ycsb(workload: ycsb.Workload, keys: int, rng: random.Random) -> Iterator[tu
             yield action, name(keys + len(inserted_at)), 0
             inserted_at.append(place)
             continue
-        chosen = name(workload.record(zipf.draw(rng), keys, bisect(inserted_at, place - RECENT_AFTER)))
+        chosen = name(drawn(keys + bisect(inserted_at, place - RECENT_AFTER)))
         if action is Operation.READ_MODIFY_WRITE:
             yield from ((Operation.READ, chosen, 0), (Operation.UPDATE, chosen, 0))
         else:

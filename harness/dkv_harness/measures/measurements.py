@@ -7,6 +7,7 @@ computed again. Samples of one cell and one round were taken in turn, system by 
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import Any
 
 import msgspec
 
@@ -66,9 +67,9 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
     load_average: float
     histogram: str = ""
     part: int = 1
-    """Of a run that was measured in parts (``bench --into``)."""
+    """The part of the run that took the sample (``bench --into``)."""
     connections: int = 0
-    """That carried the load; 0 if as many as the cell names."""
+    """The connections that carried the load; 0 if as many as the cell names."""
     served: int | None = None
     """Replies by the servers' own counter, which agreed with the generator's; None for a system without one."""
 
@@ -90,3 +91,23 @@ class Figure(msgspec.Struct, frozen=True, kw_only=True):
     keys: int = 0
     note: str = ""
     part: int = 1
+
+
+class EventList(msgspec.Struct, frozen=True):
+    """A list of events and the conditions under which it ran. Only rounds that agree in all of it share a table."""
+
+    title: str
+    """The list as it was typed, such as ``churn``."""
+    commands: tuple[str, ...]
+    window_s: float
+    has_kernel_network: bool
+    has_fuse: bool
+
+
+class EventRow(msgspec.Struct, frozen=True):
+    """What one event cost one system in one round. ``cost`` is an ``event_costs.document``."""
+
+    events: EventList
+    system: str
+    round: int
+    cost: dict[str, Any]

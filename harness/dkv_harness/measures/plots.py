@@ -23,15 +23,13 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 
-# What a plot shows, as values: ``charts`` makes them of a run, ``plots`` draws them. Pure.
-#
-# ``stem`` is its file's name without the suffix; ``title`` names what is shown, ``finding`` says below it what is
-# seen.
+# Charts are values: ``charts`` makes them of a run, and ``svg`` draws them. In each, ``stem`` is the file's name
+# without its suffix, ``title`` names what is shown, and ``finding`` is the line below the title.
 
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """A place on the axis, and the rounds there."""
+    """A place on the x axis, and the rounds' values there."""
 
     x: float
     y: Spread
@@ -39,7 +37,7 @@ class Point:
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """Of one system. ``curve``: what is drawn instead of straight pieces between the points."""
+    """One system's points. If there is a ``curve``, it is drawn instead of straight lines between them."""
 
     system: str
     points: tuple[Point, ...]
@@ -92,7 +90,20 @@ class Strip:
     rows: tuple[tuple[str, Spread], ...]
 
 
-Chart = Curves | Forest | Strip
+@dataclass(frozen=True, slots=True)
+class Dots:
+    """A row for each label, with a mark for each system. A system has a value or None for each label."""
+
+    stem: str
+    title: str
+    finding: str
+    x_label: str
+    labels: tuple[str, ...]
+    systems: tuple[tuple[str, tuple[float | None, ...]], ...]
+    log_x: bool
+
+
+Chart = Curves | Forest | Strip | Dots
 
 
 WIDTH_IN = 8.6
@@ -150,6 +161,8 @@ def _draw(chart: Chart) -> Figure:
             return _forest(chart)
         case Strip():
             return _strip(chart)
+        case Dots():
+            return _dots(chart)
 
 
 def _page(chart: Chart, body_in: float, left_in: float, head_in: float = HEAD_IN) -> tuple[Figure, Axes]:
@@ -191,7 +204,7 @@ def _curves(chart: Curves) -> Figure:
 
 
 def _line(axes: Axes, line: Line) -> None:
-    """Medians with whiskers from least to greatest; ours is the thickest, and above the others."""
+    """Draw medians, with whiskers over their range. dkv's line is the thickest, and lies above the others."""
     style, ours = wording.style(line.system), line.system in (wording.OURS, wording.PER_NODE)
     finite = [point for point in line.points if math.isfinite(point.y.high)]
     xs = [point.x for point in finite]
@@ -212,7 +225,7 @@ def _line(axes: Axes, line: Line) -> None:
 def _legend(figure: Figure, axes: Axes) -> None:
     handles: Any
     handles, labels = axes.get_legend_handles_labels()
-    marks = [handle[0] for handle in handles]
+    marks = [handle[0] if isinstance(handle, tuple) else handle for handle in handles]  # without whiskers
     height_in = float(figure.get_size_inches()[1])
     figure.legend(
         marks, labels, loc="upper left", bbox_to_anchor=(0.1 / WIDTH_IN, 1 - 0.58 / height_in), ncols=LEGEND_COLUMNS,
@@ -221,7 +234,7 @@ def _legend(figure: Figure, axes: Axes) -> None:
 
 
 def _forest(chart: Forest) -> Figure:
-    """The cells from above downwards, as they come."""
+    """Draw a forest plot, with the first cell at the top."""
     figure, axes = _page(chart, 0.25 * len(chart.rows) + 0.25, 3.7)
     style, rows = wording.style(wording.OURS), chart.rows
     for place, row in enumerate(rows):
@@ -251,7 +264,7 @@ TICKS_WIDE = 20
 
 
 def _ratio_axis(axes: Axes, ends: Sequence[float]) -> None:
-    """Twice as fast and half as fast are equally far from 1."""
+    """Make the x axis logarithmic, so that twice as fast and half as fast are equally far from 1."""
     finite = [end for end in ends if 0 < end < math.inf]
     low, high = min(finite) / 1.15, max(finite) * 1.15
     ticks = [tick for tick in RATIO_TICKS if low <= tick <= high]
@@ -283,6 +296,35 @@ def _strip(chart: Strip) -> Figure:
         axes.set_xlim(0, 1.05 * max(everything) or 1.0)
     axes.grid(axis="y", visible=False)
     _numbers(axes.xaxis, log)
+    return figure
+
+
+def _dots(chart: Dots) -> Figure:
+    """Each system has its own height within a row, so that equal values hide nothing. Infinity is an arrow."""
+    legend_rows = math.ceil(len(chart.systems) / LEGEND_COLUMNS)
+    figure, axes = _page(chart, 0.3 * len(chart.labels) + 0.1, 2.3, HEAD_IN + (legend_rows - 1) * 0.24)
+    for place, (system, values) in enumerate(chart.systems):
+        style, offset = wording.style(system), 0.7 * ((place + 0.5) / len(chart.systems) - 0.5)
+        points = [(value, row + offset) for row, value in enumerate(values) if value is not None]
+        finite = [(x, y) for x, y in points if math.isfinite(x)]
+        axes.plot(
+            [x for x, _ in finite], [y for _, y in finite], style.mark, color=style.light, markersize=6.5,
+            markeredgecolor=PAPER, markeredgewidth=0.5, label=style.label, zorder=3, clip_on=False,
+        )  # fmt: skip
+        for y in (y for x, y in points if math.isinf(x)):
+            axes.text(1, y, "→", color=style.light, va="center", transform=axes.get_yaxis_transform())
+    if chart.log_x:
+        axes.set_xscale("log")
+    else:
+        axes.set_xlim(left=0)
+    _numbers(axes.xaxis, chart.log_x)
+    axes.set_yticks(range(len(chart.labels)), chart.labels, fontsize=9.5, parse_math=False)
+    axes.set_yticks([row + 0.5 for row in range(len(chart.labels) - 1)], minor=True)
+    axes.set_ylim(len(chart.labels) - 0.5, -0.5)
+    axes.tick_params(axis="y", pad=8)
+    axes.grid(axis="y", which="major", visible=False)
+    axes.grid(axis="y", which="minor", visible=True)
+    _legend(figure, axes)
     return figure
 
 

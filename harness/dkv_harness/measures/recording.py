@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from dkv_harness.errors import Refused
-from dkv_harness.measures.measurements import Figure, Sample
+from dkv_harness.measures.measurements import EventRow, Figure, Sample
 
 CONTINUED = "continued"
 """Field of a manifest: what each part after the first says of itself."""
@@ -40,41 +40,44 @@ def _machine(manifest: Mapping[str, Any]) -> dict[str, Any]:
 
 
 MANIFEST, SAMPLES, FIGURES = "manifest.json", "samples.jsonl", "figures.jsonl"
+EVENT_ROWS = "event-rows.jsonl"
 
 Line = TypeVar("Line")
 
 
 @dataclass(frozen=True, slots=True)
 class Recording:
-    """``name``: of its directory."""
+    """A run as it was read from its directory, whose name is ``name``."""
 
     name: str
     manifest: Mapping[str, Any]
     samples: tuple[Sample, ...]
     figures: tuple[Figure, ...]
+    events: tuple[EventRow, ...] = ()
 
     @property
     def parts(self) -> Sequence[Mapping[str, Any]]:
-        """What each part of the run says of itself; the first is the manifest."""
+        """The manifest of each part of the run."""
         return [self.manifest, *self.manifest.get(CONTINUED, ())]
 
     @property
     def processors(self) -> int | None:
-        """Of the host, if the manifest tells."""
+        """The number of the host's processors, if the manifest has it."""
         host = self.manifest.get("host")
         told = host.get("processors", host.get("cores")) if isinstance(host, dict) else None
         return told if isinstance(told, int) else None
 
     @property
     def seed(self) -> int:
-        """Of all that is drawn when the run is looked at; 0 if the manifest tells none."""
+        """The seed of the summary's random draws; 0 if the manifest has none."""
         told = self.manifest.get("seed")
         return told if isinstance(told, int) else 0
 
 
 def read(run_directory: Path) -> Recording:
     """Raises Refused for a directory that is no benchmark's, and for lines that say something twice or wrongly."""
-    files = {name: path.read_bytes() for name in (SAMPLES, FIGURES) if (path := run_directory / name).is_file()}
+    names = (SAMPLES, FIGURES, EVENT_ROWS)
+    files = {name: path.read_bytes() for name in names if (path := run_directory / name).is_file()}
     if not files:
         raise Refused(f"{run_directory} is no benchmark's directory: it has neither {SAMPLES} nor {FIGURES}")
     path = run_directory / MANIFEST
@@ -83,21 +86,22 @@ def read(run_directory: Path) -> Recording:
         manifest = msgspec.convert(json.loads(path.read_bytes()), dict[str, Any]) if path.is_file() else {}
         samples = lines(files.get(SAMPLES, b""), Sample)
         figures = lines(files.get(FIGURES, b""), Figure)
+        events = lines(files.get(EVENT_ROWS, b""), EventRow)
     except (msgspec.MsgspecError, ValueError) as error:
         raise Refused(f"{run_directory} cannot be read: {str(error).rstrip('.')}. Nothing was written.") from error
     _refuse_twice(samples)
-    return Recording(run_directory.resolve().name, manifest, samples, figures)
+    return Recording(run_directory.resolve().name, manifest, samples, figures, events)
 
 
 def lines(data: bytes, kind: type[Line]) -> tuple[Line, ...]:
-    """A value a line; a last one that was not written to its end is left out."""
+    """Decode JSON lines. An unfinished last line is left out."""
     whole = data[: data.rfind(b"\n") + 1]
     decoder = msgspec.json.Decoder(kind)
     return tuple(decoder.decode(line) for line in whole.splitlines() if line.strip())
 
 
 def _refuse_twice(samples: tuple[Sample, ...]) -> None:
-    """Two samples of one system in one round have no pair: which of them would be compared?"""
+    """Raises Refused if a system has two samples in one round, since ratios could not be paired."""
     seen: set[tuple[object, ...]] = set()
     for sample in samples:
         place = (sample.cell, sample.system, sample.round)
@@ -109,20 +113,16 @@ def _refuse_twice(samples: tuple[Sample, ...]) -> None:
         seen.add(place)
 
 
-# What a run writes while it goes on: a line for each sample and figure as soon as it is measured, and the manifest.
-#
-# Whatever ends the run, what was measured before is there, and can be summed up.
-
-
 NODES = "nodes"
 """Where the contenders live while they are measured; deleted when all went well, so it is no part of a result."""
 
 
 class RunFiles:
-    """``manifest``: said at the start, added to by ``note`` and ``add``. Without ``earlier`` there must be no run yet.
+    """Writes a run's files as it goes on, so that what was measured is kept however the run ends.
 
-    ``earlier``: the run that is there, of which this is one part more. Rounds of its figures go on counting, so that
-    what is compared round by round was taken in one part. ``taken``: by whom, which rounds of which cells it has.
+    ``manifest`` is extended by ``note`` and ``add``. ``earlier`` is the run in ``path`` to which this part is added;
+    without it there must be none. Rounds of figures go on counting, so that what is compared round by round is of one
+    part. ``taken`` and ``taken_events`` name the rounds that ``earlier`` has.
     """
 
     def __init__(self, path: Path, manifest: dict[str, Any], earlier: Recording | None = None) -> None:
@@ -138,6 +138,8 @@ class RunFiles:
             self._manifest = {**earlier.manifest, CONTINUED: [*earlier.manifest.get(CONTINUED, ()), manifest]}
         self._number = 1 + len(self._manifest.get(CONTINUED, ()))
         self.taken = frozenset((sample.system, sample.cell, sample.round) for sample in samples)
+        self._events = earlier.events if earlier else ()
+        self.taken_events = frozenset((row.events, row.system, row.round) for row in self._events)
         self._rounds: dict[str, int] = {}
         for figure in figures:
             self._rounds[figure.name] = max(figure.round, self._rounds.get(figure.name, 0))
@@ -145,7 +147,7 @@ class RunFiles:
             path.mkdir(parents=True, exist_ok=True)
             for name in (SAMPLES, FIGURES):
                 (path / name).touch()  # a run that ends before its first measurement is one too: --into goes on
-                _cut(path / name)
+                _drop_unfinished_line(path / name)
         self._save()
 
     @property
@@ -154,16 +156,21 @@ class RunFiles:
         return self.path / NODES
 
     def sample(self, sample: Sample) -> None:
-        """One line more."""
+        """Append a sample."""
         self._append(SAMPLES, msgspec.structs.replace(sample, part=self._number))
 
     def figure(self, figure: Figure) -> None:
-        """One line more."""
+        """Append a figure."""
         number = figure.round + self._rounds.get(figure.name, 0)
         self._append(FIGURES, msgspec.structs.replace(figure, round=number, part=self._number))
 
+    def events(self, rows: Sequence[EventRow]) -> None:
+        """Add the rows of one round: all of them or none, so that ``taken_events`` names whole rounds only."""
+        self._events = (*self._events, *rows)
+        write_atomically(self.path / EVENT_ROWS, msgspec.json.Encoder().encode_lines(self._events))
+
     def note(self, name: str, value: Any) -> None:
-        """A field of what this part says of itself."""
+        """Set a field in this part's manifest."""
         self._part[name] = value
         self._save()
 
@@ -174,7 +181,7 @@ class RunFiles:
         self._save()
 
     def add(self, name: str, value: Any) -> None:
-        """To a list of the manifest, once."""
+        """Append a value to a list in the manifest, unless it is there."""
         known = self._manifest.setdefault(name, [])
         if value not in known:
             known.append(value)
@@ -190,7 +197,7 @@ class RunFiles:
 
 
 def write_atomically(path: Path, content: bytes) -> None:
-    """All of it, or else what was there before stays. Raises Refused."""
+    """Replace a file as a whole, or leave it as it was. Raises Refused."""
     draft = path.with_name(f"{path.name}.new")
     with _writing(path):
         try:
@@ -204,7 +211,7 @@ def write_atomically(path: Path, content: bytes) -> None:
 
 @contextmanager
 def _writing(path: Path) -> Iterator[None]:
-    """A folder that is read-only, a disk that is full: a run cannot go on without them. Raises Refused."""
+    """Turn an OSError, such as that of a full disk, into Refused."""
     try:
         yield
     except OSError as error:
@@ -214,7 +221,7 @@ def _writing(path: Path) -> Iterator[None]:
         ) from error
 
 
-def _cut(path: Path) -> None:
-    """A last line that was not written to its end would spoil the next."""
+def _drop_unfinished_line(path: Path) -> None:
+    """Remove an unfinished last line, which would spoil the next one."""
     data = path.read_bytes()
     os.truncate(path, data.rfind(b"\n") + 1)

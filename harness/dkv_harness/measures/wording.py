@@ -83,7 +83,7 @@ def work(cell: Cell) -> str:
 
 
 USUAL = Cell(operation="set", target="leader", connections=64)
-"""Circumstances that are told once, and not with every cell."""
+"""The cell whose properties a summary states once, and not with every row."""
 
 
 def unusual(cell: Cell) -> list[str]:
@@ -109,6 +109,8 @@ def pressure(cell: Cell) -> str:
 
 
 OURS = "dkv"
+ASYNC_CLIENT, CLIENT = "dkv AsyncClient", "dkv Client"
+"""dkv through its own clients, in ``--matrix events``. There OURS is dkv under the policy that all systems share."""
 ETCD_GRPC, ETCD_JSON = "etcd-grpc", "etcd"
 """The gateway has the plain name in every run, so that ``compare`` never holds it against gRPC."""
 BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5, PER_NODE = SHARDING = (
@@ -134,6 +136,8 @@ class Style:
 
 SYSTEMS: dict[str, Style] = {
     "dkv": Style("dkv", "#c2410c", "#ff8a5c", "o"),
+    ASYNC_CLIENT: Style(ASYNC_CLIENT, "#a17c00", "#f5d547", "P"),
+    CLIENT: Style(CLIENT, "#7e22ce", "#d8b4fe", "p"),
     ETCD_GRPC: Style("etcd (gRPC)", "#0072b2", "#58b0ea", "D"),
     ETCD_JSON: Style("etcd (JSON)", "#5b8fb0", "#a5d6f7", "s"),
     "nats": Style("NATS", "#b0558a", "#e79cc6", "v"),
@@ -145,14 +149,14 @@ SHARDING_STYLES: dict[str, Style] = {
     ONE_GROUP: Style(ONE_GROUP, "#0072b2", "#58b0ea", "s"),
     BEFORE: Style("1 group of the other build", "#4d4d4d", "#c9c9c9", "X"),
 }
-"""They stand in no plot with SYSTEMS, and borrow their colours."""
+"""The styles of ``--matrix shards``. They share no plot with SYSTEMS, so they reuse those colours."""
 OTHER_STYLES: tuple[Style, ...] = (
     Style("", "#6b4fbb", "#b39df5", "h"),
     Style("", "#946200", "#f0b44d", "<"),
     Style("", "#00707f", "#4cc9d9", ">"),
     Style("", "#9d174d", "#f472b6", "*"),
 )
-"""For systems that have no style of their own."""
+"""The styles of systems that have none of their own."""
 
 
 def style(system: str) -> Style:

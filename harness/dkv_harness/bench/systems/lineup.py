@@ -75,7 +75,7 @@ class PySyncObjNodes(HttpContender, AdaptedNodes):
 
 @dataclass(frozen=True, slots=True)
 class Programs:
-    """What a person may say about them; None: as found on this machine. ``builds``: others of dkv, as peers."""
+    """The user's choice of programs; None means the one found on this machine. ``builds`` are other builds of dkv."""
 
     node_command: str | None = None
     etcd: str | None = None
@@ -99,8 +99,8 @@ ROWS: Mapping[str, Sequence[str]] = {
 """A word of ``--against`` → the systems of a run that it stands for."""
 
 
-def _adapter(system: str, programs: Programs) -> Adapter:
-    """Raises Refused if the system is not installed, or cannot promise what the others do."""
+def adapter_of(system: str, programs: Programs) -> Adapter:
+    """The adapter with its default timeouts. Raises Refused if the system is missing, or cannot flush each write."""
     if system in ROWS["etcd"]:
         adapter: Adapter = Etcd([programs.etcd] if programs.etcd else (), {"quota_backend_bytes": QUOTA_BYTES})
     else:
@@ -115,17 +115,18 @@ def _adapter(system: str, programs: Programs) -> Adapter:
 
 
 def make(system: str, path: Path, count: int, programs: Programs) -> Contender:
-    """Not started yet. Raises Refused."""
+    """The contender of this name, not yet started. Raises Refused."""
     for build in programs.builds:
         if build.name == system:
             return DkvNodes(path, count, build, programs.port_offset)
     if system == OURS:
         return DkvNodes(path, count, this_build(programs.node_command), programs.port_offset)
-    return TUNED.get(system, AdaptedNodes)(system, _adapter(system, programs), path, count, programs.port_offset)
+    return TUNED.get(system, AdaptedNodes)(system, adapter_of(system, programs), path, count, programs.port_offset)
 
 
 def chosen(against: str, builds: Iterable[Build] = ()) -> tuple[str, ...]:
-    """dkv, other builds of it, and its peers, as given. UsageError for a name that nobody has; "none": no peer."""
+    """The systems of a run: dkv, its other builds, and the peers of ``--against``. Raises UsageError for an unknown
+    name."""
     words = [word.strip() for word in against.split(",") if word.strip() and word.strip() != "none"]
     for word in words:
         if word != OURS and word not in ROWS:
@@ -135,12 +136,12 @@ def chosen(against: str, builds: Iterable[Build] = ()) -> tuple[str, ...]:
 
 
 def present(systems: tuple[str, ...], programs: Programs) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Those that this machine has, and a sentence about each of the others."""
+    """The systems that this machine has, and a sentence about each of the others."""
     here, missing = [], []
     for system in systems:
         try:
             if system not in (OURS, *(build.name for build in programs.builds)):
-                _adapter(system, programs)
+                adapter_of(system, programs)
             here.append(system)
         except Refused as refusal:
             missing.append(f"{system} is left out: {refusal}")

@@ -66,13 +66,13 @@ DATA, HEADERS, RESET, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 
 END_STREAM = ACK = 1
 END_HEADERS = 4
 HEAD = struct.Struct(">IBI")
-"""Of a frame: its length shifted above its type, its flags, its stream."""
+"""A frame's header: its length shifted above its type, its flags, its stream."""
 INITIAL_WINDOW_SIZE = 4
 """The number of that setting."""
 WINDOW_BYTES, FRAME_BYTES_MAX = 65_535, 16_384
 """What every server takes unless it says more."""
 OUR_WINDOW_BYTES = 1 << 30
-"""So large that no reply ever waits for us."""
+"""Our flow-control window, so large that no reply ever waits for it."""
 POST_OVER_HTTP = b"\x83\x86"
 """Two fields of HPACK's static table."""
 FIRST_DYNAMIC_INDEX = 62
@@ -97,7 +97,7 @@ class GrpcWire(Wire[tuple[str, bytes]]):
     def __init__(self, address: str, number: int) -> None:
         super().__init__(address, number)
         window = struct.pack(">HI", INITIAL_WINDOW_SIZE, OUR_WINDOW_BYTES)
-        self._owed = PREFACE + frame(SETTINGS, 0, 0, window) + _more_window(OUR_WINDOW_BYTES)
+        self._pending = PREFACE + frame(SETTINGS, 0, 0, window) + _more_window(OUR_WINDOW_BYTES)
         self._address, self._stream, self._rest = address, -1, b""
         self._table: list[tuple[str, str]] = []
         """HPACK's dynamic table, the newest field first. A few paths never fill it, so nothing is evicted."""
@@ -114,7 +114,7 @@ class GrpcWire(Wire[tuple[str, bytes]]):
         return request.path, struct.pack(">BI", 0, len(request.body)) + request.body
 
     def send(self, requests: Sequence[tuple[str, bytes]], now_ns: int) -> bytes:
-        parts, self._owed, pack = [self._owed], b"", HEAD.pack
+        parts, self._pending, pack = [self._pending], b"", HEAD.pack
         small_bytes = min(FRAME_BYTES_MAX, self._stream_window_bytes)
         for path, message in requests:
             stream = self._stream = self._stream + 2
@@ -147,7 +147,7 @@ class GrpcWire(Wire[tuple[str, bytes]]):
         return block
 
     def _released(self) -> list[bytes]:
-        """As much of what was held back as the windows allow."""
+        """The frames of the held-back messages that the windows now allow."""
         frames = []
         for unsent in self._unsent:
             while size_bytes := max(0, min(len(unsent.rest), unsent.window_bytes, self._window_bytes, FRAME_BYTES_MAX)):
@@ -178,7 +178,7 @@ class GrpcWire(Wire[tuple[str, bytes]]):
             place = end
         self._rest = buffer[place:]
         if self._received_bytes > OUR_WINDOW_BYTES // 2:
-            self._owed += _more_window(self._received_bytes)
+            self._pending += _more_window(self._received_bytes)
             self._received_bytes = 0
         return answered
 
@@ -198,13 +198,13 @@ class GrpcWire(Wire[tuple[str, bytes]]):
             for unsent in self._unsent:
                 unsent.window_bytes += int.from_bytes(payload) if unsent.stream == stream else 0
         elif kind == PING and not flags & ACK:
-            self._owed += frame(PING, ACK, 0, payload)
+            self._pending += frame(PING, ACK, 0, payload)
         elif kind == SETTINGS and not flags & ACK:
             window_bytes = dict(struct.iter_unpack(">HI", payload)).get(INITIAL_WINDOW_SIZE, self._stream_window_bytes)
             for unsent in self._unsent:
                 unsent.window_bytes += window_bytes - self._stream_window_bytes
             self._stream_window_bytes = window_bytes
-            self._owed += frame(SETTINGS, ACK, 0)
+            self._pending += frame(SETTINGS, ACK, 0)
         elif kind == GOAWAY:
             raise ValueError(f"the server ends the connection with error {int.from_bytes(payload[4:8])}")
 
